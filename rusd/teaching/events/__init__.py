@@ -1,4 +1,4 @@
-"""Events for people who watch a cluster: what the members, their logs and their messages do.
+"""Events that describe a cluster for display: what its members, their logs and their messages do.
 
 The lab, the simulator, ``rusd chaos`` and the lessons write the same events, and one page shows them
 (:mod:`rusd.teaching.viewer`).
@@ -7,8 +7,8 @@ The lab, the simulator, ``rusd chaos`` and the lessons write the same events, an
 recorder      watches Raft nodes and messages, and writes events about them
 feed          passes events on in batches that a web page can keep up with
 past          keeps the events of a lab for pages that connect later
-wording       texts for messages between members
-requests      texts for the requests of clients and the entries of a real log
+wording       descriptions of the messages between members
+requests      descriptions of client requests and of a real log's entries
 rules         the rules of Raft, and where they are in the paper and in the code
 ============  =======================================================================
 
@@ -21,8 +21,8 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
 
 ``member``: member, and some of state, role, term, vote, leader, commit, applied, durable, timeout, progress
     Changes to a member.  ``durable`` is the last entry on its disk, and ``timeout`` an election
-    timeout that begins now.  A leader's ``progress`` has ``[nextIndex, matchIndex]`` for each other member.
-    ``gives_up`` is true if a candidate becomes a follower because a majority has refused it.
+    timeout that starts now.  A leader's ``progress`` has ``[nextIndex, matchIndex]`` for each other member.
+    ``gives_up`` is true if a candidate becomes a follower because a majority rejected it.
 ``log``: member, from, entries, base
     From the index ``from`` on, the log has exactly these entries.  Each one is ``[term, text, kind]``.
     Entries up to ``base`` are not shown.
@@ -35,14 +35,14 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
 ``links``: cut
     All links that are cut now.
 ``fault``: id, name, text, members; or id, ended
-    A fault begins or ends.
+    A fault starts or ends.
 ``call``: id, client, member, method, text, index, outcome, answer
-    A client request.  Later events with the same ``id`` report its log entry and its end.
+    A client request.  Later events with the same ``id`` report its log entry and its outcome.
 ``note``: text, level, member, calls, blames, clues
-    Anything else.  If ``level`` is ``wrong``, a promise was broken.  The page keeps the latest note visible,
-    unless its level is ``wrong`` or ``aside``.  A note with ``blames`` stays visible too, with the sentences
-    in ``clues``.  The page marks what ``blames`` names: a ``member``, and an entry by its ``index``, ``term``
-    and ``label``.
+    Anything else.  If ``level`` is ``wrong``, the note reports a violation.  The page keeps the latest note
+    visible, unless its level is ``wrong`` or ``aside``.  A note with ``blames`` stays visible too, with the
+    sentences in ``clues``.  The page highlights what ``blames`` names: a ``member``, and an entry by its
+    ``index``, ``term`` and ``label``.
 ``reset``
     The following events describe the whole state again, for example when a lesson goes back.
 

@@ -72,7 +72,7 @@ def _range(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest) -> str:
     if not end:
         return shorten(key)
     if end == b"\0":
-        return "all keys" if key in (b"", b"\0") else f"{shorten(key)} and all after it"
+        return "all keys" if key in (b"", b"\0") else f"{shorten(key)} and all later keys"
     if key and end == prefix_end(key):
         return f"{shorten(key)}*"
     return f"{shorten(key)} to {shorten(end)}"
@@ -131,5 +131,5 @@ def describe_answer(answer: Any) -> str:
         case rpc_pb2.DeleteRangeResponse(deleted=deleted):
             return f"{deleted} deleted"
         case rpc_pb2.TxnResponse(succeeded=False):
-            return "the condition was not true"
+            return "the condition was false"
     return f"revision {answer.header.revision}"

@@ -24,7 +24,7 @@ class Rule:
     ``source`` is a section or figure of the paper.  A number without ``§`` is a section of Ongaro's thesis.
     ``method`` is the method of :class:`rusd.raft.Node` that implements the rule, such as
     ``Replication.may_commit``.  ``breaks`` is the class of :mod:`rusd.teaching.learn.mutants` that breaks the
-    rule, and ``lesson`` the name of its lesson, or an empty string.
+    rule, and ``lesson`` is the name of its lesson, or an empty string.
     """
 
     title: str
@@ -58,7 +58,7 @@ RULES = {
         "Random election timeouts",
         "§5.2",
         "A follower that does not hear from a leader in time starts an election. The timeouts are random,"
-        " so that two candidates seldom start at the same time.",
+        " so that two candidates rarely start at the same time.",
         "Elections.election_timeout",
         "UsesFixedTimeouts",
         "split-vote",
@@ -72,14 +72,14 @@ RULES = {
         "RestartsTimeoutInNewTerms",
     ),
     "next-election": Rule(
-        "A split vote is repeated",
+        "A split vote leads to a new election",
         "§5.2",
         "A candidate that has not won starts another election.",
         "Elections.may_campaign",
         "CampaignsOnlyOnce",
     ),
     "higher-term": Rule(
-        "The higher term counts",
+        "The higher term wins",
         "§5.1",
         "A server that sees a higher term adopts it and becomes a follower.",
         "Elections.observe_higher_term",
@@ -87,16 +87,16 @@ RULES = {
         "reads",
     ),
     "old-term": Rule(
-        "Old terms are refused",
+        "Old terms are rejected",
         "§5.1",
         "A request with an old term is rejected, and the rejection carries the current term.",
         "Elections.refuse_stale",
         "IgnoresOldTerms",
     ),
     "blank-entry": Rule(
-        "A leader begins with a blank entry",
+        "A leader starts with a blank entry",
         "§8, 6.4",
-        "A new leader appends a blank entry. Without one of its own term, it could not commit older ones.",
+        "A new leader appends a blank entry. Without one from its own term, it couldn't commit older ones.",
         "Elections.append_blank_entry",
         "AppendsNoEmptyEntry",
         "blank-entry",
@@ -133,9 +133,9 @@ RULES = {
         "LeadsWithAHungDisk",
     ),
     "transfer": Rule(
-        "Leadership is handed over",
+        "Leadership transfer",
         "3.10",
-        "Before a leader gives its leadership to another server, it sends this server all missing entries.",
+        "Before a leader transfers leadership to another server, it sends that server all missing entries.",
         "Elections._hand_over_if_ready",
         "TransfersTooEarly",
         "transfer",
@@ -148,15 +148,15 @@ RULES = {
         "AcceptsProposalsDuringTransfers",
     ),
     "transfer-candidate": Rule(
-        "A chosen successor is heard",
+        "A chosen successor is not ignored",
         "3.10",
-        "A server does not ignore a candidate if the leader has told this candidate to take over.",
+        "A server does not ignore a candidate if the leader told that candidate to take over.",
         "Elections.disregards",
         "IgnoresTheTransferTarget",
     ),
     # -- the disk
     "disk-first": Rule(
-        "Disk first, then answer",
+        "Sync first, then reply",
         "figure 2",
         "A message that depends on a term, a vote or an entry is sent only after these are durable.",
         "State.may_leave_at_once",
@@ -194,7 +194,7 @@ RULES = {
         "CountsReplacedWrites",
     ),
     "apply-durable": Rule(
-        "Apply what is on the own disk",
+        "Apply only durable entries",
         "",
         "A server applies an entry only when the entry is durable on the server's own disk.",
         "Node._deliverable_index",
@@ -202,7 +202,7 @@ RULES = {
     ),
     # -- the log
     "consistency-check": Rule(
-        "The entry before must match",
+        "The previous entry must match",
         "§5.3",
         "A follower accepts new entries only if it has the entry just before them.",
         "Replication.passes_consistency_check",
@@ -218,10 +218,10 @@ RULES = {
         "TruncatesWithoutConflict",
     ),
     "commit-own-term": Rule(
-        "A leader commits its own term",
+        "A leader commits only in its own term",
         "§5.4.2, figure 8",
-        "A leader commits an entry that a majority has. It commits entries of earlier terms only together"
-        " with an entry of its own term.",
+        "A leader commits an entry that a majority has. It commits entries from earlier terms only together"
+        " with an entry from its own term.",
         "Replication.may_commit",
         "CommitsOldTerms",
         "figure-8",
@@ -263,7 +263,7 @@ RULES = {
     "read-own-term": Rule(
         "No read before the first commit",
         "6.4, step 1",
-        "A new leader confirms reads only after it has committed an entry of its own term.",
+        "A new leader confirms reads only after it has committed an entry from its own term.",
         "Reads.may_serve_reads",
         "ReadsTooSoon",
         "first-read",
@@ -271,7 +271,7 @@ RULES = {
     "read-majority": Rule(
         "A majority confirms a read",
         "6.4, step 3",
-        "A read is confirmed only when a majority has answered a heartbeat. A deposed leader answers none.",
+        "A read is confirmed only when a majority replies to a heartbeat. A deposed leader answers no reads.",
         "Reads.is_confirmed_leader",
         "ReadsUnconfirmed",
         "reads",
@@ -279,13 +279,13 @@ RULES = {
     "read-new-heartbeats": Rule(
         "Only new heartbeats count for a read",
         "6.4, step 3",
-        "Only heartbeats that were sent after a read has arrived can confirm this read.",
+        "Only heartbeats that were sent after a read arrives can confirm that read.",
         "Reads.on_heartbeat_response",
         "CountsOldHeartbeats",
     ),
     # -- members
     "new-configuration": Rule(
-        "New members count at once",
+        "New members count immediately",
         "4.1",
         "A configuration is in effect as soon as its entry is appended.",
         "Membership.configuration",
@@ -294,15 +294,15 @@ RULES = {
     "old-configuration": Rule(
         "A deleted configuration is undone",
         "4.1",
-        "If the entry of a configuration is deleted, the previous configuration returns.",
+        "If a configuration's entry is deleted, the previous configuration is restored.",
         "Membership.delete_from",
         "KeepsTheConfiguration",
     ),
     "one-change": Rule(
         "One change at a time",
         "4.1",
-        "Only one change of the members is under way at a time, and the leader must have committed an"
-        " entry of its own term.",
+        "Only one membership change is in progress at a time, and the leader must have committed an"
+        " entry from its own term.",
         "Membership.may_change_configuration",
         "ChangesAtAnyTime",
         "membership",

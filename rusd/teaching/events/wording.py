@@ -1,6 +1,6 @@
-"""Short descriptions of entries, messages and refusals.
+"""Short descriptions of entries, messages and rejections.
 
-The lessons, the lab, the simulator and the page of a recording all use them.
+The lessons, the lab, the simulator and the viewer all use them.
 """
 
 from __future__ import annotations
@@ -67,9 +67,9 @@ def refusal(error: ProposalDropped, name: Callable[[int], str]) -> str:
         case NotLeader(leader_id=leader) if leader != NOBODY:
             return f"the leader is {name(leader)}"
         case NotLeader() | NoLeader():
-            return "it knows of no leader"
+            return "it doesn't know of a leader"
         case TransferInProgress(target=target):
-            return f"it is handing over to {name(target)}"
+            return f"it is transferring leadership to {name(target)}"
         case ChangeRefused():
             return str(error)
     return str(error)
@@ -77,9 +77,9 @@ def refusal(error: ProposalDropped, name: Callable[[int], str]) -> str:
 
 _PLAIN = {
     MessageType.HEARTBEAT: "heartbeat",
-    MessageType.HEARTBEAT_RESPONSE: "heartbeat answered",
+    MessageType.HEARTBEAT_RESPONSE: "heartbeat reply",
     MessageType.TIMEOUT_NOW: "start an election now",
-    MessageType.READ_INDEX: "up to which entry must a read wait?",
+    MessageType.READ_INDEX: "which entry must a read wait for?",
 }
 
 
@@ -118,7 +118,7 @@ class Wording:
                 last_index = message.snapshot.index if message.snapshot else message.index
                 return f"snapshot of entries 1 to {last_index}"
             case MessageType.READ_INDEX_RESPONSE:
-                return f"up to entry {message.index}"
+                return f"wait for entry {message.index}"
         return _PLAIN[message.type]
 
     def fields(self, message: Message) -> dict[str, int | bool | str]:
@@ -196,7 +196,7 @@ class Wording:
         if cause.type is MessageType.REQUEST_VOTE and not node.may_vote_for(cause.from_):
             if node.vote == NOBODY:
                 return f"follows {self._name(node.leader_id)}"
-            return f"has voted for {'itself' if node.vote == node.id else self._name(node.vote)}"
+            return f"already voted for {'itself' if node.vote == node.id else self._name(node.vote)}"
         return "has a more up-to-date log"
 
 

@@ -128,7 +128,7 @@ class Calls:
         may_be_old = call.reads is not None and all(read.serializable for read in call.reads)
         if not may_be_old and revision < call.known_revision:
             self._warn(
-                f"{call.member.name} has answered with revision {revision}, but a client had already seen"
+                f"{call.member.name} responded with revision {revision}, but a client had already seen"
                 f" revision {call.known_revision}",
                 call.id,
             )

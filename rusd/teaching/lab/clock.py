@@ -30,9 +30,7 @@ class LabClock:
     def set_speed(self, speed: float) -> None:
         """Change the speed.  Raises :class:`ValueError` unless it is between 0 and 1."""
         if not 0 <= speed <= 1:
-            raise ValueError(
-                f"the speed must be between 0 (time stands still) and 1 (real time), not {speed:g}"
-            )
+            raise ValueError(f"the speed must be between 0 (stopped) and 1 (real time), not {speed:g}")
         self._move(self.monotonic(), speed)
 
     def advance(self, seconds: float) -> None:

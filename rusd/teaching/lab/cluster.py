@@ -55,7 +55,7 @@ MAX_STEPS = 2000
 class Lab:
     """A cluster of ``size`` members in one event loop.
 
-    ``environment`` is the real one.  The methods from :meth:`speed` to :meth:`rule` are the commands of the
+    ``environment`` is the real one.  The methods from :meth:`speed` to :meth:`rule` are the commands for the
     page.  They raise :class:`ValueError` with a user-facing message if the command is not possible.
 
     The members listen for clients on ``client_port`` and the ports after it, or on free ports if it is 0.
@@ -166,9 +166,9 @@ class Lab:
         """Start a member that was killed."""
         restarted = self._member(member)
         if restarted.is_running:
-            raise ValueError(f"{restarted.name} is running already: kill it first")
+            raise ValueError(f"{restarted.name} is already running: kill it first")
         if self._restarting:  # rule() starts it, and two servers can't share a port
-            raise ValueError(f"a new cluster is starting, and {restarted.name} with it")
+            raise ValueError(f"a new cluster is starting, including {restarted.name}")
         self._apply_cuts()  # it may have been killed while paused, which blocks its links
         self._start(restarted)
         self._end_fault(f"kill {member}")
@@ -177,7 +177,7 @@ class Lab:
         """Pause a member, like SIGSTOP."""
         paused = self._member(member)
         if not paused.is_running or paused.pause.active:
-            raise ValueError(f"{paused.name} is {'paused already' if paused.pause.active else 'not running'}")
+            raise ValueError(f"{paused.name} is {'already paused' if paused.pause.active else 'not running'}")
         self._machines.set_paused(paused, True)
         self._recorder.set_state(paused.raft_id, "paused")
         self._apply_cuts()
@@ -204,10 +204,10 @@ class Lab:
         if replica is None or chosen.pause.active:
             raise ValueError(f"{chosen.name} is {'paused' if chosen.pause.active else 'not running'}")
         if replica.is_leader:
-            raise ValueError(f"{chosen.name} leads, and a leader has no election timeout")
+            raise ValueError(f"{chosen.name} is the leader, and a leader has no election timeout")
         if not replica.core.node.may_campaign():
-            raise ValueError(f"{chosen.name} waits for its disk: let some time pass first")
-        self._emit("note", text="is made to time out", level="aside", member=member)
+            raise ValueError(f"{chosen.name} is waiting for its disk: let some time pass first")
+        self._emit("note", text="is forced to time out", level="aside", member=member)
         self._time_out(replica.core.node)
         replica.wake()
 
@@ -220,12 +220,12 @@ class Lab:
         successor = self._member(member)
         leader = self._leader()
         if leader is None or leader.replica is None:
-            raise ValueError("there is no leader that could hand over")
+            raise ValueError("there is no leader to transfer leadership from")
         try:
             with trio.move_on_after(PATIENCE_SECONDS):
                 await leader.replica.leadership.transfer(successor.raft_id)
         except ReplicaError as error:
-            raise ValueError(f"{successor.name} has not become leader: {error}") from error
+            raise ValueError(f"{successor.name} did not become leader: {error}") from error
 
     # -- commands: links ------------------------------------------------------------------------
 
@@ -244,17 +244,17 @@ class Lab:
     def drop(self, share: float) -> None:
         """Drop this fraction of all Raft messages, from 0 to 1."""
         if not 0 <= share <= 1:
-            raise ValueError(f"the share of lost messages must be between 0 and 1, not {share:g}")
+            raise ValueError(f"the fraction of lost messages must be between 0 and 1, not {share:g}")
         self._network.drop_share = share
         if share:
-            self._begin_fault("drop", "drop", f"{share:.0%} of all messages get lost", [])
+            self._begin_fault("drop", "drop", f"{share:.0%} of all messages are lost", [])
         else:
             self._end_fault("drop")
 
     def drop_message(self, id_: int) -> None:
         """Drop one message in flight.  ``id_`` is the id in its ``send`` event."""
         if not self._network.lose(id_):
-            raise ValueError(f"message {id_} is not on its way: stop time, and then choose a message")
+            raise ValueError(f"message {id_} is not in flight: stop time, and then choose a message")
 
     @property
     def _cuts(self) -> set[frozenset[int]]:
@@ -291,9 +291,9 @@ class Lab:
         if member is None or member.server is None:
             member = next((each for each in self.members if each.server is not None), None)
         if number is not None and (member is None or member.number != number):
-            raise ValueError(f"{self._member(number).name} does not serve clients now")
+            raise ValueError(f"{self._member(number).name} is not serving clients")
         if member is None:
-            raise ValueError("no member serves clients now")
+            raise ValueError("no member is serving clients")
         assert self._nursery is not None
         call = ClientCall(self._environment, member, method, request)
         self._nursery.start_soon(call.run)
@@ -314,9 +314,9 @@ class Lab:
         """
         mutants = all_mutants()
         if breaks is not None and breaks not in mutants:
-            raise ValueError(f"there is no rule {breaks}; there are: {', '.join(mutants)}")
+            raise ValueError(f"there is no rule {breaks}; the rules are: {', '.join(mutants)}")
         if self._restarting:
-            raise ValueError("the cluster is starting already")
+            raise ValueError("the cluster is already starting")
         self._restarting = True
         speed = self.clock.speed
         try:
@@ -336,9 +336,9 @@ class Lab:
             self.drop(0)
             self.clock.set_speed(1)
             self._note(
-                f"A new cluster begins, which breaks a rule. {broken_rule(self._node_class)}"
+                f"Starting a new cluster that breaks a rule. {broken_rule(self._node_class)}"
                 if self._node_class is not None
-                else "A new cluster begins, which keeps all rules."
+                else "Starting a new cluster that follows all rules."
             )
             for member in self.members:
                 self._start(member)
@@ -490,7 +490,7 @@ class Lab:
             self._warn(problem, self._number(node.id))
 
     def _warn(self, problem: str, member: int) -> None:
-        """Report a broken promise, unless it was already reported."""
+        """Report a safety violation, unless it was already reported."""
         if problem not in self._problems and len(self._problems) < MAX_NOTES:
             self._problems.add(problem)
             self._note(problem, "wrong", member=member)
@@ -499,7 +499,7 @@ class Lab:
         self._network.leave(member.raft_id)
         self._recorder.stopped(member.raft_id)
         if (failure := member.failure) is not None:
-            self._note(f"{member.name} has stopped: {_reason(failure)}", "wrong", member=member.number)
+            self._note(f"{member.name} stopped: {_reason(failure)}", "wrong", member=member.number)
 
     def _leader(self) -> Member | None:
         """Return the leader with the highest term."""

@@ -18,11 +18,11 @@ from rusd.teaching.lab.server import serve_api
 from rusd.teaching.viewer import page
 
 DESCRIPTION = (
-    "Run a cluster in this process, and show in a web page what Raft does in it. The page can slow time"
+    "Run a cluster in this process, and watch what Raft does on a web page. The page can slow time"
     " down, kill members and cut links, and etcdctl works with the cluster. The command prints the"
-    " page's address, and does not open a browser. The data is only in memory."
+    " page's address, and does not open a browser. The data is kept only in memory."
 )
-EPILOG = "The exit status is 0 after Ctrl-C or SIGTERM, 1 if a port can't be used, and 2 for a wrong flag."
+EPILOG = "The exit status is 0 after Ctrl-C or SIGTERM, 1 if a port can't be used, and 2 for an invalid flag."
 MAX_MEMBERS = 9
 
 
@@ -48,7 +48,7 @@ def run_lab(make_lab: Callable[[Environment], Lab], port: int) -> int:
             raise
         status = 128 + signal.SIGPIPE
     except* PortError as errors:
-        sys.stderr.write(f"Error: {errors.exceptions[0]}. Choose another --client-port, or leave it out.\n")
+        sys.stderr.write(f"Error: {errors.exceptions[0]}. Choose another --client-port, or omit it.\n")
         status = 1
     except* OSError as errors:
         sys.stderr.write(f"Error: can't listen on port {port}: {errors.exceptions[0]}\n")
@@ -67,14 +67,14 @@ def make_parser() -> Parser:
         help=f"the number of members, from 1 to {MAX_MEMBERS} (default: 5)",
     )
     parser.add_argument(
-        "--port", type=int, default=0, metavar="PORT", help="the port of the web page (default: a free one)"
+        "--port", type=int, default=0, metavar="PORT", help="the web page's port (default: any free port)"
     )
     parser.add_argument(
         "--client-port",
         type=int,
         default=0,
         metavar="PORT",
-        help="the port of member1 for clients; member2 gets PORT+1, and so on (default: free ones)",
+        help="member1's client port; member2 gets PORT+1, and so on (default: any free ports)",
     )
     return parser
 
@@ -108,5 +108,5 @@ For etcdctl and other clients, in another terminal:
   export ETCDCTL_COMMAND_TIMEOUT=1h    # because the page can slow the cluster down
   etcdctl put greeting hello
 
-The data is only in memory. Ctrl-C ends the cluster.
+The data is kept only in memory. Ctrl-C stops the cluster.
 """

@@ -104,7 +104,7 @@ class LabNetwork:
             await self._clock.sleep_until(self._clock.monotonic() + LATENCY_SECONDS)
             is_lost = message_id not in self._snapshots or (message.from_, message.to) in self.cut
             if is_lost or message.to not in self._inboxes:
-                raise PeerError("the snapshot has not arrived")
+                raise PeerError("the snapshot did not arrive")
         except BaseException:  # also if the sender is killed meanwhile
             self._recorder.dropped(message_id)
             raise

@@ -1,7 +1,7 @@
 """The HTTP side of the lab: the page, its events and its commands.
 
 Because the page can kill members and write, the API requires the token in the printed URL, as ``docs/lab.md``
-shows (:mod:`rusd.control.requests`).  Only the page itself and the source code of rusd, which have no
+shows (:mod:`rusd.control.requests`).  Only the page itself and rusd's source code, which have no
 secrets, are served without it.
 
 Commands are POST requests:
@@ -20,7 +20,7 @@ Commands are POST requests:
 The response is ``{"result": …}``, or ``{"error": "…"}`` with a status of 400 or more.
 
 With GET, ``/state`` returns the settings and addresses, and ``/keys?prefix=a`` returns keys and watches.
-``/events`` streams server-sent events (:mod:`rusd.teaching.events`), and ``/events?from=start`` begins with
+``/events`` streams server-sent events (:mod:`rusd.teaching.events`), and ``/events?from=start`` starts with
 the oldest.
 """
 
@@ -83,7 +83,7 @@ class LabApi:
         }
 
     async def __call__(self, request: HttpRequest) -> HttpResponse:
-        """Answer one request."""
+        """Handle one request."""
         refusal = self._guard.foreign_page_refusal(request)
         if refusal is not None:
             return refusal
@@ -107,7 +107,9 @@ class LabApi:
             case "POST", path if path in self._commands:
                 return await run_command(self._commands[path], request.body)
         commands = ", ".join(f"POST {path}" for path in self._commands)
-        return error_response(404, f"there are: {commands}, GET /events, GET /state, GET /keys")
+        return error_response(
+            404, f"unknown route; the routes are: {commands}, GET /events, GET /state, GET /keys"
+        )
 
 
 async def _stream(lab: Lab, *, from_start: bool) -> AsyncGenerator[bytes, None]:
@@ -129,9 +131,7 @@ def _show_code(path: str) -> HttpResponse:
     package, _, inner = path.partition("/")
     names = inner.split("/")
     if package != "rusd" or not path.endswith(".py") or not all(names) or {".", ".."} & set(names):
-        return error_response(
-            404, "only the Python files of rusd are here, for example code/rusd/raft/node.py"
-        )
+        return error_response(404, "only rusd's Python files are served, for example code/rusd/raft/node.py")
     try:
         source = files("rusd").joinpath(*names).read_text(encoding="utf-8")
     except (OSError, ValueError):  # ValueError for a path with a null byte

@@ -35,13 +35,13 @@ from rusd.teaching.learn.player import play
 from rusd.teaching.learn.prompt import Prompt
 from rusd.teaching.learn.terminal import Painter, has_colours, read_key, wrap
 
-PAUSE = "-- press a key to go on, or q to stop --"
+PAUSE = "-- press a key to continue, or q to stop --"
 OWN_RULE = ""
 """The value of ``--without`` when it has no argument.  It selects the lesson's own rule."""
 
 INTRODUCTION = (
-    "Lessons on Raft for readers of the paper. Each one plays a small cluster, step by step, on the Raft code"
-    " of the real server."
+    "Raft lessons for readers of the paper. Each one runs a small cluster step by step, using the real"
+    " server's Raft code."
 )
 
 _TOPICS = {
@@ -92,13 +92,15 @@ def make_parser() -> Parser:
         usage="%(prog)s [LESSON] [options]",
         description=INTRODUCTION,
         epilog="Without arguments, the command lists the lessons and shows examples. The exit status is 1 "
-        "if a lesson doesn't go as its script expects. With --without or --new, it is 0 even then. "
-        "It is 2 for a wrong command line or script, or a file that can't be read or written. "
-        "The variable NO_COLOR turns colours off.",
+        "if a lesson doesn't go as its script expects, except with --without or --new, where it is 0. "
+        "It is 2 for an invalid command line or script, or a file that can't be read or written. "
+        "Set NO_COLOR to turn colours off.",
         allow_abbrev=True,
     )
     add = parser.add_argument
-    lesson = add("lesson", metavar="LESSON", nargs="?", help="a lesson's name, or a .txt file with your own")
+    lesson = add(
+        "lesson", metavar="LESSON", nargs="?", help="a lesson's name, or a .txt file with your own lesson"
+    )
     offer(lesson, lessons)
     add("--step", action="store_true", help="wait for a key after each step; q stops; needs a terminal")
     without = add(
@@ -106,22 +108,22 @@ def make_parser() -> Parser:
         metavar="RULE",
         nargs="?",
         const=OWN_RULE,
-        help="see what goes wrong without this rule of Raft, which --rules lists; if you name none, it is "
-        "the rule that the lesson is about",
+        help="see what goes wrong without this Raft rule; --rules lists them (default: the rule that the "
+        "lesson is about)",
     )
     offer(without, rule_names)
     add(
         "--new",
         action="store_true",
-        help="type your own commands; with a lesson, begin at the point where its rule matters",
+        help="type your own commands; with a lesson, start at the point where its rule matters",
     )
     add(
         "--page",
         metavar="FILE",
-        help="write the lesson as an animated HTML page, and don't print it; with --new, write your game "
-        "there as it goes on",
+        help="write the lesson as an animated HTML page instead of printing it; with --new, update the page "
+        "as you play",
     )
-    add("--rules", action="store_true", help="list the rules that --without takes")
+    add("--rules", action="store_true", help="list the rules that --without accepts")
     return parser
 
 
@@ -140,7 +142,7 @@ def _run(options: argparse.Namespace, painter: Painter) -> int:
         return _play_freely(prompt, broken, options.page)
     if options.lesson is None:
         if options.without is not None or options.step or options.page:
-            raise LessonError("name a lesson, for example `rusd learn figure-8`")
+            raise LessonError("specify a lesson, for example `rusd learn figure-8`")
         sys.stdout.write(_list_lessons(known, painter))
         return 0
     if options.step and not sys.stdin.isatty():
@@ -149,7 +151,7 @@ def _run(options: argparse.Namespace, painter: Painter) -> int:
     broken = _mutant(options.without, lesson.rule)
     if not any(paragraph.is_step for paragraph in lesson.paragraphs(broken)):
         raise LessonError(
-            f"{lesson.name} would run no command. Commands are indented lines, such as `servers a b`"
+            f"{lesson.name} has no commands to run. Commands are indented lines, such as `servers a b`"
         )
     if options.page:
         return _film(lesson, broken, painter, options.page)
@@ -165,7 +167,7 @@ def _mutant(name: str | None, own: Rule | None) -> type[Node] | None:
     if name != OWN_RULE:
         return find_mutant(name, own)
     if own is None:
-        raise LessonError("name the rule to break, for example `--without may_commit`")
+        raise LessonError("specify the rule to break, for example `--without may_commit`")
     return own.broken
 
 
@@ -179,7 +181,7 @@ def _choose(name: str, known: Mapping[str, Lesson]) -> Lesson:
         try:
             return parse(name, content.decode("utf-16" if is_utf16 else "utf-8"))
         except UnicodeDecodeError:
-            raise LessonError(f"{name} is no text: a lesson must be a text file in UTF-8") from None
+            raise LessonError(f"{name} is not a text file: a lesson must be UTF-8 text") from None
     topic = closest(name, [*known, *TOPICS], cutoff=0.85)  # a lower cutoff matches "learner" to "leader"
     if topic in TOPICS:
         commands = ", ".join(f"`rusd learn {each}`" for each in TOPICS[topic])
@@ -214,7 +216,7 @@ def _play(
 def _film(lesson: Lesson, broken: type[Node] | None, painter: Painter, path: str) -> int:
     """Write the lesson's animated page, and print only the expectations that fail."""
     _write_page(lesson, broken, path)
-    # The lesson is played again, because a film leaves out the expectations.
+    # The lesson is played again, because a recording omits the expectations.
     failures = [failure for piece in play(lesson, painter, broken) for failure in piece.failures]
     sys.stdout.writelines(painter.bad(f"✗ {failure}") + "\n" for failure in failures)
     sys.stdout.write(f"Open {path} in a browser.\n")
@@ -249,7 +251,7 @@ def _play_freely(prompt: Prompt, broken: type[Node] | None, page: str | None) ->
     filmed = prompt.script
     if page:
         _write_page(parse("game", filmed), broken, page)
-        sys.stdout.write(f"Open {page} in a browser, and load it again to see the game so far.\n\n")
+        sys.stdout.write(f"Open {page} in a browser, and reload it to see the game so far.\n\n")
     sys.stdout.write(prompt.welcome())
     is_typed = sys.stdin.isatty()
     if is_typed:
@@ -275,11 +277,11 @@ def _list_lessons(known: Mapping[str, Lesson], painter: Painter) -> str:
         "  rusd learn figure-8                        play a lesson",
         "  rusd learn figure-8 --step                 wait for a key after each step",
         "  rusd learn figure-8 --without              see what happens without the lesson's rule",
-        "  rusd learn figure-8 --without may_commit   the same for any rule",
-        "  rusd learn figure-8 --page figure-8.html   the same as a film, for a browser",
+        "  rusd learn figure-8 --without may_commit   the same, for any rule",
+        "  rusd learn figure-8 --page figure-8.html   write it as an animated web page",
         "  rusd learn --new                           play freely, at a prompt",
-        "  rusd learn --new --page game.html          the same, with a film of the game",
-        "  rusd learn figure-8 --new                  begin in the middle of the lesson",
+        "  rusd learn --new --page game.html          the same, with an animation",
+        "  rusd learn figure-8 --new                  start in the middle of the lesson",
         "  rusd learn --rules                         list the names for --without",
     ]
     return "".join(f"{line}\n" for line in lines)

@@ -96,8 +96,8 @@ def _correction(phrases: Sequence[Phrase[T]], words: str, kind: str) -> str:
         if any(get_close_matches(word, keywords, n=1, cutoff=0.7) for word in words.split()):
             similar.append(phrase)
     if not similar:
-        return f"`{words}` is no {kind}. Examples of right ones: {_quoted(phrases)}"
-    return f"`{words}` is no {kind}. Write it like {_quoted(similar)}"
+        return f"`{words}` is not a {kind}. Valid examples: {_quoted(phrases)}"
+    return f"`{words}` is not a {kind}. Try something like {_quoted(similar)}"
 
 
 def _quoted(phrases: Sequence[Phrase[T]]) -> str:
@@ -135,9 +135,9 @@ def _same_logs(cluster: Cluster, names: str) -> bool:
 
 CONDITIONS: tuple[Phrase[bool], ...] = (
     Phrase("no server leads", "there is no leader", lambda cluster: not cluster.leaders()),
-    Phrase("SERVER leads", "the server is leader", _leads),
-    Phrase("SERVER leads term NUMBER", "the server is leader of this term", _leads),
-    Phrase("SERVER does not lead", "the server is not leader", lambda *a: not _leads(*a)),
+    Phrase("SERVER leads", "the server is the leader", _leads),
+    Phrase("SERVER leads term NUMBER", "the server is the leader of this term", _leads),
+    Phrase("SERVER does not lead", "the server is not the leader", lambda *a: not _leads(*a)),
     Phrase("SERVER is in term NUMBER", "this is the server's current term", _is_in_term),
     Phrase("SERVER lacks ENTRY", "the log does not contain this entry", lambda *a: not _has(*a)),
     Phrase("SERVER has committed ENTRY", "the server knows that this entry is committed", _has_committed),
@@ -147,9 +147,13 @@ CONDITIONS: tuple[Phrase[bool], ...] = (
         lambda *a: not _has_committed(*a),
     ),
     Phrase("SERVER has ENTRIES", "the log contains these entries, such as 2:x", _has),
-    Phrase("SERVERS have the same log", "the logs of these servers are equal", _same_logs),
+    Phrase("SERVERS have the same log", "these servers have identical logs", _same_logs),
     Phrase("VALUE is committed", "a server has committed this value", Cluster.was_committed),
-    Phrase("VALUE is not committed", "no server has done so", lambda *a: not Cluster.was_committed(*a)),
+    Phrase(
+        "VALUE is not committed",
+        "no server has committed this value",
+        lambda *a: not Cluster.was_committed(*a),
+    ),
     Phrase(
         "SERVER answers VALUE",
         "the latest read on this server returned this value",
@@ -157,15 +161,19 @@ CONDITIONS: tuple[Phrase[bool], ...] = (
     ),
     Phrase(
         "SERVER does not answer",
-        "the latest read on this server has no answer yet",
+        "the latest read on this server hasn't returned yet",
         lambda cluster, name: cluster.server(name).answer is None,
     ),
     Phrase(
         "SERVER refuses",
-        "the server has refused the latest request",
+        "the server rejected the latest request",
         lambda cluster, name: bool(cluster.server(name).refusal),
     ),
-    Phrase("a promise is broken", "a promise of Raft is broken", lambda cluster: cluster.violations > 0),
+    Phrase(
+        "a promise is broken",
+        "one of Raft's safety properties is violated",
+        lambda cluster: cluster.violations > 0,
+    ),
 )
 
 
@@ -183,14 +191,16 @@ def condition(text: str) -> Callable[[Cluster], bool]:
 def _write(cluster: Cluster, value: str, name: str, suffix: str = "") -> None:
     if len(value) > MAX_VALUE_LENGTH or not value.isascii():
         raise StepError(
-            f"a value must be a short word in ASCII: at most {MAX_VALUE_LENGTH} letters, digits or signs"
+            f"a value must be a short ASCII word: at most {MAX_VALUE_LENGTH} letters, digits or symbols"
         )
     cluster.write(value + suffix, name)
 
 
 def _write_as(cluster: Cluster, value: str, request: str, name: str) -> None:
     if not NUMBERED.fullmatch(f"{value}/{request}"):
-        raise StepError("a request is a client's letter and a serial number from 1 to 999, such as p1")
+        raise StepError(
+            "a request must be a client's letter followed by a serial number from 1 to 999, such as p1"
+        )
     _write(cluster, value, name, f"/{request}")
 
 
@@ -206,34 +216,34 @@ def _deliver_rounds(cluster: Cluster, count: str) -> None:
 def _deliver_until(cluster: Cluster, text: str) -> None:
     holds = condition(text)
     if not cluster.deliver(lambda: holds(cluster)):
-        raise StepError(f"it is not true that {text}, even when all messages have arrived")
+        raise StepError(f"it is not true that {text}, even after all messages are delivered")
 
 
 COMMANDS: tuple[Phrase[None], ...] = (
-    Phrase("timeout SERVER", "it has not heard from a leader in time", Cluster.time_out),
-    Phrase("deliver", "messages arrive until there are no more", _deliver),
-    Phrase("deliver NUMBER", "the same for one or more rounds", _deliver_rounds),
-    Phrase("deliver until CONDITION", "the same until, say, `a leads`", _deliver_until),
+    Phrase("timeout SERVER", "its election timeout expires", Cluster.time_out),
+    Phrase("deliver", "messages are delivered until none are left", _deliver),
+    Phrase("deliver NUMBER", "the same, for this many rounds", _deliver_rounds),
+    Phrase("deliver until CONDITION", "the same, until a condition such as `a leads` holds", _deliver_until),
     Phrase("write VALUE to SERVER", "a client writes a new value", _write),
     Phrase("write VALUE as REQUEST to SERVER", "the same; p1 is command 1 of client p", _write_as),
     Phrase("read from SERVER", "a client reads the latest value", Cluster.read),
     Phrase("heartbeat LEADER", "it sends a heartbeat to all followers", Cluster.heartbeat),
-    Phrase("wait", "time passes until a timeout runs out", Cluster.wait),
+    Phrase("wait", "time passes until a timeout expires", Cluster.wait),
     Phrase("crash SERVER", "it stops, and only its disk survives", Cluster.crash),
-    Phrase("restart SERVER", "it starts again, from its disk", Cluster.restart),
-    Phrase("slow SERVER", "its disk finishes no write", Cluster.slow_down),
-    Phrase("sync SERVER", "its disk finishes all writes", Cluster.sync),
+    Phrase("restart SERVER", "it restarts from its disk", Cluster.restart),
+    Phrase("slow SERVER", "its disk stops completing writes", Cluster.slow_down),
+    Phrase("sync SERVER", "its disk completes all pending writes", Cluster.sync),
     Phrase(
         "disconnect SERVERS",
-        "they and the others are cut off from each other",
+        "they are cut off from the other servers",
         lambda cluster, names: cluster.disconnect(names.split()),
     ),
-    Phrase("reconnect", "all servers reach each other again", Cluster.reconnect),
-    Phrase("lose", "all messages on the way are lost", Cluster.lose),
+    Phrase("reconnect", "all servers can reach each other again", Cluster.reconnect),
+    Phrase("lose", "all messages in flight are lost", Cluster.lose),
     Phrase("compact SERVER", "a snapshot replaces its committed entries", Cluster.compact),
     Phrase("add SERVER at LEADER", "it becomes a member", Cluster.add),
     Phrase("remove SERVER at LEADER", "it is no longer a member", Cluster.remove),
-    Phrase("transfer from LEADER to SERVER", "another server is to lead", Cluster.transfer),
+    Phrase("transfer from LEADER to SERVER", "the leader transfers its leadership", Cluster.transfer),
 )
 
 REMEMBER, GO_BACK = "remember", "go back"
@@ -241,8 +251,8 @@ REMEMBER, GO_BACK = "remember", "go back"
 PLAYER_COMMANDS = (
     ("servers SERVERS", "a new cluster starts: `servers a b c`"),
     ("servers SERVERS with PreVote", "the same, with PreVote and CheckQuorum"),
-    (REMEMBER, "keep the current state for `go back`"),
-    (GO_BACK, "return to the state of the last `remember`"),
+    (REMEMBER, "save the current state for `go back`"),
+    (GO_BACK, "return to the state at the last `remember`"),
 )
 """Commands handled by :class:`rusd.teaching.learn.player.Player` itself, because they replace the cluster."""
 
@@ -264,7 +274,7 @@ def start(line: str, node_class: type[Node], recorder: Recorder | None = None) -
         name.isascii() and name.isalnum() and name.islower() and len(name) <= 4 for name in names
     ):
         raise CommandError(
-            "the names of the servers must be short words in small letters, for example `servers a b c`"
+            "server names must be short lowercase words, for example `servers a b c`"
             " or `servers a b c with PreVote`"
         )
     return Cluster(names, node_class, pre_vote=with_pre_vote, recorder=recorder)

@@ -1,6 +1,6 @@
-"""Records a small cluster's history, and checks it against Raft's guarantees ("promises").
+"""Records a small cluster's history, and checks it against Raft's safety properties.
 
-Figure 3 of the paper lists these guarantees.  The lessons, the lab, the course and the tests in
+Figure 3 of the paper lists these properties.  The lessons, the lab, the course and the tests in
 ``tests/raft`` all use the same checks.
 """
 
@@ -16,7 +16,7 @@ KEPT_COMMITS = 5000
 
 
 class SafetyViolation(AssertionError):  # noqa: N818 - as the paper says "safety"
-    """Raised when one of the guarantees in figure 3 of the Raft paper is violated."""
+    """Raised when one of the safety properties in figure 3 of the Raft paper is violated."""
 
 
 class Numbered(Protocol):
@@ -67,12 +67,12 @@ class Facts(Generic[E]):
         if before is not None and known_before is not None and before != known_before:
             return (
                 f"{self._entry(entry)} has different entries before it on different servers: "
-                f"of term {known_before}, and on {self._server(server)} of term {before}"
+                f"one from term {known_before}, and on {self._server(server)} one from term {before}"
             )
         return ""
 
     def commits(self, server: int, entry: E) -> str:
-        """State Machine Safety: the servers commit the same entries."""
+        """Check State Machine Safety: all servers commit the same entry at each index."""
         known = self.committed.setdefault(entry.index, entry)
         if known is entry or known == entry or entry.index in self._contradicted:
             return ""
@@ -97,13 +97,13 @@ class History(Facts[Entry]):
     def observe(self, node: Node) -> None:
         """Check a replica after it has acted.
 
-        Raises :class:`SafetyViolation` if a promise is broken.
+        Raises :class:`SafetyViolation` if a safety property is violated.
         """
         for problem in self.problems(node):
             raise SafetyViolation(problem)
 
     def problems(self, node: Node) -> Iterator[str]:
-        """Check a replica after it has acted, and yield a description of each broken promise."""
+        """Check a replica after it has acted, and yield a description of each violation."""
         yield from self._elections(node)
         yield from self._log_matching(node)
         yield from self._commits(node, node.commit_index - 40)

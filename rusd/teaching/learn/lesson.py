@@ -12,13 +12,13 @@ A script begins with a title and a few lines about its rule::
 Then paragraphs of text alternate with commands, indented in any way, which
 :mod:`rusd.teaching.learn.commands` lists.  ``expect`` checks a condition::
 
-    The election timeout of a runs out first.
+    a's election timeout expires first.
 
         timeout a
         deliver
         expect a leads
 
-The line ``== With the rule ==`` begins the usual end of the lesson, and ``== Without the rule ==`` the end
+The line ``== With the rule ==`` starts the lesson's normal ending, and ``== Without the rule ==`` the ending
 for servers that break the rule.  A script that isn't about a rule omits the four lines after the title.
 """
 
@@ -154,7 +154,7 @@ def _read_header(name: str, lines: Sequence[str]) -> tuple[dict[str, str], int]:
     missing = [word for word in _HEADER if word not in header]
     if header and missing:
         raise LessonError(
-            f"{name}, line {at + 1}: after the title, write a line that begins with `{missing[0]}:`"
+            f"{name}, line {at + 1}: after the title, write a line that starts with `{missing[0]}:`"
         )
     return header, at
 
@@ -163,7 +163,7 @@ def _read_rule(name: str, header: dict[str, str]) -> Rule:
     owner, _, method = header["Method"].partition(".")
     if owner not in _CLASSES or method not in vars(_CLASSES[owner]):
         raise LessonError(
-            f"{name}: rusd.raft has no method {header['Method']}. Write its class and name, such as"
+            f"{name}: rusd.raft has no method {header['Method']}. Specify its class and name, such as"
             " `Replication.may_commit`"
         )
     found = all_mutants().get(header["Mutant"])
@@ -276,7 +276,7 @@ def find_mutant(name: str, own: Rule | None = None) -> type[Node]:
         return by_method[0]
     if by_method:
         names = [each.__name__ for each in by_method]
-        raise LessonError(f"{name} decides several rules. Choose a mutant: {' or '.join(names)}")
+        raise LessonError(f"{name} implements several rules. Choose a mutant: {' or '.join(names)}")
     hint = f"For this lesson, write `--without {own.short_name}`. " if own else ""
     guess = did_you_mean(name, rule_names())
     raise LessonError(f"there is no rule {name}. {hint}`rusd learn --rules` lists all of them{guess}")

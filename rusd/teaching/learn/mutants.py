@@ -30,7 +30,7 @@ class LeadsWithAHungDisk(Node):
 
 
 class CommitsOldTerms(Node):
-    """Breaks §5.4.2: a leader commits entries of earlier terms only together with one of its own term."""
+    """Breaks §5.4.2: a leader commits entries from earlier terms only together with one from its own term."""
 
     def may_commit(self, index: int) -> bool:
         return True
@@ -68,21 +68,21 @@ class AnswersEarly(Node):
 
 
 class ReadsUnconfirmed(Node):
-    """Breaks thesis 6.4, step 3: a leader serves a read only after a majority has answered its heartbeats."""
+    """Breaks thesis 6.4, step 3: a leader serves a read only after a majority replies to its heartbeats."""
 
     def is_confirmed_leader(self) -> bool:
         return True
 
 
 class ReadsTooSoon(Node):
-    """Breaks thesis 6.4, step 1: a new leader first commits an entry of its own term, then serves reads."""
+    """Breaks thesis 6.4, step 1: a new leader commits an entry from its own term before serving reads."""
 
     def may_serve_reads(self) -> bool:
         return True
 
 
 class ChangesAtAnyTime(Node):
-    """Breaks thesis 4.1: two changes never overlap, and a new leader first commits an entry of its term."""
+    """Breaks thesis 4.1: two changes never overlap, and a new leader first commits an entry in its term."""
 
     def may_change_configuration(self) -> bool:
         return True
@@ -152,7 +152,7 @@ class AcceptsProposalsDuringTransfers(Node):
 
 
 class TransfersTooEarly(Node):
-    """Breaks thesis 3.10, step 2: the leader first sends the target all entries that it lacks."""
+    """Breaks thesis 3.10, step 2: the leader first sends the target all entries that it is missing."""
 
     def _hand_over_if_ready(self, target: int) -> None:
         self.send(Message(type=MessageType.TIMEOUT_NOW, from_=self.id, to=target, term=self.term))
@@ -255,7 +255,7 @@ class HeartbeatsCommit(Node):
 
 
 class KeepsTheConfiguration(Node):
-    """Breaks thesis 4.1: if a configuration's entry is deleted, the previous configuration returns."""
+    """Breaks thesis 4.1: if a configuration's entry is deleted, the previous configuration is restored."""
 
     def delete_from(self, index: int) -> None:
         configurations = list(self._configurations)
@@ -264,7 +264,7 @@ class KeepsTheConfiguration(Node):
 
 
 class CountsOldHeartbeats(Node):
-    """Breaks thesis 6.4, step 3: only heartbeats sent after a read has arrived can confirm this read."""
+    """Breaks thesis 6.4, step 3: only heartbeats sent after a read arrives can confirm that read."""
 
     def on_heartbeat_response(self, message: Message) -> None:
         super().on_heartbeat_response(message)

@@ -17,10 +17,10 @@ from rusd.teaching.learn.picture import INDENT, WIDTH, draw
 from rusd.teaching.learn.terminal import TEXT_WIDTH, Painter, wrap
 
 LEGEND = (
-    "The pictures show the log of each server. 2:x is an entry of term 2 with the value x, and the number"
-    " above it is its position in the log. [2:x] means that the server knows that this entry is committed. ·"
-    " is the blank entry with which a leader begins its term. The column `vote` names the candidate that the"
-    " server has voted for in its current term. A server that is down is shown with what it knew last."
+    "The diagrams show each server's log. 2:x is an entry from term 2 with the value x, and the number"
+    " above it is its position in the log. [2:x] means that the server knows this entry is committed. ·"
+    " is the blank entry that a leader appends at the start of its term. The `vote` column shows who the"
+    " server voted for in its current term. A server that is down is shown in its last known state."
 )
 
 
@@ -70,7 +70,7 @@ class Player:
             self.cluster = commands.start(line, self._node_class, self._recorder)
             self.lines.append(line)
         elif self.cluster is None:
-            raise StepError("there are no servers yet: begin with `servers a b c`")
+            raise StepError("there are no servers yet: start with `servers a b c`")
         elif line == commands.REMEMBER:
             self._remembered = tuple(self.lines)
         elif line == commands.GO_BACK:

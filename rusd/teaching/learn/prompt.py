@@ -18,20 +18,17 @@ from rusd.teaching.learn.terminal import Painter, wrap
 
 FIRST_SERVERS = "servers a b c"
 FIRST_STEPS = (
-    "Three servers wait for a leader. `timeout a` starts an election, and `deliver` lets the messages arrive."
+    "Three servers are waiting for a leader. `timeout a` starts an election, and `deliver` delivers the"
+    " messages."
 )
-AFTER_LESSON = (
-    "The commands of the lesson have run, up to the point where its rule matters. Now it is your turn."
-)
-HELP = (
-    "`help` lists all commands, `undo` takes the last one back, `save FILE` keeps the game, and `quit` ends."
-)
+AFTER_LESSON = "The lesson's commands have run, up to the point where its rule matters. Now it is your turn."
+HELP = "`help` lists all commands, `undo` undoes the last one, `save FILE` saves the game, and `quit` exits."
 OWN_COMMANDS = (
-    ("undo", "take back the last command"),
+    ("undo", "undo the last command"),
     ("save FILE", "write the game as a lesson"),
     ("help", "list the commands"),
     ("help conditions", "list the conditions for `deliver until`, and for `expect` in lessons"),
-    ("quit", "end"),
+    ("quit", "exit"),
 )
 
 
@@ -95,15 +92,15 @@ class Prompt:
     def _save(self, name: str) -> str:
         """Save the game, and return the message to print.  Only overwrites files that this game wrote."""
         if not name:
-            return "Name the file, for example `save game.txt`."
+            return "Specify a file, for example `save game.txt`."
         try:
             path = Path(name).expanduser()
             with path.open("w" if path in self._saved else "x", encoding="utf-8") as file:
                 file.write(self.script)
         except FileExistsError:
-            return f"{name} exists already. Choose another name."
+            return f"{name} already exists. Choose another name."
         except (OSError, ValueError, RuntimeError) as error:  # the last two for a null byte, and for ~nobody
-            return f"The game is not saved: {error}"
+            return f"The game was not saved: {error}"
         self._saved.add(path)
         without = "" if self._node_class is Node else " --without"
         return f"Saved. You can add your own text to it. `rusd learn {quote(str(path))}{without}` plays it."
@@ -111,9 +108,9 @@ class Prompt:
     def _undo(self) -> str:
         *before, undone = self._player.lines
         if not before:
-            return _text(["There is no command to take back."])
+            return _text(["There is no command to undo."])
         self._player.replay(before)
-        return self._show([f"`{undone}` is taken back."])
+        return self._show([f"Undid `{undone}`."])
 
     def _show(self, report: Sequence[str]) -> str:
         cluster = self._player.cluster
@@ -121,7 +118,7 @@ class Prompt:
         lines = [*report, *([""] if report else []), *self._player.picture()]
         waiting = show(cluster.on_the_way(), self._painter)
         if waiting:
-            lines += [INDENT + self._painter.faint("on the way:"), *(INDENT + line for line in waiting)]
+            lines += [INDENT + self._painter.faint("in flight:"), *(INDENT + line for line in waiting)]
         return _text(lines)
 
 

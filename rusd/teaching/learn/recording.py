@@ -180,7 +180,7 @@ class _Film:
         for request in list(self._requests):
             server = request.server
             if server.node is None:
-                self._end(request, "unknown", "the server has crashed")
+                self._end(request, "unknown", "the server crashed")
             elif not request.is_write and server.answer is not None:
                 self._end(request, "ok", server.answer)
             elif request.is_write and request.position not in server.proposals:
@@ -192,7 +192,7 @@ class _Film:
         self._emit({"kind": "call", "id": request.number, "outcome": outcome, "answer": answer})
 
     def _show_violations(self, cluster: Cluster, reports: Sequence[Report]) -> None:
-        """Show broken promises immediately, instead of at the end of the command."""
+        """Show safety violations immediately, instead of at the end of the command."""
         if cluster.violations > self._violations:
             self._violations = cluster.violations
             for report in reports:
@@ -205,7 +205,7 @@ class _Film:
         """Show which links are cut and which disks are slow, if that has changed."""
         servers = list(cluster.servers.values())
         away = [each.name for each in servers if each.name in cluster.disconnected]
-        faults = {f"slow {each.name}": f"the disk of {each.name} hangs" for each in servers if each.is_slow}
+        faults = {f"slow {each.name}": f"{each.name}'s disk hangs" for each in servers if each.is_slow}
         if away:
             verb = "is" if len(away) == 1 else "are"
             faults[f"cut {away}"] = f"{wording.listed(away)} {verb} cut off from the others"

@@ -52,7 +52,7 @@ class Painter:
         return self._paint("32", text)
 
     def bad(self, text: str) -> str:
-        """Return ``text`` in bold red, for a broken promise or a failed expectation."""
+        """Return ``text`` in bold red, for a safety violation or a failed expectation."""
         return self._paint("1;31", text)
 
     def term(self, term: int, text: str, *, strong: bool) -> str:

@@ -4,7 +4,7 @@ The page is a single self-contained file, so it also works from disk.  It is wri
 modules, which :func:`page` embeds.  Read them in this order:
 
 * ``model.js`` and ``log.js``: the state of the cluster, and how events change it
-* ``history.js`` and ``player.js``: going back in time
+* ``history.js`` and ``player.js``: rewinding and playback
 * ``words.js``: events as sentences
 * ``app.js``: starts the page, and draws its parts: ``cluster.js`` (with ``messages.js``), ``logs.js``,
   ``timeline.js``, ``events.js``, ``trace.js``, ``keys.js``, ``curves.js``, ``details.js`` and ``controls.js``

@@ -1,4 +1,4 @@
-// Starts the page: takes a recording or connects to a lab, and draws each part when it has changed.
+// Starts the page: loads a recording or connects to a lab, and redraws each part when it changes.
 
 import { Cluster, Legend } from "./cluster.js";
 import { Answer, Controls } from "./controls.js";
@@ -21,16 +21,16 @@ const NO_LIMIT = { maxEvents: Infinity, maxChapters: Infinity, maxLines: Infinit
 class App {
   constructor(recording, lab) {
     this.lab = lab;
-    this.labState = {}; // the latest answer to GET state
-    this.problem = ""; // why the lab can't be reached, or has refused a command
-    this.leavesOut = false; // whether the latest events of the lab are not complete
+    this.labState = {}; // the latest response to GET state
+    this.problem = ""; // why the lab can't be reached, or why it rejected a command
+    this.leavesOut = false; // whether the lab's latest batch omitted events
     this.selection = {}; // { member, event, call }
     this.settings = {
       level: recording.source === "chaos" ? MAIN : MESSAGES,
       tab: "events",
       entry: { key: "greeting", value: "hello", member: "" }, // what the page writes and reads, and where
     };
-    this.request = null; // the latest write or read of this page, see controls.js
+    this.request = null; // this page's latest write or read, see controls.js
     this.layer = null; // the canvas with the messages, see cluster.js
     this.layout = null;
     this.parts = [];
@@ -44,7 +44,7 @@ class App {
     const stops = ["lesson", "course"].includes(recording.source) ? pauses(recording.events) : [];
     this.player = new Player(this.history, { isLive: Boolean(this.lab), stops });
     const has = (kind) => Boolean(this.lab) || recording.events.some((event) => event.kind === kind);
-    this.has = { logs: has("log"), messages: has("send") }; // a chaos run may only know its calls and faults
+    this.has = { logs: has("log"), messages: has("send") }; // a chaos run may have only calls and faults
     this.has.progress = Boolean(this.lab) || recording.events.some((event) => event.progress);
     this.player.onEvent = (event, state) => this.layer?.passed(event, state);
     const without = recording.without ? ", without a rule" : "";
@@ -52,13 +52,13 @@ class App {
     this.changed();
   }
 
-  /** The parts of the page are drawn again with the next frame. */
+  /** Redraw all parts of the page in the next frame. */
   changed() {
     for (const part of this.parts) part.isStale = true;
   }
 
   select(selection) {
-    if (selection.member) this.selection.event = undefined; // there is room for the details of only one
+    if (selection.member) this.selection.event = undefined; // the details panel has room for only one
     if (selection.event?.kind === "send") this.selection.member = undefined;
     Object.assign(this.selection, selection);
     if ("call" in selection) this.settings.tab = "trace";
@@ -153,7 +153,7 @@ class App {
     this.changed();
   }
 
-  /** Take a message of the lab. */
+  /** Handle a batch of events from the lab. */
   receive(batch) {
     const { recording, events, reset, now, speed, skipped } = batch;
     this.leavesOut = skipped > 0;
@@ -173,7 +173,7 @@ class App {
 
   // -- drawing -------------------------------------------------------------------
 
-  /** Draw a component into an element when something has changed, but at most every `every` ms. */
+  /** Draw a component into an element whenever something changes, but at most once per `every` ms. */
   mount(id, component, every = 0) {
     const element = document.getElementById(id);
     this.parts.push({ element, component, every, drawn: -Infinity, version: -1, isStale: true });
@@ -206,7 +206,7 @@ class App {
   }
 }
 
-/** The times of the paragraphs of a lesson, or of the steps of a story of the course. */
+/** The times of a lesson's paragraphs, or of the steps in a trace from the course. */
 function pauses(events) {
   return [...new Set(events.filter((event) => event.kind === "note" && event.level === "info").map((note) => note.at))];
 }
@@ -214,7 +214,7 @@ function pauses(events) {
 function Header({ app }) {
   const { recording } = app.history;
   const kind = {
-    lab: "live", lesson: "a lesson on Raft", course: "a run of your Raft", simulation: "a simulated run", chaos: "a chaos run",
+    lab: "live", lesson: "a Raft lesson", course: "a run of your Raft", simulation: "a simulated run", chaos: "a chaos run",
   }[recording.source];
   const broken = app.labState.rules?.find((each) => each.breaks === app.labState.broken_rule);
   const without = recording.without ?? (broken && (recording.rules?.[broken.rule]?.title ?? broken.text));
@@ -227,15 +227,15 @@ function Header({ app }) {
     ${app.lab && html`<${Answer} app=${app} />`}`;
 }
 
-/** The logs, or the curves if the recording has no logs. */
+/** The logs, or the charts if the recording has no logs. */
 function Below({ app }) {
-  if (!app.has.logs && app.history.recording.source === "course") return null; // a story has no calls to draw
+  if (!app.has.logs && app.history.recording.source === "course") return null; // a trace has no calls to draw
   return app.has.logs ? html`<${Logs} app=${app} />` : html`<${Curves} app=${app} />`;
 }
 
 function Caption({ app }) {
   const { caption } = app.player.state;
-  // In a lab, the list of events moves on too fast to read what has gone wrong.
+  // In a lab, the event list scrolls too fast to read what went wrong.
   const wrong = app.lab && app.history.wrongs.findLast((note) => note.at <= app.player.time);
   if (wrong && wrong !== app.settings.dismissed && !(caption?.at > wrong.at)) {
     const name = wrong.member ? nameOf(app.player.state, wrong.member) : "";
@@ -253,7 +253,7 @@ function Caption({ app }) {
   const waits = !app.runs && app.player.stops.length > 0 && app.player.time < app.player.end;
   return html`
     <p aria-live="polite">${caption.text}</p>
-    ${waits && html`<button onClick=${() => app.togglePlay()}>Go on</button>`}`;
+    ${waits && html`<button onClick=${() => app.togglePlay()}>Continue</button>`}`;
 }
 
 /** What the page says to screen readers when the leader changes. */

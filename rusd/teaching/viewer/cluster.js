@@ -6,11 +6,11 @@ import { blamed, highestTerm, isCandidate, isCut, nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
 import { LEGEND, shapeOf } from "./shapes.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
-import { leaderLines } from "./words.js";
+import { leaderLines, messageText, typeText } from "./words.js";
 
 const CROWN = "M-9 5L-11-5L-5.5-1L0-8L5.5-1L11-5L9 5z";
 
-/** The ring.  `app.layer` is drawn anew with each frame by the loop in app.js. */
+/** The ring.  `app.layer` is redrawn in every frame by the loop in app.js. */
 export function Cluster({ app }) {
   const { state } = app.player;
   const stage = useRef();
@@ -114,7 +114,7 @@ function Member({ app, state, member, layout }) {
     </g>`;
 }
 
-/** The votes of a candidate, each on the side of the member from which it has come. */
+/** A candidate's votes, each on the side that faces the member it came from. */
 function Votes({ state, member, layout }) {
   const here = layout.at.get(member.id);
   return [...layout.at].map(([id, there]) => {
@@ -142,12 +142,12 @@ function roleText(state, member) {
   return member.role;
 }
 
-/** A member in words, for those who don't see the picture. */
+/** A description of a member, for screen readers. */
 function memberText(state, member) {
   const parts = [`${member.name} term ${member.term} ${roleText(state, member)}`];
   if (member.vote) parts.push(`voted for ${nameOf(state, member.vote)}`);
   parts.push(`committed up to entry ${member.commit}`);
-  if (blamed(state).member === member.id) parts.push("has broken the promise");
+  if (blamed(state).member === member.id) parts.push("has broken the rule");
   return parts.join(", ");
 }
 
@@ -155,14 +155,14 @@ function Tip({ state, hovered: { message, x, y }, layout }) {
   const side = x > layout.width / 2 ? "left" : "right";
   return html`
     <div class="tip ${side}" style="left: ${x}px; top: ${y}px">
-      <b>${nameOf(state, message.from)} → ${nameOf(state, message.to)}</b> ${message.type}, term ${message.term}
-      ${message.text && html`<br />${message.text}`}
+      <b>${nameOf(state, message.from)} → ${nameOf(state, message.to)}</b> ${typeText(message.type)}, term ${message.term}
+      ${message.text && html`<br />${messageText(message)}`}
     </div>`;
 }
 
 export function Legend() {
   return html`
-    <ul class="legend" aria-label="Types of messages">
+    <ul class="legend" aria-label="Message types">
       ${LEGEND.map(([message, text]) => {
         const { outline, isFilled, mark, sign } = shapeOf(message);
         return html`

@@ -1,4 +1,4 @@
-// What one can do to a live lab as a whole.
+// The controls that affect a live lab as a whole.
 
 import { nameOf } from "./model.js";
 import { html } from "./vendor/preact.js";
@@ -6,7 +6,7 @@ import { html } from "./vendor/preact.js";
 const LOADS = [0, 1, 10, 100, 1000];
 const LOSSES = [0, 0.05, 0.1, 0.25, 0.5];
 
-/** Write, read, load, lost messages, and rules that can be switched off. */
+/** The controls for writing, reading, load, message loss, and switching off a rule. */
 export function Controls({ app }) {
   const { labState } = app;
   const { entry } = app.settings;
@@ -54,7 +54,7 @@ export function Controls({ app }) {
     </div>`;
 }
 
-/** The answer to the latest write or read of this page.  If it takes long, it comes with the events. */
+/** The response to this page's latest write or read.  A slow response arrives as an event instead. */
 export function Answer({ app }) {
   const { request } = app;
   if (!request) return html`<p class="answer" role="status"></p>`;
@@ -67,6 +67,6 @@ export function Answer({ app }) {
   return html`
     <p class="answer" role="status">
       <span class="muted">${request.text} at ${where}: </span>
-      <b class=${outcome && outcome !== "ok" ? "problem" : ""}>${outcome ? answer : "no answer yet"}</b>
+      <b class=${outcome && outcome !== "ok" ? "problem" : ""}>${outcome ? answer : "no response yet"}</b>
     </p>`;
 }

@@ -1,4 +1,4 @@
-// How much was written in each second, and how long calls took.  For runs of minutes with thousands of calls.
+// Charts of throughput and latency, for runs that last minutes and have thousands of calls.
 
 import uPlot from "./vendor/uplot.js";
 import { html, useEffect, useRef } from "./vendor/preact.js";
@@ -34,17 +34,17 @@ export function Curves({ app }) {
       ${hasCalls && !app.lab && html`
         <${Chart} app=${app} title="Calls per second" seconds=${table.second}
           series=${[
-            ["answered", "--ok", [], table.ok],
-            ["refused", "--fault", [7, 4], table.failed],
+            ["succeeded", "--ok", [], table.ok],
+            ["failed", "--fault", [7, 4], table.failed],
             ["unknown", "--muted", [2, 3], table.unknown],
           ]} />`}
       ${hasCalls && html`
-        <${Chart} app=${app} title="Time until the answer, in ms" seconds=${table.second}
-          series=${[["median", "--ok", [], table.median], ["slowest of 100", "--muted", [7, 4], table.slowest]]} />`}
+        <${Chart} app=${app} title="Latency in ms" seconds=${table.second}
+          series=${[["median", "--ok", [], table.median], ["99th percentile", "--muted", [7, 4], table.slowest]]} />`}
     </div>`;
 }
 
-/** One chart.  `series` are `[name, colour, dashes, values]`.  A click goes to that time. */
+/** One chart.  `series` are `[name, colour, dashes, values]`.  Clicking it jumps to that time. */
 function Chart({ app, title, seconds, series }) {
   const box = useRef();
   const plot = useRef();
@@ -87,7 +87,7 @@ function settings(app, series, read, width) {
   };
 }
 
-/** The times in which something was broken, behind the curves. */
+/** Shade the periods with active faults, behind the curves. */
 function drawFaults({ ctx, bbox, valToPos }, history, colour) {
   ctx.save();
   ctx.fillStyle = colour;

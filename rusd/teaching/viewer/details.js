@@ -1,14 +1,15 @@
-// What is known about the chosen member and the chosen message, and what can be done to them in a live lab.
+// The details of the selected member and message, and the actions that a live lab offers for them.
 
 import { isCut, leaders, nameOf } from "./model.js";
 import { html } from "./vendor/preact.js";
+import { typeText } from "./words.js";
 
-/** The names of the paper for the types of messages. */
+/** The paper's names for the message types. */
 const PAPER = {
   "vote request": "RequestVote",
-  vote: "RequestVote, the reply",
+  vote: "RequestVote reply",
   append: "AppendEntries",
-  "append answer": "AppendEntries, the reply",
+  "append answer": "AppendEntries reply",
   snapshot: "InstallSnapshot",
 };
 
@@ -18,8 +19,8 @@ export function Details({ app }) {
   const message = app.selection.event?.kind === "send" && app.selection.event;
   if (!member && !message) {
     return app.lab && html`
-      <p class="muted">Choose a member to kill it, cut it off or let it time out.
-        Stop time and choose a message to read it or drop it.</p>`;
+      <p class="muted">Select a member to kill it, cut it off or make it time out.
+        Stop time and select a message to inspect it or drop it.</p>`;
   }
   return html`
     ${member && html`<${Member} app=${app} state=${state} member=${member} />`}
@@ -35,8 +36,8 @@ function Member({ app, state, member }) {
     ["log", `${member.log.last} ${member.log.last === 1 ? "entry" : "entries"}${behind > 0 ? `, ${behind} behind` : ""}; ${member.durable} on disk`],
     ["commitIndex", member.commit],
     ["lastApplied", member.applied],
-    ["Follows", member.leader ? (member.leader === member.id ? "leads itself" : nameOf(state, member.leader)) : "knows of no leader"],
-    ...(member.client_url ? [["For clients", html`<code>${member.client_url}</code>`]] : []),
+    ["Leader", member.leader ? (member.leader === member.id ? "itself" : nameOf(state, member.leader)) : "unknown"],
+    ...(member.client_url ? [["Client URL", html`<code>${member.client_url}</code>`]] : []),
   ];
   const progress = Object.entries(member.progress);
   return html`
@@ -68,13 +69,13 @@ function Actions({ app, member, state }) {
   return html`
     <div class="actions">
       ${member.state === "down"
-        ? html`<button onClick=${act("restart")}>Start again</button>`
+        ? html`<button onClick=${act("restart")}>Restart</button>`
         : html`<button onClick=${act("kill")}>Kill</button>`}
-      ${member.state === "paused" && html`<button onClick=${act("resume")}>Let it go on</button>`}
+      ${member.state === "paused" && html`<button onClick=${act("resume")}>Resume</button>`}
       ${member.state === "up" && html`
         <button onClick=${act("pause")}>Pause</button>
         ${member.role !== "leader" && html`
-          <button onClick=${act("timeout")} title="It starts an election now, as in figure 2">Time out</button>
+          <button onClick=${act("timeout")} title="Start an election now, as in figure 2">Time out</button>
           ${!app.history.recording.program && html`<button onClick=${act("move_leader")}>Make it leader</button>`}`}`}
       ${isAlone
         ? html`<button onClick=${act("heal", {})}>Heal all links</button>`
@@ -97,11 +98,11 @@ function Actions({ app, member, state }) {
 
 function Message({ app, state, message }) {
   const isOnItsWay = state.messages.has(message.id);
-  const fate = isOnItsWay ? "on its way" : state.time < message.at ? "not sent yet" : message.lost ? "lost" : "arrived";
+  const fate = isOnItsWay ? "in flight" : state.time < message.at ? "not sent yet" : message.lost ? "lost" : "arrived";
   return html`
     <section class="details" aria-label="The message">
       <header>
-        <h2>${message.name ?? PAPER[message.type] ?? message.type}</h2>
+        <h2>${message.name ?? PAPER[message.type] ?? typeText(message.type)}</h2>
         <span class="muted">${nameOf(state, message.from)} → ${nameOf(state, message.to)}, ${fate}</span>
         <button class="plain close" aria-label="Close" onClick=${() => app.select({ event: undefined })}>×</button>
       </header>

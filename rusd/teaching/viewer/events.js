@@ -1,4 +1,4 @@
-// What has happened, in words, with the rule that explains it.
+// The event list: a sentence for each event, with the rule that explains it.
 
 import { html } from "./vendor/preact.js";
 import { ALL, MAIN, MESSAGES, describe, grouped, timeText } from "./words.js";
@@ -19,7 +19,7 @@ export function Events({ app }) {
       </select>
       <${OnTheWay} app=${app} />
       ${app.leavesOut && player.follows && level > MAIN && html`
-        <p class="muted">There is so much to do that some messages are not shown.</p>`}
+        <p class="muted">The cluster is so busy that some messages are not shown.</p>`}
       ${lines.length === 0 && html`<p class="muted">Nothing has happened yet.</p>`}
       <ol>
         ${lines.map((line) => html`
@@ -29,7 +29,7 @@ export function Events({ app }) {
     </div>`;
 }
 
-/** The messages on their way while time stands still: for the keyboard, and for screen readers. */
+/** Lists the messages in flight while time is stopped, for keyboard and screen reader users. */
 function OnTheWay({ app }) {
   const { state } = app.player;
   const messages = [...state.messages.values()].filter((message) => message.text);
@@ -37,7 +37,7 @@ function OnTheWay({ app }) {
   const single = messages.flatMap((message) => describe(state, message));
   const lines = app.lab ? single : grouped(single, state.members.size); // in a lab, each one can be dropped
   return html`
-    <h3>On the way</h3>
+    <h3>In flight</h3>
     <ul>
       ${lines.slice(0, MAX_ON_THE_WAY).map((line) => html`
         <li key=${line.event.id} class=${app.selection.event === line.event ? "selected" : ""}>
@@ -46,7 +46,7 @@ function OnTheWay({ app }) {
           </button>
         </li>`)}
     </ul>
-    <h3>Until now</h3>`;
+    <h3>So far</h3>`;
 }
 
 function Line({ app, line, isSelected }) {
@@ -68,7 +68,7 @@ function Line({ app, line, isSelected }) {
     </li>`;
 }
 
-/** A rule of Raft: what it says, where to read about it, and the method that decides it. */
+/** A rule of Raft: what it says, where to read about it, and the method that implements it. */
 export function Rule({ app, rule }) {
   const place = `${rule.file}${rule.line ? `:${rule.line}` : ""}`;
   const code = `code/${rule.file}#L${rule.line}`;

@@ -1,10 +1,10 @@
-// Where members stand, and the paths of the messages between them.  All lengths are in CSS pixels.
+// The positions of the members, and the paths of the messages between them.  All lengths are in CSS pixels.
 
 const GAP = 13; // between a member's circle and a message that leaves it or arrives
 
 /**
- * Place members on an ellipse, the first at the top, so that they fill the room: `{ radius, at, centre }`, with
- * `at` as a Map from id to `{ x, y }`.  If they are crowded, there is no room for all texts.
+ * Place members on an ellipse, the first at the top, so that they fill the space.  Returns `{ radius, at, centre }`, with
+ * `at` as a Map from id to `{ x, y }`.  If they are crowded, there isn't room for all labels.
  */
 export function arrange(ids, width, height) {
   const radius = Math.max(26, Math.min(40, width * 0.084, height * 0.105));
@@ -22,8 +22,8 @@ export function arrange(ids, width, height) {
 }
 
 /**
- * The path of messages from one member to another, a slight curve.  There and back are two paths, so that
- * messages that meet don't hide each other.
+ * The path of messages from one member to another, a slight curve.  Each direction has its own path, so that
+ * messages don't hide each other when they pass.
  */
 export function route({ at, radius }, from, to) {
   const start = at.get(from);
@@ -37,7 +37,7 @@ export function route({ at, radius }, from, to) {
   return { start, middle, end, first: margin, last: 1 - margin };
 }
 
-/** The point of a route after `part` (0 to 1) of the way. */
+/** The point that is `part` (0 to 1) of the way along a route. */
 export function pointOn({ start, middle, end, first, last }, part) {
   const t = first + (last - first) * part;
   const along = (axis) =>

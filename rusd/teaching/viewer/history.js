@@ -1,9 +1,9 @@
 // All events since the start, as far as memory allows, and the state at any time.
 //
-// The events are divided into chapters.  Each one begins with a copy of the state (a checkpoint), so the state
-// at any time is found by applying the events of one chapter at most.  When there are too many events, the
-// oldest chapters lose theirs and keep only the checkpoint: going back that far shows a picture every second or
-// so instead of every step.  When there are too many checkpoints, every second of the oldest ones goes, too.
+// The events are divided into chapters.  Each one starts with a copy of the state (a checkpoint), so finding the
+// state at any time takes at most one chapter's events.  When there are too many events, the oldest chapters drop
+// theirs and keep only the checkpoint: rewinding that far shows a state every second or so instead of every step.
+// When there are too many checkpoints, every other one of the oldest is dropped too.
 
 import { apply, copyState, leaders, newState } from "./model.js";
 import { ALL, MAIN, describe } from "./words.js";
@@ -24,13 +24,13 @@ export class History {
     this.chapters = [{ checkpoint: copyState(this.head), start: 0, events: [] }];
     this.eventCount = 0;
     this.end = 0; // the latest time that is known, in ms
-    this.lines = [[], [], []]; // what happened in words, by level
+    this.lines = [[], [], []]; // the lines of the event list, by level
     this.reigns = []; // { member, term, from, to }, with `to` undefined while it lasts
     this.faults = []; // { id, text, from, to }
-    this.wrongs = []; // broken promises
-    this.calls = []; // the latest calls of clients, merged with their answers
+    this.wrongs = []; // the notes that report violations
+    this.calls = []; // the latest client calls, merged with their responses
     this.rate = new Rates();
-    this._sent = new Map(); // messages on their way, to note when they arrive
+    this._sent = new Map(); // messages in flight, to record when they arrive
     this._called = new Map();
     this._lastLine = 0;
     this._commit = 0; // the highest commit index so far
@@ -41,13 +41,13 @@ export class History {
   }
 
   /**
-   * Add events, which are in the order of their times.  `areNews` is false for events that only describe the
+   * Add events, which must be in chronological order.  `areNews` is false for events that only describe the
    * state that a page finds when it connects.
    */
   append(events, areNews = true) {
     if (this.eventCount === 0 && events.length > 0) this.chapters[0].start = events[0].at;
     for (const event of events) {
-      event.at = Math.max(event.at, this.end); // a message of the lab may be merged from several moments
+      event.at = Math.max(event.at, this.end); // the lab may have merged events from several moments
       this.end = event.at;
       let chapter = this.chapters.at(-1);
       if (chapter.events.length >= CHAPTER_EVENTS) {
@@ -65,7 +65,7 @@ export class History {
     this._forget();
   }
 
-  /** Keep what the timeline, the curves and the moving messages need to know about the whole time. */
+  /** Record what the timeline, the charts and the message animation need to know about the whole run. */
   _note(event) {
     switch (event.kind) {
       case "send":
@@ -80,7 +80,7 @@ export class History {
       }
       case "member":
         if (event.state === "down" && [...this.head.members.values()].every(({ state }) => state === "down")) {
-          this._commit = 0; // a new cluster may begin, with empty logs
+          this._commit = 0; // a new cluster may start, with empty logs
         }
         if (event.commit > this._commit) {
           if (this._commit > 0) this.rate.addCommitted(event.at, event.commit - this._commit);
@@ -178,14 +178,14 @@ export class History {
     return cursor;
   }
 
-  /** The events between two times, both inclusive, as far as they are not forgotten. */
+  /** The events between two times, both inclusive, except those that were dropped. */
   between(from, to) {
     return this.chapters
       .filter((chapter) => chapter.start <= to && chapter.events.at(-1)?.at >= from)
       .flatMap((chapter) => chapter.events.filter((event) => event.at >= from && event.at <= to));
   }
 
-  /** The time of the next event after `time` at which something is to be seen, or undefined. */
+  /** The time of the next visible event after `time`, or undefined. */
   nextStep(time) {
     for (let at = this._chapterAt(time); at < this.chapters.length; at++) {
       const event = this.chapters[at].events.find((each) => each.at > time && isStep(each));
@@ -194,7 +194,7 @@ export class History {
     return undefined;
   }
 
-  /** The time of the last event before `time` at which something is to be seen, or undefined. */
+  /** The time of the last visible event before `time`, or undefined. */
   previousStep(time) {
     for (let at = this._chapterAt(time); at >= 0; at--) {
       const event = this.chapters[at].events.findLast((each) => each.at < time && isStep(each));
@@ -254,7 +254,7 @@ export class Cursor {
       if (this._position < events.length || !next || next.start > time) break;
       this._chapter = next;
       this._position = 0;
-      if (events.length === 0) this.state = copyState(next.checkpoint); // the events in between are forgotten
+      if (events.length === 0) this.state = copyState(next.checkpoint); // the events in between were dropped
     }
     this.state.time = time;
   }
@@ -289,7 +289,7 @@ export class Rates {
     const bucket = this._at(to);
     bucket[outcome] += 1;
     if (outcome !== "ok") return;
-    // A fair sample: each of the n times so far is kept with the same probability.
+    // Reservoir sampling: each of the n times so far is kept with the same probability.
     const { times } = bucket;
     if (times.length < this.maxSamples) times.push(to - from);
     else {

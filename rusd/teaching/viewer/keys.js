@@ -10,7 +10,7 @@ export function Keys({ app }) {
   const [found, setFound] = useState({ keys: [], watches: [] });
   useEffect(() => {
     let timer;
-    let isWanted = true; // the prefix or the tab may change while a request is on its way
+    let isWanted = true; // the prefix or the tab may change while a request is in flight
     const read = async () => {
       const answer = await app.lab.get(`keys?prefix=${encodeURIComponent(prefix)}`)
         .catch((error) => ({ error: error.message }));
@@ -27,7 +27,7 @@ export function Keys({ app }) {
   const { keys = [], watches = [], error } = found;
   return html`
     <div class="keys">
-      <label>Keys that begin with <input value=${prefix} onInput=${(event) => setPrefix(event.target.value)} /></label>
+      <label>Keys that start with <input value=${prefix} onInput=${(event) => setPrefix(event.target.value)} /></label>
       ${error && html`<p class="problem">${error}</p>`}
       ${keys.length === 0 ? html`<p class="muted">There are no such keys.</p>` : html`
         <table>

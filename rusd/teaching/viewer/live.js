@@ -21,7 +21,7 @@ export class Lab {
     return this._answer(await fetch(path, { headers: this._headers }));
   }
 
-  /** Send a command, such as `kill` with `{ member: 1 }`.  Throws an Error with the lab's own words. */
+  /** Send a command, such as `kill` with `{ member: 1 }`.  Throws an Error with the lab's error message. */
   async send(command, body = {}) {
     const headers = { ...this._headers, "Content-Type": "application/json" };
     return this._answer(await fetch(command, { method: "POST", headers, body: JSON.stringify(body) }));
@@ -29,14 +29,14 @@ export class Lab {
 
   async _answer(response) {
     const answer = await response.json().catch(() => ({}));
-    if (!response.ok) throw new Error(answer.error ?? `the lab has answered ${response.status}`);
+    if (!response.ok) throw new Error(answer.error ?? `the lab responded with status ${response.status}`);
     return answer;
   }
 
   /**
-   * Call `onBatch` with each message of the stream of events, for ever.  `onState` gets true when the lab can
-   * be reached, and false when not.  The first connection begins with the lab's past, so that a page that is
-   * loaded again keeps its history.
+   * Call `onBatch` with each message in the event stream, forever.  `onState` gets true when the lab can be
+   * reached, and false when it can't.  The first connection starts with the lab's past events, so that a
+   * reloaded page keeps its history.
    */
   async listen(onBatch, onState) {
     let path = "events?from=start";
@@ -47,7 +47,7 @@ export class Lab {
         path = "events";
         onState(true);
         for await (const text of messages(response.body)) onBatch(JSON.parse(text));
-        onState(false, "The lab has ended the connection.");
+        onState(false, "The lab closed the connection.");
       } catch (error) {
         onState(false, error.message);
       }
@@ -56,7 +56,7 @@ export class Lab {
   }
 }
 
-/** The data of server-sent events.  EventSource can't send the token. */
+/** Yield the data of each server-sent event.  This replaces EventSource, which can't send the token. */
 export async function* messages(body) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";

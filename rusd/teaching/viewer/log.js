@@ -4,10 +4,10 @@
 export const KEPT_ENTRIES = 1000;
 
 /**
- * A part of a log, which never changes: `replaceFrom` returns another one.
+ * An immutable part of a log: `replaceFrom` returns a new one.
  *
- * Appending is cheap although earlier logs are kept for going back in time.  They share one array, of which each
- * log sees only its own part, and only the newest of them may append to it.
+ * Appending is cheap although earlier logs are kept for rewinding.  They share one array.  Each log sees only
+ * its own part, and only the newest log may append to the array.
  */
 export class Log {
   /** Entries are `[term, text, kind?]`.  The first one has the index `first`; a snapshot covers all up to `base`. */

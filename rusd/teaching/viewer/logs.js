@@ -4,7 +4,7 @@ import { blamed, leaders } from "./model.js";
 import { termStyle } from "./palette.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 
-const FAST = 30; // entries per second of real time from which single entries can't be read any more
+const FAST = 30; // entries per second of real time, above which individual entries are unreadable
 const SLOW = 8;
 const FEWEST = 8; // columns, even if the logs are shorter
 const NARROW = 54; // px, the width of a column with a short text
@@ -31,7 +31,7 @@ export function Logs({ app }) {
   const progress = width >= 560 && app.has.progress && (leaders(state)[0]?.progress ?? {});
   const room = width - label - (progress ? 2 * PROGRESS : 0);
   const blame = blamed(state);
-  // A blamed entry is brought into sight, until the reader turns the pages.
+  // Keep a blamed entry in view, until the reader pages through the logs.
   const isHidden = wantedBack === null && blame.index < choose(members, last, last, room).first;
   const back = isHidden ? last - blame.index : wantedBack < last ? (wantedBack ?? 0) : 0; // logs are shorter in the past
   const shown = choose(members, last - back, last, room);
@@ -85,8 +85,8 @@ function columnWidth(members, index) {
 }
 
 /**
- * Whether the logs grow too fast for single entries.  `speed` is what is known from the last second.  While time
- * stands still, everything can be read, also after a jump to another time.
+ * Whether the logs grow too fast to show individual entries.  `speed` holds the previous measurement.  While time
+ * is stopped, the entries are always shown, even after a jump to another time.
  */
 function measure(speed, last, runs) {
   const real = performance.now();
@@ -122,7 +122,7 @@ function Cells({ app, members, first, columns, label, progress }) {
         <tr>
           <th scope="col" style="width: ${label}px"><span class="unseen">Member</span></th>
           ${beliefs.map((name) => html`
-            <th key=${name} scope="col" style="width: ${PROGRESS}px" title="${name} of the leader for this member">${name}</th>`)}
+            <th key=${name} scope="col" style="width: ${PROGRESS}px" title="The leader's ${name} for this member">${name}</th>`)}
           ${indexes.map((index, place) => html`
             <th key=${index} scope="col" class=${index === blame.index ? "blamed" : ""} style="width: ${columns[place]}px">${index}</th>`)}
         </tr>
@@ -162,7 +162,7 @@ function Entry({ member, index, blame }) {
     : "memory";
   const isGuilty = member.id === blame.member;
   const mark = index !== blame.index ? "" : term === blame.term ? "blamed" : isGuilty ? "rival" : "";
-  const meaning = { blank: "blank entry of a new leader", members: `members: ${text}` }[kind] ?? text;
+  const meaning = { blank: "a new leader's blank entry", members: `members: ${text}` }[kind] ?? text;
   const title = `Entry ${index}, term ${term}: ${meaning} (${MEANINGS[progress]})`;
   return html`
     <i class="entry term ${progress} ${kind} ${mark}" style=${termStyle(term)} title=${title}>
@@ -170,7 +170,7 @@ function Entry({ member, index, blame }) {
     </i>`;
 }
 
-/** What fits into a box.  Its tooltip has the rest. */
+/** The text that fits in a box.  Its tooltip has the rest. */
 function shortText([, text, kind]) {
   if (kind === "blank") return "•";
   return kind === "system" ? "sys" : text.replace(/^([+-])member(?=\d)/, "$1");
@@ -183,7 +183,7 @@ const MEANINGS = {
   "committed applied": "committed and applied",
 };
 
-/** The newest entries as bars, when there are too many to read them. */
+/** The newest entries as bars, when there are too many to read. */
 function Bars({ members, last }) {
   const first = Math.max(0, last - BAR_ENTRIES);
   const place = (index) => `${(100 * Math.max(0, index - first)) / BAR_ENTRIES}%`;
@@ -201,11 +201,11 @@ function Bars({ members, last }) {
           </div>
           <span>${member.log.last.toLocaleString("en")}</span>
         </div>`)}
-      <p class="muted">The newest ${BAR_ENTRIES.toLocaleString("en")} places of the logs. Single entries appear when there are fewer writes, or time runs slower.</p>
+      <p class="muted">The newest ${BAR_ENTRIES.toLocaleString("en")} log positions. Individual entries appear when there are fewer writes, or time runs more slowly.</p>
     </div>`;
 }
 
-/** The parts of a log that are of one term, as `{ term, from, to }`: from is exclusive, to inclusive. */
+/** The runs of entries with the same term, as `{ term, from, to }`: from is exclusive, to inclusive. */
 function stretches({ log }) {
   const found = [];
   for (let index = log.first; index <= log.last; index++) {

@@ -1,4 +1,4 @@
-// Draws what moves: messages on their way, the traffic on the links, and the election timeouts that run out.
+// Draws what moves: messages in flight, the traffic on the links, and the election timers.
 //
 // This is a canvas, because it changes with each frame.  The members and their links are SVG (cluster.js).
 
@@ -8,7 +8,7 @@ import { shapeOf } from "./shapes.js";
 
 const MAX_DRAWN = 90; // more messages than this can't be told apart
 const SHORTEST_FLIGHT = 140; // ms of real time; faster messages are only seen as traffic on the link
-const USUAL_FLIGHT = 50; // ms of the cluster's time, for messages of which nothing is known yet
+const USUAL_FLIGHT = 50; // ms of the cluster's time, for messages whose arrival time is not known yet
 const FADING = 500; // ms of real time until the traffic of a link fades
 
 const outlines = new Map();
@@ -22,12 +22,12 @@ export class MessageLayer {
     this.canvas = canvas;
     this.context = canvas.getContext("2d");
     this.traffic = new Map(); // "1>2" → { from, to, heat, term }
-    this.drawn = []; // { message, x, y }, for pointers
+    this.drawn = []; // { message, x, y }, for hit testing
     this.colours = {};
     this.isCalm = matchMedia("(prefers-reduced-motion: reduce)").matches;
   }
 
-  /** Take the colours from the style sheet again, after a change between light and dark. */
+  /** Reread the colours from the style sheet, after a switch between light and dark mode. */
   readColours() {
     const style = getComputedStyle(this.canvas);
     const read = (name) => style.getPropertyValue(name).trim();
@@ -116,7 +116,7 @@ export class MessageLayer {
       let part = Math.min(1, (state.time - message.at) / flight);
       let opacity = 1;
       if (message.lost) {
-        opacity = Math.min(1, 3 * (1 - part)); // it does not arrive, but that is only seen in the end
+        opacity = Math.min(1, 3 * (1 - part)); // a lost message fades out only near the end
         part *= 0.6;
       }
       const point = pointOn(path, part);

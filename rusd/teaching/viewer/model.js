@@ -1,7 +1,7 @@
 // The state of the cluster at one moment, and how events change it.
 //
-// Members and logs are replaced and never changed, so a copy of the state is cheap: it shares them.  This is
-// what makes going back in time possible (see history.js).  Nothing here touches the page.
+// Members and logs are replaced, never modified, so a copy of the state is cheap: it shares them.  This is
+// what makes rewinding possible (see history.js).  Nothing here touches the page.
 
 import { Log } from "./log.js";
 
@@ -12,10 +12,10 @@ export function newState(members = []) {
   const state = {
     time: 0,
     members: new Map(), // id → member
-    messages: new Map(), // id → the event "send" of each message on its way
+    messages: new Map(), // id → the "send" event of each message in flight
     cut: new Set(), // "1>2" for each link that is cut
-    faults: new Map(), // id → the event that began it
-    calls: new Map(), // id → each client's request that has no answer yet
+    faults: new Map(), // id → the event that started it
+    calls: new Map(), // id → each client request that has no response yet
     caption: null, // the latest note that explains something
   };
   for (const member of members) addMember(state, member.id, member);
@@ -46,7 +46,7 @@ function addMember(state, id, { name, client_url }) {
     commit: 0,
     applied: 0,
     durable: 0,
-    timeout: null, // { from, length }: the election timeout that runs now
+    timeout: null, // { from, length }: the running election timeout
     votes: null, // of a candidate: id → whether this member voted for it
     progress: {}, // of a leader: id → [nextIndex, matchIndex]
     log: new Log(),
@@ -55,7 +55,7 @@ function addMember(state, id, { name, client_url }) {
   return member;
 }
 
-/** Change `state` as one event says. */
+/** Apply one event to `state`. */
 export function apply(state, event) {
   state.time = Math.max(state.time, event.at);
   changes[event.kind]?.(state, event);
@@ -132,20 +132,20 @@ function limit(map) {
   if (map.size > MAX_PENDING) map.delete(map.keys().next().value);
 }
 
-// -- questions about a state -----------------------------------------------------------------------
+// -- queries on a state ----------------------------------------------------------------------------
 
 export function isCandidate(member) {
   return member.role === "candidate" || member.role === "pre-candidate";
 }
 
-/** All members that believe to be the leader.  Only the one with the highest term can be right. */
+/** All members that believe they are the leader.  Only the one with the highest term can be right. */
 export function leaders(state) {
   return [...state.members.values()]
     .filter((member) => member.role === "leader" && member.state !== "down")
     .sort((one, other) => other.term - one.term);
 }
 
-/** The member and the entry that the caption blames for a broken promise: `{ member, index, term, label }`. */
+/** The member and the entry that the caption blames for a violation: `{ member, index, term, label }`. */
 export function blamed(state) {
   return state.caption?.blames ?? {};
 }
@@ -158,7 +158,7 @@ export function nameOf(state, id) {
   return state.members.get(id)?.name ?? `member ${id}`;
 }
 
-/** Whether nothing can get from one member to another, in either direction. */
+/** Whether the link between two members is cut in at least one direction. */
 export function isCut(state, one, other) {
   return state.cut.has(`${one}>${other}`) || state.cut.has(`${other}>${one}`);
 }

@@ -6,7 +6,7 @@ export function hueOf(term) {
   return HUES[(term + HUES.length - 1) % HUES.length];
 }
 
-/** For the attribute `style` of an element of the class `term`; style.css makes the colours of it. */
+/** The `style` attribute for an element with the class `term`.  style.css derives the colours from it. */
 export function termStyle(term) {
   return `--hue: ${hueOf(term)}; --chroma: ${term ? 1 : 0}`;
 }

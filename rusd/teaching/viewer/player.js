@@ -1,24 +1,24 @@
-// Which time the page shows, and how it moves on: playing a recording, following a live lab, or back in time.
+// Which time the page shows, and how it advances: playing a recording, following a live lab, or rewinding.
 
 const LIVE_DELAY = 120; // ms of real time that the page stays behind a lab, so that events arrive before they are due
-const CATCH_UP = 0.08; // the part of an error in the clock that each frame corrects
+const CATCH_UP = 0.08; // the fraction of the clock's error that each frame corrects
 
 export class Player {
   /**
-   * `history` can grow while it is played.  `isLive` is whether a lab is behind it.  `stops` are times at which
+   * `history` can grow while it is played.  `isLive` is whether it comes from a running lab.  `stops` are times at which
    * playing stops, in ascending order, because there is something to read.
    */
   constructor(history, { isLive = false, stops = [] } = {}) {
     this.history = history;
     this.isLive = isLive;
     this.stops = stops;
-    this.follows = isLive; // whether the page shows the present of a lab
+    this.follows = isLive; // whether the page shows a lab's current state
     this.isPlaying = isLive;
     this.speed = 1; // ms of the cluster's time for each ms of real time
-    this.clock = { now: 0, speed: 1, received: 0 }; // what the lab has said last
+    this.clock = { now: 0, speed: 1, received: 0 }; // the latest values from the lab
     this.time = history.start;
     this.cursor = history.cursorAt(this.time);
-    this.version = 0; // grows with each change of what is to be seen
+    this.version = 0; // incremented on each visible change
     this.onEvent = () => {}; // called for each event that passes while time moves forward
   }
 
@@ -30,7 +30,7 @@ export class Player {
     return Math.max(this.history.end, this.clock.now);
   }
 
-  /** Take over the lab's clock.  `real` is the time of performance.now(). */
+  /** Synchronize with the lab's clock.  `real` is the time of performance.now(). */
   setClock(now, speed, real) {
     this.clock = { now, speed, received: real };
     if (this.follows && speed > 0) this.speed = speed;
@@ -66,7 +66,7 @@ export class Player {
 
   _move(time) {
     this.time = Math.min(time, this.end);
-    // Also if the time is the same, because members can be killed and keys written while it stands still.
+    // Do this even if the time is unchanged, because members can be killed and keys written while it is stopped.
     this.cursor.advance(this.time, (event, state) => {
       this.version += 1;
       this.onEvent(event, state);

@@ -1,4 +1,4 @@
-// The time from the start until now: who led, what was broken, and a handle to go back.
+// The timeline from the start until now: the leaders, the faults, and a handle for rewinding.
 
 import { nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
@@ -31,7 +31,7 @@ export function Timeline({ app }) {
         </div>
         ${history.wrongs.map((note) => html`
           <button key=${note.at} class="wrong" style="left: ${place(note.at)}" title=${note.text}
-            aria-label="Broken promise at ${timeText(note.at)}: ${note.text}"
+            aria-label="Violation at ${timeText(note.at)}: ${note.text}"
             onClick=${() => app.seek(note.at)}>!</button>`)}
         <input type="range" min=${start} max=${end} step="any" value=${player.time} aria-label="Time"
           aria-valuetext=${text} onInput=${(event) => app.seek(Number(event.target.value))} />
@@ -41,7 +41,7 @@ export function Timeline({ app }) {
     </div>`;
 }
 
-/** Play, stop and step.  At the present of a live lab, they steer the lab's time; else only what is shown. */
+/** Play, stop and step.  When the page follows a live lab, these control the lab's clock, and otherwise only playback. */
 function Transport({ app }) {
   const { player } = app;
   const runs = app.runs;
@@ -54,7 +54,7 @@ function Transport({ app }) {
         aria-label=${runs ? "Stop" : "Play"}>
         <${Icon} d=${runs ? "M8 5v14M16 5v14" : "M7 4l13 8-13 8z"} />
       </button>
-      <button onClick=${() => app.step(1)} title="One step on (→; Shift+→ for the next main event)" aria-label="One step on">
+      <button onClick=${() => app.step(1)} title="One step forward (→; Shift+→ for the next main event)" aria-label="One step forward">
         <${Icon} d="M18 5v14M6 6l8 6-8 6z" />
       </button>
       <select aria-label="Speed" title="Speed" value=${String(app.speed)}

@@ -1,11 +1,11 @@
-// One write on its way: request, log, disk, majority, applied, answer.
+// The progress of one write: request, log, disk, majority, applied, response.
 
 import { nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
 import { html } from "./vendor/preact.js";
 import { durationText, listed } from "./words.js";
 
-const AFTERWARDS = 3000; // ms after the answer in which the other members learn of the commit
+const AFTERWARDS = 3000; // ms after the response in which the other members learn of the commit
 const MAX_CALLS = 12;
 
 /**
@@ -16,7 +16,7 @@ export function follow(history, call, now = Infinity) {
   const { index, from, to = history.end } = call;
   const events = history.between(from, to + AFTERWARDS);
   const termIn = (event) => event.kind === "log" && event.entries[index - event.from]?.[0];
-  // Leaders of different terms may use the same index.  A write that has succeeded is the entry that stayed.
+  // Leaders of different terms may use the same index.  A write that succeeded is the entry that stayed.
   const terms = events.filter((event) => event.member === call.member && event.at <= to).map(termIn).filter(Boolean);
   const term = terms.at(call.outcome === "ok" ? -1 : 0) ?? 0;
   const members = new Map([...history.head.members.keys()].map((id) => [id, {}]));
@@ -41,7 +41,7 @@ export function Trace({ app }) {
   const { history, player } = app;
   const calls = history.calls
     .filter((call) => call.index && call.from <= player.time)
-    .filter((call) => call.client !== "load" || call.to <= player.time) // its newest write never has an answer
+    .filter((call) => call.client !== "load" || call.to <= player.time) // its newest write never has a response
     .reverse()
     .filter((call, place) => place < MAX_CALLS || call.id === app.selection.call);
   if (calls.length === 0) {
@@ -84,10 +84,10 @@ function Journey({ history, call, now }) {
     committed && [committed[1].commit, `${name(committed[0])} knows that it is committed. It can't be lost any more.`],
     applied && [Math.min(applied[1].applied, call.outcome === "ok" ? call.to : Infinity), `${name(applied[0])} applies it to its keys.`],
     ...byTime("deleted").map(([id, times]) => [times.deleted, `${name(id)} no longer has it in its log.`]),
-    isAnswered && [call.to, `The client has its answer: ${call.answer ?? call.outcome}.`],
+    isAnswered && [call.to, `The client receives the response: ${call.answer ?? call.outcome}.`],
   ].filter(Boolean).sort((one, other) => one[0] - other[0]);
   const awaited =
-    committed ? `${name(call.member)} applies it and answers`
+    committed ? `${name(call.member)} applies it and responds`
     : seen.length > 0 && byTime("deleted").length === seen.length ? "its request times out"
     : durable.length >= majority ? "the leader knows that it is committed"
     : `a majority has it on disk: ${durable.length} of ${majority} so far`;
@@ -107,7 +107,7 @@ function Journey({ history, call, now }) {
     </div>`;
 }
 
-/** The entry's life at one member, in the style of the logs: in memory, on disk, committed. */
+/** The entry's phases on one member, in the style of the logs: in memory, on disk, committed. */
 function Stretches({ times, term, begin, end }) {
   const place = (at) => (100 * (at - begin)) / (end - begin);
   const last = times.deleted ?? end;

@@ -1,4 +1,4 @@
-// Events in words.  No DOM.
+// Describes events in words.  No DOM.
 
 import { highestTerm, isCandidate, leaders, nameOf } from "./model.js";
 
@@ -64,9 +64,9 @@ const sentences = {
     }
     const lines = [];
     if (deleted.length) lines.push(line(MAIN, who, `deletes ${entriesText(deleted)}`));
-    // After a restart, `base` only says where the shown part of the log begins.
+    // After a restart, `base` only says where the shown part of the log starts.
     if (event.base > old.log.base && old.state !== "down") {
-      lines.push(line(MAIN, who, `replaces its entries up to ${event.base} by a snapshot`));
+      lines.push(line(MAIN, who, `replaces its entries up to ${event.base} with a snapshot`));
     }
     const added = event.entries.slice(Math.max(0, old.log.last + 1 - event.from));
     if (added.length) lines.push(line(ALL, who, `adds ${entriesText(added)} to its log`));
@@ -78,26 +78,26 @@ const sentences = {
     const hasNoNews = !event.text || (event.text === event.type && !event.type.endsWith("vote"));
     const isQuiet = QUIET_TYPES.has(event.type) || hasNoNews || event.routine;
     const level = isQuiet ? ALL : MESSAGES;
-    return [line(level, who, event.text || event.type)];
+    return [line(level, who, messageText(event))];
   },
 
   drop(state, event, line) {
     const message = state.messages.get(event.id);
     if (!message) return [];
     const who = [nameOf(state, message.from), nameOf(state, message.to)];
-    return [line(ALL, who, `lost: ${message.text || message.type}`, { tone: "fault" })];
+    return [line(ALL, who, `lost: ${messageText(message)}`, { tone: "fault" })];
   },
 
   fault(state, event, line) {
     const fault = event.ended ? state.faults.get(event.id) : event;
     if (!fault) return [];
     const text = fault.text || fault.name;
-    return [line(MAIN, [], event.ended ? `over: ${text}` : text, { tone: event.ended ? undefined : "fault" })];
+    return [line(MAIN, [], event.ended ? `ended: ${text}` : text, { tone: event.ended ? undefined : "fault" })];
   },
 
   call(state, event, line) {
     const begun = state.calls.get(event.id);
-    if (begun && !event.outcome) return []; // it only has its place in the log now
+    if (begun && !event.outcome) return []; // this event only reports its log index
     const call = { ...begun, ...event };
     const isNamed = call.client && !/^[\d[]/.test(call.client); // and not only an address
     const who = [isNamed ? call.client : "client", ...(call.member ? [nameOf(state, call.member)] : [])];
@@ -112,11 +112,21 @@ const sentences = {
   },
 };
 
+/** The display name of a message type.  Recordings store a reply's type as, for example, "append answer". */
+export function typeText(type) {
+  return type.replace(/ answer$/, " reply");
+}
+
+/** A message's description, or its type if it has none. */
+export function messageText({ text, type }) {
+  return text && text !== type ? text : typeText(type);
+}
+
 function stateText(old, event) {
   if (event.state === "down") return "stops; only its disk survives";
   if (event.state === "paused") return "is paused";
   if (old.state === "down" && old.term === 0 && event.role) return "starts";
-  return old.state === "paused" ? "goes on" : "starts again, from its disk";
+  return old.state === "paused" ? "resumes" : "restarts from its disk";
 }
 
 function roleLine(old, event, who, line) {
@@ -133,7 +143,7 @@ function roleLine(old, event, who, line) {
   }
   if (old.role === "leader") return line(MAIN, who, `steps down in term ${term}`);
   if (event.gives_up) {
-    return line(MAIN, who, `gives up term ${term}: a majority has refused (figure 2 keeps it a candidate)`);
+    return line(MAIN, who, `gives up term ${term}: a majority rejected it (figure 2 keeps it a candidate)`);
   }
   return line(isCandidate(old) ? MESSAGES : ALL, who, `is a follower in term ${term}`);
 }
@@ -152,7 +162,7 @@ export function leaderLines(state) {
 
 function answerText(call) {
   const answer = call.answer && call.answer !== call.outcome ? `: ${call.answer}` : "";
-  const outcome = { ok: "done", failed: "refused", unknown: "no answer, so the outcome is unknown" }[call.outcome];
+  const outcome = { ok: "done", failed: "failed", unknown: "no response, so the outcome is unknown" }[call.outcome];
   return `${call.text ?? call.method}: ${outcome}${answer}`;
 }
 
@@ -167,9 +177,9 @@ function entriesText(entries) {
 }
 
 /**
- * Join lines about messages that say the same: `b → a` and `b → c` become `b → a, c`.
+ * Merge lines about messages with the same text: `b → a` and `b → c` become `b → a, c`.
  *
- * `count` is the number of members: a message to all of them but the sender is one to `all others`.
+ * `count` is the number of members: a message to all of them except the sender is shown as going to `all others`.
  */
 export function grouped(lines, count = Infinity) {
   const groups = [];

@@ -80,7 +80,7 @@ def test_a_refused_vote_names_its_reason_and_rule() -> None:
             watched.recorder.sent(answer, due=20.0)
     first, second = [event for event in watched.events if event.get("type") == "vote"]
     assert (first["text"], first["rule"], first["due"]) == ("vote", "vote-once", 20.0)
-    assert (second["text"], second["refused"]) == ("no vote: has voted for s2", True)
+    assert (second["text"], second["refused"]) == ("no vote: already voted for s2", True)
 
 
 def test_messages_on_their_way_belong_to_the_present() -> None:

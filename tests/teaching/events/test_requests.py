@@ -50,4 +50,4 @@ def test_an_answer_is_described() -> None:
     header = rpc_pb2.ResponseHeader(revision=7)
     assert describe_answer(rpc_pb2.PutResponse(header=header)) == "revision 7"
     assert describe_answer(rpc_pb2.RangeResponse(header=header)) == "no such key"
-    assert describe_answer(rpc_pb2.TxnResponse(header=header)) == "the condition was not true"
+    assert describe_answer(rpc_pb2.TxnResponse(header=header)) == "the condition was false"

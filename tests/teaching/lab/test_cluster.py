@@ -152,7 +152,7 @@ async def test_a_dropped_append_is_missed_until_the_leader_sends_it_again(autoju
         assert append["fields"]["entries"] == f"[{leader['term']}:b=2]"
         assert leader["progress"][str(append["to"])] == [last + 2, last]
         lab.drop_message(append["id"])
-        with pytest.raises(ValueError, match="is not on its way"):
+        with pytest.raises(ValueError, match="is not in flight"):
             lab.drop_message(append["id"])
         lab.speed(1)
         await page.until(lambda: page.logs[append["to"]][-1][1] == "b=2")
@@ -172,7 +172,7 @@ async def test_a_member_that_is_made_to_time_out_starts_an_election(autojump_clo
         await lab.kill(follower)
         with pytest.raises(ValueError, match=f"member{follower} is not running"):
             lab.timeout(follower)
-        with pytest.raises(ValueError, match=f"member{follower} does not serve clients"):
+        with pytest.raises(ValueError, match=f"member{follower} is not serving clients"):
             await lab.get("a", member=follower)
 
 
@@ -263,7 +263,7 @@ async def test_impossible_commands_are_refused(autojump_clock) -> None:
         for command, problem in (
             (lambda: lab.pause(4), r"no member 4: the members are 1 to 3"),
             (lambda: lab.resume(1), r"member1 is not paused"),
-            (lambda: lab.restart(1), r"member1 is running already"),
+            (lambda: lab.restart(1), r"member1 is already running"),
             (lambda: lab.drop(2.0), r"between 0 and 1"),
             (lambda: lab.speed(-1.0), r"between 0 .* and 1"),
             (lambda: lab.load(5000.0), r"between 0 and 1000"),
@@ -279,7 +279,7 @@ async def test_no_member_is_started_twice_while_a_new_cluster_begins(autojump_cl
         nursery.start_soon(lab.rule)
         while lab.members[0].is_running:
             await trio.lowlevel.checkpoint()
-        with pytest.raises(ValueError, match="a new cluster is starting, and member1 with it"):
+        with pytest.raises(ValueError, match="a new cluster is starting, including member1"):
             lab.restart(1)
         await page.until(lambda: page.of_kind("note"))
         assert not page.of_kind("note", level="wrong")

@@ -114,7 +114,7 @@ def test_wrong_commands_are_explained(lab: Running) -> None:
     assert lab.api("/kill", {"member": 9}) == (400, "there is no member 9: the members are 1 to 3")
     assert lab.api("/cut", {}) == (400, "the argument 'from' is missing")
     assert "POST /kill" in lab.api("/destroy", {})[1]
-    assert lab.api("/rule", {"breaks": "\ud800"})[1].startswith("there is no rule ?; there are: ")
+    assert lab.api("/rule", {"breaks": "\ud800"})[1].startswith("there is no rule ?; the rules are: ")
     assert lab.api("/speed", {"factor": 10**400}) == (400, f"factor must be a finite number: {10**400}")
 
 
@@ -130,5 +130,5 @@ def test_a_client_port_that_is_taken_is_named(capsys: pytest.CaptureFixture[str]
         assert main(["--client-port", str(port)]) == 1
     assert capsys.readouterr().err == (
         f"Error: member1 can't listen on port {port}: Address already in use."
-        " Choose another --client-port, or leave it out.\n"
+        " Choose another --client-port, or omit it.\n"
     )

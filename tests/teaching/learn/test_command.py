@@ -186,7 +186,7 @@ def _read_until(terminal: int, text: bytes) -> bytes:
 def test_the_prompt_shows_what_is_on_the_way() -> None:
     prompt = Prompt(Node, PLAIN)
     assert "a → b c  vote request for term 1" in prompt.run("timeout a")
-    assert "on the way" not in prompt.run("deliver")
+    assert "in flight" not in prompt.run("deliver")
 
 
 def test_the_prompt_takes_commands_back() -> None:
@@ -212,13 +212,13 @@ def test_the_prompt_goes_back_to_a_remembered_state() -> None:
     before = prompt.run("remember")
     prompt.run("deliver")
     assert prompt.run("go back") == before
-    assert "`timeout a` is taken back" in prompt.run("undo")
+    assert "Undid `timeout a`" in prompt.run("undo")
 
 
 @pytest.mark.parametrize(
     ("line", "answer"),
     [
-        ("write x", "Write it like `write x to c`"),
+        ("write x", "Try something like `write x to c`"),
         ("write 123456789 to a", "at most 8"),
         ("deliver until a leeds", "`c leads`"),
         ("crash z", "the servers are a, b and c"),
@@ -272,7 +272,7 @@ def test_saving_a_game_replaces_no_other_file(tmp_path: Path) -> None:
     file = tmp_path / "mine.txt"
     file.write_text("mine")
     prompt = Prompt(Node, PLAIN)
-    assert "exists already" in " ".join(prompt.run(f"save {file}").split())
+    assert "already exists" in " ".join(prompt.run(f"save {file}").split())
     assert file.read_text() == "mine"
     assert "not saved" in prompt.run(f"save {tmp_path}/missing/game.txt")
     assert "`save game.txt`" in prompt.run("save")
@@ -337,10 +337,10 @@ def test_a_lesson_runs_however_it_is_indented_and_saved(
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        ("", "would run no command"),
-        ("Only text.\n", "would run no command"),
+        ("", "has no commands to run"),
+        ("Only text.\n", "has no commands to run"),
         ("    servers a a\n", "line 8: each server needs its own name"),
-        ("Text.\n== Without the rule ==\n\n    servers a\n", "would run no command"),
+        ("Text.\n== Without the rule ==\n\n    servers a\n", "has no commands to run"),
         ("servers a\ntimeout a\n", "line 8: `servers a` is a command, so indent it"),
         ("    servers a\n\nText.\nexpect a leads\n", "line 11: `expect a leads` is a command, so indent it"),
     ],

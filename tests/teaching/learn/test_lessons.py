@@ -81,15 +81,15 @@ def test_a_script_is_text_and_steps() -> None:
         ("", "line 1: the first line must be the title"),
         (
             "A title\n\nRule: A rule.\n\nText",
-            "line 5: after the title, write a line that begins with `So",
+            "line 5: after the title, write a line that starts with `So",
         ),
         (HEADER.replace("may_commit", "may_comit"), "no method Replication.may_comit"),
         (HEADER.replace("CommitsOldTerms", "Commits"), "no class Commits"),
         (
             HEADER + "Text.\n\n    servers a\n    crush a\n",
-            "line 11: `crush a` is no command. Write it like `crash",
+            "line 11: `crush a` is not a command. Try something like `crash",
         ),
-        (HEADER + "    expect a leeds\n", "line 8: `a leeds` is no condition"),
+        (HEADER + "    expect a leeds\n", "line 8: `a leeds` is not a condition"),
         (HEADER + "    servers A\n", "for example `servers a b c`"),
         (HEADER + "== Without ==\n", "line 8: write `== With the rule ==` or `== Without the rule ==`"),
     ],

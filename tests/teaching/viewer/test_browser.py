@@ -63,7 +63,7 @@ def test_the_logs_show_which_entries_are_committed(opened: Page) -> None:
     logs.get_by_title("Entry 2, term 1: x (committed and applied)").wait_for()
     logs.get_by_title("Entry 3, term 1: y (only in memory)").wait_for()
     seek(opened, 90)
-    logs.get_by_title("Entry 3, term 2: blank entry of a new leader (only in memory)").first.wait_for()
+    logs.get_by_title("Entry 3, term 2: a new leader's blank entry (only in memory)").first.wait_for()
     assert logs.get_by_title("Entry 3, term 1: y").count() == 0
 
 
@@ -87,7 +87,7 @@ def test_a_write_is_explained_step_by_step(opened: Page) -> None:
         "A majority has it on disk: b and a.",
         "b knows that it is committed. It can't be lost any more.",
         "b applies it to its keys.",
-        "The client has its answer: ok.",
+        "The client receives the response: ok.",
     ]
 
 
@@ -127,11 +127,11 @@ def test_a_write_that_has_no_answer_yet_says_what_it_waits_for(opened: Page) -> 
     for time, text in (
         (33, "a majority has it on disk: 1 of 2 so far"),
         (38, "the leader knows that it is committed"),
-        (40, "b applies it and answers"),
+        (40, "b applies it and responds"),
     ):
         seek(opened, time)
         opened.get_by_text(f"The client waits until {text}.").wait_for()
-        assert opened.get_by_text("The client has its answer").count() == 0
+        assert opened.get_by_text("The client receives the response").count() == 0
 
 
 def test_the_keyboard_jumps_between_the_main_events(opened: Page) -> None:

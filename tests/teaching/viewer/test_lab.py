@@ -114,7 +114,7 @@ def test_a_page_that_is_loaded_again_keeps_its_history(tab: Page, lab: Lab) -> N
     tab.get_by_role("region", name=follower).get_by_role("columnheader", name="matchIndex").wait_for()
     tab.reload()
     tab.get_by_label("Which events").select_option(label="Main events")
-    tab.get_by_text(f"{follower} is made to time out").wait_for()
+    tab.get_by_text(f"{follower} is forced to time out").wait_for()
 
 
 def test_the_page_stops_asking_for_keys_that_it_no_longer_shows(tab: Page, lab: Lab) -> None:

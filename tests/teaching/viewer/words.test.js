@@ -3,7 +3,7 @@ import { test } from "node:test";
 
 import { History } from "../../../rusd/teaching/viewer/history.js";
 import { follow } from "../../../rusd/teaching/viewer/trace.js";
-import { ALL, MAIN, MESSAGES, grouped, leaderLines, timeText } from "../../../rusd/teaching/viewer/words.js";
+import { ALL, MAIN, MESSAGES, grouped, leaderLines, messageText, timeText } from "../../../rusd/teaching/viewer/words.js";
 import { recording } from "./recording.js";
 
 const history = new History(recording);
@@ -19,7 +19,7 @@ test("the main events tell the story", () => {
     "b is cut off",
     "c starts an election for term 2",
     "c becomes leader of term 2",
-    "over: b is cut off",
+    "ended: b is cut off",
     "b steps down in term 2",
     "b deletes 1:y",
   ]);
@@ -50,6 +50,11 @@ test("a leader of an earlier term is not named as one of the newest", () => {
   assert.deepEqual(leaderLines(history.cursorAt(65).state), ["no leader", "b still leads term 1"]);
   assert.deepEqual(leaderLines(history.cursorAt(75).state), ["c leads", "b still leads term 1"]);
   assert.deepEqual(leaderLines(history.cursorAt(95).state), ["c leads"]);
+});
+
+test("the stored type of a reply is displayed as a reply", () => {
+  assert.equal(messageText({ type: "append answer", text: "append answer" }), "append reply");
+  assert.equal(messageText({ type: "append answer", text: "accepted up to 1:x" }), "accepted up to 1:x");
 });
 
 test("times are short", () => {
