@@ -77,7 +77,7 @@ class RecordedMember:
 
 
 @attrs.frozen
-class _OnTheWay:
+class _InFlight:
     message: Message | None  # None if it isn't a rusd.raft message
     event: Event
 
@@ -109,7 +109,7 @@ class Recorder:
         self._wording = Wording(name, self.label)
         self._texts: dict[int, tuple[Entry, list[Any]]] = {}
         self._members: dict[int, RecordedMember] = {}  # by Raft id
-        self._on_the_way: dict[int, _OnTheWay] = {}
+        self._in_flight: dict[int, _InFlight] = {}
         self._requests: dict[tuple[int, int], Message] = {}  # the latest one, by receiver and sender
         self._last_id = 0
         self.is_on = True
@@ -278,7 +278,7 @@ class Recorder:
             event["entries"] = [message.entries[0].index, message.entries[-1].index]
         if due is not None:
             event["due"] = due
-        self._on_the_way[self._last_id] = _OnTheWay(message, event)
+        self._in_flight[self._last_id] = _InFlight(message, event)
         self._emit(event)
         return self._last_id
 
@@ -310,13 +310,13 @@ class Recorder:
             }
             if due is not None:
                 event["due"] = due
-            self._on_the_way[self._last_id] = _OnTheWay(None, event)
+            self._in_flight[self._last_id] = _InFlight(None, event)
             self._emit(event)
         return self._last_id
 
     def arrived(self, message_id: int) -> None:
         """Record that a message has arrived.  Call this before the receiver handles it."""
-        sent = self._on_the_way.pop(message_id, None)
+        sent = self._in_flight.pop(message_id, None)
         if sent is not None:
             if sent.message is not None:
                 self._requests[sent.message.to, sent.message.from_] = sent.message
@@ -324,7 +324,7 @@ class Recorder:
 
     def dropped(self, message_id: int) -> None:
         """Record that a message was lost."""
-        if self._on_the_way.pop(message_id, None) is not None:
+        if self._in_flight.pop(message_id, None) is not None:
             self._emit({"at": self._now(), "kind": "drop", "id": message_id})
 
     # -- the current state ------------------------------------------------------------------
@@ -345,11 +345,11 @@ class Recorder:
             event = self._member_event(at, member, member.node, state, timeout=state["role"] != "leader")
             event.pop("rule", None)
             yield event
-        yield from [each.event for each in self._on_the_way.values()]
+        yield from [each.event for each in self._in_flight.values()]
 
     def forget_messages(self) -> None:
         """Forget the messages that are in flight."""
-        self._on_the_way.clear()
+        self._in_flight.clear()
 
 
 def _state_of(node: Node) -> dict[str, Any]:

@@ -87,13 +87,15 @@ def prefix_end(key: bytes) -> bytes:
 def shorten(value: bytes) -> str:
     """Return a key or value as text, truncated to :data:`WIDTH` characters."""
     text = value[: 4 * WIDTH].decode(errors="replace")
-    text = "".join(letter if letter.isprintable() else "�" for letter in text)
+    text = "".join(character if character.isprintable() else "�" for character in text)
     return text if len(text) <= WIDTH else text[: WIDTH - 1] + "…"
 
 
 def _spaced(name: str) -> str:
     """Convert a CamelCase name to lowercase words, such as ``AuthEnable`` to ``auth enable``."""
-    return "".join(f" {letter.lower()}" if letter.isupper() else letter for letter in name).strip()
+    return "".join(
+        f" {character.lower()}" if character.isupper() else character for character in name
+    ).strip()
 
 
 def describe_entry(entry: Entry, member_name: Callable[[int], str] = "{:x}".format) -> tuple[str, str]:
@@ -110,19 +112,19 @@ def describe_entry(entry: Entry, member_name: Callable[[int], str] = "{:x}".form
         decoded = proposal.decode(entry.data)
     except (ValueError, DecodeError):
         return f"{len(entry.data)} bytes", "write"
-    kind = "system" if decoded.kind in _OF_THE_SYSTEM else "write"
+    kind = "system" if decoded.kind in _SYSTEM_KINDS else "write"
     text = describe_request(as_message(decoded.request))
     return text.removeprefix("put "), kind
 
 
-_OF_THE_SYSTEM = frozenset(
+_SYSTEM_KINDS = frozenset(
     {RequestKind.CLUSTER_VERSION, RequestKind.MEMBER_ATTRIBUTES, RequestKind.LEASE_CHECKPOINT}
 )
 
 
-def describe_answer(answer: Any) -> str:
+def describe_response(response: Any) -> str:
     """Summarize the response to a key-value request, for example as ``a=1`` or ``revision 7``."""
-    match answer:
+    match response:
         case rpc_pb2.RangeResponse(kvs=kvs, count=count):
             if not kvs:
                 return "no such key" if not count else f"{count} keys"
@@ -132,4 +134,7 @@ def describe_answer(answer: Any) -> str:
             return f"{deleted} deleted"
         case rpc_pb2.TxnResponse(succeeded=False):
             return "the condition was false"
-    return f"revision {answer.header.revision}"
+    return f"revision {response.header.revision}"
+
+
+describe_answer = describe_response  # its name in earlier releases

@@ -61,7 +61,7 @@ def listed(words: Iterable[str]) -> str:
     return f"{', '.join(first)} and {last}" if first else last
 
 
-def refusal(error: ProposalDropped, name: Callable[[int], str]) -> str:
+def describe_rejection(error: ProposalDropped, name: Callable[[int], str]) -> str:
     """Explain why a server rejected a client's request."""
     match error:
         case NotLeader(leader_id=leader) if leader != NOBODY:
@@ -201,3 +201,4 @@ class Wording:
 
 
 Server = ServerFacts  # its name in earlier releases
+refusal = describe_rejection  # its name in earlier releases

@@ -17,12 +17,12 @@ from rusd.rpc.grpc import Code, LongAnswer, StatusError
 from rusd.store.mvcc.nesting import parse
 from rusd.store.mvcc.requests import as_message
 from rusd.teaching.events.recorder import Event
-from rusd.teaching.events.requests import describe_answer, describe_request
+from rusd.teaching.events.requests import describe_request, describe_response
 
 if TYPE_CHECKING:
     from rusd.teaching.lab.member import Member
 
-_ANSWERS: dict[str, Any] = {
+_RESPONSE_TYPES: dict[str, Any] = {
     "KV/Put": rpc_pb2.PutResponse,
     "KV/Range": rpc_pb2.RangeResponse,
     "KV/DeleteRange": rpc_pb2.DeleteRangeResponse,
@@ -91,18 +91,18 @@ class Calls:
     def appended(self, call: SeenCall) -> None:
         """Record the index of a write's log entry, if the member that received the call is the leader."""
         node = call.member.node
-        is_write = call.method in _ANSWERS and call.reads is None
+        is_write = call.method in _RESPONSE_TYPES and call.reads is None
         if is_write and node is not None and node.role is Role.LEADER:
             self._emit({"at": self._now(), "kind": "call", "id": call.id, "index": node.last_index})
 
     def end(self, call: SeenCall, payload: bytes | LongAnswer | None) -> None:
         """Record a call's response."""
         event: Event = {"at": self._now(), "kind": "call", "id": call.id, "outcome": "ok"}
-        answer_type = _ANSWERS.get(call.method)
-        if answer_type is not None and isinstance(payload, bytes):
-            answer = parse(answer_type, payload)
-            event["answer"] = describe_answer(answer)
-            self._check_revision(call, answer.header.revision)
+        response_type = _RESPONSE_TYPES.get(call.method)
+        if response_type is not None and isinstance(payload, bytes):
+            response = parse(response_type, payload)
+            event["answer"] = describe_response(response)
+            self._check_revision(call, response.header.revision)
             if call.reads is None:
                 event |= _applied_index(call.member)
         self._emit(event)

@@ -14,7 +14,7 @@ from rusd.environment import Environment
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
 from rusd.store.mvcc import nesting
-from rusd.teaching.events.requests import describe_answer
+from rusd.teaching.events.requests import describe_response
 from rusd.teaching.lab.member import Member
 
 
@@ -27,7 +27,7 @@ class ClientCall:
         self._method = method
         self._request = request
         self._done = trio.Event()
-        self._answer = ""
+        self._response = ""
         self._error = ""
 
     async def run(self) -> None:
@@ -37,8 +37,8 @@ class ClientCall:
         try:
             async with connect(environment, self._member.host, self._member.port, log) as client:
                 payload = await client.unary(path_of(self._method), self._request.SerializeToString())
-                answer = nesting.parse(message_class(METHODS[self._method].output_type), payload)
-                self._answer = describe_answer(answer)
+                response = nesting.parse(message_class(METHODS[self._method].output_type), payload)
+                self._response = describe_response(response)
         except StatusError as error:
             self._error = error.message
         except OSError as error:
@@ -51,4 +51,4 @@ class ClientCall:
         await self._done.wait()
         if self._error:
             raise ValueError(self._error)
-        return {"answer": self._answer}
+        return {"answer": self._response}

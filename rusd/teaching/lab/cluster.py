@@ -40,11 +40,12 @@ from rusd.testing.machine import Machines
 BATCH_SECONDS = 0.05
 KEPT_REVISIONS = 2000
 """The number of revisions to keep when compacting."""
-SIGN_OF_LIFE_SECONDS = 1.0
+KEEPALIVE_SECONDS = 1.0
+"""How often a batch is sent even if it is empty."""
 MAX_NOTES = 50
 """The number of recent notes sent to a newly connected page."""
 
-PATIENCE_SECONDS = 1.0
+RESPONSE_WAIT_SECONDS = 1.0
 """How long the page waits for a response from the cluster, in real time."""
 
 STEP_SECONDS = 0.001
@@ -83,7 +84,7 @@ class Lab:
             number=self._number,
             name=self._name,
         )
-        self._calls = Calls(lambda: self.clock.milliseconds, self.feed.add, self._warn_of_call)
+        self._calls = Calls(lambda: self.clock.milliseconds, self.feed.add, self._warn_about_call)
         for member in self.members:
             self._recorder.stopped(member.raft_id)
         self._watches = Watches()
@@ -222,7 +223,7 @@ class Lab:
         if leader is None or leader.replica is None:
             raise ValueError("there is no leader to transfer leadership from")
         try:
-            with trio.move_on_after(PATIENCE_SECONDS):
+            with trio.move_on_after(RESPONSE_WAIT_SECONDS):
                 await leader.replica.leadership.transfer(successor.raft_id)
         except ReplicaError as error:
             raise ValueError(f"{successor.name} did not become leader: {error}") from error
@@ -297,7 +298,7 @@ class Lab:
         assert self._nursery is not None
         call = ClientCall(self._environment, member, method, request)
         self._nursery.start_soon(call.run)
-        with trio.move_on_after(PATIENCE_SECONDS):
+        with trio.move_on_after(RESPONSE_WAIT_SECONDS):
             return await call.wait()
         return {"pending": True}
 
@@ -391,7 +392,7 @@ class Lab:
         self._notes.append(self._emit("note", text=text, level=level, **fields))
         del self._notes[:-MAX_NOTES]
 
-    def _warn_of_call(self, text: str, call: int) -> None:
+    def _warn_about_call(self, text: str, call: int) -> None:
         self._note(text, "wrong", calls=[call])
 
     def _begin_fault(self, key: str, name: str, text: str, members: list[int]) -> None:
@@ -437,7 +438,7 @@ class Lab:
         last = clock.monotonic()
         while True:
             await clock.sleep_until(clock.monotonic() + BATCH_SECONDS)
-            always = clock.monotonic() - last >= SIGN_OF_LIFE_SECONDS
+            always = clock.monotonic() - last >= KEEPALIVE_SECONDS
             if always:
                 last = clock.monotonic()
             self._send_batch(always=always)

@@ -85,16 +85,16 @@ class LabHooks(Hooks):
     def _serve_inline(self, name: str, handler: Callable[..., Any], call: Call, request: Any) -> Any:
         seen = self._calls.begin(self._member, call.peer, name, request)
         try:
-            answer = handler(call, request)
+            response = handler(call, request)
         except StatusError as error:
             self._calls.fail(seen, error)
             raise
-        if not isinstance(answer, PendingAnswer) or answer.settled:
-            self._calls.end(seen, answer.payload if isinstance(answer, PendingAnswer) else answer)
-            return answer
+        if not isinstance(response, PendingAnswer) or response.settled:
+            self._calls.end(seen, response.payload if isinstance(response, PendingAnswer) else response)
+            return response
         self._calls.appended(seen)
-        outer = RelayedAnswer(answer)
-        answer.on_settled = partial(self._settled, seen, outer)
+        outer = RelayedAnswer(response)
+        response.on_settled = partial(self._settled, seen, outer)
         return outer
 
     def _settled(self, seen: Any, outer: PendingAnswer, inner: PendingAnswer) -> None:
@@ -113,9 +113,9 @@ class LabHooks(Hooks):
         try:
             if name in self._refusals:
                 raise StatusError(Code.UNIMPLEMENTED, self._refusals[name])
-            answer = await handler(call, request)
+            response = await handler(call, request)
         except StatusError as error:
             self._calls.fail(seen, error)
             raise
-        self._calls.end(seen, answer)
-        return answer
+        self._calls.end(seen, response)
+        return response

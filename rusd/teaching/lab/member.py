@@ -66,13 +66,13 @@ class Member(Machine):
     ) -> None:
         names = [f"member{each + 1}" for each in range(size)]
         try:
-            place = self._place = MemberSlot(number - 1, names, network, port)
+            slot = self._slot = MemberSlot(number - 1, names, network, port)
         except (OSError, OverflowError) as error:
             reason = error.strerror if isinstance(error, OSError) else "The highest port is 65535"
             raise PortError(f"member{number} can't listen on port {port}: {reason}") from error
-        super().__init__(f"member{number}", place.pause)
+        super().__init__(f"member{number}", slot.pause)
         self.number = number
-        self.pause, self.host, self.port, self.url = place.pause, place.host, place.port, place.url
+        self.pause, self.host, self.port, self.url = slot.pause, slot.host, slot.port, slot.url
         self.log = RecentLines()
         self.replica: Replica | None = None
         """The server's replica, which is already running while the server waits for a leader."""
@@ -85,7 +85,7 @@ class Member(Machine):
         self._random = chance or random.SystemRandom()
         self._disk = MemoryDisk()
         self._slow_disk = ExitStack()
-        self._settings = place.settings | {
+        self._settings = slot.settings | {
             "log_level": "warn",
             "log_format": "console",
             # A member that was down for a while gets a snapshot, as in a long-running cluster.
@@ -110,7 +110,7 @@ class Member(Machine):
         environment = Environment(
             clock=PausableClock(self.pause, self._clock),
             disk=self._disk,
-            transport=self._place.transport,
+            transport=self._slot.transport,
             random=self._random,
             log_sink=self.log,
             hooks=hooks,
@@ -133,4 +133,4 @@ class Member(Machine):
 
     def close(self) -> None:
         """Free the port."""
-        self._place.close()
+        self._slot.close()

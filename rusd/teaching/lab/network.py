@@ -25,12 +25,12 @@ from rusd.teaching.lab.clock import LabClock
 LATENCY_SECONDS = 0.02
 """The message latency in lab time.  Real networks are faster, but too fast to watch."""
 
-MAX_ON_THE_WAY = 20_000
+MAX_IN_FLIGHT = 20_000
 """The maximum number of messages in flight.  More are dropped, to bound memory while time is stopped."""
 
 
 @attrs.frozen
-class _Parcel:
+class _Envelope:
     """A message in flight.  ``arrival`` is in lab time."""
 
     arrival: float
@@ -49,7 +49,7 @@ class LabNetwork:
         self._recorder = recorder
         self._random = random
         self._inboxes: dict[int, Inbox] = {}
-        self._on_the_way: deque[_Parcel] = deque()  # in order, because all take the same time
+        self._in_flight: deque[_Envelope] = deque()  # in order, because all take the same time
         self._snapshots: set[int] = set()  # the ids of snapshots in flight
         self._sent = trio.Event()
         self.cut: frozenset[tuple[int, int]] = frozenset()
@@ -114,9 +114,9 @@ class LabNetwork:
 
     def lose(self, message_id: int) -> bool:
         """Drop one message.  Return whether it was in flight."""
-        parcel = next((each for each in self._on_the_way if each.message_id == message_id), None)
-        if parcel is not None:
-            self._on_the_way.remove(parcel)
+        envelope = next((each for each in self._in_flight if each.message_id == message_id), None)
+        if envelope is not None:
+            self._in_flight.remove(envelope)
         elif message_id in self._snapshots:
             self._snapshots.remove(message_id)
         else:
@@ -126,8 +126,8 @@ class LabNetwork:
 
     def lose_all(self) -> None:
         """Drop all Raft messages and proposals in flight."""
-        while self._on_the_way:
-            self._recorder.dropped(self._on_the_way.popleft().message_id)
+        while self._in_flight:
+            self._recorder.dropped(self._in_flight.popleft().message_id)
 
     def _due(self) -> float:
         return self._clock.milliseconds + LATENCY_SECONDS * 1000
@@ -136,32 +136,32 @@ class LabNetwork:
         self, sender: int, receiver: int, message_id: int, deliver: Callable[[Inbox], None], *, is_lost: bool
     ) -> None:
         self.moves += 1
-        if len(self._on_the_way) >= MAX_ON_THE_WAY:
+        if len(self._in_flight) >= MAX_IN_FLIGHT:
             self._recorder.dropped(message_id)
             return
         arrival = self._clock.monotonic() + LATENCY_SECONDS
-        self._on_the_way.append(_Parcel(arrival, message_id, sender, receiver, deliver, is_lost))
+        self._in_flight.append(_Envelope(arrival, message_id, sender, receiver, deliver, is_lost))
         self._sent.set()
 
     async def run(self) -> None:
         """Deliver messages until cancelled."""
         while True:
-            while not self._on_the_way:
+            while not self._in_flight:
                 self._sent = trio.Event()
                 await self._sent.wait()
-            await self._clock.sleep_until(self._on_the_way[0].arrival)
+            await self._clock.sleep_until(self._in_flight[0].arrival)
             now = self._clock.monotonic()
-            while self._on_the_way and self._on_the_way[0].arrival <= now:
-                self._arrive(self._on_the_way.popleft())
+            while self._in_flight and self._in_flight[0].arrival <= now:
+                self._arrive(self._in_flight.popleft())
 
-    def _arrive(self, parcel: _Parcel) -> None:
+    def _arrive(self, envelope: _Envelope) -> None:
         self.moves += 1
-        inbox = self._inboxes.get(parcel.receiver)
-        if inbox is None or parcel.is_lost or (parcel.sender, parcel.receiver) in self.cut:
-            self._recorder.dropped(parcel.message_id)
+        inbox = self._inboxes.get(envelope.receiver)
+        if inbox is None or envelope.is_lost or (envelope.sender, envelope.receiver) in self.cut:
+            self._recorder.dropped(envelope.message_id)
             return
-        self._recorder.arrived(parcel.message_id)
-        parcel.deliver(inbox)
+        self._recorder.arrived(envelope.message_id)
+        envelope.deliver(inbox)
 
 
 class _Sender(Peers):

@@ -154,7 +154,7 @@ def _run(options: argparse.Namespace, painter: Painter) -> int:
             f"{lesson.name} has no commands to run. Commands are indented lines, such as `servers a b`"
         )
     if options.page:
-        return _film(lesson, broken, painter, options.page)
+        return _write_animation(lesson, broken, painter, options.page)
     return _play(lesson, broken, painter, waits=options.step, following=_next(lesson, known))
 
 
@@ -213,7 +213,7 @@ def _play(
     return _status(failures, broken)
 
 
-def _film(lesson: Lesson, broken: type[Node] | None, painter: Painter, path: str) -> int:
+def _write_animation(lesson: Lesson, broken: type[Node] | None, painter: Painter, path: str) -> int:
     """Write the lesson's animated page, and print only the expectations that fail."""
     _write_page(lesson, broken, path)
     # The lesson is played again, because a recording omits the expectations.
@@ -248,9 +248,9 @@ def _pause(output: TextIO, painter: Painter) -> bool:
 
 def _play_freely(prompt: Prompt, broken: type[Node] | None, page: str | None) -> int:
     """Run the interactive prompt.  If ``page`` is given, keep an animation of the game in that file."""
-    filmed = prompt.script
+    recorded = prompt.script
     if page:
-        _write_page(parse("game", filmed), broken, page)
+        _write_page(parse("game", recorded), broken, page)
         sys.stdout.write(f"Open {page} in a browser, and reload it to see the game so far.\n\n")
     sys.stdout.write(prompt.welcome())
     is_typed = sys.stdin.isatty()
@@ -262,9 +262,9 @@ def _play_freely(prompt: Prompt, broken: type[Node] | None, page: str | None) ->
         if not is_typed:
             sys.stdout.write(line + "\n")
         sys.stdout.write(prompt.run(line))
-        if page and prompt.script != filmed:
-            filmed = prompt.script
-            _write_page(parse("game", filmed), broken, page)
+        if page and prompt.script != recorded:
+            recorded = prompt.script
+            _write_page(parse("game", recorded), broken, page)
     return 0
 
 

@@ -39,15 +39,15 @@ class Network(Generic[L]):
 
     def take(self, wanted: Callable[[L], bool] | None = None) -> list[L]:
         """Remove and return the messages in flight that match ``wanted`` (by default all), oldest first."""
-        letters, self.in_flight = self.in_flight, []
+        messages, self.in_flight = self.in_flight, []
         if wanted is None:
-            return letters
-        self.in_flight = [letter for letter in letters if not wanted(letter)]
-        return [letter for letter in letters if wanted(letter)]
+            return messages
+        self.in_flight = [message for message in messages if not wanted(message)]
+        return [message for message in messages if wanted(message)]
 
-    def carries(self, letter: L) -> bool:
+    def carries(self, message: L) -> bool:
         """Return whether the sender of a message can reach its receiver."""
-        return (letter.sender in self.disconnected) == (letter.receiver in self.disconnected)
+        return (message.sender in self.disconnected) == (message.receiver in self.disconnected)
 
 
 def grouped(messages: Iterable[tuple[str, str, str]]) -> list[Event]:

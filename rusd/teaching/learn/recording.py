@@ -34,26 +34,26 @@ def record(lesson: Lesson, broken: type[Node] | None = None) -> dict[str, Any]:
 
     If ``broken`` is given, all servers use that rule-breaking node class.
     """
-    film = _Film(broken or Node)
+    recorder = _LessonRecorder(broken or Node)
     if broken is not None:
-        film.explain([f"This time, the servers break a rule. {broken_rule(broken)}"])
+        recorder.explain([f"This time, the servers break a rule. {broken_rule(broken)}"])
     part = lesson.without_rule if broken is lesson.rule.broken else lesson.with_rule
     for paragraph in (*lesson.beginning, *part):
         if paragraph.is_step:
             for line in paragraph.lines:
                 if not line.startswith(f"{EXPECT} "):
-                    film.run(line)
+                    recorder.run(line)
         else:
-            film.explain(paragraph.lines)
+            recorder.explain(paragraph.lines)
     without = {} if broken is None else {"without": title_of(broken.__name__)}
     return {
         "format": 1,
         "source": "lesson",
         "title": lesson.title,
         "unit": "ms",
-        "members": film.first_members,
+        "members": recorder.first_members,
         "rules": described_rules(),
-        "events": film.events,
+        "events": recorder.events,
         **without,
     }
 
@@ -68,7 +68,7 @@ class _Request:
     position: tuple[int, int] = (0, 0)  # the term and index of a write's entry
 
 
-class _Film:
+class _LessonRecorder:
     """Runs a lesson's commands and collects the events."""
 
     def __init__(self, node_class: type[Node]) -> None:
@@ -112,7 +112,7 @@ class _Film:
         if commands.starts_cluster(line):
             self.first_members = [{"id": each.id, "name": each.name} for each in cluster.servers.values()]
         if request is not None:
-            self._place(request)
+            self._track_request(request)
         self._show_faults(cluster)
         self._show_snapshots(cluster)
         self._time += PAUSE_MS
@@ -132,7 +132,7 @@ class _Film:
             event["name"] = self._name(event["member"])  # some servers are not there from the beginning
         self.events.append({"at": self._now()} | event)
         if event["kind"] not in {"call", "note"} and self._cluster is not None:
-            self._show_answers()
+            self._show_responses()
             self._show_violations(self._cluster, self._cluster.events)
 
     def _go_back(self) -> None:
@@ -165,7 +165,7 @@ class _Film:
         self._emit({"kind": "call"} | fields)
         return request
 
-    def _place(self, request: _Request) -> None:
+    def _track_request(self, request: _Request) -> None:
         """Find the log entry for a write that was just sent, or the reason it was rejected."""
         server = request.server
         if server.refusal:
@@ -176,7 +176,7 @@ class _Film:
             self._emit({"kind": "call", "id": request.number, "index": request.position[1]})
         self._requests.append(request)
 
-    def _show_answers(self) -> None:
+    def _show_responses(self) -> None:
         for request in list(self._requests):
             server = request.server
             if server.node is None:

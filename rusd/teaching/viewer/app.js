@@ -23,7 +23,7 @@ class App {
     this.lab = lab;
     this.labState = {}; // the latest response to GET state
     this.problem = ""; // why the lab can't be reached, or why it rejected a command
-    this.leavesOut = false; // whether the lab's latest batch omitted events
+    this.omitsEvents = false; // whether the lab's latest batch omitted events
     this.selection = {}; // { member, event, call }
     this.settings = {
       level: recording.source === "chaos" ? MAIN : MESSAGES,
@@ -156,7 +156,7 @@ class App {
   /** Handle a batch of events from the lab. */
   receive(batch) {
     const { recording, events, reset, now, speed, skipped } = batch;
-    this.leavesOut = skipped > 0;
+    this.omitsEvents = skipped > 0;
     const start = events[0]?.at ?? now ?? 0;
     if (reset && recording && (this.history.eventCount === 0 || now < this.history.end - 1000)) {
       this.open({ ...recording, events: [] });
@@ -236,7 +236,7 @@ function Below({ app }) {
 function Caption({ app }) {
   const { caption } = app.player.state;
   // In a lab, the event list scrolls too fast to read what went wrong.
-  const wrong = app.lab && app.history.wrongs.findLast((note) => note.at <= app.player.time);
+  const wrong = app.lab && app.history.violations.findLast((note) => note.at <= app.player.time);
   if (wrong && wrong !== app.settings.dismissed && !(caption?.at > wrong.at)) {
     const name = wrong.member ? nameOf(app.player.state, wrong.member) : "";
     return html`

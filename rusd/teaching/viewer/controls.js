@@ -16,7 +16,7 @@ export function Controls({ app }) {
   const rules = (labState.rules ?? [])
     .map(({ breaks, rule, text }) => ({ breaks, title: titles[rule]?.title ?? text }))
     .sort((one, other) => one.title.localeCompare(other.title));
-  const isHurt = app.player.state.cut.size > 0;
+  const hasCutLinks = app.player.state.cut.size > 0;
   return html`
     <div class="controls" role="group" aria-label="The lab">
       <form onSubmit=${(event) => { event.preventDefault(); ask("put"); }}>
@@ -50,7 +50,7 @@ export function Controls({ app }) {
             ${rules.map(({ breaks, title }) => html`<option key=${breaks} value=${breaks}>${title}</option>`)}
           </select>
         </label>`}
-      <button disabled=${!isHurt} onClick=${() => app.command("heal")}>Heal all links</button>
+      <button disabled=${!hasCutLinks} onClick=${() => app.command("heal")}>Heal all links</button>
     </div>`;
 }
 

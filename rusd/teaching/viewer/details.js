@@ -97,8 +97,8 @@ function Actions({ app, member, state }) {
 }
 
 function Message({ app, state, message }) {
-  const isOnItsWay = state.messages.has(message.id);
-  const fate = isOnItsWay ? "in flight" : state.time < message.at ? "not sent yet" : message.lost ? "lost" : "arrived";
+  const isInFlight = state.messages.has(message.id);
+  const fate = isInFlight ? "in flight" : state.time < message.at ? "not sent yet" : message.lost ? "lost" : "arrived";
   return html`
     <section class="details" aria-label="The message">
       <header>
@@ -110,7 +110,7 @@ function Message({ app, state, message }) {
         ${Object.entries(message.fields ?? { term: message.term, content: message.text }).map(([name, value]) => html`
           <dt key=${name}>${name}</dt><dd>${String(value)}</dd>`)}
       </dl>
-      ${app.lab && app.player.follows && isOnItsWay && html`
+      ${app.lab && app.player.follows && isInFlight && html`
         <div class="actions">
           <button onClick=${() => app.command("drop_message", { id: message.id })}>Drop this message</button>
         </div>`}

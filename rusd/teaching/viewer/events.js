@@ -5,7 +5,7 @@ import { ALL, MAIN, MESSAGES, describe, grouped, timeText } from "./words.js";
 
 const LEVELS = [[MAIN, "Main events"], [MESSAGES, "With messages"], [ALL, "Everything"]];
 const MAX_LINES = 80;
-const MAX_ON_THE_WAY = 8;
+const MAX_IN_FLIGHT = 8;
 
 export function Events({ app }) {
   const { history, player, selection } = app;
@@ -17,8 +17,8 @@ export function Events({ app }) {
         onChange=${(event) => app.set({ level: Number(event.target.value) })}>
         ${LEVELS.map(([value, text]) => html`<option key=${value} value=${String(value)}>${text}</option>`)}
       </select>
-      <${OnTheWay} app=${app} />
-      ${app.leavesOut && player.follows && level > MAIN && html`
+      <${InFlight} app=${app} />
+      ${app.omitsEvents && player.follows && level > MAIN && html`
         <p class="muted">The cluster is so busy that some messages are not shown.</p>`}
       ${lines.length === 0 && html`<p class="muted">Nothing has happened yet.</p>`}
       <ol>
@@ -30,7 +30,7 @@ export function Events({ app }) {
 }
 
 /** Lists the messages in flight while time is stopped, for keyboard and screen reader users. */
-function OnTheWay({ app }) {
+function InFlight({ app }) {
   const { state } = app.player;
   const messages = [...state.messages.values()].filter((message) => message.text);
   if (app.runs || messages.length === 0) return null;
@@ -39,7 +39,7 @@ function OnTheWay({ app }) {
   return html`
     <h3>In flight</h3>
     <ul>
-      ${lines.slice(0, MAX_ON_THE_WAY).map((line) => html`
+      ${lines.slice(0, MAX_IN_FLIGHT).map((line) => html`
         <li key=${line.event.id} class=${app.selection.event === line.event ? "selected" : ""}>
           <button class="plain" onClick=${() => app.select({ event: line.event })}>
             <time></time><span><b>${line.who.join(" → ")}</b> ${line.text}</span>

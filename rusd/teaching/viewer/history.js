@@ -27,7 +27,7 @@ export class History {
     this.lines = [[], [], []]; // the lines of the event list, by level
     this.reigns = []; // { member, term, from, to }, with `to` undefined while it lasts
     this.faults = []; // { id, text, from, to }
-    this.wrongs = []; // the notes that report violations
+    this.violations = []; // the notes that report violations
     this.calls = []; // the latest client calls, merged with their responses
     this.rate = new Rates();
     this._sent = new Map(); // messages in flight, to record when they arrive
@@ -41,10 +41,10 @@ export class History {
   }
 
   /**
-   * Add events, which must be in chronological order.  `areNews` is false for events that only describe the
+   * Add events, which must be in chronological order.  `areNew` is false for events that only describe the
    * state that a page finds when it connects.
    */
-  append(events, areNews = true) {
+  append(events, areNew = true) {
     if (this.eventCount === 0 && events.length > 0) this.chapters[0].start = events[0].at;
     for (const event of events) {
       event.at = Math.max(event.at, this.end); // the lab may have merged events from several moments
@@ -54,13 +54,13 @@ export class History {
         chapter = { checkpoint: copyState(this.head), start: event.at, events: [] };
         this.chapters.push(chapter);
       }
-      if (areNews) {
+      if (areNew) {
         for (const line of describe(this.head, event)) this.lines[line.level].push({ ...line, number: ++this._lastLine });
       }
       chapter.events.push(event);
       this.eventCount += 1;
       apply(this.head, event);
-      if (areNews || event.kind !== "note" || !this.wrongs.some(({ text }) => text === event.text)) this._note(event);
+      if (areNew || event.kind !== "note" || !this.violations.some(({ text }) => text === event.text)) this._note(event);
     }
     this._forget();
   }
@@ -95,7 +95,7 @@ export class History {
         break;
       }
       case "note":
-        if (event.level === "wrong") this.wrongs.push(event);
+        if (event.level === "wrong") this.violations.push(event);
         break;
       case "call":
         this._noteCall(event);
@@ -148,7 +148,7 @@ export class History {
       this.chapters = this.chapters.filter((chapter, at) => at >= half || at % 2 === 0 || chapter.events.length);
       if (this.chapters.length > this.maxChapters) this.chapters.splice(0, this.maxChapters >> 2);
     }
-    const lists = [...this.lines, this.reigns, this.faults, this.wrongs, this.calls];
+    const lists = [...this.lines, this.reigns, this.faults, this.violations, this.calls];
     for (const list of lists) if (list.length > 1.25 * this.maxLines) list.splice(0, list.length - this.maxLines);
     for (const pending of [this._sent, this._called]) {
       for (const id of pending.keys()) {

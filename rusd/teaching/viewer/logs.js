@@ -6,7 +6,7 @@ import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 
 const FAST = 30; // entries per second of real time, above which individual entries are unreadable
 const SLOW = 8;
-const FEWEST = 8; // columns, even if the logs are shorter
+const MIN_COLUMNS = 8; // columns, even if the logs are shorter
 const NARROW = 54; // px, the width of a column with a short text
 const WIDE = 122;
 const PROGRESS = 76; // px, the width of the columns nextIndex and matchIndex
@@ -69,7 +69,7 @@ function choose(members, end, last, room) {
     used += size;
     first -= 1;
   }
-  while (end === last && columns.length < FEWEST && used + NARROW <= room) {
+  while (end === last && columns.length < MIN_COLUMNS && used + NARROW <= room) {
     columns.push(NARROW);
     used += NARROW;
   }
@@ -160,8 +160,8 @@ function Entry({ member, index, blame }) {
     : index <= member.commit ? "committed"
     : index <= member.durable ? "durable"
     : "memory";
-  const isGuilty = member.id === blame.member;
-  const mark = index !== blame.index ? "" : term === blame.term ? "blamed" : isGuilty ? "rival" : "";
+  const isBlamed = member.id === blame.member;
+  const mark = index !== blame.index ? "" : term === blame.term ? "blamed" : isBlamed ? "rival" : "";
   const meaning = { blank: "a new leader's blank entry", members: `members: ${text}` }[kind] ?? text;
   const title = `Entry ${index}, term ${term}: ${meaning} (${MEANINGS[progress]})`;
   return html`

@@ -24,7 +24,7 @@ export class MessageLayer {
     this.traffic = new Map(); // "1>2" → { from, to, heat, term }
     this.drawn = []; // { message, x, y }, for hit testing
     this.colours = {};
-    this.isCalm = matchMedia("(prefers-reduced-motion: reduce)").matches;
+    this.reducesMotion = matchMedia("(prefers-reduced-motion: reduce)").matches;
   }
 
   /** Reread the colours from the style sheet, after a switch between light and dark mode. */
@@ -74,7 +74,7 @@ export class MessageLayer {
       context.globalAlpha = link.heat * 0.6;
       context.lineWidth = 2.5;
       context.setLineDash([1, 9]);
-      context.lineDashOffset = this.isCalm ? 0 : -(real / 22) % 10;
+      context.lineDashOffset = this.reducesMotion ? 0 : -(real / 22) % 10;
       context.beginPath();
       context.moveTo(from.x, from.y);
       context.quadraticCurveTo(path.middle.x, path.middle.y, to.x, to.y);

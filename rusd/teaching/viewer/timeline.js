@@ -29,7 +29,7 @@ export function Timeline({ app }) {
           ${history.faults.filter(({ to }) => !(to < start)).map((fault) => html`
             <i key=${fault.id} style=${stretch(fault)} title=${fault.text ?? fault.name}></i>`)}
         </div>
-        ${history.wrongs.map((note) => html`
+        ${history.violations.map((note) => html`
           <button key=${note.at} class="wrong" style="left: ${place(note.at)}" title=${note.text}
             aria-label="Violation at ${timeText(note.at)}: ${note.text}"
             onClick=${() => app.seek(note.at)}>!</button>`)}

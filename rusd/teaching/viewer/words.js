@@ -103,7 +103,7 @@ const sentences = {
     const who = [isNamed ? call.client : "client", ...(call.member ? [nameOf(state, call.member)] : [])];
     if (!event.outcome) return [line(MESSAGES, who, call.text ?? call.method)];
     const tone = event.outcome === "ok" ? undefined : "fault";
-    return [line(MESSAGES, [...who].reverse(), answerText(call), { tone })];
+    return [line(MESSAGES, [...who].reverse(), responseText(call), { tone })];
   },
 
   note(state, event, line) {
@@ -160,7 +160,7 @@ export function leaderLines(state) {
   });
 }
 
-function answerText(call) {
+function responseText(call) {
   const answer = call.answer && call.answer !== call.outcome ? `: ${call.answer}` : "";
   const outcome = { ok: "done", failed: "failed", unknown: "no response, so the outcome is unknown" }[call.outcome];
   return `${call.text ?? call.method}: ${outcome}${answer}`;

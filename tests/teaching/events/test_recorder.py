@@ -23,20 +23,20 @@ class Watched:
         self.recorder.started(node)
         self.events.clear()
 
-    def news(self) -> list[dict[str, Any]]:
+    def new_events(self) -> list[dict[str, Any]]:
         """Return what has happened since the last call."""
         self.recorder.observe(self.node)
-        news = list(self.events)
+        new_events = list(self.events)
         self.events.clear()
-        return news
+        return new_events
 
 
 def test_only_what_has_changed_is_told() -> None:
     watched = Watched(make_node((1, 1), term=1))
-    assert watched.news() == []
+    assert watched.new_events() == []
     watched.node.step(append(1, 2, 1, entries(1, first=3), commit=3))
     carry_out(watched.node)
-    log, member = watched.news()
+    log, member = watched.new_events()
     assert log == {"at": 0.0, "kind": "log", "member": 1, "from": 3, "entries": [[1, "x"]]}
     assert {name: member[name] for name in ("leader", "commit", "applied", "durable")} == {
         "leader": 2,
@@ -51,7 +51,7 @@ def test_only_what_has_changed_is_told() -> None:
 def test_replaced_entries_are_told_from_the_first_one_that_differs() -> None:
     watched = Watched(make_node((1, 1, 1), term=1))
     watched.node.step(append(2, 1, 1, entries(2, 2, first=2)))
-    (log,) = [event for event in watched.news() if event["kind"] == "log"]
+    (log,) = [event for event in watched.new_events() if event["kind"] == "log"]
     assert (log["from"], [entry[0] for entry in log["entries"]]) == (2, [2, 2])
 
 
@@ -59,7 +59,7 @@ def test_entries_of_equal_terms_are_compared_because_servers_may_break_rules() -
     watched = Watched(make_node((1, 1), term=1))
     watched.node.delete_from(2)
     watched.node.append_entries([Entry(1, 2, data=b"y")])
-    (log,) = watched.news()[:1]
+    (log,) = watched.new_events()[:1]
     assert log["entries"] == [[1, "y"]]
 
 
@@ -76,8 +76,8 @@ def test_a_refused_vote_names_its_reason_and_rule() -> None:
         request = message(MessageType.REQUEST_VOTE, 2, from_=candidate, index=1, log_term=1)
         watched.recorder.arrived(watched.recorder.sent(request))
         watched.node.step(request)
-        for answer in carry_out(watched.node).messages_after_persist:
-            watched.recorder.sent(answer, due=20.0)
+        for response in carry_out(watched.node).messages_after_persist:
+            watched.recorder.sent(response, due=20.0)
     first, second = [event for event in watched.events if event.get("type") == "vote"]
     assert (first["text"], first["rule"], first["due"]) == ("vote", "vote-once", 20.0)
     assert (second["text"], second["refused"]) == ("no vote: already voted for s2", True)
@@ -97,7 +97,7 @@ def test_nothing_is_written_while_nobody_listens() -> None:
     watched.recorder.is_on = False
     watched.node.step(append(2, 1, 1, entries(2, first=2)))
     watched.recorder.arrived(watched.recorder.sent(message(MessageType.HEARTBEAT, 2)))
-    assert watched.news() == []
+    assert watched.new_events() == []
 
 
 def test_messages_about_the_servers_own_entries_are_routine() -> None:

@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.raft import Configuration, Entry, EntryType, encode_configuration
 from rusd.store.state import RequestKind, proposal
-from rusd.teaching.events.requests import describe_answer, describe_entry, describe_request
+from rusd.teaching.events.requests import describe_entry, describe_request, describe_response
 
 _PUT = rpc_pb2.PutRequest(key=b"a", value=b"1")
 
@@ -48,6 +48,6 @@ def test_an_entry_is_described_with_its_kind() -> None:
 
 def test_an_answer_is_described() -> None:
     header = rpc_pb2.ResponseHeader(revision=7)
-    assert describe_answer(rpc_pb2.PutResponse(header=header)) == "revision 7"
-    assert describe_answer(rpc_pb2.RangeResponse(header=header)) == "no such key"
-    assert describe_answer(rpc_pb2.TxnResponse(header=header)) == "the condition was false"
+    assert describe_response(rpc_pb2.PutResponse(header=header)) == "revision 7"
+    assert describe_response(rpc_pb2.RangeResponse(header=header)) == "no such key"
+    assert describe_response(rpc_pb2.TxnResponse(header=header)) == "the condition was false"

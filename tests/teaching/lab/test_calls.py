@@ -23,18 +23,18 @@ async def test_only_a_serializable_transaction_may_read_old_data(serializable: b
     request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=read)])
     with closing(Member(1, 1, LabClock(real_environment().clock), MemoryTransport())) as member:
         for revision in (3, 2):
-            answer = rpc_pb2.TxnResponse(header=rpc_pb2.ResponseHeader(revision=revision))
-            calls.end(calls.begin(member, "client", "KV/Txn", request), answer.SerializeToString())
+            response = rpc_pb2.TxnResponse(header=rpc_pb2.ResponseHeader(revision=revision))
+            calls.end(calls.begin(member, "client", "KV/Txn", request), response.SerializeToString())
     assert len(warnings) == (0 if serializable else 1)
 
 
 async def test_a_deeply_nested_answer_is_recorded() -> None:
     events: list[dict[str, Any]] = []
     calls = Calls(lambda: 0.0, events.append, lambda _text, _call: None)
-    inner = answer = rpc_pb2.TxnResponse()
+    inner = response = rpc_pb2.TxnResponse()
     for _ in range(60):
         inner = inner.responses.add().response_txn
         inner.succeeded = True
     with closing(Member(1, 1, LabClock(real_environment().clock), MemoryTransport())) as member:
-        calls.end(calls.begin(member, "client", "KV/Txn", rpc_pb2.TxnRequest()), answer.SerializeToString())
+        calls.end(calls.begin(member, "client", "KV/Txn", rpc_pb2.TxnRequest()), response.SerializeToString())
     assert events[-1]["outcome"] == "ok"

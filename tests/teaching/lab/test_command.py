@@ -57,10 +57,10 @@ def test_clients_and_the_page_use_the_same_cluster(lab: Running) -> None:
         client.put(b"a", b"1")
 
     def is_answered() -> bool:
-        answer = lab.api("/get", {"key": "a"})
-        if answer == (200, {"result": {"pending": True}}):  # what the lab says after a second
+        response = lab.api("/get", {"key": "a"})
+        if response == (200, {"result": {"pending": True}}):  # what the lab says after a second
             return False
-        assert answer == (200, {"result": {"answer": "a=1"}})
+        assert response == (200, {"result": {"answer": "a=1"}})
         return True
 
     eventually(is_answered, "the page gets an answer")
@@ -71,19 +71,19 @@ def test_clients_and_the_page_use_the_same_cluster(lab: Running) -> None:
 
 def test_events_begin_with_the_present_state(lab: Running) -> None:
     request = urllib.request.Request(lab.url + "/events", headers=lab.api.headers)
-    with urllib.request.urlopen(request, timeout=20) as answer:
-        first = json.loads(answer.readline().removeprefix(b"data: "))
+    with urllib.request.urlopen(request, timeout=20) as response:
+        first = json.loads(response.readline().removeprefix(b"data: "))
     assert first["reset"]
     assert [member["name"] for member in first["recording"]["members"]] == ["member1", "member2", "member3"]
     assert {event["member"] for event in first["events"] if event["kind"] == "log"} == {1, 2, 3}
 
 
 def test_the_page_and_the_code_need_no_token(lab: Running) -> None:
-    with urllib.request.urlopen(lab.url + "/", timeout=20) as answer:
-        assert b"<html" in answer.read()
-        assert "frame-ancestors 'none'" in answer.headers["Content-Security-Policy"]
-    with urllib.request.urlopen(lab.url + "/code/rusd/raft/node.py", timeout=20) as answer:
-        assert b'<li id="L1">' in answer.read()
+    with urllib.request.urlopen(lab.url + "/", timeout=20) as response:
+        assert b"<html" in response.read()
+        assert "frame-ancestors 'none'" in response.headers["Content-Security-Policy"]
+    with urllib.request.urlopen(lab.url + "/code/rusd/raft/node.py", timeout=20) as response:
+        assert b'<li id="L1">' in response.read()
 
 
 @pytest.mark.parametrize(

@@ -216,7 +216,7 @@ def test_the_prompt_goes_back_to_a_remembered_state() -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "answer"),
+    ("line", "output"),
     [
         ("write x", "Try something like `write x to c`"),
         ("write 123456789 to a", "at most 8"),
@@ -228,9 +228,9 @@ def test_the_prompt_goes_back_to_a_remembered_state() -> None:
         ("", ""),
     ],
 )
-def test_the_prompt_helps(line: str, answer: str) -> None:
+def test_the_prompt_helps(line: str, output: str) -> None:
     prompt = Prompt(Node, PLAIN)
-    assert answer in prompt.run(line)
+    assert output in prompt.run(line)
     assert not prompt.is_over
 
 

@@ -59,7 +59,7 @@ def test_the_writes_of_clients_are_calls_with_their_outcome() -> None:
     for call in written:
         logged = [event for event in events if event["kind"] == "log" and event["member"] == call["member"]]
         entries = {
-            event["from"] + place: entry for event in logged for place, entry in enumerate(event["entries"])
+            event["from"] + offset: entry for event in logged for offset, entry in enumerate(event["entries"])
         }
         assert entries[call["index"]][1] == call["text"].removeprefix("write ")
 
