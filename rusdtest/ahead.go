@@ -13,17 +13,17 @@ import (
 )
 
 const (
-	testsInARow  = 5               // tests before prestarting begins, so that a small suite needs no second process
-	longestTest  = time.Second / 4 // a longer test resets the count, because the gain would not be noticeable
-	oldestServer = 2 * time.Second // a test could tell an older server from a new one, for example by its uptime
+	minStreak       = 5               // tests before prestarting begins, so that a small suite needs no second process
+	maxTestDuration = time.Second / 4 // a longer test resets the count, because the gain would not be noticeable
+	maxServerAge    = 2 * time.Second // a test could tell an older server from a new one, for example by its uptime
 )
 
 // harmlessFlag matches the flags that are safe for a prestarted server: it touches no file or fixed port, and does
 // almost no work while it waits.
 var harmlessFlag = regexp.MustCompile(`^--(members=\d+|log-level=error|frozen-time|auth)$`)
 
-// A row tracks the most recent consecutive tests that all asked for the same kind of server.
-type row struct {
+// A streak tracks the most recent consecutive tests that all asked for the same kind of server.
+type streak struct {
 	setting  setting
 	flags    []string
 	tests    int
@@ -31,8 +31,8 @@ type row struct {
 	hasSpare bool
 }
 
-// A serverAhead is a prestarted server: the start request was sent, but its response has not been read.
-type serverAhead struct {
+// A prestartedServer is a prestarted server: the start request was sent, but its response has not been read.
+type prestartedServer struct {
 	link  *connection
 	flags []string
 	sent  time.Time
@@ -41,25 +41,25 @@ type serverAhead struct {
 func noteStart(current setting, flags []string) {
 	pool.Lock()
 	defer pool.Unlock()
-	if pool.row.tests == 0 || !pool.row.setting.equals(current) || !slices.Equal(pool.row.flags, flags) {
-		pool.row = row{setting: current, flags: flags}
+	if pool.streak.tests == 0 || !pool.streak.setting.equals(current) || !slices.Equal(pool.streak.flags, flags) {
+		pool.streak = streak{setting: current, flags: flags}
 	}
-	if time.Since(pool.row.began) > longestTest {
-		pool.row.tests = 0
+	if time.Since(pool.streak.began) > maxTestDuration {
+		pool.streak.tests = 0
 	}
-	pool.row.tests++
-	pool.row.began = time.Now()
+	pool.streak.tests++
+	pool.streak.began = time.Now()
 }
 
-// workAhead asks a newly idle process to prestart a server for the next test. The pool must be locked.
-func workAhead(rusd *process) {
-	latest := &pool.row
+// prestart asks a newly idle process to prestart a server for the next test. The pool must be locked.
+func prestart(rusd *process) {
+	latest := &pool.streak
 	isHarmful := func(flag string) bool { return !harmlessFlag.MatchString(flag) }
-	if latest.tests < testsInARow || !latest.setting.equals(rusd.setting) || slices.ContainsFunc(latest.flags, isHarmful) {
+	if latest.tests < minStreak || !latest.setting.equals(rusd.setting) || slices.ContainsFunc(latest.flags, isHarmful) {
 		return
 	}
 	if link, err := rusd.sendStart(latest.flags); err == nil {
-		rusd.ahead = &serverAhead{link, latest.flags, time.Now()}
+		rusd.ahead = &prestartedServer{link, latest.flags, time.Now()}
 	}
 	hasSibling := slices.ContainsFunc(pool.processes, func(other *process) bool {
 		return other != rusd && other.setting.equals(rusd.setting)
@@ -71,10 +71,10 @@ func workAhead(rusd *process) {
 }
 
 // takeServer returns the prestarted server if it is fresh and has the right flags, and otherwise starts a new one.
-func (rusd *process) takeServer(ahead *serverAhead, flags []string) (file ready, err error) {
+func (rusd *process) takeServer(ahead *prestartedServer, flags []string) (file ready, err error) {
 	if ahead != nil {
 		err = rusd.receive(ahead.link, &file, startTimeout)
-		if err == nil && slices.Equal(ahead.flags, flags) && time.Since(ahead.sent) < oldestServer {
+		if err == nil && slices.Equal(ahead.flags, flags) && time.Since(ahead.sent) < maxServerAge {
 			return file, nil
 		}
 		if err == nil {

@@ -97,7 +97,7 @@ func (etcd *Etcd) check(name string, err error) {
 
 // request sends a request to the control API. It returns the response body, or an error if the server rejects it.
 func (etcd *Etcd) request(method, path string, given arguments) ([]byte, error) {
-	etcd.isSteered.Store(true)
+	etcd.isControlled.Store(true)
 	request, err := newRequest(method, etcd.controlURL+"/"+path, etcd.controlToken, given)
 	if err != nil {
 		return nil, err
@@ -128,9 +128,9 @@ func bodyOf(response *http.Response, err error) ([]byte, error) {
 	if err != nil || response.StatusCode == http.StatusOK {
 		return body, err
 	}
-	var answer struct{ Error string }
-	if json.Unmarshal(body, &answer) != nil {
-		answer.Error = response.Status
+	var reply struct{ Error string }
+	if json.Unmarshal(body, &reply) != nil {
+		reply.Error = response.Status
 	}
-	return nil, refusal{response.StatusCode, answer.Error}
+	return nil, refusal{response.StatusCode, reply.Error}
 }

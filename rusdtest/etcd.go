@@ -33,7 +33,7 @@ type Etcd struct {
 type session struct {
 	controlToken string
 	budget       *budget
-	isSteered    atomic.Bool               // whether the test has sent a request
+	isControlled atomic.Bool               // whether the test has sent a request
 	leaderless   atomic.Pointer[time.Time] // when the last LoseLeader ends
 	crashPoint   atomic.Pointer[string]    // the point of the latest CrashAt, if there is no cluster
 }
@@ -135,16 +135,16 @@ func (etcd *Etcd) AddressFor(name string) Address {
 // Options: [Port], [Endpoints].
 func (etcd *Etcd) AddressWith(name string, options ...Option) Address {
 	etcd.t.Helper()
-	var answer struct {
+	var reply struct {
 		URL  string
 		URLs []string
 		Env  map[string]string
 	}
-	etcd.command("address-for", &answer, arguments{"name": name}, options...)
-	if answer.URLs == nil {
-		answer.URLs = []string{answer.URL}
+	etcd.command("address-for", &reply, arguments{"name": name}, options...)
+	if reply.URLs == nil {
+		reply.URLs = []string{reply.URL}
 	}
-	return etcd.address(answer.URLs, answer.Env)
+	return etcd.address(reply.URLs, reply.Env)
 }
 
 // TLSConfig returns the client TLS configuration for a server started with --tls, and nil otherwise.

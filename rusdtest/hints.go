@@ -34,15 +34,15 @@ func (etcd *Etcd) TakeHints() map[string]string {
 	if isUnknownCommand(err) {
 		return nil
 	}
-	var answer struct{ Result map[string]string }
+	var reply struct{ Result map[string]string }
 	if err == nil {
-		err = json.Unmarshal(body, &answer)
+		err = json.Unmarshal(body, &reply)
 	}
 	etcd.check("take-hints", err)
-	for name, text := range answer.Result {
-		answer.Result[name] = inGoSpelling(text)
+	for name, text := range reply.Result {
+		reply.Result[name] = inGoSpelling(text)
 	}
-	return answer.Result
+	return reply.Result
 }
 
 func (etcd *Etcd) logHints() {

@@ -14,15 +14,15 @@ type Lease struct {
 // Leases returns the matching leases, by default all of them. Options: [LeaseID], [Key], [Prefix], [Client].
 func (etcd *Etcd) Leases(options ...Option) (leases []Lease) {
 	etcd.t.Helper()
-	var answer []struct {
+	var reply []struct {
 		ID         int64 `json:"id,string"`
 		TTL        float64
 		GrantedTTL float64 `json:"granted_ttl"`
 		Keys       [][]byte
 		Client     string
 	}
-	etcd.command("leases", &answer, arguments{"base64": true}, options...)
-	for _, found := range answer {
+	etcd.command("leases", &reply, arguments{"base64": true}, options...)
+	for _, found := range reply {
 		lease := Lease{ID: found.ID, TTL: duration(found.TTL), GrantedTTL: duration(found.GrantedTTL), Client: found.Client}
 		for _, key := range found.Keys {
 			lease.Keys = append(lease.Keys, string(key))

@@ -22,7 +22,7 @@ var pool struct {
 	sync.Mutex
 	processes []*process // among idle processes, the one that has been idle longest comes first
 	old       []setting  // the settings whose rusd doesn't support --on-demand
-	row       row
+	streak    streak
 }
 
 var (
@@ -48,7 +48,7 @@ func startServer(size int, flags []string) (*server, error) {
 	noteStart(current, flags)
 	started, err := startOnDemand(current, flags)
 	if errors.Is(err, errNotOnDemand) {
-		return startAlone(current, flags)
+		return startDedicated(current, flags)
 	}
 	return started, err
 }
@@ -56,42 +56,42 @@ func startServer(size int, flags []string) (*server, error) {
 // startOnDemand starts a server in a pooled process. If that process has died, it tries another one.
 func startOnDemand(current setting, flags []string) (*server, error) {
 	for {
-		place, err := reserve(current)
+		reserved, err := reserve(current)
 		if err != nil {
 			return nil, err
 		}
-		rusd := place.rusd
+		rusd := reserved.rusd
 		if err := rusd.waitUntilReady(); err != nil || len(rusd.file.ClientURLs) > 0 {
 			log := rusd.readLog()
 			release(rusd, true)
 			if err == nil || errors.Is(err, errWrongFlag) {
 				markOld(current)
-			} else if place.isNew {
+			} else if reserved.isNew {
 				return nil, withLog(err, log)
 			}
 			continue
 		}
 		if !rusd.file.KeepsLogs {
 			forbidSharing(rusd)
-			if !place.isFirst {
+			if !reserved.isFirst {
 				release(rusd, false)
 				continue
 			}
 		}
-		file, err := rusd.takeServer(place.ahead, flags)
+		file, err := rusd.takeServer(reserved.ahead, flags)
 		if err == nil {
 			return &server{rusd: rusd, file: file}, nil
 		}
 		isRefused, log := errors.As(err, &refusal{}), rusd.readLog()
 		release(rusd, !isRefused)
-		if isRefused || place.isNew {
+		if isRefused || reserved.isNew {
 			return nil, withLog(err, log)
 		}
 	}
 }
 
-// startAlone launches a dedicated process for one server, which rusd versions before 0.6.0 require.
-func startAlone(current setting, flags []string) (*server, error) {
+// startDedicated launches a dedicated process for one server, which rusd versions before 0.6.0 require.
+func startDedicated(current setting, flags []string) (*server, error) {
 	folder, err := os.MkdirTemp("", "rusdtest-")
 	if err != nil {
 		return nil, err
@@ -149,26 +149,26 @@ type reservation struct {
 	rusd    *process
 	isNew   bool // whether the process was launched for it
 	isFirst bool // whether the process had no other user
-	ahead   *serverAhead
+	ahead   *prestartedServer
 }
 
 // reserve chooses a process for a new server, or launches one. The process may not be ready yet.
-func reserve(current setting) (place reservation, err error) {
+func reserve(current setting) (reserved reservation, err error) {
 	pool.Lock()
 	defer pool.Unlock()
 	if slices.ContainsFunc(pool.old, current.equals) {
-		return place, errNotOnDemand
+		return reserved, errNotOnDemand
 	}
-	if place.rusd = choose(current); place.rusd == nil {
-		if place.rusd, err = launchOnDemand(current); err != nil {
-			return place, err
+	if reserved.rusd = choose(current); reserved.rusd == nil {
+		if reserved.rusd, err = launchOnDemand(current); err != nil {
+			return reserved, err
 		}
-		place.isNew = true
+		reserved.isNew = true
 	}
-	place.isFirst = place.rusd.users == 0
-	place.ahead, place.rusd.ahead = place.rusd.ahead, nil
-	place.rusd.users++
-	return place, nil
+	reserved.isFirst = reserved.rusd.users == 0
+	reserved.ahead, reserved.rusd.ahead = reserved.rusd.ahead, nil
+	reserved.rusd.users++
+	return reserved, nil
 }
 
 // choose returns the process with the fewest users, or nil if a new process would serve better.
@@ -215,7 +215,7 @@ func release(rusd *process, isBroken bool) {
 	pool.processes = append(pool.processes, rusd)
 	if rusd.users == 0 {
 		rusd.log.Truncate(0)
-		workAhead(rusd)
+		prestart(rusd)
 		killSurplus()
 	}
 }

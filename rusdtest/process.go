@@ -34,10 +34,10 @@ type process struct {
 	fileError error
 
 	// The pool's lock guards these fields.
-	users     int          // the number of servers that it runs for tests
-	canShare  bool         // whether it may run more than one server at a time
-	isRetired bool         // whether it gets no new tests, and is killed after the last one
-	ahead     *serverAhead // nil unless it has been asked for the next test's server
+	users     int               // the number of servers that it runs for tests
+	canShare  bool              // whether it may run more than one server at a time
+	isRetired bool              // whether it gets no new tests, and is killed after the last one
+	ahead     *prestartedServer // nil unless it has been asked for the next test's server
 }
 
 // launch starts rusd with these arguments, without waiting for it to be ready.

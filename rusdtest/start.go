@@ -81,10 +81,10 @@ func StartCluster(t testing.TB, size int, flags ...string) *Cluster {
 	etcd := newEtcd(t, running.file, lines)
 	// A test that sent no commands has nothing to report, unless it knows the token and calls the API directly. A
 	// server in a dedicated process is always queried, because that reveals whether it has died.
-	etcd.isSteered.Store(running.file.ID == 0 || slices.ContainsFunc(flags, ownToken.MatchString))
+	etcd.isControlled.Store(running.file.ID == 0 || slices.ContainsFunc(flags, ownToken.MatchString))
 	t.Cleanup(func() {
 		t.Helper()
-		if etcd.isSteered.Load() || hasFailed(t) {
+		if etcd.isControlled.Load() || hasFailed(t) {
 			etcd.report()
 		}
 	})

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from rusd.config import Url
     from rusd.rpc.grpc import Call
 
-LONGEST_NAME = 100
+MAX_NAME_LENGTH = 100
 MAX_ENDPOINTS = 9
 
 LOCALHOST = "127.0.0.1"
@@ -49,7 +49,7 @@ class _ListenAddress:
 
 
 class Addresses:
-    """Manages one server's per-client addresses, for up to ``most`` clients.
+    """Manages one server's per-client addresses, for up to ``max_clients`` clients.
 
     The ports stay reserved while the server is down.  The callbacks ``is_refused`` and ``is_silent`` return
     whether a "refused" or "silent" outage currently affects a client.  The client name "" means the server's
@@ -59,22 +59,22 @@ class Addresses:
     def __init__(
         self,
         *,
-        most: int = 1000,
+        max_clients: int = 1000,
         is_refused: Callable[[str], bool] = lambda _client: False,
         is_silent: Callable[[str], bool] = lambda _client: False,
     ) -> None:
-        self._most = most
+        self._max_clients = max_clients
         self._is_refused = is_refused
         self._is_silent = is_silent
         self._reserved: dict[str, list[socket.socket]] = {}
         self._own_port: socket.socket | None = None  # reserved once the server's own listener was closed
-        self._place: _ListenAddress | None = None
+        self._listen_address: _ListenAddress | None = None
         self._opening = trio.Lock()
 
     @property
     def has_started(self) -> bool:
         """Whether a server has ever listened."""
-        return self._place is not None
+        return self._listen_address is not None
 
     @property
     def names(self) -> list[str]:
@@ -87,7 +87,7 @@ class Addresses:
         host = url.host if port and url.host not in _ALL_ADDRESSES else LOCALHOST
         scheme = "https" if url.is_tls else "http"
         listeners = Listeners(listener, self._is_silent, self._free_own_port)
-        self._place = _ListenAddress(scheme, host, ip if port else host, transport, listeners)
+        self._listen_address = _ListenAddress(scheme, host, ip if port else host, transport, listeners)
         self.apply_outages()
         await self.listen()
         return listeners
@@ -99,10 +99,10 @@ class Addresses:
         Raises :class:`ValueError` if the address can't be opened.
         """
         _check(name, port, endpoints)
-        if self._place is None:
+        if self._listen_address is None:
             raise ValueError("the server has not started yet")
         if name not in self._reserved:
-            await self._reserve(name, self._place.ip, port, endpoints)
+            await self._reserve(name, self._listen_address.ip, port, endpoints)
         ports = self._ports(name)
         if port not in (0, ports[0]) or endpoints not in (1, len(ports)):
             raise ValueError(
@@ -113,13 +113,13 @@ class Addresses:
 
     def has_opened_connection(self, name: str) -> bool:
         """Return whether the client ``name`` has opened a connection since the server started."""
-        return self._place is not None and name in self._place.listeners.clients
+        return self._listen_address is not None and name in self._listen_address.listeners.clients
 
     def urls(self, name: str) -> list[str]:
         """Return the URLs of all the named client's endpoints."""
-        place = self._place
-        assert place is not None
-        return [f"{place.scheme}://{join_address(place.host, port)}" for port in self._ports(name)]
+        address = self._listen_address
+        assert address is not None
+        return [f"{address.scheme}://{join_address(address.host, port)}" for port in self._ports(name)]
 
     def replace(self, url: str, name: str, endpoint: int = 0) -> str:
         """Rewrite this server's ``url`` to use the port of the given client and endpoint.
@@ -128,7 +128,11 @@ class Addresses:
         """
         start, _, port = url.rpartition(":")
         ports = self._ports(name)
-        if self._place is None or endpoint >= len(ports) or port != str(self._place.listeners.address[1]):
+        if (
+            self._listen_address is None
+            or endpoint >= len(ports)
+            or port != str(self._listen_address.listeners.address[1])
+        ):
             return url
         return f"{start}:{ports[endpoint]}"
 
@@ -136,18 +140,18 @@ class Addresses:
         """Free the named client's ports, if it has any.  Existing connections stay open."""
         for endpoint, reserved in enumerate(self._reserved.pop(name, ())):
             reserved.close()
-            if self._place is not None:
-                self._place.listeners.remove(Origin(name, endpoint))
-                self._place.listeners.clients.discard(name)
+            if self._listen_address is not None:
+                self._listen_address.listeners.remove(Origin(name, endpoint))
+                self._listen_address.listeners.clients.discard(name)
 
     def apply_outages(self) -> None:
         """Close listeners, and cut or silence connections, to match the current outages.
 
         After an outage ends, also call :meth:`listen`.
         """
-        if self._place is None or self._place.listeners.is_closed:
+        if self._listen_address is None or self._listen_address.listeners.is_closed:
             return
-        listeners = self._place.listeners
+        listeners = self._listen_address.listeners
         for origin in self._origins():
             if self._is_refused(origin.client):
                 listeners.remove(origin)
@@ -162,17 +166,17 @@ class Addresses:
     async def listen(self) -> None:
         """Listen on every address not blocked by an outage.  Raises :class:`OSError` on failure."""
         async with self._opening:
-            while (place := self._place) is not None and (missing := self._missing(place)):
-                listener = await self._open_listener(place, missing[0])
-                if missing[0] in self._missing(place):  # the server or address may be closed by now
-                    place.listeners.add(missing[0], listener)
+            while (address := self._listen_address) is not None and (missing := self._missing(address)):
+                listener = await self._open_listener(address, missing[0])
+                if missing[0] in self._missing(address):  # the server or address may be closed by now
+                    address.listeners.add(missing[0], listener)
                 else:
                     listener.close()
 
     async def _reserve(self, name: str, ip: str, port: int, endpoints: int) -> None:
-        if len(self._reserved) >= self._most:
+        if len(self._reserved) >= self._max_clients:
             raise ValueError(
-                f"a server supports at most {self._most} named addresses; reuse an existing name"
+                f"a server supports at most {self._max_clients} named addresses; reuse an existing name"
             )
         reserved = self._reserved[name] = []
         try:
@@ -187,18 +191,18 @@ class Addresses:
                 ) from error
             raise ValueError(f"cannot open an address for {name!r}: {error}") from error
 
-    async def _open_listener(self, place: _ListenAddress, origin: Origin) -> Listener:
+    async def _open_listener(self, address: _ListenAddress, origin: Origin) -> Listener:
         if origin != OWN:
             port = self._ports(origin.client)[origin.endpoint]
-            return await place.transport.listen(place.ip, port, reuse_port=True)
-        host, port = place.listeners.address
+            return await address.transport.listen(address.ip, port, reuse_port=True)
+        host, port = address.listeners.address
         if not port:
-            return await place.transport.listen_unix(host)
-        return await place.transport.listen(host, port, reuse_port=True)
+            return await address.transport.listen_unix(host)
+        return await address.transport.listen(host, port, reuse_port=True)
 
-    def _missing(self, place: _ListenAddress) -> list[Origin]:
+    def _missing(self, address: _ListenAddress) -> list[Origin]:
         """Return the addresses that need a listener."""
-        listeners = place.listeners
+        listeners = address.listeners
         closed = [] if listeners.is_closed else [it for it in self._origins() if not listeners.listens_at(it)]
         return [origin for origin in closed if not self._is_refused(origin.client)]
 
@@ -297,9 +301,9 @@ class AddressBook:
 
 
 def _check(name: object, port: object, endpoints: object) -> None:
-    if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or not name.isprintable():
+    if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME_LENGTH or not name.isprintable():
         raise ValueError(
-            f"a client name must be a string of 1 to {LONGEST_NAME} printable characters, "
+            f"a client name must be a string of 1 to {MAX_NAME_LENGTH} printable characters, "
             f'such as "worker", not {name!r}'
         )
     if checked_count("port", port, least=0, advice=" (0 picks a free port)") > _HIGHEST_PORT:

@@ -132,4 +132,4 @@ class ControlApi:
 
     async def __call__(self, request: HttpRequest) -> HttpResponse:
         """Check that a request is authorized, and route it."""
-        return self._guard.refusal(request) or await self._routes.answer(request, request.path)
+        return self._guard.refusal(request) or await self._routes.respond(request, request.path)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rusd.control.calls import CallLog, SeenCall
-from rusd.control.holds import check_wait, meanwhile
+from rusd.control.holds import check_wait, describe_activity
 from rusd.control.methods import WATCH
 from rusd.control.selection import Selection
 from rusd.control.timeline import Timeline
@@ -22,7 +22,7 @@ class _Arrivals:
         self._since = since
         self._log = log
         self._selection = selection
-        self._looked_at = 0
+        self._checked_until = 0
         self._to_skip = selection.skip
         self.without_watch: list[SeenCall] = []
         """Watch requests whose watch has not been created."""
@@ -30,7 +30,7 @@ class _Arrivals:
 
     def reach(self, count: int) -> bool:
         """Return whether ``count`` calls have arrived.  A watch request counts once the watch exists."""
-        new, self._looked_at = self._log.after(self._looked_at), self._log.total
+        new, self._checked_until = self._log.after(self._checked_until), self._log.total
         new = [call for call in new if call.number > self._since]
         candidates, self.without_watch = [*self.without_watch, *filter(self._selection.matches, new)], []
         for call in candidates:
@@ -57,7 +57,7 @@ async def wait_for_call(
         arrived = f"only {len(arrivals.counted)} of {count} calls" if arrivals.counted else "no call"
         unfinished = " (a watch was requested, but not created)" if arrivals.without_watch else ""
         raise TimeoutError(
-            f"{arrived} matched {selection} within {timeout:g} s{unfinished}{meanwhile(timeline)}"
+            f"{arrived} matched {selection} within {timeout:g} s{unfinished}{describe_activity(timeline)}"
         )
     # The test will check the calls' effects next, so wait for them to complete.
     calls = {id(call) for call in arrivals.counted[:count]}

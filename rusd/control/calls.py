@@ -19,16 +19,16 @@ SHOWN_BYTES = 200
 _TO_THE_END = b"\0"
 
 
-def show(data: bytes, most: int = SHOWN_BYTES) -> str:
-    """Format a key or value on one line, truncated to ``most`` bytes and quoted if it could be misread."""
+def show(data: bytes, max_bytes: int = SHOWN_BYTES) -> str:
+    """Format a key or value on one line, truncated to ``max_bytes`` and quoted if it could be misread."""
     try:
-        text = data[:most].decode()
+        text = data[:max_bytes].decode()
     except UnicodeDecodeError:
-        text = repr(data[:most])
+        text = repr(data[:max_bytes])
     else:
         if not text or not text.isprintable() or " " in text:
             text = json.dumps(text, ensure_ascii=not text.isprintable())
-    return text if len(data) <= most else f"{text}… ({len(data)} bytes)"
+    return text if len(data) <= max_bytes else f"{text}… ({len(data)} bytes)"
 
 
 @attrs.frozen
@@ -130,11 +130,11 @@ class SeenCall(str):
 
 
 class CallLog:
-    """A log of the most recent calls, limited to ``most`` calls and ``most_bytes`` of request data."""
+    """A log of the most recent calls, limited to ``max_calls`` calls and ``max_bytes`` of request data."""
 
-    def __init__(self, most: int, most_bytes: int) -> None:
-        self._most = most
-        self._most_bytes = most_bytes
+    def __init__(self, max_calls: int, max_bytes: int) -> None:
+        self._max_calls = max_calls
+        self._max_bytes = max_bytes
         self._calls: deque[SeenCall] = deque()
         self._sizes: deque[int] = deque()  # request sizes on arrival, because handlers modify requests
         self._bytes = 0
@@ -156,7 +156,7 @@ class CallLog:
         self._calls.append(call)
         self._sizes.append(size)
         self._bytes += size
-        while len(self._calls) > self._most or self._bytes > self._most_bytes:
+        while len(self._calls) > self._max_calls or self._bytes > self._max_bytes:
             self._calls.popleft()
             self._bytes -= self._sizes.popleft()
 

@@ -89,7 +89,7 @@ _AFTER_SYNC = ("raftAfterSave", "raftBeforeAdvance")
 PANIC_STATUS = 2
 """The exit status of a process that dies at a crash point, as after a panic in Go."""
 
-LONGEST_SLEEP_SECONDS = 24 * 60 * 60
+MAX_SLEEP_SECONDS = 24 * 60 * 60
 
 _TERM = re.compile(
     r"(?:(?P<percent>\d{1,3}(?:\.\d*)?)%)?(?:(?P<times>\d{1,18})\*)?(?P<action>off|return|sleep|panic|print)"
@@ -299,8 +299,8 @@ def _seconds(value: str) -> float:
 
 
 def _check_sleep(seconds: float) -> float:
-    if not 0 <= seconds <= LONGEST_SLEEP_SECONDS:
-        raise ValueError(f"a sleep must last 0 to {LONGEST_SLEEP_SECONDS} seconds, not {seconds:g}")
+    if not 0 <= seconds <= MAX_SLEEP_SECONDS:
+        raise ValueError(f"a sleep must last 0 to {MAX_SLEEP_SECONDS} seconds, not {seconds:g}")
     return seconds
 
 

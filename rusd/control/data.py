@@ -23,7 +23,7 @@ from rusd.control.faults import Faults
 from rusd.control.leases import Lease, LeaseSelection, describe_missing
 from rusd.control.selection import select
 
-_KEYS_PER_TURN = 500
+_KEYS_BETWEEN_YIELDS = 500
 _SHOWN_KEYS = 5
 
 
@@ -297,7 +297,7 @@ async def _scan(backend: Backend, prefix: bytes = b"") -> AsyncIterator[Item]:
     keys = KeyRange.of_prefix(prefix)
     for count, item in enumerate(await backend.read(keys.key, keys.end), 1):
         yield item
-        if count % _KEYS_PER_TURN == 0:
+        if count % _KEYS_BETWEEN_YIELDS == 0:
             await trio.lowlevel.checkpoint()
 
 

@@ -93,10 +93,10 @@ def describe_outcome(entry: Entry, values: bool = False) -> str:
     revision = f"revision {entry.revision}" if entry.revision else ""
     if entry.kind != "call":
         return revision
-    told = "" if entry.error is None else json.dumps(entry.error.message.removeprefix("etcdserver: "))
+    error_text = "" if entry.error is None else json.dumps(entry.error.message.removeprefix("etcdserver: "))
     if not entry.applied:
-        if told:
-            return f"error {told}"
+        if error_text:
+            return f"error {error_text}"
         if entry.gave_up:
             return "the client gave up"
         if entry.is_waiting:
@@ -105,10 +105,10 @@ def describe_outcome(entry: Entry, values: bool = False) -> str:
     result = _result(entry, values)
     if entry.call == WATCH:
         return result or "ok"  # the result already includes the relevant revision
-    if not told and not entry.gave_up:
+    if not error_text and not entry.gave_up:
         return _joined(", ", result, revision) or "ok"
     applied = _joined(", ", result, _joined(" at ", "applied", revision))
-    return f"{applied}, but told {told}" if told else f"{applied}, but the client had given up"
+    return f"{applied}, but told {error_text}" if error_text else f"{applied}, but the client had given up"
 
 
 def _actor(entry: Entry) -> str:
@@ -218,9 +218,9 @@ def _result(entry: Entry, values: bool) -> str:  # noqa: PLR0911 - a table
             request = entry.call.request
             asked = request.success if response.succeeded else request.failure
             reads = [
-                (answer.response_range, operation.request_range.keys_only)
-                for operation, answer in zip(asked, response.responses, strict=False)
-                if answer.HasField("response_range")
+                (reply.response_range, operation.request_range.keys_only)
+                for operation, reply in zip(asked, response.responses, strict=False)
+                if reply.HasField("response_range")
             ]
             found = _listed(reads, lambda read: _found(read[0], values, keys_only=read[1]))
             return _joined(", ", branch if request.compare else "", found)

@@ -29,7 +29,7 @@ from rusd.control.logins import Logins
 from rusd.control.methods import RENEWAL, WATCH
 from rusd.control.outages import DOWN, REFUSED, Outage, Outages, Power
 from rusd.control.plans import Fault, PlannedFaults, checked_times
-from rusd.control.renewals import renewal_streams, streams_to_tell
+from rusd.control.renewals import renewal_streams, streams_to_notify
 from rusd.control.selection import Selection, select
 from rusd.control.streams import OpenStreams
 from rusd.control.timeline import Entry, Timeline
@@ -100,7 +100,7 @@ class Faults:
             outages=self._outages,
             plans=[each._plans for each in levels],
             logs=[each._log for each in levels],
-            most_event_bytes=most_event_bytes,
+            max_event_bytes=most_event_bytes,
             is_isolated=is_isolated,
         )
         self.holds: dict[int, Hold | EventHold] = self._plans.holds
@@ -392,7 +392,7 @@ class Faults:
         """
         streams = [stream for stream in renewal_streams(self._streams) if not stream.is_cut_off]
         for lease in leases:
-            for stream in streams_to_tell(streams, lease.id, lease.client):
+            for stream in streams_to_notify(streams, lease.id, lease.client):
                 stream.tell_ended(lease.id, header)
 
     # -- outages

@@ -89,11 +89,11 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             body = self.rfile.read(int(length)).decode(errors="replace")
             with self._points.lock:  # so that the member can't crash before the response is sent
-                self._send(*self._answer(self.path.removeprefix("/"), body))
+                self._send(*self._respond(self.path.removeprefix("/"), body))
 
     do_PUT = do_DELETE = do_POST = do_GET  # noqa: N815 - the names that http.server calls
 
-    def _answer(self, key: str, body: str) -> tuple[int, str]:
+    def _respond(self, key: str, body: str) -> tuple[int, str]:
         try:
             match self.command:
                 case "GET":

@@ -23,7 +23,7 @@ from rusd.rpc.grpc.metadata import to_headers
 from rusd.store.state.proposal import AnyRequest
 
 
-class Plan(Protocol):
+class Injector(Protocol):
     """The part of :class:`~rusd.control.interceptor.Interceptor` that the handlers need."""
 
     clock: Clock
@@ -42,7 +42,7 @@ class Plan(Protocol):
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
         """Wait out the delay in ``effect``, then raise its error unless the call must be applied first."""
 
-    def hinders(self, method: str, origin: Origin) -> bool:
+    def affects(self, method: str, origin: Origin) -> bool:
         """Return whether an outage or planned fault affects ``method`` calls that arrive on ``origin``."""
 
     def is_cut_off(self, origin: Origin) -> bool:
@@ -51,16 +51,16 @@ class Plan(Protocol):
     def url_for(self, client: str, url: str, endpoint: int = 0) -> str:
         """Translate a member's ``url`` into the URL that ``client`` uses for that member."""
 
-    def status_for(self, entry: Entry, answer: bytes) -> bytes:
+    def status_for(self, entry: Entry, payload: bytes) -> bytes:
         """Adjust a Status response to report no leader if a "cut off" outage affects the call."""
 
 
 class Unary:
     """Wraps the ``handler`` of the unary method ``name`` with fault injection and recording."""
 
-    def __init__(self, plan: Plan, name: str, method: Method, handler: Callable[..., Any]) -> None:
-        self._plan = plan
-        self._timeline = plan.timeline
+    def __init__(self, injector: Injector, name: str, method: Method, handler: Callable[..., Any]) -> None:
+        self._injector = injector
+        self._timeline = injector.timeline
         self._name = name
         self._is_inline = method.kind is HandlerKind.INLINE
         self._decode = method.decode
@@ -68,7 +68,7 @@ class Unary:
 
     def serve_inline(self, call: Call, request: AnyRequest) -> bytes | PendingAnswer | LongAnswer:
         """Serve a call directly in its connection's read callback, unless a fault hits it."""
-        entry, effect = self._plan.admit(self._name, request, call)
+        entry, effect = self._injector.admit(self._name, request, call)
         if effect is None and not self._lists_members(entry):
             try:
                 return self._recorded(entry, self._handler(call, request))
@@ -79,42 +79,42 @@ class Unary:
 
     async def serve_task(self, call: Call, request: AnyRequest) -> bytes:
         """Serve a call in its own task."""
-        entry, effect = self._plan.admit(self._name, request, call)
+        entry, effect = self._injector.admit(self._name, request, call)
         return await self._begin(entry, effect or Effect(), call, request)()
 
     # -- calls without a fault
 
     def _recorded(
-        self, entry: Entry, answer: bytes | PendingAnswer | LongAnswer
+        self, entry: Entry, response: bytes | PendingAnswer | LongAnswer
     ) -> bytes | PendingAnswer | LongAnswer:
         """Wrap a response so that the timeline records it.  The client sees no difference."""
-        if not isinstance(answer, PendingAnswer):
-            return self._recorded_payload(entry, answer)
-        passed_on = RelayedAnswer(answer)
-        if answer.settled:
-            self._pass_on(entry, passed_on, answer)
+        if not isinstance(response, PendingAnswer):
+            return self._recorded_payload(entry, response)
+        relayed = RelayedAnswer(response)
+        if response.settled:
+            self._relay(entry, relayed, response)
         else:
-            answer.on_settled = partial(self._pass_on, entry, passed_on)
-        return passed_on
+            response.on_settled = partial(self._relay, entry, relayed)
+        return relayed
 
-    def _pass_on(self, entry: Entry, passed_on: PendingAnswer, answer: PendingAnswer) -> None:
-        answer.on_settled = None  # break the reference cycle between the two responses
-        if answer.error is not None:
-            self._timeline.finish(entry, answer.error)
-            passed_on.fail(answer.error)
-        elif answer.payload is not None:
-            passed_on.settle(self._recorded_payload(entry, answer.payload))
+    def _relay(self, entry: Entry, relayed: PendingAnswer, response: PendingAnswer) -> None:
+        response.on_settled = None  # break the reference cycle between the two responses
+        if response.error is not None:
+            self._timeline.finish(entry, response.error)
+            relayed.fail(response.error)
+        elif response.payload is not None:
+            relayed.settle(self._recorded_payload(entry, response.payload))
 
-    def _recorded_payload(self, entry: Entry, answer: bytes | LongAnswer) -> bytes | LongAnswer:
-        if isinstance(answer, LongAnswer):
-            return LongAnswer(partial(self._send_recorded, entry, answer), is_large=answer.is_large)
-        self._timeline.answer(entry, answer)
+    def _recorded_payload(self, entry: Entry, response: bytes | LongAnswer) -> bytes | LongAnswer:
+        if isinstance(response, LongAnswer):
+            return LongAnswer(partial(self._send_recorded, entry, response), is_large=response.is_large)
+        self._timeline.answer(entry, response)
         self._timeline.finish(entry)
-        return answer
+        return response
 
-    async def _send_recorded(self, entry: Entry, answer: LongAnswer, out: AnswerParts) -> None:
+    async def _send_recorded(self, entry: Entry, response: LongAnswer, out: AnswerParts) -> None:
         try:
-            await answer.send(_RecordedParts(self._timeline, entry, out))
+            await response.send(_RecordedParts(self._timeline, entry, out))
         except StatusError as error:
             self._timeline.finish(entry, error)
             raise
@@ -131,27 +131,27 @@ class Unary:
         A held call is started here, because that task may never run.
         """
         if effect.held is None:
-            return partial(self._answer, entry, effect, call, request)
+            return partial(self._respond, entry, effect, call, request)
         name = f"held {self._name} of {call.peer}"
-        self._plan.nursery.start_soon(self._serve_held, effect.held, effect, call, request, name=name)
+        self._injector.nursery.start_soon(self._serve_held, effect.held, effect, call, request, name=name)
         return partial(_wait_for_held, effect.held)
 
-    async def _answer(self, entry: Entry, effect: Effect, call: Call, request: AnyRequest) -> bytes:
-        answer = await self._carry_out(entry, effect, call, request)
+    async def _respond(self, entry: Entry, effect: Effect, call: Call, request: AnyRequest) -> bytes:
+        payload = await self._execute(entry, effect, call, request)
         if effect.unanswered:
             await trio.sleep_forever()  # until the client gives up, which cancels this task
-        return answer
+        return payload
 
     async def _serve_held(self, held: HeldCall, planned: Effect, call: Call, request: AnyRequest) -> None:
         """Run a held call once it is released.  Never raises, because that would crash the server."""
         try:
-            effect = await held.wait_turn(planned)
+            effect = await held.wait_resumed(planned)
             with held.scope:
-                answer = await self._carry_out(held.entry, effect, detached(call), request)
+                payload = await self._execute(held.entry, effect, detached(call), request)
                 if effect.answer_after is not None:
                     await effect.answer_after.wait()
                 if not effect.unanswered:
-                    held.answer.settle(answer)
+                    held.answer.settle(payload)
         except StatusError as error:
             held.answer.fail(error.again())
         except Exception as bug:
@@ -159,26 +159,26 @@ class Unary:
         finally:
             held.drop()
 
-    async def _carry_out(self, entry: Entry, effect: Effect, call: Call, request: AnyRequest) -> bytes:
+    async def _execute(self, entry: Entry, effect: Effect, call: Call, request: AnyRequest) -> bytes:
         """Serve a call, injecting the delay and error from ``effect``, and record its outcome."""
         try:
-            await self._plan.suffer(effect, entry)
+            await self._injector.suffer(effect, entry)
             if self._name in QUEUEING:
                 ON_WAIT.set(partial(self._timeline.set_waiting, entry))
                 ON_GRANT.set(partial(self._timeline.lease_granted, entry.client))
             if effect.revision:
-                answer = await self._read_at(effect.revision, entry, call)
+                payload = await self._read_at(effect.revision, entry, call)
             else:
-                answer = await self._ask(call, request)
+                payload = await self._ask(call, request)
             if self._lists_members(entry):
-                answer = self._with_own_addresses(entry.client, answer)
+                payload = self._with_own_addresses(entry.client, payload)
             elif effect.ttl is not None:
-                answer = _with_ttl(answer, effect.ttl)
+                payload = _with_ttl(payload, effect.ttl)
             elif self._name == "Maintenance/Status":
-                answer = self._plan.status_for(entry, answer)
+                payload = self._injector.status_for(entry, payload)
             elif self._name == "Auth/Authenticate":
-                self._plan.logins.add(entry.client, answer)
-            self._timeline.answer(entry, answer)
+                self._injector.logins.add(entry.client, payload)
+            self._timeline.answer(entry, payload)
             if effect.error is not None:
                 raise effect.error.again()
         except StatusError as error:
@@ -186,27 +186,27 @@ class Unary:
             raise
         finally:
             self._timeline.finish(entry)
-        return answer
+        return payload
 
     async def _ask(self, call: Call, request: AnyRequest) -> bytes:
-        answer = self._handler(call, request)
-        return await (wait_for_answer(answer) if self._is_inline else answer)
+        payload = self._handler(call, request)
+        return await (wait_for_answer(payload) if self._is_inline else payload)
 
     def _lists_members(self, entry: Entry) -> bool:
         return bool(entry.client) and self._name == "Cluster/MemberList"
 
-    def _with_own_addresses(self, client: str, answer: bytes) -> bytes:
+    def _with_own_addresses(self, client: str, payload: bytes) -> bytes:
         """Rewrite a MemberList response to advertise the client's own addresses.
 
         Some clients, such as Patroni, switch to the advertised addresses.  A client with several endpoints on
         one server sees one member per endpoint.
         """
-        response = rpc_pb2.MemberListResponse.FromString(answer)
+        response = rpc_pb2.MemberListResponse.FromString(payload)
         for member in list(response.members):
             urls = list(member.clientURLs)
-            member.clientURLs[:] = [self._plan.url_for(client, url) for url in urls]
+            member.clientURLs[:] = [self._injector.url_for(client, url) for url in urls]
             for endpoint in itertools.count(1):
-                own = [new for url in urls if (new := self._plan.url_for(client, url, endpoint)) != url]
+                own = [new for url in urls if (new := self._injector.url_for(client, url, endpoint)) != url]
                 if not own:
                     break
                 response.members.add(
@@ -220,8 +220,8 @@ class Unary:
     async def _read_at(self, revision: int, entry: Entry, call: Call) -> bytes:
         """Serve a stale read, as if this member had applied changes only up to ``revision``."""
         request = stale_request(entry, revision)
-        answer = await self._ask(call, self._decode(request.SerializeToString()))
-        response = rpc_pb2.RangeResponse.FromString(answer)
+        payload = await self._ask(call, self._decode(request.SerializeToString()))
+        response = rpc_pb2.RangeResponse.FromString(payload)
         response.header.revision = max(revision, request.revision)
         return response.SerializeToString()
 
@@ -249,9 +249,9 @@ class _RecordedParts:
         await self._out.send(part)
 
 
-def _with_ttl(answer: bytes, seconds: int) -> bytes:
+def _with_ttl(payload: bytes, seconds: int) -> bytes:
     """Set the remaining TTL in a LeaseTimeToLive response to ``seconds``, unless the lease is gone."""
-    response = rpc_pb2.LeaseTimeToLiveResponse.FromString(answer)
+    response = rpc_pb2.LeaseTimeToLiveResponse.FromString(payload)
     if response.grantedTTL:
         response.TTL = seconds
     return response.SerializeToString()
@@ -284,6 +284,9 @@ async def _wait_for_held(held: HeldCall) -> bytes:
 
 async def _send_late(wait: Callable[[], Awaitable[bytes]], out: AnswerParts) -> None:
     # Wait for the whole response first, because a handler's LongAnswer does its work only when it is sent.
-    answer = await wait()
-    out.begin(len(answer))
-    await out.send(answer)
+    payload = await wait()
+    out.begin(len(payload))
+    await out.send(payload)
+
+
+Plan = Injector  # its name in earlier releases

@@ -14,7 +14,7 @@ import trio
 
 from rusd.control.arguments import check_seconds, checked_count
 from rusd.control.calls import SeenCall
-from rusd.control.methods import QUEUEING, has_one_answer, is_stream
+from rusd.control.methods import QUEUEING, has_one_response, is_stream
 from rusd.control.selection import Selection
 from rusd.control.timeline import Entry, Timeline
 from rusd.rpc.grpc import PendingAnswer, StatusError
@@ -63,8 +63,8 @@ class HeldCall:
         self._timeline = timeline
         self._on_free = on_free
         self._released = trio.Event()
-        self._turn = trio.Event()  # set when the call resumes or is dropped
-        self._fate = Effect()
+        self._resumed = trio.Event()  # set when the call resumes or is dropped
+        self._release_effect = Effect()
         self._after: HeldCall | None = None
 
     def release(
@@ -81,7 +81,7 @@ class HeldCall:
 
         See :class:`Effect` for the other arguments.
         """
-        if applied and not has_one_answer(self.call):
+        if applied and not has_one_response(self.call):
             raise ValueError(f"applied=True needs a single response, but {self.call} is a stream")
         if revision and not self.call.is_range:
             raise ValueError(f"only a range call can be served from an older revision, not {self.call}")
@@ -91,7 +91,7 @@ class HeldCall:
             self.entry.faults.append(describe_failure(error, applied))
         if revision:
             self.entry.faults.append(f"stale, as of revision {revision}")
-        self._fate = Effect(
+        self._release_effect = Effect(
             error=error, applied=applied, revision=revision, answer_after=answer_after, ttl=ttl
         )
         self._after = after
@@ -112,19 +112,19 @@ class HeldCall:
 
     # -- for the handlers
 
-    async def wait_turn(self, planned: Effect) -> Effect:
+    async def wait_resumed(self, planned: Effect) -> Effect:
         """Wait until the call is released and the calls ahead of it have settled.
 
         Return the faults that were passed to :meth:`release`, or ``planned`` if there were none.
         """
         await self._released.wait()
         while (before := self._after) is not None:
-            await before._turn.wait()  # no timeout, because any number of calls may be ahead of it
+            await before._resumed.wait()  # no timeout, because any number of calls may be ahead of it
             await before.wait_settled()
             self._after = before._after  # None, unless that call was dropped before its turn
-        self._turn.set()
+        self._resumed.set()
         self._timeline.add(self.entry)
-        return planned if self._fate == Effect() else self._fate
+        return planned if self._release_effect == Effect() else self._release_effect
 
     def client_left(self) -> None:
         """Handle the client leaving.  A released call stops waiting for its lock, as it normally would."""
@@ -135,15 +135,15 @@ class HeldCall:
     def drop(self) -> None:
         """Remove the call from its hold because it is over, for example because the server stopped."""
         self.release()
-        self._turn.set()
+        self._resumed.set()
         self._timeline.finish(self.entry)
 
 
 class Hold:
     """Blocks calls that match ``selection`` until the test releases them.
 
-    Calls are passed in with :meth:`add`.  ``on_release`` is called once.  The hold is full at ``most_calls``
-    calls or ``most_bytes`` of request data.
+    Calls are passed in with :meth:`add`.  ``on_release`` is called once.  The hold is full at ``max_calls``
+    calls or ``max_bytes`` of request data.
     """
 
     def __init__(
@@ -153,17 +153,17 @@ class Hold:
         timeline: Timeline,
         on_release: Callable[[Hold], None],
         *,
-        most_calls: int = 10_000,
-        most_bytes: int = 64 << 20,
+        max_calls: int = 10_000,
+        max_bytes: int = 64 << 20,
     ) -> None:
         self.id = number
         self.seen: list[SeenCall] = []
-        """The first ``most_calls`` calls that were held."""
+        """The first ``max_calls`` calls that were held."""
         self.selection = selection
         self._timeline = timeline
         self._on_release: Callable[[Hold], None] | None = on_release
-        self._most_calls = most_calls
-        self._most_bytes = most_bytes
+        self._max_calls = max_calls
+        self._max_bytes = max_bytes
         self._calls: dict[HeldCall, None] = {}
         self._bytes = 0
         self._seen_bytes = 0
@@ -179,14 +179,14 @@ class Hold:
     @property
     def is_full(self) -> bool:
         """Whether further calls must be rejected to limit memory use."""
-        return len(self._calls) >= self._most_calls or self._bytes >= self._most_bytes
+        return len(self._calls) >= self._max_calls or self._bytes >= self._max_bytes
 
     def add(self, entry: Entry) -> HeldCall:
         """Hold a call."""
         held = HeldCall(entry, self._timeline, self._forget)
         self._calls[held] = None
         self._bytes += entry.size
-        if len(self.seen) < self._most_calls and self._seen_bytes < self._most_bytes:
+        if len(self.seen) < self._max_calls and self._seen_bytes < self._max_bytes:
             self.seen.append(held.call)
             self._seen_bytes += entry.size
         return held
@@ -206,7 +206,7 @@ class Hold:
             raise ValueError(f"the hold for {self.selection} was released, and had caught {caught}")
         raise TimeoutError(
             f"the hold for {self.selection} caught {caught} within {timeout:g} s"
-            + meanwhile(self._timeline, self._since)
+            + describe_activity(self._timeline, self._since)
         )
 
     def release(self) -> None:
@@ -248,8 +248,8 @@ class EventBuffer(Protocol):
     def waiting_for(self, hold: EventHold) -> list[int]:
         """Return the number of events in each response that ``hold`` is blocking."""
 
-    def deliver(self, hold: EventHold, most: int) -> int:
-        """Send up to ``most`` responses that ``hold`` blocks, plus any unblocked ones.  Return the count."""
+    def deliver(self, hold: EventHold, limit: int) -> int:
+        """Send up to ``limit`` responses that ``hold`` blocks, plus any unblocked ones.  Return the count."""
 
 
 class EventHold:
@@ -282,9 +282,9 @@ class EventHold:
         """The number of held responses, including progress notifications."""
         return sum(len(stream.waiting_for(self)) for stream in self._streams())
 
-    def deliver(self, most: int | None = None) -> int:
-        """Send the held responses, or only the first ``most``, without ending the hold.  Return the count."""
-        wanted, sent = self.pending if most is None else most, 0
+    def deliver(self, limit: int | None = None) -> int:
+        """Send the held responses, or the first ``limit``, without ending the hold.  Return the count."""
+        wanted, sent = self.pending if limit is None else limit, 0
         for stream in self._streams():
             sent += stream.deliver(self, wanted - sent)
         return sent
@@ -303,7 +303,7 @@ class EventHold:
             caught = f"only {events} of {count} events" if events else "no event"
             raise TimeoutError(
                 f"the hold for {self} caught {caught} within {timeout:g} s"
-                + meanwhile(self._timeline, self._since)
+                + describe_activity(self._timeline, self._since)
             )
 
     def release(self) -> None:
@@ -350,7 +350,7 @@ def check_wait(timeout: object, count: int) -> None:
     check_seconds("timeout", timeout)
 
 
-def meanwhile(timeline: Timeline, since: int = 0) -> str:
+def describe_activity(timeline: Timeline, since: int = 0) -> str:
     """Return a suffix for a timeout message that shows what happened instead."""
     lines = timeline.text(last=_SHOWN_CALLS, since=since)
     return f". Latest timeline entries:\n{lines}" if lines else ", and nothing else happened"

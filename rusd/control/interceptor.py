@@ -67,7 +67,7 @@ class Interceptor:
     """Records each call to the server named ``member``, and injects faults into it.
 
     The faults come from ``outages`` and from ``plans``, which are checked in order.  Each call is added to
-    all ``logs``.  Each watch stream buffers up to about ``most_event_bytes`` of held events.
+    all ``logs``.  Each watch stream buffers up to about ``max_event_bytes`` of held events.
     """
 
     member: str
@@ -80,7 +80,7 @@ class Interceptor:
     outages: Outages
     plans: Sequence[PlannedFaults]
     logs: Sequence[CallLog]
-    most_event_bytes: int
+    max_event_bytes: int
     is_isolated: Callable[[], bool]
     _nursery: trio.Nursery | None = None
 
@@ -146,20 +146,20 @@ class Interceptor:
         seen.number = entry.number
         for log in self.logs:
             log.add(seen, size)
-        met: dict[Kind, Fault] = {}
+        hits: dict[Kind, Fault] = {}
         levels = self.outages.by_level(origin)
         for plans, outages in zip(self.plans, levels, strict=True):
             for outage in outages:  # outages go first, so that planned errors are saved for later calls
                 if outage.kind != CUT_OFF and (refusal := outage.refusal(entry)):
-                    met.setdefault("failure", Fault(_ALL_CALLS, None, error=refusal[0], outage=outage))
+                    hits.setdefault("failure", Fault(_ALL_CALLS, None, error=refusal[0], outage=outage))
             silences = (
                 Fault(_ALL_CALLS, None, hold=each.hold, outage=each)
                 for each in outages
                 if each.hold is not None
             )
-            plans.take(seen, met, next(silences, None))
-        entry.is_hindered = "hold" in met or "delay" in met or any(levels)
-        return entry, effect_of(entry, met) if met or any(levels) else None
+            plans.take(seen, hits, next(silences, None))
+        entry.is_hindered = "hold" in hits or "delay" in hits or any(levels)
+        return entry, effect_of(entry, hits) if hits or any(levels) else None
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
         """Wait out the delay in ``effect``, then raise its error unless the call must be applied first.
@@ -180,9 +180,9 @@ class Interceptor:
                 await self.delays.wait(Effect(seconds=seconds), entry)
                 raise error
 
-    def hinders(self, method: str, origin: Origin) -> bool:
+    def affects(self, method: str, origin: Origin) -> bool:
         """Return whether an outage or planned fault affects ``method`` calls that arrive on ``origin``."""
-        is_planned = any(each.hinders(method, origin.client) for each in self.plans)
+        is_planned = any(each.affects(method, origin.client) for each in self.plans)
         return is_planned or bool(self.outages.at(origin)) or self.is_isolated()
 
     def is_cut_off(self, origin: Origin) -> bool:
@@ -193,11 +193,11 @@ class Interceptor:
         """Translate a member's ``url`` into the URL that ``client`` uses for that member."""
         return self.outages.addresses.url_for(client, url, endpoint)
 
-    def status_for(self, entry: Entry, answer: bytes) -> bytes:
+    def status_for(self, entry: Entry, payload: bytes) -> bytes:
         """Adjust a Status response to report no leader if a "cut off" outage affects the call."""
         outages = self.outages.at(Origin(entry.client, entry.endpoint))
         is_cut_off = any(outage.kind == CUT_OFF for outage in outages)
-        return leaderless.status_without_leader(answer) if is_cut_off else answer
+        return leaderless.status_without_leader(payload) if is_cut_off else payload
 
     async def _serve_watches(
         self,
@@ -216,7 +216,7 @@ class Interceptor:
             client=origin_of(call).client,
             holds=partial(self._event_holds, origin_of(call)),
             decode=decode,
-            most_bytes=self.most_event_bytes,
+            max_bytes=self.max_event_bytes,
         )
         await self._serve(stream)
 
@@ -227,7 +227,7 @@ class Interceptor:
             self.timeline.notify()
 
     def _renewed_once(self, lease: int, origin: Origin) -> None:
-        self.hints.renewed_once(lease, partial(self.hinders, RENEWAL, origin))
+        self.hints.renewed_once(lease, partial(self.affects, RENEWAL, origin))
 
     def _event_holds(self, origin: Origin) -> list[EventHold]:
         planned = [hold for plans in self.plans for hold in plans.event_holds]

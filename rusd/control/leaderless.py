@@ -60,9 +60,9 @@ def as_told(call: SeenCall, error: StatusError) -> StatusError:
     return StatusError(Code.UNKNOWN, error.message) if loses_code else error
 
 
-def status_without_leader(answer: bytes) -> bytes:
+def status_without_leader(payload: bytes) -> bytes:
     """Rewrite a ``Maintenance/Status`` response to report that the member has no leader."""
-    status = rpc_pb2.StatusResponse.FromString(answer)
+    status = rpc_pb2.StatusResponse.FromString(payload)
     status.leader = 0
     status.errors.insert(0, errors.NO_LEADER.text)
     return status.SerializeToString()

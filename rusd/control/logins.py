@@ -16,23 +16,23 @@ from rusd.control.calls import show
 from rusd.store.auth.passwords import LOWEST_COST
 from rusd.store.auth.store import ROOT
 
-_LONGEST_PASSWORD_BYTES = 72  # bcrypt's limit
+_MAX_PASSWORD_BYTES = 72  # bcrypt's limit
 
 
 class Logins:
-    """Tracks the last ``most`` auth tokens issued to clients, and which of them a test has expired."""
+    """Tracks the last ``max_tokens`` auth tokens issued to clients, and which of them a test has expired."""
 
-    def __init__(self, most: int = 100_000) -> None:
-        self._most = most
+    def __init__(self, max_tokens: int = 100_000) -> None:
+        self._max_tokens = max_tokens
         self._clients: OrderedDict[bytes, str] = OrderedDict()
         self._expired: set[bytes] = set()
 
-    def add(self, client: str, answer: bytes) -> None:
+    def add(self, client: str, payload: bytes) -> None:
         """Record the token in an Authenticate response that is sent to ``client``."""
-        token = rpc_pb2.AuthenticateResponse.FromString(answer).token.encode()
+        token = rpc_pb2.AuthenticateResponse.FromString(payload).token.encode()
         self._clients[token] = client
         self._expired.discard(token)  # JWTs issued to one user in the same second are identical
-        if len(self._clients) > self._most:
+        if len(self._clients) > self._max_tokens:
             self._expired.discard(self._clients.popitem(last=False)[0])
 
     def tokens(self, client: str | None) -> list[bytes]:
@@ -87,8 +87,8 @@ async def _change_unless(backend: Backend, request: Message, harmless: str) -> N
 
 
 def _hash(password: object) -> str:
-    if not isinstance(password, str) or not 0 < len(password.encode()) <= _LONGEST_PASSWORD_BYTES:
-        raise ValueError(f"a password must be a string of 1 to {_LONGEST_PASSWORD_BYTES} bytes")
+    if not isinstance(password, str) or not 0 < len(password.encode()) <= _MAX_PASSWORD_BYTES:
+        raise ValueError(f"a password must be a string of 1 to {_MAX_PASSWORD_BYTES} bytes")
     import bcrypt
 
     return base64.b64encode(bcrypt.hashpw(password.encode(), bcrypt.gensalt(LOWEST_COST, b"2a"))).decode()

@@ -37,7 +37,7 @@ def is_stream(name: str) -> bool:
     return streams_requests(method) or streams_responses(method)
 
 
-def has_one_answer(name: str) -> bool:
+def has_one_response(name: str) -> bool:
     """Return whether a method has a single response.  The chunks of a streamed range count as one."""
     return name == RANGE_STREAM or not is_stream(name)
 

@@ -52,7 +52,7 @@ class Power:
 class Outage:
     """One outage, whose ``kind`` is one of :data:`KINDS`.
 
-    It affects ``client``, or if that is None, all clients except those in ``spared``.  Depending on the kind,
+    It affects ``client``, or if that is None, all clients except those in ``exempt``.  Depending on the kind,
     ``hold`` blocks calls and ``events`` blocks watch events.  A "cut off" outage can be limited to one
     ``endpoint`` of the client.
     """
@@ -62,7 +62,7 @@ class Outage:
     client: str | None
     hold: Hold | None = None
     events: EventHold | None = None
-    spared: set[str] = attrs.Factory(set)
+    exempt: set[str] = attrs.Factory(set)
     endpoint: int | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -71,13 +71,13 @@ class Outage:
                 f"the outage kind must be one of {', '.join(map(repr, KINDS))}, not {self.kind!r}"
             )
 
-    def strikes(self, client: str) -> bool:
+    def affects(self, client: str) -> bool:
         """Return whether this outage affects ``client``."""
-        return self.client in (None, client) and client not in self.spared
+        return self.client in (None, client) and client not in self.exempt
 
     def covers(self, origin: Origin) -> bool:
         """Return whether this outage affects the address ``origin``."""
-        return self.strikes(origin.client) and self.endpoint in (None, origin.endpoint)
+        return self.affects(origin.client) and self.endpoint in (None, origin.endpoint)
 
     def refusal(self, entry: Entry) -> tuple[StatusError, float] | None:
         """Return the error that this outage causes for a call and its delay in seconds, or None."""
@@ -93,8 +93,8 @@ class Outage:
         )
 
     def __str__(self) -> str:
-        whom = "" if self.client is None else f" for {show(self.client.encode())}"
-        return f'"{self.kind}" outage{whom}' + (
+        for_client = "" if self.client is None else f" for {show(self.client.encode())}"
+        return f'"{self.kind}" outage{for_client}' + (
             "" if self.endpoint is None else f" at endpoint {self.endpoint}"
         )
 
@@ -207,9 +207,9 @@ class Outages:
         for outage in [each for each in self.current.values() if each.kind == REFUSED]:
             if client is None or client == outage.client:
                 self.lift(outage)
-            elif outage.strikes(client):
+            elif outage.affects(client):
                 self._note(f"end the {outage} for {client}")
-                outage.spared.add(client)
+                outage.exempt.add(client)
         await self.addresses.listen_again()
 
     def lift(self, outage: Outage) -> list[Entry]:

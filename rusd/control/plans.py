@@ -110,7 +110,7 @@ class PlannedFaults:
         """The active holds on watch events."""
         return [hold for hold in self.holds.values() if isinstance(hold, EventHold)]
 
-    def hinders(self, method: str, client: str) -> bool:
+    def affects(self, method: str, client: str) -> bool:
         """Return whether a fault or hold applies to this client's ``method`` calls."""
         holds = [hold for hold in self.holds.values() if isinstance(hold, Hold)]
         selections = [*(fault.selection for fault in self._faults), *(hold.selection for hold in holds)]
@@ -131,25 +131,25 @@ class PlannedFaults:
         self._faults.clear()
         return [entry for hold in holds if isinstance(hold, Hold) for entry in hold.released]
 
-    def take(self, call: SeenCall, met: dict[Kind, Fault], silence: Fault | None = None) -> None:
-        """Add the faults that hit ``call`` to ``met``, and update their counters.
+    def take(self, call: SeenCall, hits: dict[Kind, Fault], silence: Fault | None = None) -> None:
+        """Add the faults that hit ``call`` to ``hits``, and update their counters.
 
         Each fault counts its skipped calls separately.  ``silence`` is the hold of a "silent" outage, which
         takes precedence over holds that were planned during that outage.
         """
         for fault in [fault for fault in self._faults if fault.selection.matches(call)]:
             if silence and silence.outage and fault.hold is not None and silence.outage.id < fault.hold.id:
-                met.setdefault("hold", silence)
+                hits.setdefault("hold", silence)
             if fault.skipped < fault.selection.skip:
                 fault.skipped += 1
-            elif met.setdefault(fault.kind, fault) is fault:
+            elif hits.setdefault(fault.kind, fault) is fault:
                 fault.met += 1
                 if fault.left is not None:
                     fault.left -= 1
                     if not fault.left:
                         self._faults.remove(fault)
         if silence is not None:
-            met.setdefault("hold", silence)
+            hits.setdefault("hold", silence)
 
     def _end_hold(self, hold: Hold | EventHold) -> None:
         self._note(f"release {hold}")
@@ -157,17 +157,17 @@ class PlannedFaults:
         self._faults = [fault for fault in self._faults if fault.hold is not hold]
 
 
-def effect_of(entry: Entry, met: dict[Kind, Fault]) -> Effect:
-    """Combine the faults in ``met`` into an :class:`Effect`.  If one is a hold, add the call to it."""
-    hold = met["hold"].hold if "hold" in met else None
+def effect_of(entry: Entry, hits: dict[Kind, Fault]) -> Effect:
+    """Combine the faults in ``hits`` into an :class:`Effect`.  If one is a hold, add the call to it."""
+    hold = hits["hold"].hold if "hold" in hits else None
     if hold is not None and hold.is_full:
         entry.faults.append("too many calls are held")
         return Effect(error=errors.TOO_MANY_REQUESTS())
-    entry.faults += [fault.label for fault in met.values()]
-    failure = met.get("failure")
+    entry.faults += [fault.label for fault in hits.values()]
+    failure = hits.get("failure")
     return Effect(
         None if hold is None else hold.add(entry),
-        met["delay"].seconds if "delay" in met else 0.0,
+        hits["delay"].seconds if "delay" in hits else 0.0,
         failure.error if failure else None,
         applied=failure is not None and failure.applied,
         unanswered=failure is not None and failure.unanswered,

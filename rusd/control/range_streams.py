@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from etcdpb import rpc_pb2
-from rusd.control.handlers import Plan, stale_request
+from rusd.control.handlers import Injector, stale_request
 from rusd.control.holds import Effect, HeldCall
 from rusd.control.methods import RANGE_STREAM
 from rusd.control.streams import FaultyStream, Handler
@@ -24,14 +24,14 @@ class FaultyRangeStream(FaultyStream):
 
     def __init__(  # noqa: PLR0917 - a handler's arguments come last
         self,
-        plan: Plan,
+        injector: Injector,
         decode: Callable[[bytes], Any],
         handler: Handler,
         call: Call,
         requests: Requests,
         responses: Responses,
     ) -> None:
-        super().__init__(plan, RANGE_STREAM, handler, call, requests, responses)
+        super().__init__(injector, RANGE_STREAM, handler, call, requests, responses)
         self._decode = decode
         self._effect = Effect()
         self._stale_revision = 0  # for the header
@@ -52,7 +52,7 @@ class FaultyRangeStream(FaultyStream):
     async def receive(self) -> Any:
         request = await self._requests.receive()
         entry, effect = await self._admit(request)
-        self._expect_answer(entry, is_due=True)
+        self._expect_response(entry, is_due=True)
         self._effect = effect or self._effect
         if not self._effect.revision:
             return request
@@ -66,7 +66,7 @@ class FaultyRangeStream(FaultyStream):
         This is the only way for the explorer to detect a client timeout.
         """
         held.entry.error = self._error
-        self._plan.nursery.start_soon(_end_at_release, held, name="held streamed range")
+        self._injector.nursery.start_soon(_end_at_release, held, name="held streamed range")
         held.client_left()
 
     # -- the chunks
@@ -130,6 +130,6 @@ class FaultyRangeStream(FaultyStream):
 async def _end_at_release(held: HeldCall) -> None:
     """Finish a held range call whose stream is gone.  The read is skipped, since it would have no effect."""
     try:
-        await held.wait_turn(Effect())
+        await held.wait_resumed(Effect())
     finally:
         held.drop()

@@ -9,7 +9,7 @@ from typing import Any
 from etcdpb import rpc_pb2
 from rusd.control.calls import SeenCall
 from rusd.control.connections import Origin
-from rusd.control.handlers import Plan
+from rusd.control.handlers import Injector
 from rusd.control.holds import Effect
 from rusd.control.methods import RENEWAL
 from rusd.control.streams import FaultyStream, Handler, OpenStreams
@@ -27,7 +27,7 @@ class RenewalStream(FaultyStream):
 
     def __init__(
         self,
-        plan: Plan,
+        injector: Injector,
         handler: Handler,
         call: Call,
         requests: Requests,
@@ -36,7 +36,7 @@ class RenewalStream(FaultyStream):
         on_single_renewal: Callable[[int, Origin], None],
         max_leases: int = 100_000,
     ) -> None:
-        super().__init__(plan, RENEWAL, handler, call, requests, responses)
+        super().__init__(injector, RENEWAL, handler, call, requests, responses)
         self.leases: OrderedDict[int, None] = OrderedDict()
         self._on_single_renewal = on_single_renewal
         self._max_leases = max_leases
@@ -45,17 +45,17 @@ class RenewalStream(FaultyStream):
     @property
     def is_hindered(self) -> bool:
         """Whether the test has planned a fault for the next renewal."""
-        return self._plan.hinders(RENEWAL, Origin(self.client, self.endpoint))
+        return self._injector.affects(RENEWAL, Origin(self.client, self.endpoint))
 
     @property
     def is_cut_off(self) -> bool:
         """Whether the member that serves this stream is cut off from the leader."""
-        return self._plan.is_cut_off(Origin(self.client, self.endpoint))
+        return self._injector.is_cut_off(Origin(self.client, self.endpoint))
 
     def tell_ended(self, lease: int, header: rpc_pb2.ResponseHeader) -> None:
         """Send a response with TTL 0, as etcd would at the next renewal of an expired lease."""
-        answer = rpc_pb2.LeaseKeepAliveResponse(header=header, ID=lease, TTL=0)
-        self._responses.send_nowait(answer.SerializeToString())
+        response = rpc_pb2.LeaseKeepAliveResponse(header=header, ID=lease, TTL=0)
+        self._responses.send_nowait(response.SerializeToString())
 
     async def receive(self) -> Any:
         try:
@@ -82,7 +82,7 @@ def renewal_streams(streams: OpenStreams) -> list[RenewalStream]:
     return [each for each in streams.everywhere() if isinstance(each, RenewalStream) and each.is_open]
 
 
-def streams_to_tell(streams: Iterable[RenewalStream], lease: int, owner: str) -> list[RenewalStream]:
+def streams_to_notify(streams: Iterable[RenewalStream], lease: int, owner: str) -> list[RenewalStream]:
     """Choose which ``streams`` to notify that ``lease``, which belongs to the client ``owner``, has ended.
 
     Prefer streams that renewed the lease.  Otherwise use the owner's streams that haven't renewed anything,

@@ -52,7 +52,7 @@ class CommandRoutes:
         self._commands = commands
         self._pages = pages
 
-    async def answer(self, request: HttpRequest, path: str) -> HttpResponse:
+    async def respond(self, request: HttpRequest, path: str) -> HttpResponse:
         """Run a command, or list the known paths."""
         if request.method == "POST" and path in self._commands:
             return await run_command(self._commands[path], request.body, _REFUSALS)
@@ -86,7 +86,7 @@ class Routes:
     ``env`` holds etcdctl's environment variables for certificates and the user.  ``members`` are served under
     ``/members/N``, including any that the caller appends later.  ``pages`` return the JSON for additional GET
     routes.  ``power`` is required for "down" outages.  ``unmet`` overrides :meth:`Faults.unmet`.  Only the
-    ``most_checkpoints`` most recently used checkpoints are kept.
+    ``max_checkpoints`` most recently used checkpoints are kept.
     """
 
     def __init__(
@@ -100,11 +100,11 @@ class Routes:
         pages: Mapping[str, Callable[[], object]] | None = None,
         power: Power | None = None,
         unmet: Callable[[], list[str]] | None = None,
-        most_checkpoints: int = 100,
+        max_checkpoints: int = 100,
         target: Target = Target.SERVER,
     ) -> None:
         self._faults = faults
-        self._handles = Handles(faults, power, most_checkpoints)
+        self._handles = Handles(faults, power, max_checkpoints)
         self._parts = {"faults": faults, "data": data, "handles": self._handles}
         self._commands = commands
         self._declared = _declared(target)
@@ -114,14 +114,14 @@ class Routes:
         self._unmet = unmet or faults.unmet
         self._one_thread = trio.CapacityLimiter(1)
 
-    async def answer(self, request: HttpRequest, path: str) -> HttpResponse:
+    async def respond(self, request: HttpRequest, path: str) -> HttpResponse:
         """Handle a request.  ``path`` is relative to where these routes are mounted."""
         if self._members and path.startswith("/members/"):
             index, _, rest = path.removeprefix("/members/").partition("/")
             numbers = [str(number) for number in range(len(self._members))]
             if index not in numbers:
                 return error_response(404, f"there is no member {index}; choose from: {', '.join(numbers)}")
-            return await self._members[int(index)].answer(request, f"/{rest}")
+            return await self._members[int(index)].respond(request, f"/{rest}")
         match request.method, path:
             case "GET", "/calls":
                 return HttpResponse(200, [JSON], encode_calls(self._faults.calls))

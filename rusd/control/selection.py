@@ -10,7 +10,7 @@ import attrs
 
 from rusd.control.arguments import Text, WrongTypeError, checked_count, encoded
 from rusd.control.calls import KeyRange, SeenCall, show
-from rusd.control.methods import METHODS, RANGES, has_one_answer
+from rusd.control.methods import METHODS, RANGES, has_one_response
 
 _QUEUE_WRITES = ("Lock/Lock", "Lock/Unlock", "Election/Campaign", "Election/Proclaim", "Election/Resign")
 _KINDS = {
@@ -54,7 +54,7 @@ class Selection:
 
     def without_streams(self, reason: str) -> Selection:
         """Return a copy with only single-response methods.  Raises :class:`ValueError` if there are none."""
-        unary = frozenset(filter(has_one_answer, self.methods))
+        unary = frozenset(filter(has_one_response, self.methods))
         if not unary:
             streams = ", ".join(sorted(self.methods))
             raise ValueError(f"{reason} needs a call with a single response, but {streams} is a stream")

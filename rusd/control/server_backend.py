@@ -51,23 +51,23 @@ _PROPOSED_TOGETHER = 128
 class ServerBackend:
     """A :class:`~rusd.control.data.Backend` that proposes its changes as ordinary Raft log entries.
 
-    An entry is limited to ``most_bytes`` or the client request limit, whichever is larger.  Other members
+    An entry is limited to ``max_bytes`` or the client request limit, whichever is larger.  Other members
     accept entries of twice the default size.
     """
 
     def __init__(
-        self, context: Context, leases: LeaseService, most_bytes: int = LARGE_REQUEST_BYTES // 2
+        self, context: Context, leases: LeaseService, max_bytes: int = LARGE_REQUEST_BYTES // 2
     ) -> None:
         self._context = context
         self._lease_service = leases
-        self._most_bytes = max(most_bytes, context.limits.max_request_bytes)
+        self._max_bytes = max(max_bytes, context.limits.max_request_bytes)
 
     async def read(self, key: bytes, range_end: bytes) -> Sequence[Item]:
-        turn = TimeBudget(0)
+        budget = TimeBudget(0)
         with translated_refusals():
             await self._catch_up()
-            steps = self._context.machine.store.range_steps(key, range_end, turn)
-            return (await self._context.work.run(steps, turn)).records
+            steps = self._context.machine.store.range_steps(key, range_end, budget)
+            return (await self._context.work.run(steps, budget)).records
 
     async def header(self) -> rpc_pb2.ResponseHeader:
         revision = self._context.machine.store.current_revision
@@ -97,7 +97,7 @@ class ServerBackend:
         return [member for member, _ in self._context.machine.alarms.active(NOSPACE)]
 
     async def change(self, requests: Sequence[Message]) -> int:
-        if any(request.ByteSize() > self._most_bytes for request in requests):
+        if any(request.ByteSize() > self._max_bytes for request in requests):
             raise TooLargeError(errors.REQUEST_TOO_LARGE.text)
         revision = 0
         for first in range(0, len(requests), _PROPOSED_TOGETHER):

@@ -21,7 +21,7 @@ from etcdpb import rpc_pb2
 from rusd.base.tasks.signal import Signal
 from rusd.control.calls import KeyRange
 from rusd.control.connections import origin_of
-from rusd.control.handlers import Plan, detached
+from rusd.control.handlers import Injector, detached
 from rusd.control.holds import Effect, EventHold, HeldCall
 from rusd.control.leaderless import requires_leader
 from rusd.control.methods import RENEWAL, WATCH
@@ -47,10 +47,16 @@ class FaultyStream:
     """
 
     def __init__(  # noqa: PLR0917 - a handler's arguments come last
-        self, plan: Plan, name: str, handler: Handler, call: Call, requests: Requests, responses: Responses
+        self,
+        injector: Injector,
+        name: str,
+        handler: Handler,
+        call: Call,
+        requests: Requests,
+        responses: Responses,
     ) -> None:
-        self._plan = plan
-        self._timeline = plan.timeline
+        self._injector = injector
+        self._timeline = injector.timeline
         self.name = name
         self.client, self.endpoint = origin_of(call)
         self._handler = handler
@@ -98,7 +104,7 @@ class FaultyStream:
     async def receive(self) -> Any:
         request = await self._requests.receive()
         entry, _ = await self._admit(request)
-        self._expect_answer(entry, is_due=self.name != "Election/Observe")
+        self._expect_response(entry, is_due=self.name != "Election/Observe")
         return request
 
     async def receive_rest(self, take: Callable[[Any], bool]) -> Any:
@@ -110,19 +116,19 @@ class FaultyStream:
 
     async def _admit(self, request: Any) -> tuple[Entry, Effect | None]:
         """Inject faults into a message.  Once it may proceed, return its timeline entry and those faults."""
-        entry, effect = self._plan.admit(self.name, request, self._call)
+        entry, effect = self._injector.admit(self.name, request, self._call)
         if effect is None:
             return entry, None
         if effect.held is not None:
-            effect = await self._wait_turn(effect.held, effect, request)
+            effect = await self._wait_resumed(effect.held, effect, request)
         try:
-            await self._plan.suffer(effect, entry)
+            await self._injector.suffer(effect, entry)
         except BaseException as error:
             self._timeline.finish(entry, error if isinstance(error, StatusError) else None)
             raise
         return entry, effect
 
-    def _expect_answer(self, entry: Entry, *, is_due: bool) -> None:
+    def _expect_response(self, entry: Entry, *, is_due: bool) -> None:
         """Queue ``entry`` to be finished by its response if one ``is_due``.  Otherwise finish it now."""
         if is_due:
             self._unanswered.append(entry)
@@ -130,9 +136,9 @@ class FaultyStream:
             entry.applied = True
             self._timeline.finish(entry)
 
-    async def _wait_turn(self, held: HeldCall, planned: Effect, request: Any) -> Effect:
+    async def _wait_resumed(self, held: HeldCall, planned: Effect, request: Any) -> Effect:
         try:
-            return await held.wait_turn(planned)
+            return await held.wait_resumed(planned)
         except trio.Cancelled:
             self._leave_behind(held, planned, request)
             raise
@@ -140,17 +146,19 @@ class FaultyStream:
     def _leave_behind(self, held: HeldCall, planned: Effect, request: Any) -> None:
         """Deal with a message that is still held when its stream ends."""
         if self.name == RENEWAL:  # the only stream message that still has an effect after the client left
-            self._plan.nursery.start_soon(self._renew_alone, held, planned, request, name="held renewal")
+            self._injector.nursery.start_soon(
+                self._renew_detached, held, planned, request, name="held renewal"
+            )
             held.client_left()
         else:
             held.drop()
 
-    async def _renew_alone(self, held: HeldCall, planned: Effect, request: Any) -> None:
+    async def _renew_detached(self, held: HeldCall, planned: Effect, request: Any) -> None:
         try:
-            await self._plan.suffer(await held.wait_turn(planned), held.entry)
-            alone = _Alone(request)
-            await self._handler(detached(self._call), alone, alone)
-            self._timeline.answer(held.entry, alone.answer)
+            await self._injector.suffer(await held.wait_resumed(planned), held.entry)
+            stream = _DetachedStream(request)
+            await self._handler(detached(self._call), stream, stream)
+            self._timeline.answer(held.entry, stream.response)
         except* Exception:  # noqa: S110 - there is no client to notify, and the server must not crash
             pass
         finally:
@@ -170,7 +178,7 @@ class FaultyStream:
         self._responses.on_writable(callback)
 
     def send_nowait(self, payload: bytes) -> None:
-        self._record_answer(payload)
+        self._record_response(payload)
         self._responses.send_nowait(payload)
 
     def send_many_nowait(self, payloads: Sequence[Payload]) -> None:
@@ -178,10 +186,10 @@ class FaultyStream:
             self.send_nowait(payload if isinstance(payload, bytes) else b"".join(payload))
 
     async def send(self, payload: bytes) -> None:
-        self._record_answer(payload)
+        self._record_response(payload)
         await self._responses.send(payload)
 
-    def _record_answer(self, payload: bytes) -> Entry | None:
+    def _record_response(self, payload: bytes) -> Entry | None:
         """Record ``payload`` as the response to the oldest unanswered request, and return that entry."""
         if not self._unanswered:
             return None
@@ -191,7 +199,7 @@ class FaultyStream:
         return entry
 
 
-class _Alone:
+class _DetachedStream:
     """A stand-in stream with no client, which feeds one ``request`` to a handler and stores the response."""
 
     writable = True
@@ -199,7 +207,7 @@ class _Alone:
     def __init__(self, request: Any) -> None:
         self.may_batch = False
         self._requests = [request]
-        self.answer = b""
+        self.response = b""
 
     async def receive(self) -> Any:
         await trio.lowlevel.checkpoint()
@@ -214,13 +222,13 @@ class _Alone:
         pass
 
     def send_nowait(self, payload: bytes) -> None:
-        self.answer = payload
+        self.response = payload
 
     def send_many_nowait(self, payloads: Sequence[Payload]) -> None:
         pass
 
     async def send(self, payload: bytes) -> None:
-        self.answer = payload
+        self.response = payload
         await trio.lowlevel.checkpoint()
 
 
@@ -249,13 +257,13 @@ class FaultyWatchStream(FaultyStream):
 
     ``holds`` returns the active event holds.  ``decode`` parses request bytes for the handler.
 
-    While more than ``most_bytes`` are held, the stream applies backpressure to the handler.  All of its
+    While more than ``max_bytes`` are held, the stream applies backpressure to the handler.  All of its
     watches then fall behind, and etcd later catches them up from its history.
     """
 
     def __init__(
         self,
-        plan: Plan,
+        injector: Injector,
         handler: Handler,
         call: Call,
         requests: Requests,
@@ -264,13 +272,13 @@ class FaultyWatchStream(FaultyStream):
         client: str,
         holds: Callable[[], Iterable[EventHold]],
         decode: Callable[[bytes], Any],
-        most_bytes: int,
+        max_bytes: int,
     ) -> None:
-        super().__init__(plan, WATCH, handler, call, requests, responses)
+        super().__init__(injector, WATCH, handler, call, requests, responses)
         self.client = client
         self._holds = holds
         self._decode = decode
-        self._most_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._watches: dict[int, _Watch] = {}
         self._cancelled: set[int] = set()  # cancelled here, but not yet confirmed by the handler
         self._header = rpc_pb2.ResponseHeader()
@@ -348,7 +356,7 @@ class FaultyWatchStream(FaultyStream):
                     self._client_is_done = True
             if request is not None:
                 entry, _ = await self._admit(request)
-                self._expect_answer(entry, is_due=bool(entry.call and entry.call.access.reads))
+                self._expect_response(entry, is_due=bool(entry.call and entry.call.access.reads))
                 return request
         await trio.lowlevel.checkpoint()
         return self._decode(self._own_requests.popleft().SerializeToString())
@@ -361,7 +369,7 @@ class FaultyWatchStream(FaultyStream):
 
     @property
     def writable(self) -> bool:
-        return self._waiting_bytes < self._most_bytes and self._responses.writable
+        return self._waiting_bytes < self._max_bytes and self._responses.writable
 
     @property
     def may_batch(self) -> bool:
@@ -389,7 +397,7 @@ class FaultyWatchStream(FaultyStream):
         elif response.canceled and not response.compact_revision:  # the client waits for this confirmation
             self._send(watch, response, payload)
         elif (hold := self._holder(watch, response, 0.0)) is not None:
-            self._keep(_Waiting(watch, payload, len(response.events), hold, self._plan.clock.monotonic()))
+            self._keep(_Waiting(watch, payload, len(response.events), hold, self._injector.clock.monotonic()))
             self._timeline.notify()
         else:
             self._send(watch, response, payload)
@@ -398,14 +406,14 @@ class FaultyWatchStream(FaultyStream):
         """Return the number of events in each response that ``hold`` is blocking."""
         return [each.events for each in self._waiting if each.hold is hold]
 
-    def deliver(self, hold: EventHold, most: int) -> int:
-        """Send up to ``most`` responses that ``hold`` blocks, plus any that are no longer blocked.
+    def deliver(self, hold: EventHold, limit: int) -> int:
+        """Send up to ``limit`` responses that ``hold`` blocks, plus any that are no longer blocked.
 
         Return how many were sent.
         """
-        sent, now = 0, self._plan.clock.monotonic()
+        sent, now = 0, self._injector.clock.monotonic()
         for each in self._take_waiting():
-            is_free = each.hold is hold and sent < most and (each.watch is not None or not self._waiting)
+            is_free = each.hold is hold and sent < limit and (each.watch is not None or not self._waiting)
             if not is_free and each.watch is not None and each.watch.holder is each.hold:
                 self._keep(each)  # behind an earlier response, so it need not be decoded
                 continue
@@ -422,7 +430,7 @@ class FaultyWatchStream(FaultyStream):
         return sent
 
     def _note_created(self, response: rpc_pb2.WatchResponse, payload: bytes) -> None:
-        entry = self._record_answer(payload)
+        entry = self._record_response(payload)
         self._header.CopyFrom(response.header)
         self._header.revision = 0  # as in etcd's own response for a compacted watch
         if entry is not None and entry.call is not None and not response.canceled:
@@ -489,11 +497,11 @@ class FaultyWatchStream(FaultyStream):
         if (lag := response.hold.lag) is not None and response.since + lag < self._timer_due:
             self._timer.cancel()
             self._timer, self._timer_due = trio.CancelScope(), response.since + lag
-            self._plan.nursery.start_soon(self._deliver_when_due, self._timer, response.hold, name="lag")
+            self._injector.nursery.start_soon(self._deliver_when_due, self._timer, response.hold, name="lag")
 
     async def _deliver_when_due(self, timer: trio.CancelScope, hold: EventHold) -> None:
         with timer:
-            clock = self._plan.clock
+            clock = self._injector.clock
             await clock.sleep_until(max(self._timer_due, clock.monotonic() + _LAG_STEP_SECONDS))
         if self.is_open and not timer.cancel_called:
             self._timer_due = math.inf

@@ -55,8 +55,8 @@ class Timeline:
     def __init__(self, clock: Clock, *, most_entries: int = 10_000, most_bytes: int = 64 << 20) -> None:
         self._clock = clock
         self._began = clock.monotonic()
-        self._most_entries = most_entries
-        self._most_bytes = most_bytes
+        self._max_entries = most_entries
+        self._max_bytes = most_bytes
         self._entries: OrderedDict[int, Entry] = OrderedDict()
         self._bytes = 0
         self._owners: OrderedDict[int, str] = OrderedDict()  # lease id to client, for named clients
@@ -246,12 +246,12 @@ class Timeline:
         if reports[member] == max(reports.values(), default=0):
             self.add(Entry("lease", self.owner_of(lease), lease=lease, revision=revision))
             if owner := self._owners.pop(lease, ""):
-                _remember(self._former_owners, lease, owner, self._most_entries)
+                _remember(self._former_owners, lease, owner, self._max_entries)
         reports[member] += 1
-        _remember(self._ended, (lease, revision), reports, self._most_entries)
+        _remember(self._ended, (lease, revision), reports, self._max_entries)
 
     def _trim(self) -> None:
-        while len(self._entries) > self._most_entries or self._bytes > self._most_bytes:
+        while len(self._entries) > self._max_entries or self._bytes > self._max_bytes:
             self._bytes -= self._entries.popitem(last=False)[1].size
 
 
@@ -268,7 +268,7 @@ def _implicit_lease(entry: Entry) -> int:
     return int(found[1], 16) if found else 0
 
 
-def _remember(table: OrderedDict[Any, T], key: object, value: T, most: int) -> None:
+def _remember(table: OrderedDict[Any, T], key: object, value: T, max_size: int) -> None:
     table[key] = value
-    if len(table) > most:
+    if len(table) > max_size:
         table.popitem(last=False)

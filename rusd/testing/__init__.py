@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from rusd.control.leases import Lease
     from rusd.control.timeline import Timeline
     from rusd.environment.memory_network import MemoryTransport
-    from rusd.testing.aiming import Address, Held, Outage
     from rusd.testing.clock import ManualClock, TrioClock
     from rusd.testing.cluster import Cluster
     from rusd.testing.disk import FaultDisk, MemoryDisk
     from rusd.testing.etcd import Etcd
+    from rusd.testing.handles import Address, Held, Outage
     from rusd.testing.kit import ApplyGate, ListSink, local_config, make_environment
     from rusd.testing.member import Member
     from rusd.testing.threads import InlineThreads
@@ -70,13 +70,13 @@ __all__ = [
 # The names above are imported lazily, because pytest imports this package for every project in any
 # environment where rusd is installed.
 _MODULES = {
-    "Address": "rusd.testing.aiming",
+    "Address": "rusd.testing.handles",
     "ApplyGate": "rusd.testing.kit",
     "Checkpoint": "rusd.control.data",
     "Cluster": "rusd.testing.cluster",
     "Etcd": "rusd.testing.etcd",
     "FaultDisk": "rusd.testing.disk",
-    "Held": "rusd.testing.aiming",
+    "Held": "rusd.testing.handles",
     "InlineThreads": "rusd.testing.threads",
     "Lease": "rusd.control.leases",
     "ListSink": "rusd.testing.kit",
@@ -84,7 +84,7 @@ _MODULES = {
     "Member": "rusd.testing.member",
     "MemoryDisk": "rusd.testing.disk",
     "MemoryTransport": "rusd.environment.memory_network",
-    "Outage": "rusd.testing.aiming",
+    "Outage": "rusd.testing.handles",
     "SeenCall": "rusd.control.calls",
     "Timeline": "rusd.control.timeline",
     "TrioClock": "rusd.testing.clock",

@@ -20,11 +20,11 @@ from rusd.control.outages import Power
 from rusd.control.server import check_leaderless_time
 from rusd.control.server_backend import translated_refusals
 from rusd.environment.memory_network import MemoryTransport
-from rusd.testing.aiming import Address, name_of
 from rusd.testing.credentials import Credentials, WithCredentials
 from rusd.testing.event_loop import EventLoop
+from rusd.testing.handles import Address, name_of
 from rusd.testing.member import START_SECONDS, Member
-from rusd.testing.member_environment import MAX_PLACES, MemberSlot, peer_url
+from rusd.testing.member_environment import MAX_SLOTS, MemberSlot, peer_url
 from rusd.testing.membership import POLL_SECONDS, Membership
 from rusd.testing.settings import read_size
 from rusd.testing.with_block import WithBlock
@@ -89,7 +89,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         self._network = MemoryTransport()
         self._membership = Membership(self._network)
         self._machines = self._membership.machines
-        self._places: list[MemberSlot] = []
+        self._slots: list[MemberSlot] = []
         self._frozen_time = frozen_time
         self._settings = settings
         self._changing = trio.Lock()  # serializes membership changes
@@ -102,13 +102,13 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
     def _make_member(self, names: Sequence[str], settings: Mapping[str, Any]) -> Member:
         """Create the next member.  ``names`` lists the names of all members, indexed by member number."""
-        index = len(self._places)
-        self._places.append(place := MemberSlot(index, names, self._network))
+        index = len(self._slots)
+        self._slots.append(slot := MemberSlot(index, names, self._network))
         member = Member(
             self._loop,
-            place.transport,
-            self._credentials.settings(place.settings, settings),
-            pause=place.pause,
+            slot.transport,
+            self._credentials.settings(slot.settings, settings),
+            pause=slot.pause,
             frozen_time=self._frozen_time,
             shared_faults=self._faults,
             credentials=self._credentials,
@@ -487,9 +487,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
     async def _add_member(self) -> int:
         async with self._changing:
-            index = len(self._places)
-            if index >= MAX_PLACES:
-                raise ValueError(f"a cluster can have at most {MAX_PLACES} members, including removed ones")
+            index = len(self._slots)
+            if index >= MAX_SLOTS:
+                raise ValueError(f"a cluster can have at most {MAX_SLOTS} members, including removed ones")
             leader = self[await self._wait_for_leader()]
             names = [each.name for each in self._membership.all]
             # A cluster that started with one member may have given it a custom name and URLs.
@@ -752,14 +752,14 @@ class Cluster(WithBlock, WithData, WithCredentials):
         with scope:
             await trio.sleep(seconds)
             self._machines.set_split(False)
-            for place, member in enumerate(self._membership.serving()):
-                member.control.resign(place)  # staggered, to avoid a split vote
+            for delay, member in enumerate(self._membership.serving()):
+                member.control.resign(delay)  # staggered, to avoid a split vote
 
     def _close(self) -> None:
         super()._close()
         self._credentials.close()
-        for place in self._places:
-            place.close()
+        for slot in self._slots:
+            slot.close()
 
     async def _open(self) -> None:
         self._credentials.open()

@@ -55,15 +55,15 @@ def without_leftovers(caller: Mapping[str, str], ours: Mapping[str, str]) -> dic
     """Return the ``caller`` environment, minus variables that would break etcdctl's use of ``ours``."""
     if "ETCDCTL_ENDPOINTS" not in ours:
         return dict(caller)
-    unfit = {"ETCDCTL_DISCOVERY_SRV", *ours}
+    conflicting = {"ETCDCTL_DISCOVERY_SRV", *ours}
     if caller.get("ETCDCTL_API") == "2":
-        unfit.add("ETCDCTL_API")
+        conflicting.add("ETCDCTL_API")
     if "ETCDCTL_USER" in ours:
-        unfit |= {"ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN"}
+        conflicting |= {"ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN"}
     for names in (["ETCDCTL_CACERT"], ["ETCDCTL_CERT", "ETCDCTL_KEY"]):
         if not all(_is_readable(caller.get(name, "")) for name in names):
-            unfit.update(names)
-    return {name: value for name, value in caller.items() if name not in unfit}
+            conflicting.update(names)
+    return {name: value for name, value in caller.items() if name not in conflicting}
 
 
 def _is_readable(path: str) -> bool:

@@ -138,7 +138,7 @@ class FaultDisk:
         self._check()
         self.counts[operation] += 1
         if (fault := self._due(operation)) is not None:
-            self._strike(fault)
+            self._inject(fault)
 
     def _begin_write(self, file: DiskFile, offset: int, data: bytes) -> None:
         self._check()
@@ -146,7 +146,7 @@ class FaultDisk:
         if (fault := self._due("write")) is not None:
             if fault.written:
                 file.write_at(offset, data[: fault.written])
-            self._strike(fault)
+            self._inject(fault)
 
     def _due(self, operation: Operation) -> _Fault | None:
         due = None
@@ -157,7 +157,7 @@ class FaultDisk:
                     due = fault
         return due
 
-    def _strike(self, fault: _Fault) -> None:
+    def _inject(self, fault: _Fault) -> None:
         if fault.error is not None:
             raise fault.error
         self.is_stopped = True

@@ -17,8 +17,8 @@ from rusd.control.arguments import Text
 from rusd.control.holds import WAIT_SECONDS
 from rusd.control.outages import Power
 from rusd.environment import RealClock
-from rusd.testing.aiming import Address, Held, Outage, name_of
 from rusd.testing.event_loop import EventLoop
+from rusd.testing.handles import Address, Held, Outage, name_of
 
 if TYPE_CHECKING:
     from rusd.testing.proxy.grpc_proxy import ProxyControl

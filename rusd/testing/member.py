@@ -53,8 +53,8 @@ __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 class RecentLines:
     """A :class:`~rusd.environment.LogSink` that keeps the latest lines."""
 
-    def __init__(self, most: int = LOG_LINES) -> None:
-        self._lines: deque[str] = deque(maxlen=most)
+    def __init__(self, max_lines: int = LOG_LINES) -> None:
+        self._lines: deque[str] = deque(maxlen=max_lines)
         self.copies: list[LogSink] = []
         """Other sinks that get each line."""
 

@@ -15,22 +15,22 @@ from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, wit
 from rusd.testing.kit import local_config
 
 _PEERS = "the members communicate in memory"
-_FOUNDING = "rusd always creates a new cluster, and --members sets its size"
+_NEW_ONLY = "rusd always creates a new cluster, and --members sets its size"
 _PLAIN = "the members serve http; add --tls, or pass an https URL to --listen-client-urls"
 _PRINTS = "it does not start a server; pass it to plain `rusd`"
 
 _REFUSED = {
     "data-dir wal-dir": "the members are in memory",
     "listen-peer-urls initial-advertise-peer-urls": _PEERS,
-    "initial-cluster initial-cluster-state discovery-srv discovery-endpoints discovery-token": _FOUNDING,
+    "initial-cluster initial-cluster-state discovery-srv discovery-endpoints discovery-token": _NEW_ONLY,
 }
 """Maps flag patterns to the reason shown to the user.  The tables below have the same format."""
 
-_ONLY_ALONE = {"name *-urls": "each member needs its own value, so it works only with --members 1"}
+_SINGLE_MEMBER_ONLY = {"name *-urls": "each member needs its own value, so it works only with --members 1"}
 _WITHOUT_EFFECT = {
     "unsafe-no-fsync": "the members are in memory, and never wait for a disk",
     "peer-*": f"{_PEERS}, without TLS",
-    "discovery-*": _FOUNDING,
+    "discovery-*": _NEW_ONLY,
     "auto-tls self-signed-cert-validity": "--tls generates the certificates",
     "socket-reuse-port": "rusd reserves the members' ports",
 }
@@ -49,7 +49,7 @@ def read_settings(words: Sequence[str], size: int, *, tls: bool) -> tuple[dict[s
     given = _read_flags(words, notices)
     urls = [url for name, value in given.items() if fnmatchcase(name, "listen-*-urls") for url in value]
     has_tls = tls or any(url.is_tls for url in urls)
-    refused = _REFUSED | (_ONLY_ALONE if size > 1 else {})
+    refused = _REFUSED | (_SINGLE_MEMBER_ONLY if size > 1 else {})
     idle = _WITHOUT_EFFECT | ({} if has_tls else _ONLY_WITH_TLS)
     settings = {}
     for name, value in given.items():

@@ -82,13 +82,15 @@ class _Server:
 
 
 class Servers:
-    """Starts and stops on-demand servers.  ``make`` creates them, and up to ``most`` run in ``nursery``."""
+    """Starts and stops up to ``max_servers`` servers, which ``make`` creates and ``nursery`` runs."""
 
-    def __init__(self, make: Maker, stderr: LogSink, nursery: trio.Nursery, most: int = MAX_SERVERS) -> None:
+    def __init__(
+        self, make: Maker, stderr: LogSink, nursery: trio.Nursery, max_servers: int = MAX_SERVERS
+    ) -> None:
         self._make = make
         self._stderr = stderr
         self._nursery = nursery
-        self._most = most
+        self._max_servers = max_servers
         self._ids = itertools.count(1)
         self._servers: dict[int, _Server] = {}
         self._frozen_modules = 0
@@ -102,10 +104,10 @@ class Servers:
         If ``keep_log`` is true, the log is buffered instead of written to stderr, so that tests can share
         this process without mixing their logs.  Raises :class:`ValueError` if the server can't start.
         """
-        if len(self._servers) >= self._most:
+        if len(self._servers) >= self._max_servers:
             raise ValueError(
-                f"this process has reached its limit of {self._most} servers; send /stop at the end of each "
-                f"test, or start a second process. Running servers: {self._listed()}"
+                f"this process has reached its limit of {self._max_servers} servers; send /stop at the end "
+                f"of each test, or start a second process. Running servers: {self._listed()}"
             )
         number = next(self._ids)
         if not self._servers or number % _STARTS_BETWEEN_COLLECTIONS == 0:

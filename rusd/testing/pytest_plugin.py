@@ -214,9 +214,9 @@ class _Resets:
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         """Show the prefixes that look like a mistake.  A warning would fail under ``-W error``."""
-        if doubtful := list(filter(_NOT_ONE_PREFIX.search, self._exclude)):
+        if suspicious := list(filter(_NOT_ONE_PREFIX.search, self._exclude)):
             terminalreporter.section("etcd settings", yellow=True)
-            for prefix in doubtful:
+            for prefix in suspicious:
                 terminalreporter.line(f"etcd_restore_exclude: {prefix!r} counts as a single prefix.")
             terminalreporter.line(
                 "To exclude several prefixes, put each on its own line, without quotes or comments."

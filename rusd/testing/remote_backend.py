@@ -93,20 +93,20 @@ class RemoteBackend:
         return bool(await translated(self._proxy.logged_in(partial(self._keep_alive, lease_id))))
 
     async def full_members(self) -> list[int]:
-        answer = await self._ask("Maintenance/Alarm", rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET))
-        return [alarm.memberID for alarm in answer.alarms if alarm.alarm == rpc_pb2.NOSPACE]
+        response = await self._ask("Maintenance/Alarm", rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET))
+        return [alarm.memberID for alarm in response.alarms if alarm.alarm == rpc_pb2.NOSPACE]
 
     async def change(self, requests: Sequence[Message]) -> int:
         revision, refusals = 0, []
         for request in requests:
             method = _METHODS[type(request)]
             try:
-                answer = await self._ask(method, request)
+                response = await self._ask(method, request)
             except ValueError as error:
                 if (method, str(error)) not in _HARMLESS:
                     refusals.append(error)
             else:
-                revision = answer.header.revision if method == "KV/Put" else revision
+                revision = response.header.revision if method == "KV/Put" else revision
         if refusals:
             raise refusals[0]
         return revision

@@ -73,7 +73,7 @@ class ServedCluster(Cluster):
     @property
     def uses(self) -> int:
         """A counter that increases with every client connection and call."""
-        return self.timeline.last_number + sum(place.transport.connections for place in self._places)
+        return self.timeline.last_number + sum(slot.transport.connections for slot in self._slots)
 
     @property
     def control_env(self) -> dict[str, str]:

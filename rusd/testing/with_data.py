@@ -9,8 +9,8 @@ from typing import Any
 from rusd.control.arguments import Text
 from rusd.control.data import Backend, Checkpoint, Data
 from rusd.control.leases import Lease
-from rusd.testing.aiming import Address, name_of
 from rusd.testing.faulty import Faulty
+from rusd.testing.handles import Address, name_of
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 

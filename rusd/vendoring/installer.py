@@ -45,7 +45,7 @@ class Installer:
         """Install with ``uv`` if given, falling back to pip.  Raises :class:`InstallError` on failure."""
         # The real path includes the version, so the script sees a broken link after a Python upgrade.
         python = os.path.realpath(getattr(sys, "_base_executable", sys.executable))
-        problem_of_uv = ""
+        uv_problem = ""
         if uv:
             try:
                 self._install_with(
@@ -53,7 +53,7 @@ class Installer:
                     [uv, "pip", "install", "--python", self._python, *self._pass_index_to_uv()],
                 )
             except InstallError as error:  # pip may still work, because only pip reads pip.conf
-                problem_of_uv = f"{error}\n"
+                uv_problem = f"{error}\n"
             else:
                 return
         try:
@@ -61,7 +61,7 @@ class Installer:
                 [python, "-m", "venv"], [self._python, "-m", "pip", "install", "--no-user", "--no-compile"]
             )
         except InstallError as error:
-            raise InstallError(f"{problem_of_uv}{error}\n{self._advice}") from None
+            raise InstallError(f"{uv_problem}{error}\n{self._advice}") from None
 
     def check(self) -> None:
         """Start a server once, which also caches the bytecode of its modules."""

@@ -28,7 +28,9 @@ _COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _SCP_ADDRESS = re.compile(r"(?:git\+)?([\w.-]+@[\w.-]+):/?(.+)")  # such as git@example.com:team/rusd.git
 _WHEEL_NAME = re.compile(r"rusd-[\w.+!-]+\.whl")
 _SECONDS = 120
-_ONLY_HERE = "The pin is a path on this machine. For other contributors, pass a URL or a wheel to --from."
+_LOCAL_PIN_NOTE = (
+    "The pin is a path on this machine. For other contributors, pass a URL or a wheel to --from."
+)
 
 
 @attrs.frozen
@@ -96,7 +98,7 @@ def _local_pin(path: Path) -> Pin:
 
 def _git_pin(url: str, commit: str, subdirectory: str = "") -> Pin:
     public = _without_secrets(url)
-    notes = [_ONLY_HERE] if public.startswith("file:") else []
+    notes = [_LOCAL_PIN_NOTE] if public.startswith("file:") else []
     if public != url or public.startswith("ssh:"):
         notes.append("The pin has no credentials, so contributors and CI need their own git access.")
     fragment = f"#subdirectory={subdirectory}" if subdirectory else ""

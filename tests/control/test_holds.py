@@ -210,7 +210,7 @@ def test_many_slow_calls_keep_their_order_and_do_not_wake_each_other() -> None:
             self.count += 1
 
     async def serve(held: Any) -> None:
-        await held.wait_turn(Effect())
+        await held.wait_resumed(Effect())
         order.append(held)
         await trio.sleep(1)  # so all of them together take much longer than a release waits for one
         order.append(held)
@@ -239,7 +239,7 @@ def test_a_full_hold_refuses_more_calls() -> None:
     effects = [faults.admit("KV/Put", bytes(16 << 20))[1] for _ in range(5)]
     assert len(hold.calls) == 4
     assert effects[-1].error.message == "etcdserver: too many requests"
-    small = Hold(1, select("write"), faults.timeline, print, most_calls=1)
+    small = Hold(1, select("write"), faults.timeline, print, max_calls=1)
     small.add(faults.admit("KV/Range", b"")[0])
     assert small.is_full
 

@@ -76,7 +76,7 @@ _CLIENT_LIMITS = ConnectionLimits(max_request_bytes=32 << 20, max_body_bytes=64 
 
 _JSON_VALUES = 2_000_000
 
-_OF_THE_CONNECTION = frozenset(("content-length", "grpc-accept-encoding", "host"))
+_CONNECTION_HEADERS = frozenset(("content-length", "grpc-accept-encoding", "host"))
 """Metadata that describes the client's own connection, and is not forwarded."""
 
 
@@ -124,19 +124,19 @@ class Proxy:
         """Return a registry of all etcd methods, with handlers that forward calls upstream."""
         registry = Registry()
         special: dict[str, Callable[[Call, bytes], Awaitable[bytes]]] = {
-            "KV/Range": self._pass_read_on,
-            "Lease/LeaseGrant": self._pass_grant_on,
-            "Lease/LeaseRevoke": self._pass_revocation_on,
+            "KV/Range": self._relay_read,
+            "Lease/LeaseGrant": self._relay_grant,
+            "Lease/LeaseRevoke": self._relay_revocation,
         }
         if self._follows_root:
-            special |= {name: partial(self._pass_password_on, name) for name in WITH_PASSWORDS}
+            special |= {name: partial(self._relay_password, name) for name in WITH_PASSWORDS}
         for name in METHODS:
             if name == RANGE_STREAM:
-                registry.stream(path_of(name), None, self._pass_streamed_read_on, single_request=True)
+                registry.stream(path_of(name), None, self._relay_streamed_read, single_request=True)
             elif is_stream(name):
-                registry.stream(path_of(name), None, self._pass_stream_on)
+                registry.stream(path_of(name), None, self._relay_stream)
             else:
-                registry.task(path_of(name), None, special.get(name, self._pass_on))
+                registry.task(path_of(name), None, special.get(name, self._relay))
         return registry
 
     async def serve(
@@ -195,15 +195,15 @@ class Proxy:
 
     # -- calls
 
-    async def _pass_on(self, call: Call, request: bytes) -> bytes:
+    async def _relay(self, call: Call, request: bytes) -> bytes:
         client = await self.connected()
         return await client.unary(call.path, request, self._metadata(call), self._seconds_left(call))
 
-    async def _pass_read_on(self, call: Call, request: bytes) -> bytes:
+    async def _relay_read(self, call: Call, request: bytes) -> bytes:
         # A stale read goes to etcd too, because only etcd knows whether the user may still read these keys.
-        return self.stale_reads.choose(call, request, await self._pass_on(call, request))
+        return self.stale_reads.choose(call, request, await self._relay(call, request))
 
-    async def _pass_streamed_read_on(self, call: Call, requests: Requests, responses: Responses) -> None:
+    async def _relay_streamed_read(self, call: Call, requests: Requests, responses: Responses) -> None:
         request = await requests.receive()
         client = await self.connected()
         async with client.stream(call.path, self._metadata(call), self._seconds_left(call)) as upstream:
@@ -214,22 +214,22 @@ class Proxy:
             while (payload := await upstream.receive()) is not None:
                 await responses.send(payload)
 
-    async def _pass_grant_on(self, call: Call, request: bytes) -> bytes:
-        answer = await self._pass_on(call, request)
-        self._lease_ends.granted(answer)
-        return answer
+    async def _relay_grant(self, call: Call, request: bytes) -> bytes:
+        response = await self._relay(call, request)
+        self._lease_ends.granted(response)
+        return response
 
-    async def _pass_revocation_on(self, call: Call, request: bytes) -> bytes:
-        answer = await self._pass_on(call, request)
-        self._lease_ends.revoked(request, answer)
-        return answer
+    async def _relay_revocation(self, call: Call, request: bytes) -> bytes:
+        response = await self._relay(call, request)
+        self._lease_ends.revoked(request, response)
+        return response
 
-    async def _pass_password_on(self, name: str, call: Call, request: bytes) -> bytes:
-        answer = await self._pass_on(call, request)
+    async def _relay_password(self, name: str, call: Call, request: bytes) -> bytes:
+        response = await self._relay(call, request)
         self.login = login_of_root(name, request) or self.login
-        return answer
+        return response
 
-    async def _pass_stream_on(self, call: Call, requests: Requests, responses: Responses) -> None:
+    async def _relay_stream(self, call: Call, requests: Requests, responses: Responses) -> None:
         """Forward messages in both directions until etcd ends the call."""
         client, metadata = await self.connected(), self._metadata(call)
         async with (
@@ -257,31 +257,31 @@ class Proxy:
         client = await self.connected()
         async with client.stream(call.path, metadata, COMMAND_SECONDS) as stream:
             await stream.send(request)
-            answer = await stream.receive()  # raises if etcd rejects a renewal
-        if not is_watch or answer is None or not rpc_pb2.WatchResponse.FromString(answer).canceled:
+            response = await stream.receive()  # raises if etcd rejects a renewal
+        if not is_watch or response is None or not rpc_pb2.WatchResponse.FromString(response).canceled:
             return False
-        await responses.send(answer)
+        await responses.send(response)
         return True
 
     def _metadata(self, call: Call) -> list[tuple[str, bytes]]:
         """Return the client metadata to forward to etcd."""
-        pairs = (pair for pair in call.metadata.pairs() if pair[0] not in _OF_THE_CONNECTION)
+        pairs = (pair for pair in call.metadata.pairs() if pair[0] not in _CONNECTION_HEADERS)
         return without_expired(pairs, self._logins)
 
     async def _route(self, gateway: HttpHandler, request: HttpRequest) -> HttpResponse | WebSocketResponse:
         """Send JSON API requests to ``gateway``, and forward all other HTTP requests to etcd."""
         version, slash, rest = request.target.lstrip("/").partition("/")
         if not slash or version not in ("v3", "v3beta"):  # the latter is from etcd 3.3, and still in use
-            return await self._pass_http_on(request)
+            return await self._relay_http(request)
         return await gateway(attrs.evolve(request, target=f"/v3/{rest}"))
 
-    async def _pass_http_on(self, request: HttpRequest) -> HttpResponse:
+    async def _relay_http(self, request: HttpRequest) -> HttpResponse:
         try:
             await self.connected()  # moves a reachable upstream to the front
         except StatusError as error:
             return text_response(502, error.message)
         forwarder = HttpForwarder(self._upstreams[0], self._environment.transport, self._dialer)
-        return await forwarder.pass_on(request)
+        return await forwarder.forward(request)
 
     def _seconds_left(self, call: Call) -> float | None:
         return None if call.deadline is None else call.deadline - self._clock.monotonic()

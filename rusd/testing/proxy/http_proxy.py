@@ -18,7 +18,7 @@ from rusd.rpc.net.tls import HTTP1, TlsDialer
 
 _RECEIVE_BYTES = 64 * 1024
 
-_OF_THE_CONNECTION = frozenset(
+_CONNECTION_HEADERS = frozenset(
     (b"connection", b"content-length", b"expect", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
 """Headers that apply to a single connection, and are not forwarded."""
@@ -32,19 +32,19 @@ class HttpForwarder:
     transport: Transport
     dialer: TlsDialer | None = None
 
-    async def pass_on(self, request: HttpRequest) -> HttpResponse:
+    async def forward(self, request: HttpRequest) -> HttpResponse:
         """Forward ``request``, and return etcd's response or an error response that says what failed."""
         if request.wants_websocket:
             return text_response(501, "the fault proxy supports WebSockets only under /v3/")
         responses: list[HttpResponse] = []
 
-        async def answer() -> None:
-            responses.append(await self._answer(request))
+        async def fetch() -> None:
+            responses.append(await self._respond(request))
 
-        await wait_any(answer, request.wait_closed)  # because etcd may take a long time to respond
+        await wait_any(fetch, request.wait_closed)  # because etcd may take a long time to respond
         return responses[0] if responses else text_response(499, "the client closed the connection")
 
-    async def _answer(self, request: HttpRequest) -> HttpResponse:
+    async def _respond(self, request: HttpRequest) -> HttpResponse:
         try:
             exchange = await self._connect()
             try:
@@ -75,7 +75,7 @@ class _Exchange:
 
     async def begin(self, request: HttpRequest) -> HttpResponse:
         """Send ``request``, and return the response with this object as its body."""
-        headers = [(name, value) for name, value in request.headers if name not in _OF_THE_CONNECTION]
+        headers = [(name, value) for name, value in request.headers if name not in _CONNECTION_HEADERS]
         headers += [(b"connection", b"close"), (b"content-length", b"%d" % len(request.body))]
         if request.header(b"host") is None:  # HTTP/1.0, which load balancers use for health checks
             headers.append((b"host", self._authority))
@@ -88,7 +88,7 @@ class _Exchange:
         while not isinstance(event := await self._next_event(), h11.Response):
             pass  # an informational response
         # The proxy's HTTP server adds its own Date header.
-        kept = [pair for pair in event.headers if pair[0] not in _OF_THE_CONNECTION and pair[0] != b"date"]
+        kept = [pair for pair in event.headers if pair[0] not in _CONNECTION_HEADERS and pair[0] != b"date"]
         return HttpResponse(event.status_code, kept, self)
 
     def __aiter__(self) -> _Exchange:

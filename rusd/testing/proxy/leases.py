@@ -16,7 +16,7 @@ CHECK_SECONDS = 0.25
 
 
 class LeaseEnds:
-    """Tracks up to ``most`` leases, and calls ``on_end(lease_id, revision)`` when one ends.
+    """Tracks up to ``max_leases`` leases, and calls ``on_end(lease_id, revision)`` when one ends.
 
     ``ask`` calls an etcd method.  It is used only when a lease may have expired.
     """
@@ -27,25 +27,25 @@ class LeaseEnds:
         ask: Callable[[str, Message], Awaitable[Any]],
         on_end: Callable[[int, int], None],
         *,
-        most: int = 10_000,
+        max_leases: int = 10_000,
     ) -> None:
         self._clock = clock
         self._ask = ask
         self._on_end = on_end
-        self._most = most
+        self._max_leases = max_leases
         self._due: dict[int, float] = {}
 
-    def granted(self, answer: bytes) -> None:
+    def granted(self, payload: bytes) -> None:
         """Start tracking the lease in a ``Lease/LeaseGrant`` response."""
-        grant = rpc_pb2.LeaseGrantResponse.FromString(answer)
-        if len(self._due) < self._most:
+        grant = rpc_pb2.LeaseGrantResponse.FromString(payload)
+        if len(self._due) < self._max_leases:
             self._due[grant.ID] = self._clock.monotonic() + grant.TTL
 
-    def revoked(self, request: bytes, answer: bytes) -> None:
+    def revoked(self, request: bytes, payload: bytes) -> None:
         """Report the end of a lease after a successful ``Lease/LeaseRevoke`` call."""
         lease = rpc_pb2.LeaseRevokeRequest.FromString(request).ID
         self._due.pop(lease, None)
-        self._on_end(lease, rpc_pb2.LeaseRevokeResponse.FromString(answer).header.revision)
+        self._on_end(lease, rpc_pb2.LeaseRevokeResponse.FromString(payload).header.revision)
 
     async def run(self) -> None:
         """Poll etcd about the leases that are due to expire.  Runs until cancelled."""
@@ -57,15 +57,15 @@ class LeaseEnds:
 
     async def _check(self, lease: int) -> None:
         try:
-            answer = await self._ask("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease))
+            response = await self._ask("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease))
         except StatusError as error:
             if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):  # access control, for example
                 self._due.pop(lease, None)
             return
         if lease not in self._due:  # it was revoked meanwhile
             return
-        if answer.TTL >= 0:
-            self._due[lease] = self._clock.monotonic() + answer.TTL
+        if response.TTL >= 0:
+            self._due[lease] = self._clock.monotonic() + response.TTL
         else:
             del self._due[lease]
-            self._on_end(lease, answer.header.revision)
+            self._on_end(lease, response.header.revision)

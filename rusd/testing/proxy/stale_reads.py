@@ -29,17 +29,17 @@ STREAMED_BYTES = 1 << 20
 class StaleReads:
     """Caches range responses between :meth:`begin` and :meth:`end`, and replays them as stale reads.
 
-    The last ``max_answers`` real responses to each request are kept, and a stale read gets the oldest one.
+    The last ``max_responses`` real responses to each request are kept, and a stale read gets the oldest one.
     If the cache exceeds ``max_bytes``, responses to the least recently used requests are evicted.
     """
 
-    def __init__(self, random: Random, *, max_answers: int = 20, max_bytes: int = 64 << 20) -> None:
+    def __init__(self, random: Random, *, max_responses: int = 20, max_bytes: int = 64 << 20) -> None:
         self._random = random
-        self._max_answers = max_answers
+        self._max_responses = max_responses
         self._max_bytes = max_bytes
         self._share = 0.0
         self._serializable = False
-        self._answers: OrderedDict[bytes, list[bytes]] = OrderedDict()  # no list is empty
+        self._responses: OrderedDict[bytes, list[bytes]] = OrderedDict()  # no list is empty
         self._bytes = 0
 
     def begin(self, share: float = 1.0, *, serializable: bool = False) -> None:
@@ -55,20 +55,20 @@ class StaleReads:
     def end(self) -> None:
         """Stop serving stale reads, and clear the cache."""
         self._share = 0.0
-        self._answers.clear()
+        self._responses.clear()
         self._bytes = 0
 
-    def choose(self, call: Call, request: bytes, answer: bytes) -> bytes:
-        """Return either etcd's response, ``answer``, or a cached one for the same request and token."""
+    def choose(self, call: Call, request: bytes, response: bytes) -> bytes:
+        """Return either etcd's response, ``response``, or a cached one for the same request and token."""
         if not self._share or not self._applies_to(request):
-            return answer
+            return response
         key = _key(call, request)
-        if key in self._answers:
-            self._answers.move_to_end(key)
+        if key in self._responses:
+            self._responses.move_to_end(key)
             if self._random.random() < self._share:
-                return self._answers[key][0]
-        self._remember(key, answer)
-        return answer
+                return self._responses[key][0]
+        self._remember(key, response)
+        return response
 
     async def choose_chunks(
         self, call: Call, request: bytes, receive: Callable[[], Awaitable[bytes | None]]
@@ -81,9 +81,9 @@ class StaleReads:
         size = 0
         while self._share and self._applies_to(request) and size <= STREAMED_BYTES:
             if (chunk := await receive()) is None:
-                answer = b"".join(chunks)  # protobuf parses this as one message with all the keys
-                chosen = self.choose(call, request, answer)
-                return chunks if chosen == answer else [chosen]
+                response = b"".join(chunks)  # protobuf parses this as one message with all the keys
+                chosen = self.choose(call, request, response)
+                return chunks if chosen == response else [chosen]
             chunks.append(chunk)
             size += len(chunk)
         return chunks
@@ -94,23 +94,23 @@ class StaleReads:
         except DecodeError:
             return False
 
-    def _remember(self, key: bytes, answer: bytes) -> None:
-        size = len(answer) + OVERHEAD_BYTES
+    def _remember(self, key: bytes, response: bytes) -> None:
+        size = len(response) + OVERHEAD_BYTES
         if size > self._max_bytes:
             return
-        answers = self._answers.setdefault(key, [])
-        answers.append(answer)
+        responses = self._responses.setdefault(key, [])
+        responses.append(response)
         self._bytes += size
-        if len(answers) > self._max_answers:
+        if len(responses) > self._max_responses:
             self._forget_oldest(key)
         while self._bytes > self._max_bytes:
-            self._forget_oldest(next(iter(self._answers)))
+            self._forget_oldest(next(iter(self._responses)))
 
     def _forget_oldest(self, key: bytes) -> None:
-        answers = self._answers[key]
-        self._bytes -= len(answers.pop(0)) + OVERHEAD_BYTES
-        if not answers:
-            del self._answers[key]
+        responses = self._responses[key]
+        self._bytes -= len(responses.pop(0)) + OVERHEAD_BYTES
+        if not responses:
+            del self._responses[key]
 
 
 def _key(call: Call, request: bytes) -> bytes:

@@ -106,10 +106,10 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
         if not options.members:
             raise RunError(problem)
         _say(f"the `etcd` on PATH is not rusd's, because {problem}")
-    of_cluster = job.wait_until_ready()
+    cluster_variables = job.wait_until_ready()
     for warning in job.warnings:
         _say(warning)
-    variables = _environment(options, of_cluster, programs)
+    variables = _environment(options, cluster_variables, programs)
     if options.setup:
         _set_up(job, options.setup, variables)
         job.take_calls(0)
@@ -142,15 +142,15 @@ def _advice_for_tox(options: argparse.Namespace) -> str:
 
 
 def _environment(
-    options: argparse.Namespace, of_cluster: Mapping[str, str], programs: Path
+    options: argparse.Namespace, cluster_variables: Mapping[str, str], programs: Path
 ) -> dict[str, str]:
     """Return the command's full environment, and write its ``etcdctl`` wrapper."""
     etcd = str(programs / "etcd")
-    variables = etcdctl.without_leftovers(caller_environment(), of_cluster)
+    variables = etcdctl.without_leftovers(caller_environment(), cluster_variables)
     if os.access(etcd, os.X_OK):
         variables |= dict.fromkeys(ETCD_VARIABLES, etcd)
     if options.members:
-        ours = with_addresses(of_cluster, options.env, etcd=etcd)
+        ours = with_addresses(cluster_variables, options.env, etcd=etcd)
         etcdctl.write_wrapper(programs, ours, are_exported=not options.no_etcdctl_env)
         left_out = etcdctl.FLAGS.keys() - dict(options.env) if options.no_etcdctl_env else ()
         variables |= {name: value for name, value in ours.items() if name not in left_out}

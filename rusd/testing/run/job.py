@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from rusd.testing.commands import ProcessTree
-from rusd.testing.run.keeper import ANSWER_SECONDS, Supervisor
 from rusd.testing.run.signals import ENDING, Signals, describe_status, stop_by
+from rusd.testing.run.supervisor import RESPONSE_SECONDS, Supervisor
 
 FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
 """The exit statuses for failures of ``rusd run`` itself, matching ``env``, ``timeout`` and ``docker run``."""
@@ -42,7 +42,7 @@ class Job:
     def __init__(self, options: argparse.Namespace, folder: Path, signals: Signals) -> None:
         self._signals = signals
         self._process_tree = ProcessTree()
-        self.keeper = Supervisor(options, folder, self._process_tree, signals)
+        self.supervisor = Supervisor(options, folder, self._process_tree, signals)
         self._has_server = bool(options.members)
         self._statuses: dict[int, int] = {}
         self._is_running = False
@@ -60,13 +60,13 @@ class Job:
         Raises :class:`ValueError` for invalid flags, and :class:`RunError` if startup fails or is
         interrupted.
         """
-        line = self.keeper.line
-        while number := self._signals.wait([line.socket])[0]:
+        link = self.supervisor.link
+        while number := self._signals.wait([link.socket])[0]:
             if number in ENDING and number not in self._signals.ignored:
                 raise RunError("", -number)
             if number == signal.SIGTSTP and number not in self._signals.ignored:
                 stop_by(number)
-        message = line.receive() or {}
+        message = link.receive() or {}
         if "usage" in message:
             raise ValueError(message["usage"])
         if "variables" not in message:
@@ -82,13 +82,13 @@ class Job:
         process = self._start(command, {**variables, **self._process_tree.variables}, streams)
         self._process_tree.adopt(process.pid)
         self._is_running = True
-        line = self.keeper.line
+        link = self.supervisor.link
         while process.pid not in self._statuses:
-            number, is_for_group = self._signals.wait([line.socket] if self._has_server else [])
+            number, is_for_group = self._signals.wait([link.socket] if self._has_server else [])
             if number == signal.SIGCHLD:
                 self._notice_children(process.pid)
             elif number:
-                self._pass_on(number, is_for_group, process.pid)
+                self._forward_signal(number, is_for_group, process.pid)
             else:
                 self._receive()  # the server died, or a response arrived late
         self._is_running = False
@@ -96,8 +96,8 @@ class Job:
         process.returncode = self._statuses.pop(process.pid)
         return process.returncode
 
-    def take_calls(self, most: int) -> list[str] | None:
-        """Return a line for each of the last ``most`` etcd calls since this method was last called.
+    def take_calls(self, max_calls: int) -> list[str] | None:
+        """Return a line for each of the last ``max_calls`` etcd calls since this method was last called.
 
         Returns None if the supervisor doesn't respond.  Raises :class:`RunError` if the server has died,
         which a command may have noticed first.
@@ -105,26 +105,26 @@ class Job:
         if not self._has_server:
             return []
         self.was_server_used = True
-        self.keeper.line.send(calls=most)
+        self.supervisor.link.send(calls=max_calls)
         message = self._receive()
         self.was_server_used = message.get("was_used", True)
         return message.get("calls")
 
     def close(self) -> None:
         """Terminate any leftover processes, and then the server.  Another Ctrl-C skips the wait."""
-        if self._is_running or self._wait_for_family(LINGER_SECONDS):
+        if self._is_running or self._wait_for_process_tree(LINGER_SECONDS):
             self._process_tree.send(signal.SIGTERM)
             self._process_tree.send(signal.SIGCONT)  # a stopped process can't exit
-            self._wait_for_family(STOP_SECONDS)
+            self._wait_for_process_tree(STOP_SECONDS)
             self._process_tree.kill()
-        self.keeper.close()
+        self.supervisor.close()
 
     def _receive(self) -> dict[str, Any]:
         """Return the supervisor's next message, or ``{}`` on timeout.
 
         Raises :class:`RunError` if the server has died.
         """
-        if (message := self.keeper.line.receive(ANSWER_SECONDS)) is None or "error" in message:
+        if (message := self.supervisor.link.receive(RESPONSE_SECONDS)) is None or "error" in message:
             self._report_death(message or {})
         return message
 
@@ -152,12 +152,12 @@ class Job:
         """Set up the child process between fork and exec."""
         self._process_tree.adopt(os.getpid())
         signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # in case the supervisor or the witness has died
-        self.keeper.line.send(pid=os.getpid())
+        self.supervisor.link.send(pid=os.getpid())
         self._signals.catch_up()
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         self._signals.restore()
 
-    def _pass_on(self, number: int, is_for_group: bool, pid: int) -> None:
+    def _forward_signal(self, number: int, is_for_group: bool, pid: int) -> None:
         if number == signal.SIGCONT and self._was_woken:  # the command may have been stopped again since
             self._was_woken = False
             return
@@ -175,7 +175,7 @@ class Job:
             while (child := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
                 pid, status = child
                 if not os.WIFSTOPPED(status):
-                    if pid in (command, self.keeper.pid):
+                    if pid in (command, self.supervisor.pid):
                         self._statuses[pid] = os.waitstatus_to_exitcode(status)
                 elif pid == command and _has_terminal():  # otherwise no shell would resume this process
                     self._stop_with(pid, os.WSTOPSIG(status))
@@ -185,12 +185,12 @@ class Job:
 
         If only the command gets SIGCONT, the supervisor wakes this process.
         """
-        self.keeper.line.send(stopped=command)
+        self.supervisor.link.send(stopped=command)
         stop_by(number)
-        self.keeper.line.send(stopped=0)
+        self.supervisor.link.send(stopped=0)
         self._was_woken = self._receive().get("has_woken", False)
 
-    def _wait_for_family(self, seconds: float) -> bool:
+    def _wait_for_process_tree(self, seconds: float) -> bool:
         """Wait up to ``seconds`` for the commands' processes to exit.  Return whether any are left."""
         deadline = time.monotonic() + seconds
         while self._process_tree.send(0):
@@ -204,7 +204,7 @@ class Job:
         """Raise the error that the supervisor sent, or one that describes how it exited."""
         if "error" in message:
             raise RunError(message["error"])
-        pid = self.keeper.pid
+        pid = self.supervisor.pid
         if pid not in self._statuses:
             self._statuses[pid] = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         status = self._statuses[pid]

@@ -34,7 +34,7 @@ ENDING = (
 _CAUGHT = (*ENDING, signal.SIGTSTP, signal.SIGCONT, signal.SIGWINCH, signal.SIGCHLD)
 _DISCARDED_BY: dict[int, int] = {signal.SIGTSTP: signal.SIGCONT, signal.SIGCONT: signal.SIGTSTP}
 """The kernel discards a pending signal when its opposite arrives, even in the witness process."""
-_ONLY_LOOK = 0
+_PEEK = 0
 
 
 class Signals:
@@ -88,7 +88,7 @@ class Signals:
 
     def catch_up(self) -> None:
         """In a child process, raise the terminating signals that the group received just before the fork."""
-        for number in self._ask(_ONLY_LOOK):
+        for number in self._ask(_PEEK):
             if number in ENDING:
                 signal.raise_signal(number)
 
@@ -132,7 +132,7 @@ def _be_witness(line: socket.socket) -> None:
             pending = signal.sigpending()
             if asked[0] in pending:  # ignoring discards it; sigwait() would hang if its opposite came now
                 signal.signal(asked[0], signal.signal(asked[0], signal.SIG_IGN))
-            line.send(bytes([_ONLY_LOOK, *pending]))
+            line.send(bytes([_PEEK, *pending]))
 
 
 def end_child(pid: int) -> None:

@@ -25,7 +25,7 @@ def read(
 
 
 def test_a_share_of_the_reads_gets_the_oldest_of_the_latest_answers() -> None:
-    reads = begun(0.25, max_answers=3)
+    reads = begun(0.25, max_responses=3)
     true = []
     for answer in (b"%d" % number for number in range(1000)):
         if (given := read(reads, b"k", answer)) == answer:

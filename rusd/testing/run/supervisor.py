@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 CHECK_SECONDS = 0.25
 """How often the supervisor checks for dead members."""
 
-ANSWER_SECONDS = 10.0
+RESPONSE_SECONDS = 10.0
 
 
-class Line:
+class Link:
     """One end of the connection between ``rusd run`` and its supervisor process."""
 
     def __init__(self, end: socket.socket) -> None:
@@ -70,18 +70,18 @@ class Supervisor:
             ours.close()
             os.setsid()
             signals.restore()
-            _keep(Line(theirs), options, folder, process_tree)
+            _supervise(Link(theirs), options, folder, process_tree)
 
         with theirs:
             self.pid = signals.fork(work, keeps_output=bool(options.flag))  # for --log-outputs=stdout
-        self.line = Line(ours)
+        self.link = Link(ours)
 
     def close(self) -> None:
         """Kill the supervisor.  Its data is in memory, so nothing has to be saved."""
         end_child(self.pid)
 
 
-def _keep(line: Line, options: argparse.Namespace, folder: Path, process_tree: ProcessTree) -> None:
+def _supervise(link: Link, options: argparse.Namespace, folder: Path, process_tree: ProcessTree) -> None:
     """Run the supervisor's main loop, and clean up if ``rusd run`` is killed.
 
     On a normal exit, ``rusd run`` kills this process first.
@@ -90,15 +90,15 @@ def _keep(line: Line, options: argparse.Namespace, folder: Path, process_tree: P
     parent = os.getppid()
     tempfile.tempdir = str(folder)  # for the certificates
     if options.members:
-        cluster = _start_cluster(line, options)
+        cluster = _start_cluster(link, options)
     else:
         cluster = None
-        line.send(variables={})
+        link.send(variables={})
     last_number, uses = 0, cluster.uses if cluster else 0
     if cluster:
-        line.send(variables=cluster.env | cluster.control_env, warnings=cluster.warnings)
+        link.send(variables=cluster.env | cluster.control_env, warnings=cluster.warnings)
     stopped, has_woken = 0, False
-    while (message := line.receive(CHECK_SECONDS if cluster or stopped else None)) is not None:
+    while (message := link.receive(CHECK_SECONDS if cluster or stopped else None)) is not None:
         if not message and stopped and not is_stopped(stopped) and is_stopped(parent):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(parent, signal.SIGCONT)
@@ -107,16 +107,16 @@ def _keep(line: Line, options: argparse.Namespace, folder: Path, process_tree: P
             process_tree.adopt(message["pid"])
         elif "stopped" in message:
             if not (stopped := message["stopped"]):
-                line.send(has_woken=has_woken)
+                link.send(has_woken=has_woken)
             has_woken = False
         elif cluster and (reason := cluster.find_death()):
-            line.send(error=f"the server died: {reason}")
+            link.send(error=f"the server died: {reason}")
             cluster = None
         elif cluster and "calls" in message:
             lines = _last_calls(cluster, message["calls"], last_number) if options.verbose else []
             last_number = cluster.timeline.last_number
             before, uses = uses, cluster.uses
-            line.send(calls=lines, was_used=uses != before)
+            link.send(calls=lines, was_used=uses != before)
     process_tree.kill()
     shutil.rmtree(folder, ignore_errors=True)
 
@@ -127,7 +127,7 @@ def _last_calls(cluster: ServedCluster, last: int, since: int) -> list[str]:
     return object_lines(cluster.timeline.entries(since=since), last=last) if last else []
 
 
-def _start_cluster(line: Line, options: argparse.Namespace) -> ServedCluster | None:
+def _start_cluster(link: Link, options: argparse.Namespace) -> ServedCluster | None:
     """Start the cluster, or report why it can't start."""
     gc.disable()  # imports make many objects and no garbage
     from rusd import StartError
@@ -138,13 +138,13 @@ def _start_cluster(line: Line, options: argparse.Namespace) -> ServedCluster | N
     try:
         cluster = make_cluster(options, options.flag, client_port=options.port, is_quiet=True)
     except ValueError as error:
-        line.send(usage=str(error))
+        link.send(usage=str(error))
         return None
     try:
         cluster.__enter__()
     except StartError as error:
         reason = str(error) if options.verbose else str(error).partition("\n\n")[0]  # omit the log
-        line.send(error=f"the server can't start: {reason}")
+        link.send(error=f"the server can't start: {reason}")
         return None
     gc.freeze()
     gc.enable()
@@ -152,3 +152,4 @@ def _start_cluster(line: Line, options: argparse.Namespace) -> ServedCluster | N
 
 
 Keeper = Supervisor  # its name in earlier releases
+Line = Link  # its name in earlier releases
