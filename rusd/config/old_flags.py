@@ -76,7 +76,7 @@ def replace_old_flags(values: dict[str, Any], notices: list[Notice]) -> None:
     _convert_flags_to_gates(values, notices)
     if "debug" in values:
         if values.pop("debug"):
-            values["log-level"] = "debug"  # as in etcd 3.4, it wins over --log-level
+            values["log-level"] = "debug"  # as in etcd 3.4, it overrides --log-level
         notices.append(_replaced("debug", "--log-level"))
     for old, (_, reason) in WITHOUT_SUCCESSOR.items():
         if old in values:

@@ -383,9 +383,8 @@ def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) 
     fields = {FLAGS[name].attribute: value for name, value in values.items()}
     if not from_file and "listen-client-urls" in values and "advertise-client-urls" not in values:
         fields["advertise_client_urls"] = _advertised(values["listen-client-urls"])
-    if not from_file and values.get(
-        "discovery-srv-name"
-    ):  # without a domain, don't fall back to bootstrapping a single-member cluster
+    if not from_file and values.get("discovery-srv-name"):
+        # Without a domain, don't fall back to bootstrapping a single-member cluster.
         fields.setdefault("initial_cluster", "")
     config = Config(**fields, explicit=frozenset(values))
     if config.data_dir:

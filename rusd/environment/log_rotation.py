@@ -56,7 +56,7 @@ class LogRotation:
         except (ValueError, RecursionError) as error:
             raise ValueError(f"improperly formatted log rotation config: {error}") from None
         if not isinstance(options, dict):
-            raise ValueError(  # noqa: TRY004 - the text is wrong, and not the type of the argument
+            raise ValueError(  # noqa: TRY004 - the text is invalid, not the argument's type
                 "invalid log rotation config: it must be a JSON object, like the default"
             )
         known = {field.name: type(field.default) for field in attrs.fields(cls)}
@@ -109,7 +109,7 @@ class RotatingFile:
         now = self._now()
         while os.path.exists(old := self._old_path(now)):
             now += timedelta(milliseconds=1)
-        with contextlib.suppress(FileNotFoundError):  # a user or a failed rotation has moved the file
+        with contextlib.suppress(FileNotFoundError):  # a user or a failed rotation moved the file
             os.rename(self._path, old)
         full, self._file = self._file, self._open()
         self._size = 0

@@ -206,7 +206,7 @@ def content_of(fields: Fields, number: int) -> bytes:
     """Return the value of a bytes, string or message field.  Raises :class:`ValueError`."""
     value = fields.get(number, [b""])[-1]
     if not isinstance(value, bytes):
-        raise ValueError(f"field {number} is a number")  # noqa: TRY004 - the file is wrong, not the program
+        raise ValueError(f"field {number} is a number")  # noqa: TRY004 - bad data, not a bug
     return value
 
 
@@ -214,5 +214,5 @@ def number_of(fields: Fields, number: int) -> int:
     """Return the value of an integer field.  Raises :class:`ValueError`."""
     value = fields.get(number, [0])[-1]
     if not isinstance(value, int):
-        raise ValueError(f"field {number} is not a number")  # noqa: TRY004 - the file is wrong
+        raise ValueError(f"field {number} is not a number")  # noqa: TRY004 - bad data, not a bug
     return value

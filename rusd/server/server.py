@@ -153,7 +153,7 @@ async def serve(
                 listen_peer_urls="http://127.0.0.1:0",
             )
             async with rusd.serve(config) as server:
-                print(server.client_urls)  # any client of etcd can connect there
+                print(server.client_urls)  # any etcd client can connect there
                 await server.drain()
 
         trio.run(main)

@@ -1,7 +1,7 @@
 """Refuses requests to the JSON gateway whose client certificate names a user.
 
 When access control is enabled, a gRPC client can authenticate with its certificate's common name.  The JSON
-gateway accepts only tokens.  Instead of ignoring the name, it refuses the request, as in etcd.
+gateway accepts only tokens.  Instead of ignoring the name, it refuses the request, as etcd does.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The health checks: ``/health``, ``/livez`` and ``/readyz``.
 
-``/health`` is etcd's original check and answers in JSON.  The other two follow Kubernetes conventions.  Each
+``/health`` is etcd's original check and responds in JSON.  The other two follow Kubernetes conventions.  Each
 is a list of named checks: ``/readyz/linearizable_read`` runs a single one,
 ``/readyz?exclude=linearizable_read`` runs all the others, and ``/readyz?verbose`` shows the result of each.
 """

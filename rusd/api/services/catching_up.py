@@ -60,7 +60,7 @@ class Rule:
 
 
 DENIAL: Final = "denial"
-NEWER_TOKEN: Final = "newer token"  # noqa: S105 - no secret
+NEWER_TOKEN: Final = "newer token"  # noqa: S105 - not a secret
 UNKNOWN_LOGIN: Final = "unknown login"
 OUTDATED_RENEWAL: Final = "outdated renewal"
 WATCH: Final = "/etcdserverpb.Watch/Watch"

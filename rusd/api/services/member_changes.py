@@ -148,7 +148,7 @@ class MemberChanges:
         except ChangeRefusedError:
             raise errors.NOT_ENOUGH_STARTED() from None  # no voter would be left
 
-    # -- who is present ---------------------------------------------------------------------
+    # -- responsive members -----------------------------------------------------------------
 
     def _is_present(self, member: int) -> bool:
         """Return whether ``member`` is responding and has most of the log.

@@ -228,7 +228,7 @@ def _changes(ops: list[Operation], budget: TimeBudget, *, is_outermost: bool = F
 
     The order matters because it decides what is refused.  A put must not be in a range that its branch
     deletes, nor in one that an earlier nested transaction deletes.  But a nested delete after a nested put is
-    allowed. The two branches of a nested transaction may change the same keys, because only one of them runs.
+    allowed.  The two branches of a nested transaction may change the same keys, because only one runs.
 
     Puts in an outermost branch are checked but not collected, because nothing is compared with them later.
     """

@@ -33,7 +33,7 @@ from rusd.raft import NOBODY, has_majority
 class Votes:
     """The leader's view of the members that are listed as voters.  Each set contains member ids.
 
-    Each listed voter is either ``voting`` or ``waiting``.  The ``present`` ones answer the leader and have
+    Each listed voter is either ``voting`` or ``waiting``.  The ``present`` ones are responsive and have
     caught up with its log.  The ``unstarted`` ones have never served.
     """
 
@@ -69,7 +69,7 @@ class Votes:
         if rest.every_majority_can_elect:
             return NOBODY
         if rest.voting and rest.next_vote_is_free:
-            # This needs no more members than the removal does, so it doesn't matter who answers right now.
+            # This needs no more members than the removal does, so it doesn't matter which are responding.
             return min(rest.waiting)
         member = self._affordable()
         return member if has_majority(rest.voting | {member}, self.present) else NOBODY

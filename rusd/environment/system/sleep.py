@@ -34,7 +34,7 @@ def look_at_threads() -> Hashable | None:
     own = str(threading.get_native_id())
     try:
         return _sample([f"/proc/self/task/{each}" for each in os.listdir("/proc/self/task") if each != own])
-    except OSError:  # a thread has just ended
+    except OSError:  # a thread just exited
         return None
 
 
@@ -57,7 +57,7 @@ def look_at_processes(leader: int) -> Hashable | None:
         )
     try:
         return _sample(_threads_under(leader))
-    except OSError:  # a process has just ended
+    except OSError:  # a process just exited
         return None
 
 

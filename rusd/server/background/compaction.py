@@ -46,11 +46,11 @@ class Compactor:
         self._work = work
         self._batch = batch if batch > 0 else sys.maxsize
         self._pause = pause
-        self._jobs: list[tuple[Compaction, trio.Event]] = []  # each event is set when its job has ended
+        self._jobs: list[tuple[Compaction, trio.Event]] = []  # each event is set when its job finishes
         self._added = Signal()
         # For the metrics:
         self.removed = 0  # records
-        self.finished_at = 0  # when the last compaction ended, in seconds since 1970
+        self.finished_at = 0  # when the last compaction finished, as a Unix timestamp
         self.batch_ms = Histogram(doubling(1, 13))
         self.total_ms = Histogram(doubling(100, 14))
 

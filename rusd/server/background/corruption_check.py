@@ -85,7 +85,7 @@ class CorruptionChecker:
             if self._replica.is_leader:
                 await self.check_compactions()
 
-    # -- at start -------------------------------------------------------------------------
+    # -- at startup -----------------------------------------------------------------------
 
     async def check_at_start(self) -> None:
         """Raise :class:`InconsistentError` if a peer's history up to this member's revision is different."""
@@ -123,7 +123,7 @@ class CorruptionChecker:
             "initial corruption checking passed; no corruption", local_member_id=f"{self._own_id:x}"
         )
 
-    # -- at intervals ------------------------------------------------------------------------
+    # -- periodically ------------------------------------------------------------------------
 
     async def check(self) -> None:
         """Compare the followers' histories with this leader's, and raise an alarm if one differs.

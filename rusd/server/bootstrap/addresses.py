@@ -51,7 +51,7 @@ class Addresses:
         self._resolver = resolver
         self._clock = clock
         self._log = log
-        self._deadline: float | None = None  # set at the first look-up
+        self._deadline: float | None = None  # set at the first lookup
         self._known: dict[str, str] = {}
 
     async def difference(self, one: Iterable[str], other: Iterable[str]) -> str:
