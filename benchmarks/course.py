@@ -1,4 +1,4 @@
-"""Time `rusd course check` on the solution and on each of its mistakes, and count the steps of the stories.
+"""Time `rusd course check` on the solution and on each of its mistakes, and count the steps of the traces.
 
 usage: python -m benchmarks.course
 """
@@ -21,7 +21,7 @@ from rusd.teaching.course import mistakes
 
 @attrs.frozen
 class Check:
-    """One run of the command.  ``stage`` is the one that has failed, or 0."""
+    """One run of the command.  ``stage`` is the stage that failed, or 0."""
 
     stage: int
     steps: int
@@ -30,7 +30,7 @@ class Check:
 
 
 def check(source: str, *options: str) -> Check:
-    """Grade a Raft from the first stage on, in a new process."""
+    """Grade a Raft starting at the first stage, in a new process."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "raft.py")
         file.write_text(source, encoding="utf-8")
@@ -40,7 +40,7 @@ def check(source: str, *options: str) -> Check:
         seconds, cpu_seconds = time.monotonic() - began, _cpu_seconds() - cpu_before
     failed = re.search(r"^✗ Stage (\d)", done.stdout, re.MULTILINE)
     if done.returncode != bool(failed):
-        sys.exit(f"rusd course check ended with the status {done.returncode}:\n{done.stdout}")
+        sys.exit(f"rusd course check exited with status {done.returncode}:\n{done.stdout}")
     steps = re.findall(r"^ ?\d+\. ", done.stdout, re.MULTILINE)
     return Check(int(failed[1]) if failed else 0, len(steps), seconds, cpu_seconds)
 

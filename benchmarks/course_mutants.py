@@ -1,13 +1,13 @@
 """Grade generated mutants of the solution and of the three independent Rafts, and list those that pass.
 
 A mutant has one change: a comparison, a constant, an operator or a condition differs, a statement is dropped,
-or one attribute stands in place of another.  A survivor may be harmless, so each has to be read.
+or one attribute replaces another.  A survivor may be harmless, so each has to be read.
 
 A third of the mutants is held out.  Their survivors are only counted, unless --reveal is given, so that the
 grader can be tuned on the others, and still be measured.
 
-A mutant behaves like its Raft until the changed code gives another result.  So each run is first made with
-the Raft itself, which notes where that happens, and the mutant skips all other runs (Just et al., 2014).
+A mutant behaves like the original until the changed code gives a different result.  So each run first uses
+the original, which records where that happens, and the mutant skips all other runs (Just et al., 2014).
 No verdict depends on a clock.  To measure another commit's grader, put that commit's folder in PYTHONPATH,
 and run this file by its path, because with -m the current folder comes first.
 """
@@ -38,7 +38,7 @@ from rusd.teaching.course.progress import Topic
 from rusd.teaching.course.stages import STAGES
 
 Run = tuple[int, int | str]
-"""The number of a stage, and a seed or the name of a situation."""
+"""The number of a stage, and a seed or the name of a scenario."""
 
 GRADER = Path(grader.__file__).parent
 INDEPENDENT = Path(__file__).parents[1] / "tests" / "teaching" / "course" / "independent"
@@ -100,7 +100,7 @@ class Mutant:
         return self.part(0, len(self.raft.encode()))
 
     def part(self, start: int, end: int) -> str:
-        """Return what has become of a part of the Raft that contains the change."""
+        """Return a byte range of the Raft with the change applied.  The range must contain the change."""
         raft = self.raft.encode()
         return raft[start : self.start].decode() + self.text + raft[self.end : end].decode()
 
@@ -174,7 +174,7 @@ def _is_pure(node: ast.AST) -> bool:
 
 
 class _Prober(ast.NodeTransformer):
-    """Lets a Raft also compute each expression as its mutants would.  ``probed`` has their numbers."""
+    """Makes a Raft also compute each expression as its mutants would.  ``probed`` has their numbers."""
 
     def __init__(self, group: Sequence[Mutant]) -> None:
         self.probed: set[int] = set()
@@ -219,7 +219,7 @@ class _Prober(ast.NodeTransformer):
 
 
 class _Probe(Program):
-    """A Raft with probes.  After a run, ``differing`` has the mutants that would have computed otherwise."""
+    """A Raft with probes.  After a run, ``differing`` has the mutants whose results would differ."""
 
     differing: set[int]
 
@@ -230,7 +230,7 @@ class _Probe(Program):
 
 
 def runs_that_differ(group: Sequence[Mutant], runs: Sequence[Run]) -> list[list[Run]]:
-    """Return for each mutant of one Raft the runs in which it may behave unlike this Raft."""
+    """For each mutant of one Raft, return the runs in which it may behave differently from the original."""
     prober = _Prober(group)
     probe = _Probe("raft.py", _PROBE + ast.unparse(prober.visit(ast.parse(group[0].raft))))
     found: list[list[Run]] = [[] for _ in group]
@@ -247,17 +247,17 @@ def runs_that_differ(group: Sequence[Mutant], runs: Sequence[Run]) -> list[list[
 
 
 def runs_of(round_: int) -> list[Run]:
-    """Return the scripted runs (round 0), the random ones of ``check`` (round 1), or as many further ones."""
+    """Return the scripted runs (round 0), the random ones of ``check`` (round 1), or that many new ones."""
     if round_ == 0:
         return [(stage.number, name) for stage in STAGES for name in stage.situations]
     runs = [(stage, seed) for stage in STAGES for seed in range(1, stage.seeds + 1)]
-    runs.sort(key=lambda run: run[1] / run[0].seeds)  # all stages get their turn early
+    runs.sort(key=lambda run: run[1] / run[0].seeds)  # interleave the stages
     return [(stage.number, (round_ - 1) * stage.seeds + seed) for stage, seed in runs]
 
 
 def first_failure(program: Program, runs: Iterable[Run]) -> str:
-    """Return the first run that fails and its promise, or an empty string."""
-    for number, seed in runs:  # not with grader.search, which the grader of commit 4e9f0d8 lacks
+    """Return the first run that fails and the violated rule, or an empty string."""
+    for number, seed in runs:  # avoids grader.search, which commit 4e9f0d8 doesn't have
         stage = STAGES[number - 1]
         violation = grader.play(program, stage, seed).broken  # older graders have only the old names
         if violation and (Topic.FIGURE_8 in stage.topics or not violation.is_figure_8):
@@ -276,7 +276,7 @@ def fingerprint() -> str:
 
 
 def results_in(file: Path) -> list[dict[str, Any]]:
-    """Return the results so far, and cut off a last line that was written only in part."""
+    """Return the results so far, and cut off a last line that was only partly written."""
     with file.open("a+b") as results:
         results.seek(0)
         data = results.read()
@@ -327,20 +327,20 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("results", type=Path, help="a file for the results, from which a later call goes on")
-    parser.add_argument("--sample", type=int, default=500, help="how many mutants (default: 500)")
+    parser.add_argument("results", type=Path, help="the results file; a later run resumes from it")
+    parser.add_argument("--sample", type=int, default=500, help="the number of mutants (default: 500)")
     parser.add_argument(
-        "--longer", type=int, default=5, help="a survivor gets so many times the seeds (default: 5)"
+        "--longer", type=int, default=5, help="run each survivor with this many times the seeds (default: 5)"
     )
-    parser.add_argument("--workers", type=int, default=2, help="how many processes (default: 2)")
+    parser.add_argument("--workers", type=int, default=2, help="the number of processes (default: 2)")
     parser.add_argument("--reveal", action="store_true", help="also list the survivors that are held out")
-    parser.add_argument("--mix", action="store_true", help="go on even from the results of another grader")
+    parser.add_argument("--mix", action="store_true", help="resume even from another grader's results")
     options = parser.parse_args(arguments)
     own = fingerprint()
     if not options.mix and any(line.get("grader") != own for line in results_in(options.results)):
         parser.error(
-            f"{options.results} has results of another grader, or of other Rafts. "
-            "Name a new file, or add --mix if the difference changes no verdict"
+            f"{options.results} has results from another grader, or for other Rafts. "
+            "Specify a new file, or add --mix if the difference changes no verdict"
         )
     print(f"grader {own} in {GRADER}", flush=True)
     sample = sample_of(options.sample)

@@ -1,8 +1,8 @@
-"""Count how many of 60 mistakes of design `rusd course check` catches.
+"""Count how many of 60 design mistakes `rusd course check` catches.
 
 usage: python -m benchmarks.course_unseen [--thorough]
 
-A language model wrote the mistakes in course_unseen.json without sight of the grader.  They measure the
+A language model wrote the mistakes in course_unseen.json without seeing the grader.  They measure the
 grader only as long as it is not tuned on them, so don't read them if you work on it.
 """
 
@@ -17,7 +17,7 @@ from rusd.teaching.course import mistakes
 
 
 def main(options: list[str]) -> None:
-    """Print in which stage each mistake fails."""
+    """Print the stage in which each mistake fails."""
     file = Path(__file__).with_suffix(".json")
     caught = []
     for number, mistake in enumerate(json.loads(file.read_text(encoding="utf-8")), 1):

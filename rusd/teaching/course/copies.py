@@ -124,7 +124,7 @@ class Auditor:
         self._candidates: dict[tuple[int, int], tuple[int, int]] = {}  # the last entry, by server and term
         self._last_votes: dict[int, tuple[int, int]] = {}  # term and candidate, by voter
         self._acknowledged: dict[int, _Request] = {}  # by follower: the longest log of the latest term
-        self._followed: set[tuple[int, int, type]] = set()  # server, term and kind of each confirmation
+        self._followed: set[tuple[int, int, type]] = set()  # each acknowledgement's server, term and type
         self._commit_terms: dict[tuple[int, int], int] = {}  # when each entry was committed, at the latest
         self._acknowledgements: dict[int, dict[tuple[int, int], int]] = defaultdict(
             dict
@@ -175,7 +175,7 @@ class Auditor:
             before = self._acknowledged.get(server, request)
             if (request.term, request.last) >= (before.term, before.last):
                 self._acknowledged[server] = request
-            if self._kept.get(server, (None, None))[1] != request.last:  # each heartbeat confirms it again
+            if self._kept.get(server, (None, None))[1] != request.last:  # each heartbeat repeats it
                 self._queue(self._check_entry, server, disk, request)
             if (followed := (server, request.term, request.reply)) not in self._followed:
                 self._followed.add(followed)
@@ -240,7 +240,7 @@ class Auditor:
         if not self._sees_saves or server not in self._audited:
             return
         vote, request = self._last_votes.get(server), self._acknowledged.get(server)
-        # With an entry of the vote's term, the copy would refuse any rival anyway.
+        # With an entry from the vote's term, the copy would reject any rival anyway.
         if vote and not (request and request.last[0] >= vote[0]):
             self._queue(self._check_vote, server, disk, *vote)
         acknowledged = self._acknowledgements[server].items()
@@ -285,7 +285,7 @@ class Auditor:
         if server in self._audited:
             self.waiting.append((partial(check, server, *arguments), self._stack_trace()))
 
-    # -- the promises ------------------------------------------------------------------------
+    # -- the checks --------------------------------------------------------------------------
 
     def _check_vote(self, server: int, disk: Disk, term: int, candidate: int) -> None:
         rival = self._other(server, candidate)

@@ -141,7 +141,7 @@ class OptionalRules:
     """The rules that hold only in some runs."""
 
     last_terms: bool = False  # whether a candidate must have a log, unlike in stage 1
-    commit_rule: bool = False  # whether figure 8 counts before an entry is lost
+    commit_rule: bool = False  # whether the figure 8 mistake fails a run even before an entry is lost
     changes_members: bool = False
 
 
@@ -180,9 +180,9 @@ class SafetyChecker:
         self._own_term_holders: dict[tuple[int, int], set[int]] = defaultdict(
             set
         )  # who got an entry in its own term
-        self._voted_in: dict[int, int] = defaultdict(int)  # a server refuses leaders from before that term
+        self._voted_in: dict[int, int] = defaultdict(int)  # a server rejects leaders from before that term
         self._safe_index = 0  # the highest entry that reached a majority in its own term
-        self.largest_batch = 0  # of entries in one message
+        self.largest_batch = 0  # the most entries seen in one message
         self.led: dict[int, int] = {}  # the latest term in which each server has acted as a leader
         self.term = 0  # the highest of them
 

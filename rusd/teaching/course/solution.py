@@ -1,6 +1,6 @@
 """Raft in one file: elections, replication, the disk, fast repair, snapshots and reads.
 
-The names are those of figure 2 in "In Search of an Understandable Consensus Algorithm (Extended Version)"
+The names follow figure 2 in "In Search of an Understandable Consensus Algorithm (Extended Version)"
 by Diego Ongaro and John Ousterhout.  § refers to its sections.
 
 The host calls the methods whose names begin with ``on_``, one at a time.  None of them waits for anything.
@@ -55,7 +55,7 @@ class Raft:
         self.matchIndex: dict[int, int] = {}  # a fact: the last entry that each follower is known to have
         self.round = 0  # counts the reads, and travels in each AppendEntries and its reply
         self.answered: dict[int, int] = {}  # the latest round that each follower has answered
-        self.reads: dict[int, int] = {}  # the waiting reads, by their rounds
+        self.reads: dict[int, int] = {}  # the pending reads, by round
 
         if self.base > 0:
             self.restore()
@@ -76,7 +76,7 @@ class Raft:
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry, be it in the log or in the snapshot."""
+        """The index of the last entry, whether it is in the log or in the snapshot."""
         return self.base + len(self.log)
 
     def entry_at(self, index: int) -> Entry:
@@ -85,7 +85,7 @@ class Raft:
         return self.log[index - self.base - 1]
 
     def term_at(self, index: int) -> int:
-        """Return the term of an entry from ``base`` to ``last_index``."""
+        """Return the term of the entry at ``index``, which must be between ``base`` and ``last_index``."""
         return self.snapshot.lastIncludedTerm if index == self.base else self.entry_at(index).term
 
     def has(self, index: int, term: int) -> bool:
@@ -105,7 +105,7 @@ class Raft:
             self.start_election()
 
     def reset_election_timer(self) -> None:
-        """Begin a new election timeout."""
+        """Start a new election timeout."""
         self.ticks_left = random.randint(ELECTION_TICKS, 2 * ELECTION_TICKS)
 
     def on_message(self, sender: int, message: Message) -> None:
@@ -181,7 +181,7 @@ class Raft:
             self.become_leader()
 
     def become_leader(self) -> None:
-        """Take office, and tell the others."""
+        """Become the leader, and tell the other servers."""
         self.role = LEADER
         self.nextIndex = dict.fromkeys(self.peers, self.last_index + 1)
         self.matchIndex = dict.fromkeys(self.peers, 0)
@@ -203,7 +203,7 @@ class Raft:
         self.persist()
 
     def broadcast(self) -> None:
-        """Send each follower what it lacks.  If that is nothing, the message is a heartbeat."""
+        """Send each follower the entries that it is missing, or a heartbeat if there are none."""
         self.ticks_left = HEARTBEAT_TICKS
         for peer in self.peers:
             self.replicate(peer)
@@ -226,7 +226,7 @@ class Raft:
         self.host.send(peer, request)
 
     def handle_append_reply(self, peer: int, reply: AppendEntriesReply) -> None:
-        """Go forward after a success, and back after a refusal.  Replies may be late, or come twice."""
+        """Advance after a success, and back up after a rejection.  Replies may be late or duplicated."""
         if reply.success:
             self.record_match(peer, reply.matchIndex)
         elif self.matchIndex[peer] < reply.conflictIndex < self.nextIndex[peer]:
@@ -236,7 +236,7 @@ class Raft:
         self.answer_reads()
 
     def record_match(self, peer: int, index: int) -> None:
-        """Note that a follower's log agrees up to ``index``, and commit what that allows (§5.4.2)."""
+        """Record that a follower's log matches up to ``index``, and commit what that allows (§5.4.2)."""
         self.matchIndex[peer] = max(self.matchIndex[peer], index)
         self.nextIndex[peer] = self.matchIndex[peer] + 1
         stored = self.reached_by_majority(self.last_index, self.matchIndex)
@@ -262,7 +262,7 @@ class Raft:
         self.reset_election_timer()
 
     def handle_append_entries(self, request: AppendEntries) -> None:
-        """Store the leader's entries if they fit onto the log."""
+        """Store the leader's entries if the request passes the consistency check."""
         self.follow()
         if self.has(request.prevLogIndex, request.prevLogTerm):
             self.store(request.entries)
@@ -290,7 +290,7 @@ class Raft:
     # -- Snapshots (§7) --------------------------------------------------------------------------------
 
     def on_snapshot(self, snapshot: Snapshot) -> None:
-        """Replace the beginning of the log by a snapshot."""
+        """Replace the beginning of the log with a snapshot."""
         if self.has(snapshot.lastIncludedIndex, snapshot.lastIncludedTerm):
             self.log = self.log[snapshot.lastIncludedIndex - self.base :]
         else:
@@ -299,7 +299,7 @@ class Raft:
         self.persist()
 
     def handle_install_snapshot(self, request: InstallSnapshot) -> None:
-        """Take over the leader's snapshot."""
+        """Install the leader's snapshot."""
         self.follow()
         index = request.snapshot.lastIncludedIndex
         if index > self.commitIndex:
@@ -308,24 +308,24 @@ class Raft:
         self.host.send(request.leaderId, InstallSnapshotReply(self.currentTerm, matchIndex=index))
 
     def restore(self) -> None:
-        """Let the state machine go on from the snapshot."""
+        """Restore the state machine from the snapshot."""
         self.host.restore(self.snapshot)
         self.commitIndex = self.lastApplied = self.base
 
     # -- Reads (§8) ------------------------------------------------------------------------------------
 
     def on_read(self, read: int) -> None:
-        """Start a round of heartbeats, which shows whether this server still leads."""
+        """Start a round of heartbeats, which shows whether this server is still the leader."""
         if self.role != LEADER:
             return
         if self.term_at(self.last_index) != self.currentTerm:
-            self.append(None)  # a no-op: its commit tells a new leader what is committed
+            self.append(None)  # a no-op: committing it tells a new leader what is committed
         self.round += 1
         self.reads[self.round] = read
         self.broadcast()
 
     def answer_reads(self) -> None:
-        """Answer the reads that are safe by now."""
+        """Answer the reads that are now safe to answer."""
         if self.term_at(self.commitIndex) != self.currentTerm:
             return
         confirmed = self.reached_by_majority(self.round, self.answered)

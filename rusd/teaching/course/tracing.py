@@ -52,14 +52,14 @@ _LEGEND = (
 
 @attrs.define
 class Scene:
-    """One step of a trace."""
+    """One numbered item of a trace: a step, part of a step, or a summary of several steps."""
 
     step: Step | None = None
     tick: int | None = None
     title: str = ""
     moves: list[tuple[str, Envelope]] = attrs.Factory(list)
     actions: list[tuple[int, str, Any]] = attrs.Factory(list)  # server, what, value
-    rows: Sequence[Row] = ()  # at its end
+    rows: Sequence[Row] = ()  # the servers' state at the end of the scene
     indexes: dict[int, dict[int, tuple[int, int]]] = attrs.Factory(dict)  # next and match, by leader and peer
     apply_stacks: dict[Entry, list[str]] = attrs.Factory(dict)  # where each entry was first applied
     follows_gap: bool = False  # whether scenes before it are left out
@@ -250,7 +250,7 @@ class _CallCounter(WorldObserver):
     def decisive(self, violation: Violation | None) -> set[int]:
         """Return the numbers of the calls into the learner's code that a trace must show separately.
 
-        These are the call that violated a safety property, and the call that committed the entry involved.
+        These are the call that violated a rule, and the call that committed the entry involved.
         """
         if violation is None:
             return set()
@@ -261,7 +261,7 @@ class _CallCounter(WorldObserver):
 
 
 class _SceneCollector(WorldObserver):
-    """Collects a trace's steps (scenes).  Each ``decisive`` call is shown apart from nearby deliveries."""
+    """Collects a trace's scenes.  Each ``decisive`` call is shown apart from nearby deliveries."""
 
     def __init__(self, program: Code, decisive: set[int], *, shows_disk: bool) -> None:
         self._program = program

@@ -78,7 +78,7 @@ def test_the_results_of_another_grader_are_refused(tmp_path: Path, capsys) -> No
     arguments = [str(results(tmp_path, "another")), "--sample=1"]
     with pytest.raises(SystemExit):
         main(arguments)
-    assert "has results of another grader" in capsys.readouterr().err
+    assert "has results from another grader" in capsys.readouterr().err
     main([*arguments, "--mix"])
     assert "1 fail only in the longer search" in capsys.readouterr().out
 

@@ -102,7 +102,7 @@ def opened(path: str, command: str | None = None) -> Iterator[Code]:
     """
     if command is not None:
         with closing(Foreign(command, _words(command, path), path)) as program:
-            program.can_be_forked = False  # the protocol promises that it is started once
+            program.can_be_forked = False  # the protocol guarantees that it is started once
             program.start()
             yield program
         return

@@ -305,7 +305,7 @@ class Absence:
 
     def _write(self, leader: int) -> None:
         self._play.do(Kind.WRITE, leader, next(self._bursts, 1))
-        if len(self._world.network.in_flight) > 2 * len(self._all):  # the next heartbeat will do
+        if len(self._world.network.in_flight) > 2 * len(self._all):  # the next heartbeat is enough
             self._delay_all()
 
     def _commit(self, among: Sequence[int]) -> None:

@@ -22,11 +22,11 @@ from rusd.teaching.course.world import Kind
 class Comeback:
     """A script that takes S1 from its first term as leader to its second."""
 
-    has_committed: bool  # in its first term as leader
-    has_second_successor: bool  # which does not know what the first one has committed
-    is_ahead: bool  # of its voters, so that they refuse its first entries
-    leaves_entries: bool  # besides its reads
-    gets_new_work: bool
+    has_committed: bool  # whether S1 commits an entry in its first term as leader
+    has_second_successor: bool  # whether S3 succeeds S2 as leader, without knowing what S2 committed
+    is_ahead: bool  # whether its log is ahead of its voters', so that they reject its first entries
+    leaves_entries: bool  # whether S1 is deposed with uncommitted entries, in addition to its reads
+    gets_new_work: bool  # whether clients send S1 new requests in its second term
 
     def __call__(self, play: Director) -> None:
         members = sorted(play.world.checker.membership.members)

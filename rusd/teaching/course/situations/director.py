@@ -1,4 +1,4 @@
-"""The high-level steps used by situations, random runs and the search."""
+"""The high-level steps used by scenarios, random runs and the search."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ _REPLIES = (RequestVoteReply, AppendEntriesReply, InstallSnapshotReply)
 
 
 class Director:
-    """The high-level operations for scripting a situation, such as electing a leader or cutting off servers.
+    """The high-level operations for scripting a scenario, such as electing a leader or cutting off servers.
 
     Some Rafts reply, save and apply only on their next tick.  They are given that tick, because most
-    situations would never arise otherwise.  ``nudges`` is called each time, and can return False to withhold
+    scenarios would not play out otherwise.  ``nudges`` is called each time, and can return False to withhold
     the tick.
     """
 
@@ -128,7 +128,7 @@ class Director:
         if Topic.MEMBERS in self.topics:
             self._forget_leader(server)
         for attempt in range(tries):
-            if attempt == 3:  # the voters may refuse as long as they believe in another leader
+            if attempt == 3:  # voters may reject it while they still think that another leader is alive
                 for other in self.others(server):
                     self.do(Kind.TIMEOUT, other)
                 self.do(Kind.LOSE)

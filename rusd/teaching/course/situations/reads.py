@@ -37,7 +37,7 @@ def first_read(play: Director) -> None:
 
 
 def late_refusal(play: Director) -> None:
-    """A follower refuses a heartbeat from before its leader's restart.  That reply arrives during a read."""
+    """A follower rejects a heartbeat from before its leader's restart.  That reply arrives during a read."""
     play.elect(1)
     play.commit(1)
     play.read(1)

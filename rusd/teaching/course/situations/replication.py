@@ -1,4 +1,4 @@
-"""The log replication situations, for stages 2, 4 and 5."""
+"""The log replication scenarios, for stages 2, 4 and 5."""
 
 from __future__ import annotations
 

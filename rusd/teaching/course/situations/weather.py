@@ -11,7 +11,7 @@ from rusd.teaching.course.world import Kind
 
 
 class Weather:
-    """A run with random faults.
+    """A run with random faults, whose fault profile depends on the seed.
 
     Each seed favours different faults, because triggering a bug takes a few kinds of fault occurring often.
     Some runs omit many kinds entirely, because one fault can undo what another has set up.  This is swarm
@@ -305,9 +305,7 @@ class Weather:
         self._play.ask(choose((Kind.ADD, Kind.REMOVE)), self._leader(), choose(self._play.servers))
 
     def _unfinished_change(self) -> None:
-        """Have the leader attempt a membership change with only some servers, then have a random one
-        campaign.
-        """
+        """Have a partly connected leader attempt a membership change, then have a random server campaign."""
         play, choose, leader = self._play, self._random, self._play.leader
         play.cut_off(leader, *choose.sample(play.others(leader), choose.randint(0, 2)))
         play.change(leader, choose.choice(play.servers))
