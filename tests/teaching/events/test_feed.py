@@ -1,4 +1,4 @@
-"""Batches stay small however much happens, and listeners that are too slow begin again."""
+"""Batches stay small however much happens, and slow listeners are reset."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def member(at: int, **fields: Any) -> dict[str, Any]:
     return {"at": at, "kind": "member", "member": 1} | fields
 
 
-def test_many_changes_of_a_member_are_merged_to_its_latest_state() -> None:
+def test_many_changes_to_a_member_are_merged_into_its_latest_state() -> None:
     batch = Batch()
     for at in range(1000):
         batch.add(member(at, commit=at))
@@ -21,7 +21,7 @@ def test_many_changes_of_a_member_are_merged_to_its_latest_state() -> None:
     assert events[-1] == member(1000, commit=999, term=2)
 
 
-def test_many_changes_of_a_log_are_merged_to_the_entries_that_it_has_then() -> None:
+def test_many_changes_to_a_log_are_merged_into_its_final_entries() -> None:
     batch = Batch()
     expected: list[list[Any]] = []
     for number in range(1, 400):
@@ -48,7 +48,7 @@ def test_messages_that_are_left_out_never_arrive() -> None:
     assert second.left_out == set()
 
 
-async def test_a_slow_listener_begins_again_with_the_present_state() -> None:
+async def test_a_slow_listener_is_reset_to_the_current_state() -> None:
     state = {"events": [member(0, commit=7)]}
     listening: list[bool] = []
     feed = Feed(lambda: state, listening.append)
@@ -66,7 +66,7 @@ async def test_a_slow_listener_begins_again_with_the_present_state() -> None:
     assert listening == [True, False]
 
 
-async def test_messages_of_the_present_state_arrive_although_they_were_left_out_before() -> None:
+async def test_messages_in_the_current_state_arrive_even_if_they_were_omitted_before() -> None:
     feed = Feed(lambda: {"events": []})
     first = feed.listen()
     for number in range(MAX_MESSAGES + 1):

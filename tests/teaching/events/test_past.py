@@ -1,4 +1,4 @@
-"""The past of a lab is bounded, and forgets messages first."""
+"""A lab's event history is bounded, and drops messages first."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The recorder tells what has changed in nodes, and a reader of its events knows their state."""
+"""The recorder reports changes in nodes, so that their state can be rebuilt from its events."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ class Watched:
         self.events.clear()
 
     def new_events(self) -> list[dict[str, Any]]:
-        """Return what has happened since the last call."""
+        """Return the events since the last call."""
         self.recorder.observe(self.node)
         new_events = list(self.events)
         self.events.clear()
         return new_events
 
 
-def test_only_what_has_changed_is_told() -> None:
+def test_only_changes_are_reported() -> None:
     watched = Watched(make_node((1, 1), term=1))
     assert watched.new_events() == []
     watched.node.step(append(1, 2, 1, entries(1, first=3), commit=3))
@@ -48,14 +48,14 @@ def test_only_what_has_changed_is_told() -> None:
     assert member["rule"] == "follower-commit"
 
 
-def test_replaced_entries_are_told_from_the_first_one_that_differs() -> None:
+def test_replaced_entries_are_reported_from_the_first_one_that_differs() -> None:
     watched = Watched(make_node((1, 1, 1), term=1))
     watched.node.step(append(2, 1, 1, entries(2, 2, first=2)))
     (log,) = [event for event in watched.new_events() if event["kind"] == "log"]
     assert (log["from"], [entry[0] for entry in log["entries"]]) == (2, [2, 2])
 
 
-def test_entries_of_equal_terms_are_compared_because_servers_may_break_rules() -> None:
+def test_entries_with_equal_terms_are_compared_because_servers_may_break_rules() -> None:
     watched = Watched(make_node((1, 1), term=1))
     watched.node.delete_from(2)
     watched.node.append_entries([Entry(1, 2, data=b"y")])
@@ -70,7 +70,7 @@ def test_a_long_log_is_shown_without_its_beginning() -> None:
     assert (member["role"], member["state"]) == ("follower", "up")
 
 
-def test_a_refused_vote_names_its_reason_and_rule() -> None:
+def test_a_rejected_vote_names_its_reason_and_rule() -> None:
     watched = Watched(make_node((1,), term=1))
     for candidate in (2, 3):
         request = message(MessageType.REQUEST_VOTE, 2, from_=candidate, index=1, log_term=1)
@@ -83,7 +83,7 @@ def test_a_refused_vote_names_its_reason_and_rule() -> None:
     assert (second["text"], second["refused"]) == ("no vote: already voted for s2", True)
 
 
-def test_messages_on_their_way_belong_to_the_present() -> None:
+def test_messages_in_flight_are_part_of_the_current_state() -> None:
     watched = Watched(make_node((1,), term=1))
     heartbeat = message(MessageType.HEARTBEAT, 1)
     lost, arrived, travelling = (watched.recorder.sent(heartbeat) for _ in range(3))
@@ -92,7 +92,7 @@ def test_messages_on_their_way_belong_to_the_present() -> None:
     assert [event["id"] for event in watched.recorder.present() if event["kind"] == "send"] == [travelling]
 
 
-def test_nothing_is_written_while_nobody_listens() -> None:
+def test_nothing_is_emitted_while_the_recorder_is_off() -> None:
     watched = Watched(make_node((1,), term=1))
     watched.recorder.is_on = False
     watched.node.step(append(2, 1, 1, entries(2, first=2)))

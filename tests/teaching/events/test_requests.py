@@ -1,4 +1,4 @@
-"""Requests, answers and log entries have short texts."""
+"""Requests, responses and log entries have short descriptions."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_an_entry_is_described_with_its_kind() -> None:
     )
 
 
-def test_an_answer_is_described() -> None:
+def test_a_response_is_described() -> None:
     header = rpc_pb2.ResponseHeader(revision=7)
     assert describe_response(rpc_pb2.PutResponse(header=header)) == "revision 7"
     assert describe_response(rpc_pb2.RangeResponse(header=header)) == "no such key"

@@ -1,4 +1,4 @@
-"""An old answer is a broken promise, unless the client has allowed it."""
+"""A stale response is a violation, unless the client allowed it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rusd.teaching.lab.member import Member
 
 
 @pytest.mark.parametrize("serializable", [False, True])
-async def test_only_a_serializable_transaction_may_read_old_data(serializable: bool) -> None:
+async def test_only_a_serializable_transaction_may_read_stale_data(serializable: bool) -> None:
     warnings: list[str] = []
     calls = Calls(lambda: 0.0, lambda _: None, lambda text, _: warnings.append(text))
     read = rpc_pb2.RangeRequest(key=b"a", serializable=serializable)
@@ -28,7 +28,7 @@ async def test_only_a_serializable_transaction_may_read_old_data(serializable: b
     assert len(warnings) == (0 if serializable else 1)
 
 
-async def test_a_deeply_nested_answer_is_recorded() -> None:
+async def test_a_deeply_nested_response_is_recorded() -> None:
     events: list[dict[str, Any]] = []
     calls = Calls(lambda: 0.0, events.append, lambda _text, _call: None)
     inner = response = rpc_pb2.TxnResponse()

@@ -1,4 +1,4 @@
-"""The cluster of the lab does what its commands say, and its events tell what has happened."""
+"""The lab's cluster obeys its commands, and its events report what happened."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ from tests.support.task_order import seed_task_order
 
 @pytest.fixture(autouse=True)
 def clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The network of the clients.  It is in memory, because the simulated clock waits for no socket."""
+    """The clients' network.  It is in memory, because the simulated clock doesn't wait for sockets."""
     seed_task_order(0, monkeypatch)
     network = MemoryTransport()
     monkeypatch.setattr(member_environment, "SocketTransport", lambda: network)
 
 
 def simulated() -> Environment:
-    """Return an environment with Trio's clock, seeded chance, and the network of the fixture ``clients``."""
+    """Return an environment with Trio's clock, seeded randomness, and the ``clients`` fixture's network."""
     return make_environment(clock=TrioClock(), transport=member_environment.SocketTransport())
 
 
 class Page:
-    """Follows the events of a lab, as the page does."""
+    """Follows a lab's events, as the page does."""
 
     def __init__(self, lab: Lab, *, from_start: bool = False) -> None:
         self._listener = lab.feed.listen(from_start=from_start)
@@ -124,7 +124,7 @@ async def test_a_write_to_a_follower_that_is_cut_off_times_out(autojump_clock) -
         assert not any(entry[1] == "a=1" for log in page.logs.values() for entry in log)
 
 
-async def test_nothing_moves_while_time_stands_still(autojump_clock) -> None:
+async def test_nothing_moves_while_time_is_stopped(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         lab.speed(0)
         assert await lab.put("a", "1") == {"pending": True}
@@ -137,7 +137,7 @@ async def test_nothing_moves_while_time_stands_still(autojump_clock) -> None:
         await page.until(lambda: page.of_kind("call", outcome="ok"))
 
 
-async def test_a_dropped_append_is_missed_until_the_leader_sends_it_again(autojump_clock) -> None:
+async def test_a_dropped_append_is_missing_until_the_leader_sends_it_again(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         await lab.put("a", "1")
         leader = page.members[page.leader() or 0]
@@ -160,7 +160,7 @@ async def test_a_dropped_append_is_missed_until_the_leader_sends_it_again(autoju
         assert page.of_kind("send", type="append answer", refused=True, **{"from": append["to"]})
 
 
-async def test_a_member_that_is_made_to_time_out_starts_an_election(autojump_clock) -> None:
+async def test_a_member_that_is_forced_to_time_out_starts_an_election(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         old = page.leader()
         assert old is not None
@@ -176,7 +176,7 @@ async def test_a_member_that_is_made_to_time_out_starts_an_election(autojump_clo
             await lab.get("a", member=follower)
 
 
-async def test_a_page_that_comes_later_gets_the_past(autojump_clock) -> None:
+async def test_a_page_that_connects_later_gets_the_earlier_events(autojump_clock) -> None:
     async with running_lab() as (lab, first):
         await lab.put("a", "1")
         later = Page(lab, from_start=True)
@@ -188,7 +188,7 @@ async def test_a_page_that_comes_later_gets_the_past(autojump_clock) -> None:
         assert later.logs == first.logs
 
 
-async def test_a_killed_member_finds_its_log_again(autojump_clock) -> None:
+async def test_a_killed_member_recovers_its_log(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         await lab.put("a", "1")
         victim = page.leader()
@@ -203,7 +203,7 @@ async def test_a_killed_member_finds_its_log_again(autojump_clock) -> None:
         assert [entry[1] for entry in page.logs[victim]].count("a=1") == 1
 
 
-async def test_a_deposed_leader_answers_old_data_only_without_the_rule(autojump_clock) -> None:
+async def test_a_deposed_leader_returns_stale_data_only_without_the_rule(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         await lab.rule("ReadsUnconfirmed")
         await page.until(lambda: page.of_kind("note"))
@@ -235,7 +235,7 @@ async def _read_from_a_deposed_leader(lab: Lab, page: Page) -> None:
         await lab.get("a", member=old)
 
 
-async def test_watches_are_listed_with_the_number_of_their_events(autojump_clock) -> None:
+async def test_watches_are_listed_with_their_event_counts(autojump_clock) -> None:
     async with running_lab(1) as (lab, _):
         member, environment = lab.members[0], simulated()
         log = make_logger(environment.log_sink, environment.clock)
@@ -258,7 +258,7 @@ async def test_watches_are_listed_with_the_number_of_their_events(autojump_clock
         assert [(key["key"], key["value"]) for key in lab.keys("a")["keys"]] == [("ab", "1")]
 
 
-async def test_impossible_commands_are_refused(autojump_clock) -> None:
+async def test_impossible_commands_are_rejected(autojump_clock) -> None:
     async with running_lab() as (lab, _):
         for command, problem in (
             (lambda: lab.pause(4), r"no member 4: the members are 1 to 3"),
@@ -274,7 +274,7 @@ async def test_impossible_commands_are_refused(autojump_clock) -> None:
             await lab.put("", "1")
 
 
-async def test_no_member_is_started_twice_while_a_new_cluster_begins(autojump_clock) -> None:
+async def test_no_member_is_started_twice_while_a_new_cluster_starts(autojump_clock) -> None:
     async with running_lab() as (lab, page), trio.open_nursery() as nursery:
         nursery.start_soon(lab.rule)
         while lab.members[0].is_running:
@@ -285,7 +285,7 @@ async def test_no_member_is_started_twice_while_a_new_cluster_begins(autojump_cl
         assert not page.of_kind("note", level="wrong")
 
 
-async def test_no_message_of_the_old_cluster_reaches_a_new_one(autojump_clock) -> None:
+async def test_no_message_from_the_old_cluster_reaches_a_new_one(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         lab.speed(0)
         await lab.put("old", "1")
@@ -309,7 +309,7 @@ async def test_a_snapshot_is_lost_when_its_sender_is_killed(autojump_clock) -> N
 
 
 @pytest.mark.full
-async def test_a_member_that_has_missed_much_gets_a_snapshot(autojump_clock) -> None:
+async def test_a_member_that_is_far_behind_gets_a_snapshot(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         victim = next(number for number in page.members if number != page.leader())
         await lab.kill(victim)
@@ -321,7 +321,7 @@ async def test_a_member_that_has_missed_much_gets_a_snapshot(autojump_clock) -> 
         await page.until(lambda: page.members[victim]["applied"] > 2500)
 
 
-async def test_a_member_that_was_killed_in_a_pause_can_be_reached_after_its_restart(autojump_clock) -> None:
+async def test_a_member_that_was_killed_while_paused_can_be_reached_after_its_restart(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         victim = next(number for number in page.members if number != page.leader())
         lab.pause(victim)

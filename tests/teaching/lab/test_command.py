@@ -21,7 +21,7 @@ from tests.testing.clients import Client
 
 
 class Running:
-    """A started command of ``rusd`` that runs a lab."""
+    """A ``rusd`` process that runs a lab."""
 
     def __init__(self, *arguments: str) -> None:
         command = [sys.executable, "-m", "rusd", *arguments]
@@ -30,7 +30,7 @@ class Running:
         text = ""
         while "Ctrl-C" not in text:
             line = self.process.stdout.readline()
-            assert line, "the command has ended"
+            assert line, "the command exited"
             text += line
         found = re.search(r"(http://127\.0\.0\.1:\d+)/#token=(\w+)", text)
         assert found
@@ -63,13 +63,13 @@ def test_clients_and_the_page_use_the_same_cluster(lab: Running) -> None:
         assert response == (200, {"result": {"answer": "a=1"}})
         return True
 
-    eventually(is_answered, "the page gets an answer")
+    eventually(is_answered, "the page gets a response")
     status, found = lab.api("/keys?prefix=a")
     assert (status, found["keys"][0]["value"]) == (200, "1")
     assert lab.api("/state")[1]["speed"] == 1
 
 
-def test_events_begin_with_the_present_state(lab: Running) -> None:
+def test_events_start_with_the_current_state(lab: Running) -> None:
     request = urllib.request.Request(lab.url + "/events", headers=lab.api.headers)
     with urllib.request.urlopen(request, timeout=20) as response:
         first = json.loads(response.readline().removeprefix(b"data: "))
@@ -98,11 +98,11 @@ def test_the_page_and_the_code_need_no_token(lab: Running) -> None:
         "rusd/%00.py",
     ],
 )
-def test_only_source_files_of_rusd_are_served(lab: Running, path: str) -> None:
+def test_only_rusds_source_files_are_served(lab: Running, path: str) -> None:
     assert lab.api(f"/code/{path}")[0] == 404
 
 
-def test_other_pages_and_requests_without_the_token_are_refused(lab: Running) -> None:
+def test_other_pages_and_requests_without_the_token_are_rejected(lab: Running) -> None:
     assert lab.api("/heal", {}, Origin="http://evil.example")[0] == 403
     problem = "the API is not served under the name 'evil.example': use localhost"
     assert lab.api("/heal", {}, Host="evil.example") == (421, problem)
@@ -110,7 +110,7 @@ def test_other_pages_and_requests_without_the_token_are_refused(lab: Running) ->
     assert Api(lab.url, "wrong")("/events")[0] == 401
 
 
-def test_wrong_commands_are_explained(lab: Running) -> None:
+def test_invalid_commands_are_explained(lab: Running) -> None:
     assert lab.api("/kill", {"member": 9}) == (400, "there is no member 9: the members are 1 to 3")
     assert lab.api("/cut", {}) == (400, "the argument 'from' is missing")
     assert "POST /kill" in lab.api("/destroy", {})[1]
@@ -118,7 +118,7 @@ def test_wrong_commands_are_explained(lab: Running) -> None:
     assert lab.api("/speed", {"factor": 10**400}) == (400, f"factor must be a finite number: {10**400}")
 
 
-def test_a_wrong_size_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_size_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(["--members", "0"])
     assert "--members must be between 1 and 9, not 0" in capsys.readouterr().err

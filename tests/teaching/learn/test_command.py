@@ -1,4 +1,4 @@
-"""The command ``rusd learn``."""
+"""The ``rusd learn`` command."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_the_rules_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
         (["--new", "--without"], "`--without may_commit`"),
     ],
 )
-def test_a_wrong_command_line_says_what_would_be_right(
+def test_an_invalid_command_line_says_what_would_be_right(
     arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(arguments) == 2
@@ -95,7 +95,7 @@ def test_topics_name_only_lessons_that_exist() -> None:
     assert {name for names in TOPICS.values() for name in names} <= set(lessons())
 
 
-def test_a_script_of_ones_own_is_a_test(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_users_own_script_is_a_test(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     script = tmp_path / "mine.txt"
     header = "Mine\n\nRule: One.\nSource: §5\nMethod: Replication.may_commit\nMutant: CommitsOldTerms\n\n"
     script.write_text(header + "    servers a\n    timeout a\n    expect a leads\n")
@@ -122,7 +122,7 @@ def test_a_script_of_ones_own_is_a_test(tmp_path: Path, capsys: pytest.CaptureFi
 def test_a_lesson_that_goes_wrong_is_reported_with_and_without_a_page(
     script: str, report: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    lesson, page = tmp_path / "mine.txt", tmp_path / "film.html"
+    lesson, page = tmp_path / "mine.txt", tmp_path / "lesson.html"
     lesson.write_text("My lesson\n\n" + "".join(f"    {line}\n" for line in script.split("; ")))
     for flags in ([], ["--page", str(page)]):
         assert main([str(lesson), *flags]) == 1
@@ -132,7 +132,7 @@ def test_a_lesson_that_goes_wrong_is_reported_with_and_without_a_page(
     assert "My lesson" in page.read_text(encoding="utf-8")
 
 
-def test_a_missed_expectation_counts_if_the_reader_stops_early(
+def test_a_failed_expectation_counts_if_the_reader_stops_early(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lesson = tmp_path / "mine.txt"
@@ -183,13 +183,13 @@ def _read_until(terminal: int, text: bytes) -> bytes:
 # -- the prompt -----------------------------------------------------------------------------------
 
 
-def test_the_prompt_shows_what_is_on_the_way() -> None:
+def test_the_prompt_shows_the_messages_in_flight() -> None:
     prompt = Prompt(Node, PLAIN)
     assert "a → b c  vote request for term 1" in prompt.run("timeout a")
     assert "in flight" not in prompt.run("deliver")
 
 
-def test_the_prompt_takes_commands_back() -> None:
+def test_the_prompt_undoes_commands() -> None:
     prompt = Prompt(Node, PLAIN)
     assert "no command" in prompt.run("undo")
     before = prompt.run("timeout a").splitlines()
@@ -278,7 +278,7 @@ def test_saving_a_game_replaces_no_other_file(tmp_path: Path) -> None:
     assert "`save game.txt`" in prompt.run("save")
 
 
-def test_the_prompt_ends() -> None:
+def test_quit_exits_the_prompt() -> None:
     prompt = Prompt(CommitsOldTerms, PLAIN)
     assert "earlier terms" in prompt.welcome()
     prompt.run("quit")
@@ -293,7 +293,7 @@ def test_commands_can_come_from_a_pipe(
     assert "becomes leader of term 1" in capsys.readouterr().out
 
 
-def test_the_prompt_can_begin_in_the_middle_of_a_lesson(
+def test_the_prompt_can_start_in_the_middle_of_a_lesson(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO("deliver until x is committed\n"))
@@ -345,7 +345,7 @@ def test_a_lesson_runs_however_it_is_indented_and_saved(
         ("    servers a\n\nText.\nexpect a leads\n", "line 11: `expect a leads` is a command, so indent it"),
     ],
 )
-def test_a_lesson_whose_commands_would_not_run_is_refused(
+def test_a_lesson_whose_commands_would_not_run_is_rejected(
     body: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "mine.txt").write_text(HEADER + body, encoding="utf-8")

@@ -1,4 +1,4 @@
-"""The checks of a history that raise, for callers that drive nodes by themselves."""
+"""The history's checks that raise exceptions, for callers that drive nodes themselves."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from rusd.teaching.learn.history import History, SafetyViolation
 from tests.raft.builders import entries, make_leader
 
 
-def test_two_leaders_of_one_term_are_refused() -> None:
+def test_two_leaders_in_one_term_are_a_violation() -> None:
     history = History()
     history.observe(make_leader(me=1))
     with pytest.raises(SafetyViolation, match="1 and 2 both lead term"):

@@ -21,7 +21,7 @@ def failures(lesson: Lesson, broken: type[Node] | None = None) -> list[str]:
 
 
 @each_lesson
-def test_a_lesson_keeps_all_promises_of_raft(lesson: Lesson) -> None:
+def test_a_lesson_violates_no_safety_property(lesson: Lesson) -> None:
     player = Player(Node, PLAIN)
     pieces = list(player.play([*lesson.beginning, *lesson.with_rule]))
     assert [failure for piece in pieces for failure in piece.failures] == []
@@ -30,7 +30,7 @@ def test_a_lesson_keeps_all_promises_of_raft(lesson: Lesson) -> None:
 
 @pytest.mark.parametrize("lesson", WITH_A_RULE.values(), ids=WITH_A_RULE)
 def test_without_its_rule_a_lesson_ends_differently(lesson: Lesson) -> None:
-    """The usual end fails, and the other end describes what happens."""
+    """The normal ending fails, and the other ending describes what happens."""
     player = Player(lesson.rule.broken, PLAIN)
     pieces = list(player.play([*lesson.beginning, *lesson.with_rule]))
     assert any(piece.failures for piece in pieces)
@@ -100,7 +100,7 @@ def test_an_error_in_a_script_says_where_it_is_and_what_would_be_right(text: str
     assert message in str(caught.value)
 
 
-def test_a_step_that_is_impossible_fails_and_the_lesson_goes_on() -> None:
+def test_an_impossible_step_fails_and_the_lesson_continues() -> None:
     lesson = parse("mine", HEADER + "    servers a\n    restart a\n    timeout a\n    expect a leads\n")
     assert failures(lesson) == ["restart a: a is running: use `crash a` first"]
 

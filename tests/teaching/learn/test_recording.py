@@ -1,4 +1,4 @@
-"""Lessons as films for a browser."""
+"""Lessons recorded as animated web pages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_every_lesson_can_be_recorded(name: str) -> None:
         json.dumps(recording)
 
 
-def test_a_broken_promise_is_shown_when_it_happens() -> None:
+def test_a_violation_is_shown_when_it_happens() -> None:
     lesson = lessons()["election"]
     assert texts(record(lesson), "wrong") == []
     events = record(lesson, lesson.rule.broken)["events"]
@@ -47,7 +47,7 @@ def test_a_broken_promise_is_shown_when_it_happens() -> None:
     assert wrong["at"] == second_leader[-1]
 
 
-def test_the_writes_of_clients_are_calls_with_their_outcome() -> None:
+def test_client_writes_are_calls_with_their_outcome() -> None:
     events = record(lessons()["commit"])["events"]
     calls: dict[int, dict[str, Any]] = {}
     for event in events:
@@ -64,18 +64,18 @@ def test_the_writes_of_clients_are_calls_with_their_outcome() -> None:
         assert entries[call["index"]][1] == call["text"].removeprefix("write ")
 
 
-def test_a_film_names_the_rule_that_is_switched_off() -> None:
+def test_a_recording_names_the_rule_that_is_switched_off() -> None:
     lesson = lessons()["election"]
     assert "without" not in record(lesson)
     assert record(lesson, lesson.rule.broken)["without"] == "One vote per term"
 
 
-def test_a_film_says_why_candidates_become_followers() -> None:
+def test_a_recording_says_why_candidates_become_followers() -> None:
     events = record(lessons()["split-vote"])["events"]
     assert sorted(event["member"] for event in events if event.get("gives_up")) == [1, 2, 3]
 
 
-def test_a_game_at_the_prompt_becomes_a_film(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_game_at_the_prompt_becomes_a_recording(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "game.html"
     monkeypatch.setattr("sys.stdin", io.StringIO("timeout a\ndeliver\nwrite no to a\nundo\nwrite yes to a\n"))
     assert main(["--new", "--page", str(file)]) == 0

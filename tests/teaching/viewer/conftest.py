@@ -27,7 +27,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def tab(browser: Browser) -> Iterator[Page]:
-    """A tab of its own.  An error of a script fails the test."""
+    """A fresh tab.  Any JavaScript error fails the test."""
     context = browser.new_context(viewport={"width": 1400, "height": 900})
     tab = context.new_page()
     errors: list[str] = []

@@ -37,7 +37,7 @@ test("a leader's entries replace those that differ", () => {
   assert.equal(texts(history.cursorAt(90).state, 2), "1:· 1:x 2:·");
 });
 
-test("a candidate knows who has voted for it, and messages are on their way until they arrive or are lost", () => {
+test("a candidate knows who has voted for it, and messages are in flight until they arrive or are lost", () => {
   const history = play();
   const asked = history.cursorAt(9).state;
   assert.deepEqual(asked.members.get(2).votes, { 2: true });
@@ -46,7 +46,7 @@ test("a candidate knows who has voted for it, and messages are on their way unti
   assert.deepEqual([...answered.messages.keys()], [3]);
 });
 
-test("moving on gives the same state as going there at once", () => {
+test("advancing a cursor gives the same state as seeking", () => {
   const history = play();
   const cursor = history.cursorAt(0);
   for (let time = 0; time <= 90; time += 3) {
@@ -56,7 +56,7 @@ test("moving on gives the same state as going there at once", () => {
   }
 });
 
-test("the timeline knows each leader's time, and each fault", () => {
+test("the timeline knows when each leader led, and each fault", () => {
   const history = play();
   assert.deepEqual(history.reigns, [
     { member: 2, term: 1, from: 20, to: 90 },
@@ -72,7 +72,7 @@ test("a step goes to the next or the previous moment at which something happens"
   assert.equal(history.nextStep(90), undefined);
 });
 
-test("a lab that runs for long needs bounded memory, and still allows to go back", () => {
+test("a long-running lab uses bounded memory, and can still be rewound", () => {
   const history = new History(recording, BOUNDED);
   for (let index = 1; index <= 60_000; index++) {
     history.append([
@@ -93,7 +93,7 @@ test("a lab that runs for long needs bounded memory, and still allows to go back
   assert.equal(state.members.get(1).log.entries.length, KEPT_ENTRIES);
 });
 
-test("a page that moves on is not confused when old events are forgotten", () => {
+test("an advancing cursor stays correct when old events are dropped", () => {
   const history = new History(recording, { ...BOUNDED, maxChapters: 400 });
   const write = (index) => history.append([{ at: index, kind: "log", member: 1, from: index, entries: [[1, "x"]] }]);
   for (let index = 1; index <= 100; index++) write(index);

@@ -62,7 +62,7 @@ test("a live page follows the lab evenly, and a page in the past stays there", (
   assert.ok(real - player.time < 300);
 });
 
-test("the stream of events may be divided anywhere", async () => {
+test("the event stream can be split anywhere", async () => {
   const bytes = new TextEncoder().encode('data: {"text":"é"}\n\n: alive\n\ndata: 2\r\n\r\n');
   for (const size of [1, 7, 100]) {
     const parts = [];
@@ -73,7 +73,7 @@ test("the stream of events may be divided anywhere", async () => {
   }
 });
 
-test("a live page shows what happens while time stands still", () => {
+test("a live page shows what happens while time is stopped", () => {
   const player = new Player(load(), { isLive: true });
   player.setClock(100, 0, 0);
   player.goLive();
@@ -82,7 +82,7 @@ test("a live page shows what happens while time stands still", () => {
   assert.equal(player.state.members.get(1).state, "down");
 });
 
-test("the past of a lab can be played while its time stands still", () => {
+test("a lab's history can be played while its time is stopped", () => {
   const player = new Player(load(), { isLive: true });
   player.setClock(99, 0.25, 0);
   player.setClock(100, 0, 0);

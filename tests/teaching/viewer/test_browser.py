@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long  # because of Chromium, which CI would have to ins
 
 @pytest.fixture(scope="module")
 def recording() -> dict[str, Any]:
-    """The recording that the tests of the scripts use, too."""
+    """The recording that the JavaScript tests also use."""
     script = Path(__file__).with_name("recording.js").as_uri()
     code = f"import({json.dumps(script)}).then(({{ recording }}) => console.log(JSON.stringify(recording)))"
     done = subprocess.run([program("node"), "-e", code], capture_output=True, check=True)
@@ -122,7 +122,7 @@ def test_after_a_jump_over_many_entries_each_one_can_be_read(tab: Page, tmp_path
     tab.get_by_title("Entry 1, term 1: k=0 (only in memory)").wait_for()
 
 
-def test_a_write_that_has_no_answer_yet_says_what_it_waits_for(opened: Page) -> None:
+def test_a_write_that_has_no_response_yet_says_what_it_waits_for(opened: Page) -> None:
     opened.get_by_role("tab", name="Follow a write").click()
     for time, text in (
         (33, "a majority has it on disk: 1 of 2 so far"),
@@ -143,7 +143,7 @@ def test_the_keyboard_jumps_between_the_main_events(opened: Page) -> None:
     assert times == [80, 70, 80, 0, 20]
 
 
-def test_a_write_can_be_applied_after_its_client_has_got_an_error(opened: Page) -> None:
+def test_a_write_can_be_applied_after_its_client_received_an_error(opened: Page) -> None:
     seek(opened, 90)
     opened.evaluate("Object.assign(rusd.history.calls[0], { to: 33, outcome: 'unknown' })")
     opened.get_by_role("tab", name="Follow a write").click()
@@ -158,8 +158,8 @@ def test_a_note_marks_the_member_and_the_entry_that_it_blames(tab: Page, tmp_pat
     ]
     members = [{"id": 1, "name": "a"}, {"id": 2, "name": "b"}]
     recording = {"format": 1, "source": "course", "members": members, "rules": {}, "events": events}
-    file = tmp_path / "story.html"
-    file.write_text(page(recording | {"title": "A story", "start": 9}), encoding="utf-8")
+    file = tmp_path / "trace.html"
+    file.write_text(page(recording | {"title": "A trace", "start": 9}), encoding="utf-8")
     tab.goto(file.as_uri())
     assert tab.get_by_role("alert").inner_text() == "b has lost x"
     assert ["has broken" in member(tab, name) for name in "ab"] == [False, True]

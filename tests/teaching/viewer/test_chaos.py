@@ -1,4 +1,4 @@
-"""The report and the film of a failed chaos run, in a browser."""
+"""The report and the recording of a failed chaos run, in a browser."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CUT_OFF = """() => [...document.querySelectorAll('td, th, .names div, svg text, 
 
 @pytest.fixture
 def report(tmp_path: Path) -> str:
-    """The URL of the report about an application that has repeated a write."""
+    """The URL of the report about an application that repeated a write."""
     history = application_run(
         put_call(1, 0.5, UNKNOWN),
         put_call(2, 5.0, revision=3),
@@ -58,7 +58,7 @@ def test_the_report_fits_the_screen_and_its_timeline_can_be_zoomed(
     assert 0 < tab.evaluate("document.querySelector('#op2').getBoundingClientRect().left") < width
 
 
-def test_the_film_opens_at_the_violation_and_leads_back(tab: Page, report: str) -> None:
+def test_the_recording_opens_at_the_violation_and_links_back(tab: Page, report: str) -> None:
     tab.goto(report)
     tab.get_by_role("link", name="Play this run").click()
     tab.locator(".events .wrong", has_text="exit status 1").wait_for()

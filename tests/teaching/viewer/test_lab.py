@@ -101,7 +101,7 @@ def test_a_message_can_be_read_and_dropped(tab: Page, lab: Lab) -> None:
     tab.get_by_role("status").get_by_text("revision 2").wait_for()
 
 
-def test_a_page_that_is_loaded_again_keeps_its_history(tab: Page, lab: Lab) -> None:
+def test_a_reloaded_page_keeps_its_history(tab: Page, lab: Lab) -> None:
     tab.goto(lab.url)
     follower = f"member{int(leader(tab)[-1]) % 5 + 1}"
     tab.get_by_role("button", name=re.compile(f"^{follower} term")).click()

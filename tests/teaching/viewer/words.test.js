@@ -12,7 +12,7 @@ history.append(structuredClone(recording.events));
 const said = (time, level) =>
   grouped(history.linesAt(time, level)).map(({ who, text }) => [who.join(" → "), text].filter(Boolean).join(" "));
 
-test("the main events tell the story", () => {
+test("the main events summarize the run", () => {
   assert.deepEqual(said(100, MAIN), [
     "b starts an election for term 1",
     "b becomes leader of term 1",
@@ -25,7 +25,7 @@ test("the main events tell the story", () => {
   ]);
 });
 
-test("messages that say the same are one line", () => {
+test("messages with the same text are merged into one line", () => {
   assert.ok(said(1, MESSAGES).includes("b → a, c vote request for term 1"));
 });
 
@@ -38,7 +38,7 @@ test("no line is from the future", () => {
   assert.ok(history.linesAt(30, ALL).every((line) => line.at <= 30));
 });
 
-test("a write can be followed from the leader's log to the answer", () => {
+test("a write can be followed from the leader's log to the response", () => {
   const [call] = history.calls;
   const { index, term, members } = follow(history, call);
   assert.deepEqual([index, term], [2, 1]);
@@ -46,7 +46,7 @@ test("a write can be followed from the leader's log to the answer", () => {
   assert.deepEqual(members.get(1), { log: 36, durable: 37 });
 });
 
-test("a leader of an earlier term is not named as one of the newest", () => {
+test("a leader of an earlier term is not shown as the leader of the newest", () => {
   assert.deepEqual(leaderLines(history.cursorAt(65).state), ["no leader", "b still leads term 1"]);
   assert.deepEqual(leaderLines(history.cursorAt(75).state), ["c leads", "b still leads term 1"]);
   assert.deepEqual(leaderLines(history.cursorAt(95).state), ["c leads"]);
@@ -61,7 +61,7 @@ test("times are short", () => {
   assert.deepEqual([420, 12_340, 65_000].map(timeText), ["0.42 s", "12.3 s", "1:05.0"]);
 });
 
-test("the commit of another entry in the same place does not count for a write", () => {
+test("the commit of another entry at the same index does not count for a write", () => {
   const later = new History(recording);
   later.append(structuredClone(recording.events));
   later.append([2, 3].map((member) => ({ at: 95, kind: "member", member, durable: 3, commit: 3 })));
@@ -74,7 +74,7 @@ test("votes are listed with the other messages", () => {
   assert.ok(said(10, MESSAGES).includes("a → b vote"));
 });
 
-test("a restart with a long log is no snapshot", () => {
+test("a restart with a long log is not reported as a snapshot", () => {
   const restart = new History(recording);
   restart.append([
     { at: 1, kind: "member", member: 1, state: "down" },
@@ -83,7 +83,7 @@ test("a restart with a long log is no snapshot", () => {
   assert.deepEqual(restart.linesAt(2).map(({ text }) => text), ["stops; only its disk survives"]);
 });
 
-test("a minute has no second 60", () => {
+test("rounding never shows 60 seconds", () => {
   assert.equal(timeText(119_970), "2:00.0");
 });
 
