@@ -1,4 +1,4 @@
-"""Reads the objects that Kubernetes' API server keeps in etcd, without their schemas.  Sans-IO."""
+"""Decodes the objects that the Kubernetes API server stores in etcd, without their schemas.  Sans-IO."""
 
 from __future__ import annotations
 

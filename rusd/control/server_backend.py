@@ -49,7 +49,7 @@ _PROPOSED_TOGETHER = 128
 
 
 class ServerBackend:
-    """A :class:`~rusd.control.data.Backend` that proposes its changes as ordinary Raft log entries.
+    """A :class:`~rusd.control.backend.Backend` that proposes its changes as ordinary Raft log entries.
 
     An entry is limited to ``max_bytes`` or the client request limit, whichever is larger.  Other members
     accept entries of twice the default size.

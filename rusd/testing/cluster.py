@@ -179,7 +179,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             RuntimeError: There is no leader after 30 s.
 
         Example:
-            def test_member_2_leads(etcd_cluster):
+            def test_member_2_is_the_leader(etcd_cluster):
                 assert etcd_cluster.move_leader(2) == 2
                 assert etcd_cluster[2].is_leader
         """
@@ -189,7 +189,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         """Temporarily leave the cluster without a leader.  This returns immediately.
 
         No member can talk to any other during that time.  A later call replaces an earlier one, so
-        ``lose_leader(0)`` begins the election immediately.  :meth:`heal` and :meth:`clear_faults` don't end
+        ``lose_leader(0)`` starts the election immediately.  :meth:`heal` and :meth:`clear_faults` don't end
         the wait.
 
         Args:
@@ -199,7 +199,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             ValueError: ``seconds`` is negative or infinite.
 
         Example:
-            def test_no_member_leads(etcd_cluster):
+            def test_no_member_is_the_leader(etcd_cluster):
                 etcd_cluster.lose_leader(60)
                 assert not any(member.is_leader for member in etcd_cluster)
         """
@@ -226,7 +226,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         Example:
             import etcd3gw
 
-            def test_a_key_ends_with_its_lease(etcd_cluster):
+            def test_a_key_expires_with_its_lease(etcd_cluster):
                 member = etcd_cluster[0]
                 client = etcd3gw.client(member.host, member.port, api_path="/v3/")
                 client.put("workers/1", "alive", lease=client.lease(ttl=60))
@@ -337,7 +337,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             IndexError: There is no such member.
 
         Example:
-            def test_a_write_survives_its_leader(etcd_cluster):
+            def test_a_write_survives_a_leader_failure(etcd_cluster):
                 etcd_cluster.put("jobs/1", "done")
                 etcd_cluster.kill(etcd_cluster.leader)
                 assert etcd_cluster.get("jobs/1") == b"done"  # waits for the next leader
@@ -477,7 +477,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             RuntimeError: There is no leader after 30 s.
 
         Example:
-            def test_two_members_go_on(etcd_cluster):
+            def test_two_members_keep_working(etcd_cluster):
                 follower = (etcd_cluster.leader + 1) % 3
                 etcd_cluster.remove_member(follower)
                 etcd_cluster.put("jobs/1", "done")
@@ -603,7 +603,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             IndexError: There is no such member.
 
         Example:
-            def test_a_slow_follower_delays_no_write(etcd_cluster):
+            def test_a_slow_follower_does_not_delay_writes(etcd_cluster):
                 follower = (etcd_cluster.leader + 1) % 3
                 etcd_cluster.sleep_at(follower, "walBeforeSync", 60)
                 etcd_cluster.put("jobs/1", "done")
@@ -686,7 +686,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             RuntimeError: The members don't agree on a leader after 30 s.
 
         Example:
-            def test_a_member_catches_up_after_a_cut(etcd_cluster):
+            def test_a_member_catches_up_after_a_partition(etcd_cluster):
                 follower = (etcd_cluster.leader + 1) % 3
                 etcd_cluster.cut(follower)
                 etcd_cluster.put("jobs/1", "done")

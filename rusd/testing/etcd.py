@@ -46,7 +46,7 @@ class Etcd(Member, Explorable, WithBlock):
         import rusd.testing
 
         with rusd.testing.Etcd(frozen_time=True) as etcd:
-            print(etcd.url)  # any client of etcd can connect there
+            print(etcd.url)  # any etcd client can connect there
             etcd.put("greeting", "hello")
             assert etcd.get("greeting") == b"hello"
     """

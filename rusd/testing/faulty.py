@@ -278,7 +278,7 @@ class Faulty:
         If fewer than ``times`` calls arrive, the test fails when it finishes (see :meth:`check_faults`).
 
         This simulates a lost link ("request timed out"), an election ("leader changed") or an overload ("too
-        many requests").  etcd answers "no leader" only to a client that requires a leader.  On etcd, other
+        many requests").  etcd returns "no leader" only to a client that requires a leader.  On etcd, other
         clients' calls time out instead.
 
         Args:
@@ -449,7 +449,7 @@ class Faulty:
         Example:
             from concurrent.futures import ThreadPoolExecutor
 
-            def test_a_late_create_overwrites_nothing(etcd, client):
+            def test_a_late_create_does_not_overwrite(etcd, client):
                 with ThreadPoolExecutor() as pool, etcd.hold("write", key="owner") as held:
                     slow = pool.submit(client.create, "owner", "slow")
                     held.wait()  # the write has arrived
@@ -483,7 +483,7 @@ class Faulty:
             ValueError: The client is unknown, or both ``key`` and ``prefix`` are given.
 
         Example:
-            def test_a_watcher_learns_of_a_write_later(etcd, client):
+            def test_a_watcher_sees_a_write_late(etcd, client):
                 events, cancel = client.watch("config", start_revision=1)
                 with etcd.hold_events(key="config") as held:
                     etcd.put("config", "new")
@@ -607,19 +607,19 @@ class Faulty:
         Example:
             import queue
 
-            import grpc  # of the package grpcio
+            import grpc  # from the grpcio package
             import pytest
 
             def test_a_renewal_breaks(etcd):
                 requests = queue.SimpleQueue()
                 with grpc.insecure_channel(etcd.endpoint) as channel:
                     renew = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
-                    answers = renew(iter(requests.get, None))
+                    responses = renew(iter(requests.get, None))
                     requests.put(b"")
-                    next(answers)  # the stream is open
+                    next(responses)  # the stream is open
                     assert etcd.break_renewals() == 1
                     with pytest.raises(grpc.RpcError, match="no leader"):
-                        next(answers)
+                        next(responses)
                     requests.put(None)
         """
         return self._loop.call(partial(self._faults.break_renewals, error, name_of(client)))
@@ -675,7 +675,7 @@ class Faulty:
         Example:
             import pytest
 
-            def test_no_write_has_come(etcd):
+            def test_a_fault_that_is_never_triggered(etcd):
                 etcd.fail("write", "no leader")
                 with pytest.raises(AssertionError):
                     etcd.check_faults()
@@ -724,7 +724,7 @@ class Faulty:
             The text of each hint, keyed by name.
 
         Example:
-            def test_a_break_comes_too_early(etcd):
+            def test_a_watch_is_broken_too_early(etcd):
                 etcd.break_watches()
                 assert "no-watch" in etcd.take_hints()
         """
@@ -894,8 +894,8 @@ class FaultyServer(Faulty):
             @pytest.mark.etcd(auth=True)
             def test_a_login_expires(etcd, client):
                 login = {"name": etcd.user, "password": etcd.password}
-                answer = client.post(client.get_url("/auth/authenticate"), json=login)
-                client.session.headers["Authorization"] = answer["token"]
+                response = client.post(client.get_url("/auth/authenticate"), json=login)
+                client.session.headers["Authorization"] = response["token"]
                 assert etcd.expire_logins() == 1
                 with pytest.raises(Etcd3Exception):
                     client.get("jobs/1")

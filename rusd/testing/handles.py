@@ -95,7 +95,7 @@ class Held:
         Example:
             from concurrent.futures import ThreadPoolExecutor
 
-            def test_the_write_is_on_its_way(etcd, client):
+            def test_the_write_is_in_flight(etcd, client):
                 with ThreadPoolExecutor() as pool, etcd.hold("KV/Put") as held:
                     pool.submit(client.put, "jobs/1", "done")
                     assert held.wait().request.key == b"jobs/1"
@@ -114,7 +114,7 @@ class Held:
         Example:
             import asyncio
 
-            def test_the_write_is_on_its_way(etcd, client):
+            def test_the_write_is_in_flight(etcd, client):
                 async def main():
                     with etcd.hold("KV/Put") as held:
                         writing = asyncio.create_task(asyncio.to_thread(client.put, "jobs/1", "done"))

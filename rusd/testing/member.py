@@ -165,7 +165,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
                 cluster member other than the leader.  For a cluster, use :meth:`Cluster.advance`.
 
         Example:
-            def test_a_key_ends_with_its_lease(etcd, client):
+            def test_a_key_expires_with_its_lease(etcd, client):
                 client.put("workers/1", "alive", lease=client.lease(ttl=60))
                 etcd.advance(61)
                 assert etcd.get("workers/1") is None

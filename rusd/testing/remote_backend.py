@@ -49,7 +49,10 @@ _TOO_LARGE = (
 
 
 class RemoteBackend:
-    """A :class:`~rusd.control.data.Backend` for the etcd behind ``proxy``.  Logs in as ``user`` if needed."""
+    """A :class:`~rusd.control.backend.Backend` for the etcd behind ``proxy``.
+
+    It logs in as ``user`` if needed.
+    """
 
     def __init__(self, proxy: Proxy, user: str | None = None, password: str | None = None) -> None:
         self._proxy = proxy

@@ -97,7 +97,7 @@ class WithData(Faulty):
                 server needs no leader for this.
 
         Example:
-            def test_the_program_has_written(etcd, client):
+            def test_the_program_wrote_its_key(etcd, client):
                 client.put("jobs/1", "done")
                 assert etcd.get("jobs/1") == b"done"
                 assert etcd.get("jobs/2") is None
@@ -154,7 +154,7 @@ class WithData(Faulty):
                 leader.
 
         Example:
-            def test_the_key_has_a_lease_of_a_minute(etcd, client):
+            def test_the_key_has_a_one_minute_lease(etcd, client):
                 client.put("workers/1", "alive", lease=client.lease(ttl=60))
                 [lease] = etcd.leases()
                 assert (lease.granted_ttl, lease.keys) == (60, [b"workers/1"])
@@ -299,9 +299,9 @@ class WithData(Faulty):
 
         All keys change in one new revision, or in several if the changes exceed 32 MiB.  So watchers see the
         changes, but revisions and versions don't go back.  The checkpoint's leases are reset to their full
-        TTL, and those that have ended come back with their ids.  Newer leases are revoked, unless they are
-        excluded.  :meth:`fill_quota` is undone.  Calls that are waiting in a :meth:`delay` are applied first,
-        so they are undone too.  Users and roles are not restored.
+        TTL, and those that have ended are re-created with the same ids.  Newer leases are revoked, unless
+        they are excluded.  :meth:`fill_quota` is undone.  Calls that are waiting in a :meth:`delay` are
+        applied first, so they are undone too.  Users and roles are not restored.
 
         Args:
             checkpoint: The result of :meth:`checkpoint`, from this server or another one.
