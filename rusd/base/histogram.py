@@ -31,8 +31,8 @@ class Histogram:
         for number, count in enumerate(list(other.counts)):  # another thread may update them
             if count:
                 is_above_all = number == len(other.limits)
-                place = -1 if is_above_all else bisect_left(self.limits, other.limits[number])
-                self.counts[place] += count
+                bucket = -1 if is_above_all else bisect_left(self.limits, other.limits[number])
+                self.counts[bucket] += count
         self.total += other.total
 
 

@@ -101,7 +101,7 @@ class FormatAgreement:
         """Forget which formats ``peer`` supports, because it may restart with an older release."""
         self._peers_read.pop(peer, None)
 
-    def lacking(self, version: int, peers: Iterable[int]) -> list[int]:
+    def peers_without(self, version: int, peers: Iterable[int]) -> list[int]:
         """Return the ``peers`` that are not known to support format ``version``, and so prevent its use.
 
         The result is empty if the format is already in use, even if a member is down.

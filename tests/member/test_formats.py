@@ -131,13 +131,13 @@ def test_a_format_waits_for_all_peers_only_until_it_is_in_use() -> None:
     agreement = FormatAgreement(newest=2)
     agreement.connected(7, reads=2)
     agreement.connected(8, reads=1)
-    assert agreement.lacking(1, [7, 8, 9]) == []
-    assert agreement.lacking(2, [7, 8, 9]) == [8, 9]
+    assert agreement.peers_without(1, [7, 8, 9]) == []
+    assert agreement.peers_without(2, [7, 8, 9]) == [8, 9]
     agreement.disconnected(7)
-    assert agreement.lacking(2, [7]) == [7]
+    assert agreement.peers_without(2, [7]) == [7]
     agreement.use(2)
     agreement.use(1)
-    assert agreement.lacking(2, [7, 8, 9]) == []
+    assert agreement.peers_without(2, [7, 8, 9]) == []
 
 
 async def test_a_leader_drops_a_forwarded_request_that_a_member_may_not_understand(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-_CALM_ROUNDS = 3
+_IDLE_ROUNDS = 3
 """How many event loop iterations must begin without a wake-up before the other tasks count as idle.
 
 A task woken in one iteration runs in the next, possibly last, so only the third is known to be idle.
@@ -28,7 +28,7 @@ class RunnableTasks(trio.abc.Instrument):
     def begin_round(self) -> None:
         """Update :attr:`are_idle`.  The owning task calls this each time it resumes."""
         self._rounds += 1
-        self.are_idle = self._rounds >= _CALM_ROUNDS
+        self.are_idle = self._rounds >= _IDLE_ROUNDS
 
     def close(self) -> None:
         """Stop watching."""

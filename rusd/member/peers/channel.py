@@ -54,7 +54,7 @@ def uses_tls(urls: Sequence[str]) -> bool:
     return all(url.startswith(_SECURE) for url in urls)
 
 
-def _ignore(_way: PeerStream, _reason: str) -> None:
+def _ignore(_stream: PeerStream, _reason: str) -> None:
     """Do nothing.  A closed channel uses this in place of its callback."""
 
 
@@ -116,7 +116,7 @@ class PeerChannel(PeerStream):
         self._gets_answers = False  # whether the peer has sent its messages back on the stream
         self._has_moved = False  # whether _url is no longer one of the peer's URLs
         self._attempt = trio.CancelScope()  # a new one for each connection
-        self._life = trio.CancelScope()
+        self._run_scope = trio.CancelScope()
         self._progress = Signal()
         self._pause = trio.CancelScope()
         self._pausing = False
@@ -204,7 +204,7 @@ class PeerChannel(PeerStream):
         if self._task is not None:
             self._task.name = self.task_name
 
-    def hurry(self) -> None:
+    def reconnect_now(self) -> None:
         """Reconnect immediately because the peer is alive, cutting short a backoff or a slow attempt."""
         self.has_failed = self.has_failed and self.is_bypassed
         if self._pausing:
@@ -218,13 +218,13 @@ class PeerChannel(PeerStream):
         """Stop sending, and make :meth:`run` return."""
         self._call, self.is_accepted = None, False
         self._changed = _ignore  # breaks the reference cycle with the owner
-        self._life.cancel()
+        self._run_scope.cancel()
 
     async def run(self) -> None:
         """Keep a stream open until :meth:`close` is called."""
         self._task = trio.lowlevel.current_task()
         self._task.name = self.task_name  # it may have changed since the task was scheduled
-        with self._life:
+        with self._run_scope:
             while True:
                 self._began = self._context.now()
                 pause = await self._try()
@@ -233,7 +233,7 @@ class PeerChannel(PeerStream):
                 with trio.CancelScope() as self._pause:
                     await self._context.sleep_until(self._context.now() + pause)
                 self._pausing = False
-                # Two members that call hurry() for each other must not connect without any pause.
+                # Two members that call reconnect_now() for each other must not connect without any pause.
                 await self._context.sleep_until(earliest)
 
     async def _try(self) -> float:
@@ -263,7 +263,7 @@ class PeerChannel(PeerStream):
             back = way_back_metadata(for_entries=self.for_entries) if self._context.takes_answers else ()
             self._stream_format = self._formats.in_use
             call = client.engine.start(MESSAGES_PATH, (*self.metadata, *more, *back))
-            call.on_progress = self._on_answer
+            call.on_progress = self._on_response
             client.engine.on_going_away = self._attempt.cancel
             self._client, self._call = client, call
             client.wrote()
@@ -332,7 +332,7 @@ class PeerChannel(PeerStream):
                 await self._progress.wait()
         return call.accepted and not call.ended
 
-    def _on_answer(self) -> None:
+    def _on_response(self) -> None:
         """Handle a response on the stream.
 
         If the response says that this member was removed, the server must find out before the connection

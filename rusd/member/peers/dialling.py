@@ -38,7 +38,7 @@ class ExtraAttempts:
         while context.leader_id() not in (NOBODY, context.identity.member_id, self._peer):
             await context.sleep_until(context.now() + self.interval)
 
-    async def wait_turn(self) -> None:
+    async def wait_allowed(self) -> None:
         """Wait until the caller may make an attempt."""
         while self._context.now() < self._next:
             await self._context.sleep_until(self._next)
@@ -133,7 +133,7 @@ class _Handshakes:
         await extra.wait_needed()
         await context.sleep_until(earliest)
         while not self._secured:
-            await extra.wait_turn()
+            await extra.wait_allowed()
             with suppress(OSError), context.within(extra.interval):
                 self._secured.append(
                     await self._address.connect(context.environment.transport, context.dialer, HTTP2)

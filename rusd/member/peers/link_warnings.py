@@ -53,17 +53,17 @@ class LinkWarnings:
             self._log.warn(UNHEALTHY, round_tripper_name=_PROBER, rtt=self._round_trip, error=error)
         self._has_failed = True
 
-    def probe_answered(self, answer: bytes, *, sent_at: float, seconds: float, now: float) -> None:
+    def probe_answered(self, response: bytes, *, sent_at: float, seconds: float, now: float) -> None:
         """Warn if the peer's clock is behind.  If it is ahead, the peer warns.
 
-        ``answer`` is the peer's time, or empty from a release before 0.5.0.  Like ``sent_at``, it is in
+        ``response`` is the peer's time, or empty from a release before 0.5.0.  Like ``sent_at``, it is in
         seconds since the epoch.  ``seconds`` is the round trip, and ``now`` is monotonic.
         """
         self._has_failed, self._round_trip = False, timedelta(seconds=seconds)
-        if len(answer) != _TIME_BYTES:
+        if len(response) != _TIME_BYTES:
             return
         # The peer read its clock after `sent_at`, so no delay can make this too large.
-        behind = sent_at - int.from_bytes(answer, "big", signed=True) / 1e9
+        behind = sent_at - int.from_bytes(response, "big", signed=True) / 1e9
         if behind > MAX_DRIFT_SECONDS and self._drifts.permits(CLOCK_DRIFT, now):
             drift = timedelta(seconds=behind + seconds / 2)
             self._log.warn(CLOCK_DRIFT, round_tripper_name=_PROBER, clock_drift=drift, rtt=self._round_trip)
@@ -81,6 +81,6 @@ class LinkWarnings:
         self._log.warn(BUFFER_FULL, **fields)
 
 
-def probe_answer(time: float) -> bytes:
+def probe_response(time: float) -> bytes:
     """Return the response to a probe at ``time``, in seconds since the epoch.  Older releases ignore it."""
     return int(time * 1e9).to_bytes(_TIME_BYTES, "big", signed=True)

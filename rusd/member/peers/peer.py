@@ -50,10 +50,10 @@ class Peer:
         self.id = member
         extra = ExtraAttempts(member, context)
         self.heartbeats = PeerChannel(
-            member, urls, context, service, self.way_changed, for_entries=False, extra_attempts=extra
+            member, urls, context, service, self.stream_changed, for_entries=False, extra_attempts=extra
         )
         self.entries = PeerChannel(
-            member, urls, context, service, self.way_changed, for_entries=True, extra_attempts=extra
+            member, urls, context, service, self.stream_changed, for_entries=True, extra_attempts=extra
         )
         self.channels = (self.heartbeats, self.entries)
         self.active_since: float | None = None
@@ -76,19 +76,19 @@ class Peer:
         )
         self.warnings = LinkWarnings(self._log)
 
-    def way(self, *, for_entries: bool) -> PeerStream | None:
+    def best_stream(self, *, for_entries: bool) -> PeerStream | None:
         """Return the best stream for entries or for other messages, or None if no stream is available."""
         own, other = (self.entries, self.heartbeats) if for_entries else (self.heartbeats, self.entries)
         if own.is_accepted:
             return own
-        way = self._accepted_way(own)
-        if way is None and own.has_failed:
-            way = self._accepted_way(other)
-        if way is None and own.is_open:
+        stream = self._accepted_stream(own)
+        if stream is None and own.has_failed:
+            stream = self._accepted_stream(other)
+        if stream is None and own.is_open:
             return own  # the peer will probably accept it
-        return way
+        return stream
 
-    def _accepted_way(self, channel: PeerChannel) -> PeerStream | None:
+    def _accepted_stream(self, channel: PeerChannel) -> PeerStream | None:
         """Return ``channel`` if the peer accepted it, falling back to the peer's stream of the same kind.
 
         The fallback is only used after a failed attempt, because switching streams reorders appends.
@@ -97,26 +97,26 @@ class Peer:
             return channel
         if not channel.has_failed or self.heartbeats.is_refused:
             return None
-        way = self._service.way_back(self.id, for_entries=channel.for_entries)
-        channel.is_bypassed = channel.is_bypassed or way is not None
-        return way
+        stream = self._service.way_back(self.id, for_entries=channel.for_entries)
+        channel.is_bypassed = channel.is_bypassed or stream is not None
+        return stream
 
-    def send(self, way: PeerStream, payload: bytes, *, has_entries: bool) -> bool:
-        """Send one message on ``way`` now.  Return False if it was dropped."""
-        held = way.held_bytes()
+    def send(self, stream: PeerStream, payload: bytes, *, has_entries: bool) -> bool:
+        """Send one message on ``stream`` now.  Return False if it was dropped."""
+        held = stream.held_bytes()
         # Allow an oversized message if the queue is nearly empty, or it could never be sent.
         if held + len(payload) > QUEUE_BYTES and held > _LITTLE_BYTES:
             return False
-        if not way.send(payload):
+        if not stream.send(payload):
             return False
-        way.has_entries = way.has_entries or has_entries
+        stream.has_entries = stream.has_entries or has_entries
         self.sent_bytes += len(payload)
         return True
 
-    def drop(self, run: list[Message], way: PeerStream | None) -> None:
+    def drop(self, run: list[Message], stream: PeerStream | None) -> None:
         """Count messages that could not be sent, and log a warning if the stream's queue was full."""
         self.dropped += len(run)
-        if way is not None and way.held_bytes() > _LITTLE_BYTES:
+        if stream is not None and stream.held_bytes() > _LITTLE_BYTES:
             self.warnings.buffer_full(run[0], is_active=self.active_since is not None)
 
     def is_repetition(self, response: Message) -> bool:
@@ -135,14 +135,14 @@ class Peer:
         self._acknowledged_at = now
         return False
 
-    def way_changed(self, way: PeerStream, reason: str) -> None:
+    def stream_changed(self, stream: PeerStream, reason: str) -> None:
         """Called when a stream to or from the peer is accepted or ends.  ``reason`` says why it ended."""
         self._acknowledged_term = 0  # the last acknowledgement may have been lost
-        if way.is_accepted and (way is self.heartbeats or way is self.entries):
-            (self.entries if way is self.heartbeats else self.heartbeats).hurry()
-        is_active = self._accepted_way(self.heartbeats) is not None
+        if stream.is_accepted and (stream is self.heartbeats or stream is self.entries):
+            (self.entries if stream is self.heartbeats else self.heartbeats).reconnect_now()
+        is_active = self._accepted_stream(self.heartbeats) is not None
         was_connected = self._is_connected
-        self._is_connected = is_active or self._accepted_way(self.entries) is not None
+        self._is_connected = is_active or self._accepted_stream(self.entries) is not None
         if is_active and self.active_since is None:
             self.active_since = self._context.now()
             self._log.info("peer became active")
@@ -152,9 +152,9 @@ class Peer:
             self.disconnections += 1
             if reason:
                 self._log.warn("peer became inactive (message send to peer failed)", error=reason)
-        elif way is self.entries and way.is_accepted and is_active:
+        elif stream is self.entries and stream.is_accepted and is_active:
             self._context.on_connected()
-        has_lost_entries = way.has_entries and not way.is_accepted
+        has_lost_entries = stream.has_entries and not stream.is_accepted
         if has_lost_entries and self._context.on_entries_lost(self.id):
             self._log.warn("gave up leadership, because heartbeats arrive but entries don't; check the MTU")
         # Don't report the loss of the heartbeat stream alone, because Raft would resend all entries.

@@ -35,7 +35,7 @@ from rusd.member.peers.identity import (
     is_for_newcomer,
     offered_way_back,
 )
-from rusd.member.peers.link_warnings import probe_answer
+from rusd.member.peers.link_warnings import probe_response
 from rusd.member.peers.pacing import LogThrottle
 from rusd.member.peers.way import PeerStream
 from rusd.member.replica.forwarding import Forward
@@ -67,9 +67,9 @@ PeerHandler = Callable[[int, bytes], Awaitable[bytes]]
 class Service:
     """Handles calls from other members.
 
-    ``heard_of`` is called when a peer opens a message stream, and ``lost`` when its last stream ends.
-    ``way_changed`` is called with the peer and the stream whenever a stream starts or ends.
-    ``is_welcome_at`` returns whether a peer has accepted this member's outgoing stream.
+    ``on_called`` is called when a peer opens a message stream, and ``lost`` when its last stream ends.
+    ``stream_changed`` is called with the peer and the stream whenever a stream starts or ends.
+    ``is_accepted_by`` returns whether a peer has accepted this member's outgoing stream.
     """
 
     def __init__(
@@ -77,10 +77,10 @@ class Service:
         context: PeerContext,
         is_removed: Callable[[int], bool],
         *,
-        heard_of: Callable[[Caller], None],
+        on_called: Callable[[Caller], None],
         lost: Callable[[int], None],
-        way_changed: Callable[[int, PeerStream], None],
-        is_welcome_at: Callable[[int], bool] = lambda _peer: True,
+        stream_changed: Callable[[int, PeerStream], None],
+        is_accepted_by: Callable[[int], bool] = lambda _peer: True,
     ) -> None:
         self.inbox: Inbox | None = None
         """Receives all incoming messages.  Calls are rejected while this is None."""
@@ -88,10 +88,10 @@ class Service:
         self._here = context.identity.member_id
         self._log = context.log.of_module(__name__)
         self._is_removed = is_removed
-        self._heard_of = heard_of
+        self._on_called = on_called
         self._lost = lost
-        self._way_changed = way_changed
-        self._is_welcome_at = is_welcome_at
+        self._stream_changed = stream_changed
+        self._is_accepted_by = is_accepted_by
         self._reports = LogThrottle(context.timing.log_interval)
         self._feeds: dict[_MessageFeed, None] = {}
         self._answering: set[int] = set()  # the peers that send their messages as responses
@@ -114,7 +114,7 @@ class Service:
     async def _answer_call(self, handler: PeerHandler, call: Call, payload: bytes) -> bytes:
         return await handler(self._identify(call).member_id, payload)
 
-    def expel_removed(self) -> None:
+    def disconnect_removed(self) -> None:
         """Close any streams from removed members, and tell them why."""
         for feed in list(self._feeds):
             if self._is_removed(feed.sender):
@@ -212,14 +212,14 @@ class Service:
         feed = _MessageFeed(self, self._context, call, caller.member_id, end)
         self._feeds[feed] = None
         self._context.formats.connected(caller.member_id, caller.reads)
-        self._heard_of(caller)
-        self._way_changed(caller.member_id, feed)
+        self._on_called(caller)
+        self._stream_changed(caller.member_id, feed)
         return feed
 
     def closed(self, feed: _MessageFeed) -> None:
         """Forget a stream that has ended."""
         del self._feeds[feed]
-        self._way_changed(feed.sender, feed)
+        self._stream_changed(feed.sender, feed)
         if all(other.sender != feed.sender for other in self._feeds):
             self._answering.discard(feed.sender)
             self._context.formats.disconnected(feed.sender)
@@ -234,12 +234,12 @@ class Service:
 
     async def _answer_probe(self, call: Call, _: bytes) -> bytes:
         self._identify(call)
-        return probe_answer(self._context.environment.clock.time())
+        return probe_response(self._context.environment.clock.time())
 
     async def _receive_snapshot(self, call: Call, requests: Requests, responses: Responses) -> None:
         sender = self._identify(call).member_id
         self._ready()
-        if self._context.data_loss.is_blank() and not (self._is_welcome_at(sender) or is_for_newcomer(call)):
+        if self._context.data_loss.is_blank() and not (self._is_accepted_by(sender) or is_for_newcomer(call)):
             # The sender may be about to say that this member has lost its data.  With the snapshot, this
             # member would not be blank, and would ignore that.
             raise StatusError(Code.UNAVAILABLE, "the member is not ready")

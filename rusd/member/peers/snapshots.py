@@ -142,19 +142,19 @@ class _Sender:
         """Wait until the peer has stored the snapshot."""
         call = self._call
         call.end()
-        complaint = "the peer did not confirm in time that it stored the snapshot"
-        await self._wait_until(lambda: call.ended, self._context.timing.snapshot_answer_timeout, complaint)
+        problem = "the peer did not confirm in time that it stored the snapshot"
+        await self._wait_until(lambda: call.ended, self._context.timing.snapshot_answer_timeout, problem)
         if call.error is not None:
             raise PeerError(call.error.message)
 
-    async def _wait_until(self, is_done: Callable[[], bool], timeout: float, complaint: str) -> None:
+    async def _wait_until(self, is_done: Callable[[], bool], timeout: float, problem: str) -> None:
         """Wait until ``is_done()``.  Fails if the peer reports no progress for ``timeout`` seconds."""
         while not is_done():
             try:
                 with self._context.within(timeout):
                     await self._progress.wait()
             except TimeoutError as error:
-                raise PeerError(complaint) from error
+                raise PeerError(problem) from error
             while self._call.take() is not None:
                 pass
 

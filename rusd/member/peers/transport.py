@@ -118,10 +118,10 @@ class PeerTransport:
         self._service = Service(
             self._context,
             is_removed,
-            heard_of=self._heard_of,
+            on_called=self._on_called,
             lost=self._lost,
-            way_changed=self._way_changed,
-            is_welcome_at=self._is_welcome_at,
+            stream_changed=self._stream_changed,
+            is_accepted_by=self._is_accepted_by,
         )
         self._encoder = Encoder()
         self._peers: dict[int, Peer] = {}
@@ -169,13 +169,13 @@ class PeerTransport:
         began, sent_at = context.now(), context.environment.clock.time()
         try:
             with context.within(PROBE_INTERVAL):
-                answer = await _call(peer.heartbeats, PROBE_PATH, b"", PROBE_INTERVAL)
+                response = await _call(peer.heartbeats, PROBE_PATH, b"", PROBE_INTERVAL)
         except (PeerError, StatusError, TimeoutError) as error:
             peer.warnings.probe_failed(str(error) or "i/o timeout")
             return
         now = context.now()
         peer.round_trip_seconds.observe(now - began)
-        peer.warnings.probe_answered(answer, sent_at=sent_at, seconds=now - began, now=now)
+        peer.warnings.probe_answered(response, sent_at=sent_at, seconds=now - began, now=now)
 
     # -- members -------------------------------------------------------------------------
 
@@ -196,7 +196,7 @@ class PeerTransport:
                     channel.set_name(member.name)
         for gone in [guest for guest in self._guests if self._is_removed(guest)]:
             self._close(gone)
-        self._service.expel_removed()
+        self._service.disconnect_removed()
 
     def _with_fetched_members(self, urls: Mapping[int, Sequence[str]]) -> Mapping[int, Sequence[str]]:
         """Add the members fetched when joining, because they may be unable to call this member.
@@ -216,7 +216,7 @@ class PeerTransport:
         """Return whether messages can be sent to ``peer`` and received from it."""
         return self.active_since(peer) is not None and self._service.hears(peer)
 
-    def _is_welcome_at(self, peer: int) -> bool:
+    def _is_accepted_by(self, peer: int) -> bool:
         known = self._peers.get(peer)
         return known is not None and known.heartbeats.is_accepted
 
@@ -252,7 +252,7 @@ class PeerTransport:
             channel.close()
         self._log.info("removed remote peer", removed_remote_peer_id=f"{member:x}")
 
-    def _heard_of(self, caller: Caller) -> None:
+    def _on_called(self, caller: Caller) -> None:
         """Handle a new stream from a peer.
 
         The peer may be unknown here.  A member that lags, for example, does not know the newest members
@@ -266,12 +266,12 @@ class PeerTransport:
             peer = self._open(caller.member_id, caller.peer_urls)
         for channel in peer.channels:
             channel.claimed_urls = tuple(caller.peer_urls)
-            channel.hurry()
+            channel.reconnect_now()
 
-    def _way_changed(self, member: int, way: PeerStream) -> None:
+    def _stream_changed(self, member: int, stream: PeerStream) -> None:
         peer = self._peers.get(member)
         if peer is not None and self._service.inbox is not None:
-            peer.way_changed(way, "the peer's stream ended")
+            peer.stream_changed(stream, "the peer's stream ended")
 
     def _lost(self, peer: int) -> None:
         """Disconnect from a peer whose last stream has ended, unless it is a known member."""
@@ -315,10 +315,10 @@ class PeerTransport:
         has_entries = for_entries and _has_entries(run)
         peer = self._peers.get(member)
         if peer is not None:
-            way = peer.way(for_entries=for_entries)
-            if way is not None and peer.send(way, self._encoder.messages(run), has_entries=has_entries):
+            stream = peer.best_stream(for_entries=for_entries)
+            if stream is not None and peer.send(stream, self._encoder.messages(run), has_entries=has_entries):
                 return
-            peer.drop(run, way)
+            peer.drop(run, stream)
         if has_entries:
             self._unreachable(member)
 
@@ -336,8 +336,8 @@ class PeerTransport:
         peer = self._peers.get(forward.to)
         if peer is None:
             return False
-        way = peer.way(for_entries=True)
-        return way is not None and peer.send(way, encode_forward(forward), has_entries=True)
+        stream = peer.best_stream(for_entries=True)
+        return stream is not None and peer.send(stream, encode_forward(forward), has_entries=True)
 
     async def send_snapshot(self, message: Message, header: bytes, chunks: AsyncIterator[bytes]) -> None:
         """Send a snapshot, and wait until the peer has stored and installed it.
@@ -408,16 +408,16 @@ async def _call(channel: PeerChannel, path: str, payload: bytes, timeout: float)
     call.send_last(payload)
     async with net.ClientStream(call) as stream:
         try:
-            answer = await stream.receive()
+            response = await stream.receive()
             while not stream.has_ended:
                 await stream.receive()
         except StatusError as error:
-            if not call.told or is_refusal(error) or error.code is Code.DEADLINE_EXCEEDED:
+            if not call.has_server_status or is_refusal(error) or error.code is Code.DEADLINE_EXCEEDED:
                 raise PeerError(error.message) from error
             raise
-    if answer is None:
+    if response is None:
         raise PeerError(f"member {channel.peer:x} sent no response")
-    return answer
+    return response
 
 
 def _has_entries(run: Sequence[Message]) -> bool:

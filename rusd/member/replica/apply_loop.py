@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from rusd.raft import Snapshot
 
 
-class Answers:
+class ResponseCallbacks:
     """Callbacks that run before and after entries are applied, so that the server can batch the responses."""
 
     def __init__(self, expect: Callable[[], None], send: Callable[[], None]) -> None:
@@ -32,13 +32,13 @@ class ApplyLoop:
     """Applies the committed entries of ``core``, about ``budget`` units of work per time slice."""
 
     def __init__(
-        self, core: Core, outbox: Outbox, environment: Environment, budget: int, answers: Answers
+        self, core: Core, outbox: Outbox, environment: Environment, budget: int, responses: ResponseCallbacks
     ) -> None:
         self._core = core
         self._outbox = outbox
         self._hooks = environment.hooks
         self._after_slice = environment.after_slice
-        self._answers = answers
+        self._responses = responses
         self._work = Signal()  # wakes run()
         self._task_is_applying = False
         # Tests replace Hooks.before_apply() to delay the application of entries.
@@ -63,9 +63,9 @@ class ApplyLoop:
         """Replace the state with a snapshot from the leader."""
         transfers = self._outbox.transfers
         assert transfers is not None, "there is a snapshot to install, but no snapshot was received"
-        self._answers.expect()
+        self._responses.expect()
         transfers.install(snapshot)
-        self._answers.send()
+        self._responses.send()
         self._state_moved()
 
     async def run(self) -> None:
@@ -74,7 +74,7 @@ class ApplyLoop:
         while True:
             await self._work.wait()
             self._task_is_applying = True
-            while self._may_go_on():
+            while self._may_continue():
                 if self._has_hook and core.unapplied:
                     core.applying_is_delayed = core.between_entries
                     first, last = core.applied_index + 1, core.applied_index + core.unapplied
@@ -87,22 +87,22 @@ class ApplyLoop:
                     await trio.lowlevel.checkpoint()
             self._task_is_applying = False
 
-    def _may_go_on(self) -> bool:
+    def _may_continue(self) -> bool:
         return self._core.has_work
 
     def _apply_some(self) -> bool:
         """Apply entries until the time budget is used up.  Return whether there are more entries."""
         core = self._core
-        self._answers.expect()
+        self._responses.expect()
         more = core.apply(self.budget)  # runs the proposals' callbacks
-        self._send_answers()
+        self._send_responses()
         self._state_moved()
         if more and not core.between_entries:
             self._after_slice()  # collects garbage, because a large entry creates many objects
         return more
 
-    def _send_answers(self) -> None:
-        self._answers.send()
+    def _send_responses(self) -> None:
+        self._responses.send()
 
     def _state_moved(self) -> None:
         """Wake tasks waiting for entries to be applied, and check for membership changes."""

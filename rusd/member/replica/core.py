@@ -307,9 +307,9 @@ class Core:
         formats, node = self._formats, self.node
         version = format_of_proposal(entry_type, data)
         if version > formats.in_use:
-            lacking = formats.lacking(version, node.configuration.members - {node.id})
-            if lacking:
-                raise NotUnderstoodError(version, lacking)
+            blocking = formats.peers_without(version, node.configuration.members - {node.id})
+            if blocking:
+                raise NotUnderstoodError(version, blocking)
             if node.role is Role.LEADER:
                 formats.use(version)
 

@@ -257,9 +257,9 @@ class Leadership:
         """
         node, clock = self._node, self._clock
         # How long to wait for one voter.  Raft itself also gives up after one election timeout.
-        patience = node.options.election_ticks * self._tick_interval
+        voter_timeout = node.options.election_ticks * self._tick_interval
         deadline = clock.monotonic() + timeout
-        successor, successor_deadline = NOBODY, clock.monotonic() + patience
+        successor, successor_deadline = NOBODY, clock.monotonic() + voter_timeout
         tried: set[int] = set()
         while node.leader_id in (NOBODY, node.id):
             now = clock.monotonic()
@@ -271,7 +271,7 @@ class Leadership:
                 if now >= successor_deadline:
                     return False
             elif successor not in connected or now >= successor_deadline:
-                successor, successor_deadline = self._choose_successor(connected - tried), now + patience
+                successor, successor_deadline = self._choose_successor(connected - tried), now + voter_timeout
                 if successor == NOBODY:
                     return False
                 tried.add(successor)

@@ -15,7 +15,7 @@ import trio
 
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Environment
-from rusd.member.replica.apply_loop import Answers
+from rusd.member.replica.apply_loop import ResponseCallbacks
 from rusd.member.replica.delays import Delays
 from rusd.member.replica.errors import StoppedError
 from rusd.member.replica.future import Callback, Future
@@ -25,7 +25,7 @@ from rusd.member.replica.message_checks import ConfirmedEntries, problem_with
 from rusd.member.replica.outbox import Outbox
 from rusd.member.replica.peers import NoPeers, PeerError, Peers
 from rusd.member.replica.raft_log_lines import RaftLogLines
-from rusd.member.replica.serial_queues import SerialQueues, lanes_for
+from rusd.member.replica.serial_queues import SerialQueues, serial_queues_for
 from rusd.member.replica.writer import LogWriter, SyncPolicy
 from rusd.raft import FOUNDING_TERM, Message, MessageType, Role
 
@@ -49,7 +49,7 @@ One unit is about the time that it takes to change one key (:mod:`rusd.base.step
 costs four units, so the budget is enough for 256 small entries.
 """
 
-COMPLAINT_SECONDS: Final = 10.0
+WARNING_INTERVAL_SECONDS: Final = 10.0
 """The minimum interval between warnings about invalid messages, so that a faulty peer can't flood the log."""
 
 
@@ -92,7 +92,7 @@ class Replica:
         self._log = log.of_module(__name__)
         self._tick_interval = tick_interval
         self._request_timeout = request_timeout
-        self._serial_queues = lanes or lanes_for(environment)
+        self._serial_queues = lanes or serial_queues_for(environment)
         self._work = Signal()  # wakes the main task
         self._confirmed = ConfirmedEntries(core.node)
         self._log_lines = RaftLogLines(core.node, log)
@@ -104,9 +104,9 @@ class Replica:
             request_timeout=request_timeout,
         )
         self._outbox = Outbox(core, peers or NoPeers(), member_urls, self._log_lines, self.leadership.changed)
-        self._answers = Answers(before_answers, after_apply)
+        self._responses = ResponseCallbacks(before_answers, after_apply)
         self._applying = self._serial_queues.make_apply_loop(
-            core, self._outbox, environment, apply_budget, self._answers
+            core, self._outbox, environment, apply_budget, self._responses
         )
         self._writer = LogWriter(wal, environment, log, self._batch_is_durable, policy=policy or SyncPolicy())
         self._loop = self._serial_queues.make_write_loop(
@@ -130,7 +130,7 @@ class Replica:
         self._failure: BaseException | None = None  # the main task raises this error, which ends the server
         self._refuses_leadership = False
         self._stopped = False
-        self._complained_at = float("-inf")
+        self._warned_at = float("-inf")
 
     def connect(
         self,
@@ -146,7 +146,7 @@ class Replica:
         """
         self._outbox.peers = peers or self._outbox.peers
         self._outbox.transfers = transfers or self._outbox.transfers
-        self._answers.send = after_apply or self._answers.send
+        self._responses.send = after_apply or self._responses.send
 
     @property
     def apply_budget(self) -> int:
@@ -375,7 +375,7 @@ class Replica:
             for message in messages:
                 problem = problem_with(message, node.id)
                 if problem is not None:
-                    self._complain(message, problem)
+                    self._warn_of_invalid(message, problem)
                 elif message.type is MessageType.TIMEOUT_NOW and self._refuses_leadership:
                     pass  # this member is about to stop, so it must not become the leader
                 else:
@@ -409,12 +409,12 @@ class Replica:
             raise PeerError("this member can't receive snapshots")
         await self._outbox.transfers.receive(message, header, chunks)
 
-    def _complain(self, message: Message, problem: str) -> None:
-        """Log a warning about an invalid message, at most once per :data:`COMPLAINT_SECONDS`."""
+    def _warn_of_invalid(self, message: Message, problem: str) -> None:
+        """Log a warning about an invalid message, at most once per :data:`WARNING_INTERVAL_SECONDS`."""
         now = self._clock.monotonic()
-        if now - self._complained_at < COMPLAINT_SECONDS:
+        if now - self._warned_at < WARNING_INTERVAL_SECONDS:
             return
-        self._complained_at = now
+        self._warned_at = now
         self._log.warn(
             "dropped an invalid message",
             remote_peer_id=f"{message.from_:x}",

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from rusd.base.tasks.serial_queue import Reach, SerialQueue
-from rusd.member.replica.apply_loop import Answers, ApplyLoop
+from rusd.member.replica.apply_loop import ApplyLoop, ResponseCallbacks
 from rusd.member.replica.errors import ReplicaError
 from rusd.member.replica.future import Callback
 from rusd.member.replica.write_loop import BatchWriter, Pass, WriteLoop
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from rusd.raft import Ready
 
 
-def lanes_for(environment: Environment) -> SerialQueues | NoSerialQueues:
+def serial_queues_for(environment: Environment) -> SerialQueues | NoSerialQueues:
     """Return serial queues if ``environment`` has crash points, and a no-op replacement otherwise."""
     reach = environment.crash_point
     return NoSerialQueues() if reach is None else SerialQueues(reach, environment.clock)
@@ -46,10 +46,10 @@ class NoSerialQueues:
         return WriteLoop(core, writer, outbox, applying, on_status)
 
     def make_apply_loop(
-        self, core: Core, outbox: Outbox, environment: Environment, budget: int, answers: Answers
+        self, core: Core, outbox: Outbox, environment: Environment, budget: int, responses: ResponseCallbacks
     ) -> ApplyLoop:
         """Return a plain apply loop."""
-        return ApplyLoop(core, outbox, environment, budget, answers)
+        return ApplyLoop(core, outbox, environment, budget, responses)
 
     async def run(self, wake: Callable[[], None]) -> None:
         """Return immediately."""
@@ -74,7 +74,7 @@ class SerialQueues:
         self.applying = SerialQueue(reach, clock)
         self._answering = SerialQueue(reach, clock)
         self._receiving = SerialQueue(reach, clock)
-        self._has_answers = False  # whether a proposal got its result since answers_sent()
+        self._has_responses = False  # whether a proposal got its result since responses_sent()
 
     def make_write_loop(
         self,
@@ -85,19 +85,19 @@ class SerialQueues:
         on_status: Callable[[], None],
     ) -> WriteLoop:
         """Return a write loop that runs in the ``raft`` queue."""
-        return _QueuedWriteLoop(core, writer, outbox, applying, on_status, lane=self.raft)
+        return _QueuedWriteLoop(core, writer, outbox, applying, on_status, queue=self.raft)
 
     def make_apply_loop(
-        self, core: Core, outbox: Outbox, environment: Environment, budget: int, answers: Answers
+        self, core: Core, outbox: Outbox, environment: Environment, budget: int, responses: ResponseCallbacks
     ) -> ApplyLoop:
         """Return an apply loop that waits while the ``applying`` queue sleeps."""
-        return _QueuedApplyLoop(core, outbox, environment, budget, answers, lanes=self)
+        return _QueuedApplyLoop(core, outbox, environment, budget, responses, queues=self)
 
     async def run(self, wake: Callable[[], None]) -> None:
         """Resume each queue when its sleep ends, and call ``wake`` to continue.  Runs until cancelled."""
         async with trio.open_nursery() as nursery:
-            for lane in (self.raft, self.applying, self._answering, self._receiving):
-                nursery.start_soon(lane.run, wake, name="end sleeps at crash points")
+            for queue in (self.raft, self.applying, self._answering, self._receiving):
+                nursery.start_soon(queue.run, wake, name="end sleeps at crash points")
 
     def drops_messages(self) -> bool:
         """Return whether incoming messages are being dropped.  Buffering them would take unbounded memory."""
@@ -112,17 +112,17 @@ class SerialQueues:
         """Wrap a proposal's ``callback`` so that the ``beforeAnswer`` crash point is reached first."""
         return partial(self._answer, callback)
 
-    def answers_sent(self) -> None:
+    def responses_sent(self) -> None:
         """Trigger the ``afterAnswer`` crash point if any responses were sent."""
-        if self._has_answers:
-            self._has_answers = False
+        if self._has_responses:
+            self._has_responses = False
             self._answering.do(iter(["afterAnswer"]))
 
     def _answer(self, callback: Callback, result: object, error: Exception | None) -> None:
         if isinstance(error, ReplicaError):  # nothing was applied
             callback(result, error)
         else:
-            self._has_answers = True
+            self._has_responses = True
             self._answering.do(_answer_steps(callback, result, error))
 
 
@@ -142,10 +142,10 @@ class _QueuedWriteLoop(WriteLoop):
         applying: ApplyLoop,
         on_status: Callable[[], None],
         *,
-        lane: SerialQueue,
+        queue: SerialQueue,
     ) -> None:
-        super().__init__(core, writer, outbox, applying, on_status, run=self._run_in_lane)
-        self._serial_queue = lane
+        super().__init__(core, writer, outbox, applying, on_status, run=self._run_in_queue)
+        self._serial_queue = queue
 
     def start_pass(self) -> None:
         if self._serial_queue.is_asleep:
@@ -153,7 +153,7 @@ class _QueuedWriteLoop(WriteLoop):
         else:
             super().start_pass()
 
-    def _run_in_lane(self, steps: Pass) -> None:
+    def _run_in_queue(self, steps: Pass) -> None:
         self._serial_queue.do(steps)
         if self._serial_queue.is_asleep:
             self._apply()
@@ -176,23 +176,23 @@ class _QueuedApplyLoop(ApplyLoop):
         outbox: Outbox,
         environment: Environment,
         budget: int,
-        answers: Answers,
+        responses: ResponseCallbacks,
         *,
-        lanes: SerialQueues,
+        queues: SerialQueues,
     ) -> None:
-        super().__init__(core, outbox, environment, budget, answers)
-        self._serial_queues = lanes
+        super().__init__(core, outbox, environment, budget, responses)
+        self._serial_queues = queues
 
-    def _may_go_on(self) -> bool:
-        return super()._may_go_on() and not self._serial_queues.applying.is_asleep
+    def _may_continue(self) -> bool:
+        return super()._may_continue() and not self._serial_queues.applying.is_asleep
 
     def _apply_some(self) -> bool:
         return not self._serial_queues.applying.is_asleep and super()._apply_some()
 
-    def _send_answers(self) -> None:
+    def _send_responses(self) -> None:
         self._core.applying_is_delayed = self._serial_queues.applying.is_asleep
-        super()._send_answers()
-        self._serial_queues.answers_sent()
+        super()._send_responses()
+        self._serial_queues.responses_sent()
 
 
 Lanes = SerialQueues  # its name in earlier releases

@@ -6,7 +6,7 @@ snapshot first, and then the entries after the snapshot.
 **Sending.**  The leader encodes its current state chunk by chunk, as fast as the follower takes the chunks.
 It writes no file first, so both members work at the same time.  Compactions free no memory until the last
 chunk is encoded.  The leader keeps the entries after the snapshot until the follower is up to date, or
-until the follower has made no progress for :data:`PATIENCE_SECONDS`.
+until the follower has made no progress for :data:`STALL_TIMEOUT_SECONDS`.
 
 **Receiving.**  The follower writes the snapshot to a file.  At the same time, it loads the data into memory,
 to make sure that the snapshot is not damaged.  Four steps follow:
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 BATCH_BYTES = 4 * 1024 * 1024
 """The batch size for writing and syncing a received snapshot in a thread.  Two batches are held in memory."""
 
-PATIENCE_SECONDS = 30.0
+STALL_TIMEOUT_SECONDS = 30.0
 """How long the leader keeps entries for a follower that stalls after receiving a snapshot."""
 
 LONGEST_PAUSE_SECONDS = 5.0
@@ -225,7 +225,7 @@ class SnapshotTransfers:
 
         Otherwise a follower that keeps failing could block them until the leader exhausts its quota.
         """
-        deadline = self._clock.monotonic() + PATIENCE_SECONDS
+        deadline = self._clock.monotonic() + STALL_TIMEOUT_SECONDS
         while self._machine.store.compactions and self._leads_in(term):
             now = self._clock.monotonic()
             if now > deadline:
@@ -248,7 +248,7 @@ class SnapshotTransfers:
                 return
             if progress.match > match:
                 match, moved_at = progress.match, now
-            elif now - moved_at > PATIENCE_SECONDS:
+            elif now - moved_at > STALL_TIMEOUT_SECONDS:
                 return
             await self._clock.sleep_until(now + self._tick_interval)
 
@@ -338,7 +338,7 @@ class SnapshotTransfers:
         """
         loading = Loading(header, self._machine.sizes)
         configuration = snapshot.configuration
-        if loading.place != (snapshot.index, snapshot.term) or loading.configuration != (
+        if loading.index_and_term != (snapshot.index, snapshot.term) or loading.configuration != (
             configuration.voters,
             configuration.learners,
         ):

@@ -116,11 +116,11 @@ class DataDir:
         """
         other = self._other_wal_directory()
         if other:
-            way = (
+            advice = (
                 "start without --wal-dir" if other == self._usual_wal_directory else f"use --wal-dir={other}"
             )
             raise MissingLogError(
-                f"{self.wal_directory}: no log, but this member has one in {other}; move it here, or {way}"
+                f"{self.wal_directory}: no log, but this member has one in {other}; move it here, or {advice}"
             )
         noted = self._noted_wal_directory()
         wanted = SnapshotName(marker.index, marker.term) if marker else None

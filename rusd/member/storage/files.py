@@ -154,10 +154,10 @@ class SegmentFiles:
         with contextlib.closing(self._disk.open(path)) as file:
             yield file, path, self._ends[sequence]
 
-    def bytes_from(self, place: BatchPosition) -> int:
-        """Return the total size in bytes of the batches from ``place`` to the end of the log."""
-        full = sum(self._ends[s.sequence] for s in self._segments[:-1] if s.sequence >= place.sequence)
-        return full + self.tail - place.offset
+    def bytes_from(self, position: BatchPosition) -> int:
+        """Return the total size in bytes of the batches from ``position`` to the end of the log."""
+        full = sum(self._ends[s.sequence] for s in self._segments[:-1] if s.sequence >= position.sequence)
+        return full + self.tail - position.offset
 
     def close(self) -> None:
         """Close the open files."""

@@ -26,11 +26,11 @@ class BatchPosition(NamedTuple):
 
 
 class Span(NamedTuple):
-    """The entries from ``low`` to ``high - 1``, which are found by scanning forward from ``place``."""
+    """The entries from ``low`` to ``high - 1``, which are found by scanning forward from ``position``."""
 
     low: int
     high: int
-    place: BatchPosition
+    position: BatchPosition
 
 
 class Positions:
@@ -57,7 +57,7 @@ class Positions:
         """The index of the oldest entry, or ``last_index + 1`` if there is none."""
         return self._firsts[0] if self._firsts else self._start
 
-    def append(self, first: int, count: int, place: BatchPosition) -> None:
+    def append(self, first: int, count: int, position: BatchPosition) -> None:
         """Add a batch of ``count`` entries that begins with entry ``first``.
 
         It replaces all entries from ``first`` on.  Raises :class:`ValueError` if it would leave a
@@ -70,9 +70,9 @@ class Positions:
         if first <= self.last_index:
             self._forget(bisect_left(self._firsts, first), len(self._firsts))
             self._start = min(self._start, first)
-            self._mark(first, place)
-        elif self._needs_mark(place):
-            self._mark(first, place)
+            self._mark(first, position)
+        elif self._needs_mark(position):
+            self._mark(first, position)
         self.last_index = first + count - 1
 
     def reset(self, index: int) -> None:
@@ -113,22 +113,25 @@ class Positions:
 
     def check(self) -> None:
         """Verify that the marks are sorted and agree with the indexes.  This takes O(n)."""
-        places = list(zip(self._sequences, self._offsets, strict=True))
-        assert len(self._firsts) == len(places)
+        positions = list(zip(self._sequences, self._offsets, strict=True))
+        assert len(self._firsts) == len(positions)
         assert all(a < b for a, b in pairwise(self._firsts))
-        assert all(a < b for a, b in pairwise(places))
+        assert all(a < b for a, b in pairwise(positions))
         assert not self._firsts or self._firsts[-1] <= self.last_index
         assert self._firsts or self._start == self.last_index + 1
 
-    def _needs_mark(self, place: BatchPosition) -> bool:
+    def _needs_mark(self, position: BatchPosition) -> bool:
         if not self._firsts:
             return True
-        return place.sequence != self._sequences[-1] or place.offset - self._offsets[-1] >= MARK_EVERY_BYTES
+        return (
+            position.sequence != self._sequences[-1]
+            or position.offset - self._offsets[-1] >= MARK_EVERY_BYTES
+        )
 
-    def _mark(self, first: int, place: BatchPosition) -> None:
+    def _mark(self, first: int, position: BatchPosition) -> None:
         self._firsts.append(first)
-        self._sequences.append(place.sequence)
-        self._offsets.append(place.offset)
+        self._sequences.append(position.sequence)
+        self._offsets.append(position.offset)
 
     def _forget(self, start: int, stop: int) -> None:
         del self._firsts[start:stop], self._sequences[start:stop], self._offsets[start:stop]

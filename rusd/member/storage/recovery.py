@@ -78,7 +78,7 @@ Each window reuses the previous one's memory.  Reading whole segments makes a sc
 because of page faults (benchmark "growth").
 """
 
-_LOOKS_AT_LIVE_END = 3
+_READS_OF_LIVE_END = 3
 
 MARKERS_KEPT = 4
 """How many snapshot markers the log keeps.
@@ -256,9 +256,9 @@ def _add_batch(log: ScannedLog, data: bytes, at: int, header: Header) -> None:
     if prefix.flags or offset == 0:
         _add_opening_and_marker(log, payload_of(data, at, header.length), offset)
     if prefix.entry_count:
-        place = BatchPosition(log.segments[-1].sequence, offset)
+        position = BatchPosition(log.segments[-1].sequence, offset)
         try:
-            log.positions.append(prefix.first_index, prefix.entry_count, place)
+            log.positions.append(prefix.first_index, prefix.entry_count, position)
         except ValueError as error:
             raise _corruption(log, offset, f"entries are missing: {error}") from error
     log.hard_state = HardState(prefix.term, prefix.vote, prefix.commit)
@@ -317,7 +317,7 @@ def _scan_end(log: ScannedLog, data: bytes) -> None:
 
 def _scan_live_end(log: ScannedLog, file: DiskFile) -> None:
     """Check the end of a segment that a server may be writing.  Only persistent damage is reported."""
-    for looks_left in reversed(range(_LOOKS_AT_LIVE_END)):
+    for reads_left in reversed(range(_READS_OF_LIVE_END)):
         data = _read(file, 0, file.size())
         header = read_header(data, log.tail)
         if header is not None and batch_is_intact(data, log.tail, header):
@@ -326,7 +326,7 @@ def _scan_live_end(log: ScannedLog, file: DiskFile) -> None:
         try:
             _scan_end(log, data)
         except CorruptionError:
-            if not looks_left:
+            if not reads_left:
                 raise
         else:
             return

@@ -241,12 +241,12 @@ class Wal:
                 self._append_halves(state, entries)
                 return
         self._version = version
-        place = self._write_batch(parts, size, opens_segment=opens_segment)
+        position = self._write_batch(parts, size, opens_segment=opens_segment)
         self._hard_state = state
         if marker is not None:  # first, because the entries may be those after the snapshot
             self._note_marker(marker, resets_log=resets_log)
         if entries:
-            self._positions.append(entries[0].index, len(entries), place)
+            self._positions.append(entries[0].index, len(entries), position)
 
     def _append_halves(self, state: HardState, entries: Sequence[Entry]) -> None:
         """Write the entries as two batches.
@@ -268,17 +268,17 @@ class Wal:
                 files.begin(Segment(files.sequence + 1, self.last_index + 1))
             if size > SLICE_SECTORS * SECTOR_BYTES:
                 checksum = encode_in_slices(number, previous, parts, self._version, files.write_ahead)
-                place = files.advance(size)
+                position = files.advance(size)
             else:
                 sectors, checksum = encode_batch(number, previous, b"".join(parts), self._version)
-                place = files.append(sectors)
+                position = files.append(sectors)
         except BaseException:
             self._is_failed = True
             raise
         self._bytes_written += size
         self._number += 1
         self._checksum = checksum
-        return place
+        return position
 
     def _note_marker(self, marker: SnapshotMarker, *, resets_log: bool) -> None:
         if resets_log:
@@ -340,8 +340,8 @@ class Wal:
 
     def _read_span(self, span: Span) -> Generator[list[Entry], None, None]:
         low = span.low
-        with self._files.reading(span.place.sequence) as (file, path, end):
-            for offset, payload in read_batches(file, path, span.place.offset, end):
+        with self._files.reading(span.position.sequence) as (file, path, end):
+            for offset, payload in read_batches(file, path, span.position.offset, end):
                 prefix = read_prefix(payload, 0)
                 first, following = prefix.first_index, prefix.first_index + prefix.entry_count
                 if low >= following:
@@ -402,7 +402,7 @@ class Wal:
         if index >= self.last_index:
             return 0
         low = max(index + 1, self.first_index)
-        return self._files.bytes_from(self._positions.spans(low, low + 1)[0].place)
+        return self._files.bytes_from(self._positions.spans(low, low + 1)[0].position)
 
     def close(self) -> None:
         """Close the files.  An unsynced batch may be lost."""

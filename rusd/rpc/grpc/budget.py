@@ -67,8 +67,8 @@ class Holdings:
         "_sender",
         "_stream_bytes",
         "_weighed",
+        "max_partial",
         "max_streams",
-        "most_partial",
         "partial",
     )
 
@@ -83,7 +83,7 @@ class Holdings:
         self._grew = grew
         self.partial = 0
         """The total size of the requests that are partly received, or whose calls are still open."""
-        self.most_partial = bounds.grain_bytes
+        self.max_partial = bounds.grain_bytes
         """When :attr:`partial` reaches this value, :meth:`check_growth` must be called."""
         self._weighed = 0
         self.max_streams = self._grain_streams
@@ -92,7 +92,7 @@ class Holdings:
     def weigh(self) -> int:
         """Return the current memory use in bytes, and measure future growth from that value."""
         self.max_streams = len(self._sender.streams) + self._grain_streams
-        self.most_partial = self.partial + self._grain_bytes
+        self.max_partial = self.partial + self._grain_bytes
         self._weighed = self._weight()
         return self._weighed
 
@@ -109,7 +109,7 @@ class Holdings:
     def check_growth(self) -> None:
         """Call ``grew`` if the memory use or the number of streams has passed its reporting threshold."""
         room = self._weighed + self._grain_bytes - self._weight()
-        self.most_partial = self.partial + room
+        self.max_partial = self.partial + room
         if room <= 0 or len(self._sender.streams) > self.max_streams:
             self._grew()
 

@@ -71,7 +71,7 @@ class ClientCall:
         """Whether the server has accepted the call by sending its initial metadata."""
         self.is_foreign = False
         """Whether the response was something other than gRPC, such as a proxy's error page."""
-        self.told = False
+        self.has_server_status = False
         """Whether the status came from the server, rather than from a local failure such as a lost
         connection.
         """
@@ -164,7 +164,7 @@ class ClientCall:
             self.headers = metadata
         else:
             self.trailers = metadata
-            self.told = not self.ended
+            self.has_server_status = not self.ended
             self._end(_status(fields, metadata))
         self._progress()
 
@@ -236,7 +236,7 @@ class ClientConnection:
         self._authority = authority.encode()
         self._max_receive_bytes = max_receive_bytes
         self._calls: dict[int, ClientCall] = {}
-        self._in_turn = False
+        self._in_read_callback = False
         self._lost: str | None = None  # why no new calls can be started
         self.on_going_away: Callable[[], None] | None = None
         """Called when the server sends GOAWAY.  Open calls continue."""
@@ -289,14 +289,14 @@ class ClientConnection:
         The owner must flush the output afterwards, because frames queued during this call don't schedule a
         flush.
         """
-        self._in_turn = True
+        self._in_read_callback = True
         more = self.http2.receive(data, max_frames)
-        self._in_turn = False
+        self._in_read_callback = False
         return more
 
     def wrote(self) -> None:
         """Schedule a flush of newly queued output, unless the read callback is about to flush anyway."""
-        if not self._in_turn:
+        if not self._in_read_callback:
             self._host.wrote()
 
     def lost(self, reason: str = "the connection is closed") -> None:

@@ -54,7 +54,7 @@ class Draining:
     def on_ping_ack(self, payload: bytes) -> None:
         """Handle a ping acknowledgement.  It is ignored unless it is for this object's ping."""
         if payload == _PING and self._unanswered is not None:
-            self._on_answer()
+            self._on_ack_or_timeout()
 
     def has_been_read(self, now: float) -> bool:
         """Return whether the client has read everything sent to it.  If that is unknown, ping to find out."""
@@ -74,10 +74,10 @@ class Draining:
         """Send a ping, whose acknowledgement confirms that the client has read everything sent so far."""
         self._sent = self._http2.sender.sent
         self._http2.ping(_PING)
-        self._unanswered = self._deadlines.add(now + PING_SECONDS, self._on_answer)
+        self._unanswered = self._deadlines.add(now + PING_SECONDS, self._on_ack_or_timeout)
         self._wrote()
 
-    def _on_answer(self) -> None:
+    def _on_ack_or_timeout(self) -> None:
         """Advance the shutdown after the ping was acknowledged or timed out."""
         self.stop()
         self._read = self._sent

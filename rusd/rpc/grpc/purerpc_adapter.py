@@ -49,7 +49,7 @@ _Method = Callable[..., Any]
 
 
 async def _unary_unary(method: _Method, call: Call, request: Message) -> bytes:
-    return await _answer(method(request, request=_describe(call)))
+    return await _encode_result(method(request, request=_describe(call)))
 
 
 async def _unary_stream(method: _Method, call: Call, requests: Requests, responses: Responses) -> None:
@@ -59,7 +59,7 @@ async def _unary_stream(method: _Method, call: Call, requests: Requests, respons
 
 async def _stream_unary(method: _Method, call: Call, requests: Requests, responses: Responses) -> None:
     async with aclosing(_iterate(requests)) as messages:
-        payload = await _answer(method(messages, request=_describe(call)))
+        payload = await _encode_result(method(messages, request=_describe(call)))
     await responses.send(payload)
 
 
@@ -68,18 +68,18 @@ async def _stream_stream(method: _Method, call: Call, requests: Requests, respon
         await _send_all(method(messages, request=_describe(call)), responses)
 
 
-async def _answer(result: Awaitable[Message]) -> bytes:
+async def _encode_result(result: Awaitable[Message]) -> bytes:
     try:
         return (await result).SerializeToString()
     except RpcFailedError as error:
         raise _status(error) from error
 
 
-async def _send_all(answers: Any, responses: Responses) -> None:
+async def _send_all(messages: Any, responses: Responses) -> None:
     try:
-        async with aclosing(answers):
-            async for answer in answers:
-                await responses.send(answer.SerializeToString())
+        async with aclosing(messages):
+            async for message in messages:
+                await responses.send(message.SerializeToString())
     except RpcFailedError as error:
         raise _status(error) from error
 

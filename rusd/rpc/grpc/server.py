@@ -80,7 +80,7 @@ _timeout_seconds: Final = lru_cache(maxsize=2048)(decode_timeout)
 _NOT_COPIED: Final = 32 * 1024
 """Responses of at least this size are sent separately from their prefix, to avoid copying them."""
 
-_TURN_DECOMPRESSED_BYTES: Final = 64 * 1024
+_MAX_DECOMPRESSED_BYTES: Final = 64 * 1024
 """A read callback ends after decompressing this many bytes, the same amount that it reads from the socket.
 
 Without this limit, gzip could multiply the work per callback by 1,000.
@@ -89,7 +89,7 @@ Without this limit, gzip could multiply the work per callback by 1,000.
 _USUAL_HEADER_BYTES: Final = 2048
 """Headers up to this size are covered by the fixed cost per stream, and not charged to the memory budget."""
 
-_YIELDED_TURNS: Final = 4
+_YIELDED_ITERATIONS: Final = 4
 """The number of event loop iterations that a stream's task needs to start and to handle one request."""
 
 _TOO_MANY_CALLS: Final = (
@@ -152,7 +152,7 @@ class ServerConnection:
         "_dropped_at_once",
         "_gradually",
         "_host",
-        "_in_turn",
+        "_in_read_callback",
         "_last_stream_id",
         "_lingering",
         "_now",
@@ -163,7 +163,7 @@ class ServerConnection:
         "_unarmed",
         "_unread_bytes",
         "_web_bytes",
-        "_yielded_turns",
+        "_yielded_iterations",
         "_yielding",
         "deadlines",
         "flood",
@@ -237,8 +237,8 @@ class ServerConnection:
         Otherwise a put, which needs no task, would overtake a watch that was sent before it.
         """
         self._yielding: tuple[ServerCall, bytes] | None = None  # that call, and its request
-        self._yielded_turns = 0
-        self._in_turn = False
+        self._yielded_iterations = 0
+        self._in_read_callback = False
         self._last_stream_id = 0
         self._decompressed = 0  # bytes since decompression last cut a read callback short
         self._blocks = {GRPC: response_block(GRPC)}
@@ -261,18 +261,18 @@ class ServerConnection:
         see :mod:`rusd.rpc.net.poller`.  To preserve ordering, any other event on a call dispatches the
         collected requests first.  A connection error discards them.
         """
-        self._in_turn = True
+        self._in_read_callback = True
         if self._yielding is not None and not self._resume(*self._yielding):
             max_frames = 0
         more = self.http2.receive(data, max_frames)
-        self._in_turn = False
+        self._in_read_callback = False
         return more or self._yielding is not None
 
     def serve(self) -> None:
         """Run the second half of :meth:`receive`: call the handlers for the collected :attr:`requests`."""
-        self._in_turn = True
+        self._in_read_callback = True
         self._dispatch_requests()
-        self._in_turn = False
+        self._in_read_callback = False
         if len(self.sender.streams) > self.held.max_streams:
             self.held.check_growth()
         if self._unarmed:
@@ -293,10 +293,10 @@ class ServerConnection:
 
         Return False until then.
         """
-        self._yielded_turns += 1
-        if self._yielded_turns < _YIELDED_TURNS:
+        self._yielded_iterations += 1
+        if self._yielded_iterations < _YIELDED_ITERATIONS:
             return False
-        self._yielding, self._yielded_turns, self.streams_go_first = None, 0, False
+        self._yielding, self._yielded_iterations, self.streams_go_first = None, 0, False
         if call.open:
             self.dispatch(call, payload)
         return True
@@ -304,13 +304,13 @@ class ServerConnection:
     def count_decompressed(self, size: int) -> None:
         """Count ``size`` decompressed bytes, and end the read callback if the total exceeds the limit."""
         self._decompressed += size
-        if self._decompressed > _TURN_DECOMPRESSED_BYTES:
+        if self._decompressed > _MAX_DECOMPRESSED_BYTES:
             self._decompressed = 0
             self.http2.end_turn()
 
     def wrote(self) -> None:
         """Schedule a flush of newly queued output, unless the read callback is about to flush anyway."""
-        if not self._in_turn:
+        if not self._in_read_callback:
             self._host.wrote()
 
     # -- requests ------------------------------------------------------------------------
@@ -330,7 +330,7 @@ class ServerConnection:
             return
         block = self._blocks.get(content_type)
         if block is None or not self.http2.request_is_common:
-            if self._turned_away(stream_id, headers, content_type, end_stream):
+            if self._handle_unusual_request(stream_id, headers, content_type, end_stream):
                 return
             block = self._block_for(content_type)
         deadline = None
@@ -387,7 +387,7 @@ class ServerConnection:
         if self.http2.request_header_bytes > _USUAL_HEADER_BYTES:
             call.hold(self.http2.request_header_bytes)
 
-    def _turned_away(
+    def _handle_unusual_request(
         self, stream_id: int, headers: list[Header], content_type: bytes, end_stream: bool
     ) -> bool:
         """Handle a request that is plain HTTP, is invalid, or requires a leader when there is none.
@@ -546,7 +546,7 @@ class ServerConnection:
             self.held.check_growth()
             if too_much_unread(sender, self._unread_bytes):
                 self._host.end(ErrorCode.ENHANCE_YOUR_CALM, "the client is not reading its responses")
-        if not self._in_turn:
+        if not self._in_read_callback:
             self._host.wrote()
 
     def start_long(self, call: ServerCall, answer: LongAnswer) -> None:

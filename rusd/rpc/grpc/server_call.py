@@ -177,7 +177,7 @@ class ServerCall(Call):
         self._held_bytes += change
         held = self.connection.held
         held.partial += change
-        if held.partial >= held.most_partial:
+        if held.partial >= held.max_partial:
             held.check_growth()
 
     def receive(self, data: bytes, end_stream: bool) -> None:

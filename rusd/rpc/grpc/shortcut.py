@@ -63,15 +63,15 @@ class ShortcutCall(StreamCall):
         except DecodeError:
             return False  # the handler gets the right error for it
         try:
-            answer = shortcut.answer(self, request)
+            response = shortcut.answer(self, request)
         except Exception:
             self._count(len(payload))
             raise
-        if answer is None:
+        if response is None:
             return False
         self._count(len(payload))
         self.connection.http2.acknowledge(self.stream_id, len(data))
-        self.send(answer)
+        self.send(response)
         return True
 
     def _start_handler(self) -> None:

@@ -103,8 +103,8 @@ class Connection:
         "_settings",
         "_settings_expected",
         "_settings_unacknowledged",
+        "_stop_parsing",
         "_streams",
-        "_turn_is_over",
         "closed",
         "is_foreign",
         "request_header_bytes",
@@ -151,7 +151,7 @@ class Connection:
         self._available = 0  # total size of _chunks
         self._needed = 1  # the minimum number of bytes that parsing needs to make progress
         self._progress = 1  # incremented for each frame that arrived in parts; see `unfinished`
-        self._turn_is_over = False
+        self._stop_parsing = False
         self._preface_expected = role is Role.SERVER
 
         self._settings_expected = True  # the first frame must be SETTINGS (§3.4)
@@ -313,7 +313,7 @@ class Connection:
         flags: int
         stream_id: int
         max_frame_size = self._settings.max_frame_size
-        self._turn_is_over = False
+        self._stop_parsing = False
         try:
             if self._preface_expected:
                 position = self._parse_preface(buffer)
@@ -344,7 +344,7 @@ class Connection:
                     _HANDLERS[kind](self, flags, stream_id, buffer[start:stop])
                 else:  # unknown types are ignored (§4.1)
                     self._count_idle()
-                if self.closed or self._turn_is_over:
+                if self.closed or self._stop_parsing:
                     break
         except ConnectionViolationError as violation:
             self.goaway(violation.code, violation.reason.encode()[:_DEBUG_LIMIT])
@@ -358,7 +358,7 @@ class Connection:
         """Make :meth:`receive` return after the current frame, for example because it was expensive to
         handle.
         """
-        self._turn_is_over = True
+        self._stop_parsing = True
 
     def _keep(self, buffer: bytes, position: int) -> None:
         """Save the unparsed remainder of ``buffer``, and compute how many bytes the next frame needs."""
@@ -623,7 +623,7 @@ class Connection:
                 if not stream.widen_send_window(delta):
                     raise _window_too_large()
         sender.note_peer_table_size(after.header_table_size)
-        self._answer(frames.frame(frames.SETTINGS, frames.FLAG_ACK, 0))
+        self._queue_ack(frames.frame(frames.SETTINGS, frames.FLAG_ACK, 0))
         if delta > 0:
             sender.resume(list(self._streams.values()))
 
@@ -695,15 +695,15 @@ class Connection:
             self._events.on_ping_ack(payload)
             return
         if self._client or payload != PROBE or not self.sender.hold_probe():
-            self._answer(frames.frame(frames.PING, frames.FLAG_ACK, 0, payload))
+            self._queue_ack(frames.frame(frames.PING, frames.FLAG_ACK, 0, payload))
         self._events.on_ping()
 
-    def _answer(self, answer: bytes) -> None:
+    def _queue_ack(self, ack: bytes) -> None:
         """Queue a SETTINGS or PING acknowledgement.  The number queued is limited, to prevent floods."""
         self.sender.unsent_answers += 1
         if self.sender.unsent_answers > self._limits.unsent_answers:
             raise ConnectionViolationError(ErrorCode.ENHANCE_YOUR_CALM, "too many unread acknowledgements")
-        self.sender.out.append(answer)
+        self.sender.out.append(ack)
 
     def _on_goaway(self, _flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:

@@ -66,7 +66,7 @@ class Floods:
         "_spoilt_since",
         "credit",
         "idle",
-        "most_idle",
+        "max_idle",
         "spoilt",
     )
 
@@ -79,8 +79,8 @@ class Floods:
         """How many follow-up frames the peer may still send for free.  See :meth:`count_follow_up`."""
         self.idle = 0
         """The number of idle frames in the current period, minus the credit for data that we sent."""
-        self.most_idle = limits.idle_frames
-        """When :attr:`idle` exceeds this value, :meth:`judge_idle` must be called."""
+        self.max_idle = limits.idle_frames
+        """When :attr:`idle` exceeds this value, :meth:`check_idle` must be called."""
         self.spoilt = 0
         """The number of invalid or instantly reset streams in the current period."""
 
@@ -90,8 +90,8 @@ class Floods:
         ``sent`` is the current ``Sender.sent``.
         """
         self.idle += weight
-        if self.idle > self.most_idle:
-            self.judge_idle(sent)
+        if self.idle > self.max_idle:
+            self.check_idle(sent)
 
     def count_follow_up(self, sent: int) -> None:
         """Count a frame that normally follows a request: WINDOW_UPDATE, or late DATA or RST_STREAM."""
@@ -100,12 +100,12 @@ class Floods:
         else:
             self.count_idle(sent)
 
-    def judge_idle(self, sent: int) -> None:
+    def check_idle(self, sent: int) -> None:
         """Apply the credit for sent data, and raise if this period still has too many idle frames."""
         earned = (sent - self._sent_credited) // SENT_PER_IDLE_FRAME
         self._sent_credited += earned * SENT_PER_IDLE_FRAME
         self.idle -= earned
-        if self.idle <= self.most_idle:
+        if self.idle <= self.max_idle:
             return
         now = self._now()
         if now - self._idle_since < self._limits.period_seconds:

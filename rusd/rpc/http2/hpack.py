@@ -147,7 +147,7 @@ class Decoder:
         if self._must_shrink and (not block or block[0] & 0xE0 != 0x20):
             raise _broken("no table size update after our limit went down")
         fields: list[Field] = []
-        table, most = self._table, self.max_list_size
+        table, max_size = self._table, self.max_list_size
         size = seen = 0
         octets = iter(block)
         try:
@@ -161,9 +161,9 @@ class Decoder:
                     entry = self._read_field(octet, octets)
                 seen = entry.traits_after[seen]
                 size += entry.size
-                if size <= most:
+                if size <= max_size:
                     fields.append(entry.field)
-                elif size > 2 * most:
+                elif size > 2 * max_size:
                     raise _too_large()
         except (IndexError, StopIteration):
             raise _broken("header block cut short, or an index beyond the table") from None
@@ -172,7 +172,7 @@ class Decoder:
         self.traits = seen
         self.unsound = seen >= UNSOUND
         self.list_size = size
-        self.oversized = size > most
+        self.oversized = size > max_size
         if changes == self._changes and size <= _REMEMBERED_LIST_BYTES:
             self._last_block, self._last_fields = block, fields.copy()
         else:

@@ -72,7 +72,7 @@ and sends under Kubernetes (benchmark "kubernetes").  grpc-go counts the delay a
 quiet period its windows grow a few round trips later.
 """
 
-_PROBE_ANSWER: Final = frames.frame(frames.PING, frames.FLAG_ACK, 0, PROBE)
+_PROBE_ACK: Final = frames.frame(frames.PING, frames.FLAG_ACK, 0, PROBE)
 _SENT_PER_PROBE: Final = 32 * 1024
 
 
@@ -173,7 +173,7 @@ class Sender:
             self._emit_data(stream, b"", True)
             return
         self._enqueue(stream, False, data, end_stream)
-        self._join_line(stream)
+        self._schedule(stream)
 
     def send_chunks(self, stream_id: int, chunks: Sequence[bytes]) -> int:
         """Like calling :meth:`send_data` for each chunk, but faster.  Return the chunks' total size."""
@@ -299,7 +299,7 @@ class Sender:
             return False
         self._owes_probe = False
         self._probe_due = self.sent + _SENT_PER_PROBE
-        self.out.append(_PROBE_ANSWER)
+        self.out.append(_PROBE_ACK)
         return True
 
     # -- state ---------------------------------------------------------------------------
@@ -341,10 +341,10 @@ class Sender:
             queue.extend([(False, chunk, False) for chunk in chunks if chunk])
             stream.queued += size
             self.queued_bytes += size
-            self._join_line(stream)
+            self._schedule(stream)
         return size
 
-    def _join_line(self, stream: Stream) -> None:
+    def _schedule(self, stream: Stream) -> None:
         """Schedule a stream that has queued data, and send as much as flow control allows."""
         self._waiting[stream.id] = stream
         self._pump()

@@ -20,7 +20,7 @@ from rusd.rpc.x509.chains import ExpiredError, UnknownAuthorityError
 lib: Final[Any] = Binding().lib
 ffi: Final[Any] = Binding().ffi
 
-Judge = Callable[[Sequence[bytes], str], Certificate]
+Verifier = Callable[[Sequence[bytes], str], Certificate]
 """A function that verifies a DER certificate chain, optionally for a host.  Raises :class:`RefusedError`."""
 
 _PROTOCOLS: Final = {name: ffi.new("unsigned char[]", name) for name in (b"h2", b"http/1.1")}
@@ -37,8 +37,8 @@ class Inspection:
     ``host`` is the expected server name.  It is empty on the server side.
     """
 
-    def __init__(self, judge: Judge, host: str, ssl: Any) -> None:
-        self._judge = judge
+    def __init__(self, verifier: Verifier, host: str, ssl: Any) -> None:
+        self._verifier = verifier
         self._host = host
         self._ssl = ssl
         self._received = bytearray()
@@ -80,7 +80,7 @@ class Inspection:
         """
         if self.certificate is None and self._refusal is None:
             try:
-                self.certificate = self._judge(self._sent(store), self._host)
+                self.certificate = self._verifier(self._sent(store), self._host)
             except Exception as error:  # exceptions can't propagate through C
                 self._refusal = error
             self._received, self._secret = bytearray(), b""

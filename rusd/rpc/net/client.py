@@ -71,9 +71,9 @@ class ClientStream:
         self._call = call
         self._progress = Signal()
         self._writable = Signal()
-        call.on_progress = self._ring
+        call.on_progress = self._on_progress
 
-    def _ring(self) -> None:
+    def _on_progress(self) -> None:
         self._progress.set()
         self._writable.set()
 
@@ -164,8 +164,8 @@ class _ServerTraffic:
         self._link = link
 
     @property
-    def turns(self) -> int:
-        return self._link.turns + self._link.relieved
+    def reads(self) -> int:
+        return self._link.reads + self._link.relieved
 
     @property
     def paused(self) -> bool:
@@ -217,19 +217,19 @@ class Client:
         call = self.engine.start(path, metadata, timeout)
         call.send_last(payload)
         async with ClientStream(call) as stream:
-            answer = await stream.receive()
-            if answer is not None and await stream.receive() is not None:
+            response = await stream.receive()
+            if response is not None and await stream.receive() is not None:
                 raise StatusError(
                     Code.INTERNAL,
                     "cardinality violation: expected <EOF> for non server-streaming RPCs, "
                     "but received another message",
                 )
-        if answer is None:
+        if response is None:
             raise StatusError(
                 Code.INTERNAL,
                 "cardinality violation: received no response message from non-server-streaming RPC",
             )
-        return Answer(answer, call.headers, call.trailers)
+        return Answer(response, call.headers, call.trailers)
 
     def stream(self, path: str, metadata: Pairs = (), timeout: float | None = None) -> ClientStream:
         """Start a streaming call.  Use the result with ``async with``.  ``path``, ``metadata`` and

@@ -157,7 +157,7 @@ class GrpcConnection:
 
     def activity(self) -> int:
         """Return how many times the client has sent data, or has drained a full socket buffer."""
-        return self.link.turns + self.link.relieved
+        return self.link.reads + self.link.relieved
 
     def end_leaderless(self) -> None:
         """End the streams that require a leader.  Called when the cluster has had none for a while."""

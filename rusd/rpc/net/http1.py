@@ -75,7 +75,7 @@ class HttpConnection:
         stream_poller: Callable[[], Poller] | None = None,
     ) -> None:
         self._stream_poller = stream_poller
-        self._attending: Poller | None = None
+        self._monitoring_poller: Poller | None = None
         self._channel = channel
         self._handler = handler
         self._clock = clock
@@ -134,8 +134,8 @@ class HttpConnection:
 
     def close(self) -> None:
         """Close the connection immediately."""
-        if self._attending is not None:
-            self._attending.forget(self._channel)
+        if self._monitoring_poller is not None:
+            self._monitoring_poller.forget(self._channel)
         self._channel.close()
 
     # -- memory accounting ----------------------------------------------------------------
@@ -352,14 +352,14 @@ class HttpConnection:
         chunk, has_warned = _Chunk(), False
         async for part in parts:
             # When memory is low, splitting a line is better than an eviction, because most clients can cope.
-            goes_on = response.whole_lines and not part.endswith(b"\n")
-            if goes_on and self._is_memory_scarce():
+            line_continues = response.whole_lines and not part.endswith(b"\n")
+            if line_continues and self._is_memory_low():
                 if not has_warned:
                     self._log.warn(
                         "memory is low; sending a message in several chunks, which etcd3gw can't read"
                     )
-                goes_on, has_warned = False, True
-            if not chunk.size and not goes_on:
+                line_continues, has_warned = False, True
+            if not chunk.size and not line_continues:
                 if part:  # an empty chunk would end the body
                     await self._send_all(b"%b%x\r\n%b\r\n" % (head, len(part), part))
                     head = b""
@@ -369,13 +369,13 @@ class HttpConnection:
             chunk.parts.append(part)
             chunk.size += len(part)
             self._hold(self._held_bytes + len(part))
-            if not goes_on:
+            if not line_continues:
                 await self._send_chunk(chunk)
         if chunk.size:
             await self._send_chunk(chunk)
         await self._send_all(head + LAST_CHUNK)
 
-    def _is_memory_scarce(self) -> bool:
+    def _is_memory_low(self) -> bool:
         return self._budget is not None and self._budget.total > self._budget.limit * 3 // 4
 
     async def _send_chunk(self, chunk: _Chunk) -> None:
@@ -400,8 +400,8 @@ class HttpConnection:
         """
         if self._stream_poller is None:
             return False
-        self._attending = self._stream_poller()
-        return await self._attending.attend(self._channel, lambda: False)
+        self._monitoring_poller = self._stream_poller()
+        return await self._monitoring_poller.monitor(self._channel, lambda: False)
 
     async def _wait_for_frames(self) -> None:
         await self._wait_in_poller()

@@ -100,10 +100,10 @@ class Received:
         """Push back the bytes that h11 did not consume after a request."""
         self._data[:0] = data
 
-    def take(self, most: int) -> bytes:
-        """Remove and return up to ``most`` bytes."""
-        data = bytes(self._data[:most])
-        del self._data[:most]
+    def take(self, max_bytes: int) -> bytes:
+        """Remove and return up to ``max_bytes`` bytes."""
+        data = bytes(self._data[:max_bytes])
+        del self._data[:max_bytes]
         return data
 
     def take_head(self) -> Head | None:

@@ -82,14 +82,14 @@ class Link:
         self._left_bytes = 0
         # A client never pauses reading.  If both ends paused until they could send, they would deadlock.
         self._pause_bytes = sys.maxsize if limits.two_way or self._server is None else limits.output_bytes
-        self._turns_before_stall = 0
+        self._reads_before_stall = 0
         self._writing = False
         self._stall: Deadline | None = None  # set as long as the writer runs
         self._room = Signal()
         self._flushing = False
         self._closed = False
         self._more = False  # whether complete frames remain after the poller's last read callback
-        self.turns = 0
+        self.reads = 0
         """The number of read callbacks so far."""
         self.relieved = 0
         """How many times a full socket has accepted more data, which shows that the peer is reading."""
@@ -104,7 +104,7 @@ class Link:
     async def run(self, initial: bytes = b"") -> None:
         """Serve the connection until either side closes it.  ``initial`` is data that was already read."""
         try:
-            more = self._turn(initial)
+            more = self._process(initial)
             while True:
                 if self.paused:
                     # This is deliberately not a `while`.  The writer immediately refills the buffer if there
@@ -115,11 +115,11 @@ class Link:
                     break
                 if more:
                     await trio.lowlevel.checkpoint()
-                    more = self._turn(b"")
-                elif self._poller is not None and await self._poller.attend(self._channel, self._read):
+                    more = self._process(b"")
+                elif self._poller is not None and await self._poller.monitor(self._channel, self._read):
                     more = self._more
                 elif data := await self._receive():
-                    more = self._turn(data)
+                    more = self._process(data)
                 else:
                     break
             if self._http2.closed:
@@ -155,10 +155,10 @@ class Link:
         if not data:
             self.close()
             return False
-        self._more = self._turn(data, self._poller)
+        self._more = self._process(data, self._poller)
         return not (self._more or self._http2.closed or self._closed)
 
-    def _turn(self, data: bytes, poller: Poller | None = None) -> bool:
+    def _process(self, data: bytes, poller: Poller | None = None) -> bool:
         """Parse ``data``, call the handlers, and send.  Return whether complete frames remain.
 
         If ``poller`` is given, it batches the send, and possibly the handler calls, with those of other
@@ -166,7 +166,7 @@ class Link:
         """
         if self._closed:
             return False
-        self.turns += 1
+        self.reads += 1
         server = self._server
         try:
             if server is None or poller is None:
@@ -306,13 +306,13 @@ class Link:
     def _watch_progress(self) -> None:
         if self._stall is not None:
             self._deadlines.cancel(self._stall)
-        self._turns_before_stall = self.turns
+        self._reads_before_stall = self.reads
         deadline = self._clock.monotonic() + self._limits.stall_timeout
         if deadline < math.inf:
             self._stall = self._deadlines.add(deadline, self._on_stalled)
 
     def _on_stalled(self) -> None:
-        if self._limits.two_way and self.turns != self._turns_before_stall:
+        if self._limits.two_way and self.reads != self._reads_before_stall:
             self._watch_progress()
             return
         self._log.warn("closing a connection whose peer stopped reading", remote_addr=self._channel.peer)

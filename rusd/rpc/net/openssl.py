@@ -18,7 +18,7 @@ from typing import Any, Final
 from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL
 
-from rusd.rpc.net.callbacks import Inspection, Judge, install
+from rusd.rpc.net.callbacks import Inspection, Verifier, install
 from rusd.rpc.net.certificates import Certificate
 
 lib: Final[Any] = Binding().lib
@@ -54,14 +54,14 @@ _ALERTS: Final = {
 class Context:
     """The TLS state shared by a listener's or dialer's connections.
 
-    ``judge`` verifies peer certificates.  If it is None, any peer is accepted.
+    ``verifier`` verifies peer certificates.  If it is None, any peer is accepted.
     """
 
-    def __init__(self, settings: SSL.Context, judge: Judge | None) -> None:
+    def __init__(self, settings: SSL.Context, verifier: Verifier | None) -> None:
         self.settings = settings
-        self.judge = judge
+        self.verifier = verifier
         pointers: Any = settings
-        self._callbacks = install(pointers._context, verifies=judge is not None)
+        self._callbacks = install(pointers._context, verifies=verifier is not None)
         # One buffer is enough, because only the event loop uses it, and copies the data out immediately.
         self.buffer: Any = ffi.new("char[]", _BUFFER_BYTES)
         self.view: Any = ffi.buffer(self.buffer)
@@ -90,7 +90,7 @@ class Session:
         self.certificate: Certificate | None = None
         """The peer's verified certificate, once the handshake is complete."""
         self._context = context  # OpenSSL points to its callbacks as long as the connection lives
-        self._inspection = None if context.judge is None else Inspection(context.judge, host, self._ssl)
+        self._inspection = None if context.verifier is None else Inspection(context.verifier, host, self._ssl)
         if not host:
             connection.set_accept_state()
             return

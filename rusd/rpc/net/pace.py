@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-_MOST = 8
+_MAX_AT_ONCE = 8
 
 
 class Pace:
@@ -25,4 +25,4 @@ class Pace:
     def next(self) -> int:
         """Return how many connections to serve in the current event loop iteration."""
         before, self._last = self._last, self._now()
-        return max(1, min(_MOST, int((self._last - before) * self._per_second)))
+        return max(1, min(_MAX_AT_ONCE, int((self._last - before) * self._per_second)))

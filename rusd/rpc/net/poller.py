@@ -88,7 +88,7 @@ class _Epoll(Protocol):
 
     def unregister(self, descriptor: int, /) -> None: ...
 
-    def poll(self, timeout: float, most: int, /) -> list[tuple[int, int]]: ...
+    def poll(self, timeout: float, max_events: int, /) -> list[tuple[int, int]]: ...
 
     def close(self) -> None: ...
 
@@ -104,7 +104,7 @@ class _NoObserver:
     def end_polling(self) -> None: ...
 
 
-_MAX_TURNS: Final = 128
+_MAX_CALLBACKS: Final = 128
 """The maximum number of read callbacks per batch, so that other tasks get to run, especially the log writer.
 """
 
@@ -117,7 +117,7 @@ _SENT_TOGETHER: Final = 8
 More would leave their clients idle too long.
 """
 
-_FEW_TURNS: Final = 2
+_FEW_CALLBACKS: Final = 2
 """Busy-poll only after batches of at most this many connections.  With more clients, one is always ready."""
 
 _POLLING_SECONDS: Final = 0.001
@@ -171,14 +171,14 @@ class Poller:
         self._pace = pace
         self._now = now
         self._ready: deque[tuple[int, int]] = deque()  # epoll events that have not been handled yet
-        self._attended: dict[int, _Attended] = {}
+        self._monitored: dict[int, _Monitored] = {}
         self._parsed: deque[Servable] = deque()  # connections with parsed requests to serve
         self._written: list[Flushable] = []  # connections that need flushing
         self._failures = 0  # failed busy-polls, minus the successful ones since
         self._batches_to_skip = 0  # before the next try
         self._next_yield = float("-inf")  # the earliest time to yield the processor
         self._epoll: _Epoll | None = None
-        self._neighbours: RunnableTasks | None = None  # created lazily, because it slows down task switches
+        self._other_tasks: RunnableTasks | None = None  # created lazily, because it slows down task switches
 
     def _open(self) -> _Epoll | None:
         """Return the epoll, or None if unsupported.  It is created lazily, because many pollers never run."""
@@ -198,7 +198,7 @@ class Poller:
                 else:
                     await trio.lowlevel.wait_readable(epoll.fileno())
                 polled, since = 0, self._begin_round()
-                while self._call_turns(epoll) and ((waits := self._may_wait()) or self._may_poll()):
+                while self._run_batch(epoll) and ((waits := self._may_wait()) or self._may_poll()):
                     polled += 1
                     # Yield before polling, so that other tasks run while the client reads its response.
                     if polled > _MAX_POLLED_BATCHES or self._now() - since > _WAITING_SECONDS:
@@ -213,21 +213,21 @@ class Poller:
 
     def _begin_round(self) -> float:
         """Record that this task has been resumed, and return the current time."""
-        if self._neighbours is not None:
-            self._neighbours.begin_round()
+        if self._other_tasks is not None:
+            self._other_tasks.begin_round()
         return self._now()
 
     def _may_wait(self) -> bool:
         """Return whether to block directly in the epoll, which keeps all other tasks from running."""
         if not self._observer.expects_peers():
             return False
-        if self._neighbours is None:
-            self._neighbours = RunnableTasks()
-        return self._neighbours.are_idle
+        if self._other_tasks is None:
+            self._other_tasks = RunnableTasks()
+        return self._other_tasks.are_idle
 
     def _wait(self, epoll: _Epoll) -> bool:
         """Block briefly in the epoll.  Return whether a channel became readable."""
-        self._ready.extend(epoll.poll(_WAITING_SECONDS, _MAX_TURNS))
+        self._ready.extend(epoll.poll(_WAITING_SECONDS, _MAX_CALLBACKS))
         return bool(self._ready)
 
     def _may_poll(self) -> bool:
@@ -241,7 +241,7 @@ class Poller:
         """Busy-poll briefly.  Return whether a channel became readable."""
         end = self._now() + _POLLING_SECONDS
         for _ in range(_POLLS):
-            if events := epoll.poll(0, _MAX_TURNS):
+            if events := epoll.poll(0, _MAX_CALLBACKS):
                 self._ready.extend(events)
                 self._failures = max(self._failures - 1, 0)
                 return True
@@ -265,37 +265,37 @@ class Poller:
         if seconds > _LONG_YIELD_SECONDS:
             self._next_yield = now + _YIELD_PENALTY * seconds
 
-    def _call_turns(self, epoll: _Epoll) -> bool:
+    def _run_batch(self, epoll: _Epoll) -> bool:
         """Run one batch of read callbacks.  Return whether it was small enough to busy-poll afterwards."""
-        attended, ready, now = self._attended, self._ready, self._now
-        most = _MAX_TURNS if self._pace is None else self._pace()
-        turns = 0
+        monitored, ready, now = self._monitored, self._ready, self._now
+        limit = _MAX_CALLBACKS if self._pace is None else self._pace()
+        callbacks = 0
         self._observer.begin_turns()
         end = now() + _LONGEST_SECONDS
         if self._parsed:
-            turns = len(self._parsed)
+            callbacks = len(self._parsed)
             self._serve(end)
-        while turns < most and (not turns or now() < end):
+        while callbacks < limit and (not callbacks or now() < end):
             if self._written and (not ready or len(self._written) >= _SENT_TOGETHER):
                 self._flush()
             if not ready:
                 # Keep polling for new arrivals, because the whole batch shares the cost of one sync.
                 # Leftover connections go first in the next batch, whereas epoll would start with the same
                 # ones again.
-                ready.extend(epoll.poll(0, most))
+                ready.extend(epoll.poll(0, limit))
                 if not ready:
                     break
-            turns += 1
+            callbacks += 1
             descriptor, _ = ready.popleft()
             # The entry is missing if the channel was closed after the poll.  A new channel may have reused
             # the descriptor, but running its callback is harmless.
-            entry = attended.get(descriptor)
-            if entry is not None and not entry.turn() and attended.get(descriptor) is entry:
+            entry = monitored.get(descriptor)
+            if entry is not None and not entry.callback() and monitored.get(descriptor) is entry:
                 self._dismiss(descriptor)
-            if self._parsed and (not ready or turns == most):
+            if self._parsed and (not ready or callbacks == limit):
                 self._serve(end)
         self._flush()
-        few = turns <= _FEW_TURNS and now() < end
+        few = callbacks <= _FEW_CALLBACKS and now() < end
         self._observer.end_turns()
         return few
 
@@ -333,18 +333,18 @@ class Poller:
         for connection in written:
             connection.flush()
 
-    async def attend(self, channel: Channel, turn: ReadCallback) -> bool:
-        """Call the read callback ``turn`` whenever ``channel`` is readable, until the callback returns False.
+    async def monitor(self, channel: Channel, callback: ReadCallback) -> bool:
+        """Call ``callback`` whenever ``channel`` is readable, until the callback returns False.
 
-        Returns False, without calling ``turn``, if the poller can't watch the channel.  The caller must then
-        wait for it directly.  Call :meth:`forget` before closing the channel.
+        Returns False, without calling ``callback``, if the poller can't watch the channel.  The caller must
+        then wait for it directly.  Call :meth:`forget` before closing the channel.
         """
         descriptor = channel.fileno()
         epoll = self._open()
         if epoll is None or epoll.closed or descriptor < 0:
             return False
         epoll.register(descriptor, select.POLLIN)  # the same as EPOLLIN, which only Linux has
-        self._attended[descriptor] = _Attended(turn, trio.lowlevel.current_task())
+        self._monitored[descriptor] = _Monitored(callback, trio.lowlevel.current_task())
         await trio.lowlevel.wait_task_rescheduled(partial(self._abort, descriptor))
         return True
 
@@ -353,38 +353,38 @@ class Poller:
         return trio.lowlevel.Abort.SUCCEEDED
 
     def forget(self, channel: Channel) -> None:
-        """Stop watching ``channel`` before it is closed, and wake its task in :meth:`attend`.
+        """Stop watching ``channel`` before it is closed, and wake its task in :meth:`monitor`.
 
         Does nothing if the channel is not being watched.
         """
-        if channel.fileno() in self._attended:
+        if channel.fileno() in self._monitored:
             self._dismiss(channel.fileno())
 
     def _dismiss(self, descriptor: int) -> None:
         trio.lowlevel.reschedule(self._remove(descriptor).task)
 
-    def _remove(self, descriptor: int) -> _Attended:
+    def _remove(self, descriptor: int) -> _Monitored:
         if self._epoll is not None:
             self._epoll.unregister(descriptor)
-        return self._attended.pop(descriptor)
+        return self._monitored.pop(descriptor)
 
     def _close(self, epoll: _Epoll) -> None:
         """Close the epoll, and hand every channel back to its own task."""
         self._serve(float("inf"))  # because those tasks wait only for new bytes
         self._flush()
-        for descriptor in list(self._attended):
+        for descriptor in list(self._monitored):
             self._dismiss(descriptor)
-        if self._neighbours is not None:
-            self._neighbours.close()
+        if self._other_tasks is not None:
+            self._other_tasks.close()
         trio.lowlevel.notify_closing(epoll.fileno())
         epoll.close()
 
 
-class _Attended:
+class _Monitored:
     """A watched channel's read callback and its sleeping task."""
 
-    __slots__ = ("task", "turn")
+    __slots__ = ("callback", "task")
 
-    def __init__(self, turn: ReadCallback, task: trio.lowlevel.Task) -> None:
-        self.turn = turn
+    def __init__(self, callback: ReadCallback, task: trio.lowlevel.Task) -> None:
+        self.callback = callback
         self.task = task

@@ -45,12 +45,12 @@ _ACCEPTING_SECONDS = 0.0003
 _ACCEPT_BACKOFF_SECONDS = 0.05
 _ACCEPT_BACKOFF_LIMIT_SECONDS = 1.0
 _WARNING_SECONDS = 60.0
-_LOOK_FOR_IDLE_SECONDS = 0.25
+_IDLE_CHECK_SECONDS = 0.25
 
 
-async def _wait_for_turn(poller: Poller, channel: Channel) -> None:
+async def _wait_in_poller(poller: Poller, channel: Channel) -> None:
     """Wait until ``channel`` is readable.  ``poller`` limits how many channels are woken at a time."""
-    if not await poller.attend(channel, _end_waiting):
+    if not await poller.monitor(channel, _end_waiting):
         await channel.wait_readable()
 
 
@@ -311,13 +311,13 @@ class Server:
             self._log.warn(
                 "too many connections; raise the limit on open files (ulimit -n) to allow more",
                 address=listener.name,
-                limit=slots.most,
+                limit=slots.limit,
             )
         if not slots.closes_idle:
             await self._room.wait()
             return
         slots.make_room(now)
-        entry = self._timer.deadlines.add(now + _LOOK_FOR_IDLE_SECONDS, self._room.set)
+        entry = self._timer.deadlines.add(now + _IDLE_CHECK_SECONDS, self._room.set)
         try:
             await self._room.wait()
         finally:
@@ -360,7 +360,7 @@ class Server:
         """Detect the client's protocol, and serve the connection with it."""
         client = None
         with trio.CancelScope() as scope, self._listed(_NewConnection(scope)):
-            client = await self._meet(channel, scope)
+            client = await self._detect_protocol(channel, scope)
         if client is None or client.protocol is Protocol.NONE:
             return
         if client.protocol is Protocol.HTTP2 and self.registry is not None:
@@ -377,12 +377,12 @@ class Server:
                 protocol=client.protocol.value,
             )
 
-    async def _meet(self, channel: Channel, scope: trio.CancelScope) -> _Client | None:
+    async def _detect_protocol(self, channel: Channel, scope: trio.CancelScope) -> _Client | None:
         """Detect the protocol, with a TLS handshake if needed.  Return None if the client was refused.
 
         ``scope`` is cancelled if this takes too long.
         """
-        protocol, first = await self._sniff(channel, partial(_wait_for_turn, self._newcomers), scope)
+        protocol, first = await self._sniff(channel, partial(_wait_in_poller, self._newcomers), scope)
         if self._tls is None or protocol is Protocol.NONE:
             return _Client(protocol, channel, first)
         if protocol is Protocol.TLS:
@@ -423,7 +423,7 @@ class Server:
         self._admission.begin_handshake(channel)
         secured: TlsChannel | None = None
         try:
-            secured = await tls.accept(channel, first, scope, partial(_wait_for_turn, self._handshakes))
+            secured = await tls.accept(channel, first, scope, partial(_wait_in_poller, self._handshakes))
         finally:
             self._admission.end_handshake(channel, succeeded=secured is not None)
         return secured

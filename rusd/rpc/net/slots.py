@@ -25,7 +25,7 @@ _DESCRIPTORS_PER_LISTENER: Final = 4
 listener takes the last slot.
 """
 
-_LOOKS_AT_ONCE: Final = 2000
+_MAX_SCANNED: Final = 2000
 """The maximum number of connections to scan for an idle one.  Scanning this many takes about 2 ms."""
 
 
@@ -87,7 +87,7 @@ class Occupant(Protocol):
 
 
 class Slots:
-    """Limits one or more listeners to a total of ``most`` connections.  None means no limit.
+    """Limits one or more listeners to a total of ``limit`` connections.  None means no limit.
 
     If all slots are taken, new connections wait in the listen backlog.  If ``closes_idle`` is true, the
     oldest idle connection is closed to make room.  A connection is exempt for its first ``grace_seconds``,
@@ -100,13 +100,13 @@ class Slots:
 
     def __init__(
         self,
-        most: int | None,
+        limit: int | None,
         *,
         closes_idle: bool = False,
         grace_seconds: float = 0.25,
         spares_active: bool = False,
     ) -> None:
-        self.most = most
+        self.limit = limit
         self.closes_idle = closes_idle
         self.grace_seconds = grace_seconds
         self._taken = 0
@@ -118,7 +118,7 @@ class Slots:
     @property
     def is_full(self) -> bool:
         """Whether the connection limit has been reached."""
-        return self.most is not None and self._taken >= self.most
+        return self.limit is not None and self._taken >= self.limit
 
     def subscribe(self) -> Signal:
         """Return a new signal, for use by one listener, that is set whenever a slot is freed."""
@@ -146,7 +146,7 @@ class Slots:
 
     def make_room(self, now: float) -> None:
         """Close the oldest connection that is neither busy nor new, if there is one."""
-        for _ in range(min(len(self._since), _LOOKS_AT_ONCE)):
+        for _ in range(min(len(self._since), _MAX_SCANNED)):
             occupant, (since, before) = next(iter(self._since.items()))
             if now - since < self.grace_seconds:
                 break

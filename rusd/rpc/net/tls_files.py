@@ -87,7 +87,7 @@ def make_context(
             with contextlib.suppress(crypto.Error):
                 _pass_certificate(lib.SSL_CTX_add_client_CA, context, root.data)
     usage = chains.Usage.CLIENT if server_side else chains.Usage.SERVER
-    return Context(context, partial(_judge, settings, roots, usage))
+    return Context(context, partial(_verify_chain, settings, roots, usage))
 
 
 def _configure(settings: TlsSettings) -> SSL.Context:
@@ -214,7 +214,7 @@ def _system_authorities() -> Iterator[ParsedCertificate]:
                 yield parse(block.data)
 
 
-def _judge(
+def _verify_chain(
     settings: TlsSettings, roots: chains.Pool, usage: chains.Usage, sent: Sequence[bytes], host: str
 ) -> Certificate:
     """Verify the certificate chain ``sent``, and return the leaf's names.  Raises :class:`RefusedError`."""

@@ -25,8 +25,8 @@ from rusd.rpc.http2 import Connection, ErrorCode
 from rusd.rpc.net.limits import ConnectionLimits
 
 _PING = b"rusd-kal"
-_LOOKS_PER_INTERVAL = 4
-_LOOKS_PER_FRAME = 2
+_CHECKS_PER_INTERVAL = 4
+_CHECKS_PER_FRAME = 2
 _LATE_SECONDS = 1.0
 """If a timer fires more than this late, the process was suspended, and so it wasn't reading either."""
 
@@ -35,7 +35,7 @@ class Traffic(Protocol):
     """The link state that the watchdog samples."""
 
     @property
-    def turns(self) -> int:
+    def reads(self) -> int:
         """The number of reads from the peer so far."""
 
     @property
@@ -78,23 +78,23 @@ class Watchdog:
         self._relieved_before = 0  # the value of relieved() when we started waiting for the ping ack
         self._entries: dict[str, Deadline] = {}
         self._unfinished = 0  # identifies the frame that was incomplete at the last check
-        self._looks_unfinished = 0
-        self._turns = 0  # the number of reads at the last check
-        self._turns_before_ping = 0
+        self._checks_unfinished = 0
+        self._reads = 0  # the number of reads at the last check
+        self._reads_before_ping = 0
         self._quiet_since = 0.0
         self._pinged_at = 0.0
         interval, timeout = limits.keepalive_interval, limits.keepalive_timeout
         self._pinging = interval > 0 and timeout > 0
-        self._pause = limits.frame_timeout / _LOOKS_PER_FRAME
+        self._pause = limits.frame_timeout / _CHECKS_PER_FRAME
         if self._pinging:
-            self._pause = min(self._pause, interval / _LOOKS_PER_INTERVAL)
-        self._looks_per_frame = math.ceil(limits.frame_timeout / self._pause)
+            self._pause = min(self._pause, interval / _CHECKS_PER_INTERVAL)
+        self._checks_per_frame = math.ceil(limits.frame_timeout / self._pause)
 
     def start(self) -> None:
         """Start the timers."""
         self._quiet_since = self._pinged_at = self._clock.monotonic()
         self._schedule("opening", self._limits.opening_timeout, self._check_opening)
-        self._schedule("look", self._pause, self._look)
+        self._schedule("periodic", self._pause, self._check_periodically)
 
     def stop(self) -> None:
         """Cancel all timers, because the connection is closed."""
@@ -123,7 +123,7 @@ class Watchdog:
 
     # -- periodic checks -----------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _check_periodically(self) -> None:
         if self._http2.closed:
             return
         if self._is_stuck():
@@ -132,47 +132,49 @@ class Watchdog:
         if self._http2.sender.answer_probe():
             self._wrote()
         if self._pinging:
-            self._look_for_life()
-        self._schedule("look", self._pause, self._look)
+            self._check_keepalive()
+        self._schedule("periodic", self._pause, self._check_periodically)
 
     def _is_stuck(self) -> bool:
         """Return whether the same frame has been incomplete for too many consecutive checks."""
         unfinished = self._http2.unfinished
         if not unfinished or unfinished != self._unfinished or self._traffic.paused:
             self._unfinished = unfinished
-            self._looks_unfinished = 0
+            self._checks_unfinished = 0
             return False
-        self._looks_unfinished += 1
-        return self._looks_unfinished >= self._looks_per_frame
+        self._checks_unfinished += 1
+        return self._checks_unfinished >= self._checks_per_frame
 
-    def _look_for_life(self) -> None:
+    def _check_keepalive(self) -> None:
         now = self._clock.monotonic()
-        if self._traffic.turns != self._turns:
-            self._turns = self._traffic.turns
+        if self._traffic.reads != self._reads:
+            self._reads = self._traffic.reads
             self._quiet_since = now
             if self._limits.two_way and now - self._pinged_at >= self._limits.keepalive_interval:
                 self._ping(now)  # the peer's own pings may be stuck behind its data, so it would time out
         elif now - self._quiet_since >= self._limits.keepalive_interval and "ping" not in self._entries:
-            self._turns_before_ping = self._turns
+            self._reads_before_ping = self._reads
             self._ping(now)
-            self._await_answer()
+            self._await_ack()
 
     def _ping(self, now: float) -> None:
         self._pinged_at = now
         self._http2.ping(_PING)
         self._wrote()
 
-    def _await_answer(self) -> None:
+    def _await_ack(self) -> None:
         if self._relieved is not None:
             self._relieved_before = self._relieved()
-        self._schedule("ping", self._limits.keepalive_timeout, self._check_answer)
+        self._schedule("ping", self._limits.keepalive_timeout, self._check_ack)
 
-    def _check_answer(self) -> None:
+    def _check_ack(self) -> None:
         entry = self._entries.pop("ping")
-        if self._traffic.turns != self._turns_before_ping:
+        if self._traffic.reads != self._reads_before_ping:
             return
-        takes_nothing = self._relieved is not None and self._relieved() == self._relieved_before
-        if (self._traffic.paused and not takes_nothing) or self._clock.monotonic() - entry.at > _LATE_SECONDS:
-            self._await_answer()  # the ack may have arrived without being read
+        has_read_nothing = self._relieved is not None and self._relieved() == self._relieved_before
+        if (
+            self._traffic.paused and not has_read_nothing
+        ) or self._clock.monotonic() - entry.at > _LATE_SECONDS:
+            self._await_ack()  # the ack may have arrived without being read
             return
         self._give_up(f"keepalive ping not acked within timeout {self._limits.keepalive_timeout:g}s")

@@ -227,10 +227,10 @@ class ServerWebSocket:
         self._frames = FrameProtocol(client=False, extensions=[])
         self._in_parts = False  # whether a fragmented message is in progress
         self._message_bytes = 0  # the size of the last message, which the handler may still hold
-        self._answer_bytes = 0
+        self._response_bytes = 0
 
     def hold(self, size: int) -> None:
-        self._answer_bytes = size
+        self._response_bytes = size
         self._stream.hold(self._message_bytes + size)
 
     async def receive(self) -> bytes | None:
@@ -243,7 +243,7 @@ class ServerWebSocket:
             return None
         data = message.encode() if isinstance(message, str) else message
         self._message_bytes = len(data)
-        self.hold(self._answer_bytes)
+        self.hold(self._response_bytes)
         return data
 
     async def send(self, text: str, *, last: bool = True) -> None:

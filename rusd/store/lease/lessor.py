@@ -119,7 +119,7 @@ class Lessor:
         self._sequence = 0
         self._waiters: dict[int, list[Callable[[bool], None]]] = {}
         self._promotion: Steps[None] | None = None  # starts the timers that aren't running yet
-        self._promotion_turn = TimeBudget(0, leases.sizes)
+        self._promotion_budget = TimeBudget(0, leases.sizes)
         self._extended_until = 0.0  # when a new leader starts counting down the TTLs
         self.granted = Histogram(doubling(1, 24))
         """The TTLs of the leases that were granted."""
@@ -149,7 +149,7 @@ class Lessor:
         self.demote()
         self._primary = True
         self._extended_until = now + extend
-        self._promotion = self._promotion_steps(now, former, self._promotion_turn)
+        self._promotion = self._promotion_steps(now, former, self._promotion_budget)
         if in_steps:
             self.continue_promotion()
         else:
@@ -162,13 +162,13 @@ class Lessor:
 
     def continue_promotion(self) -> None:
         """Spend a few milliseconds starting timers, if the promotion is still in progress."""
-        self._promotion_turn.left = float(self._leases.sizes.turn_records)
+        self._promotion_budget.left = float(self._leases.sizes.turn_records)
         if self._promotion is not None and next(self._promotion, True):
             self._promotion = None
 
     def _finish_promotion(self) -> None:
         if self._promotion is not None:
-            self._promotion_turn.left = math.inf
+            self._promotion_budget.left = math.inf
             finish(self._promotion)
             self._promotion = None
 

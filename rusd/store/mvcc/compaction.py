@@ -64,9 +64,9 @@ class Compaction:
         elif self._rest_position is not None:
             self._copy_rest(budget * CHEAP)
         else:
-            self._judge(budget)
+            self._select_kept(budget)
 
-    def _judge(self, budget: int) -> None:
+    def _select_kept(self, budget: int) -> None:
         """Decide which of the next records to keep."""
         store = self._store
         if self._cursor is None:

@@ -29,7 +29,7 @@ _CHUNK_BITS: Final = 10
 _CHUNK_MASK: Final = (1 << _CHUNK_BITS) - 1
 
 by_mod_revision = attrgetter("mod_revision")
-by_place = attrgetter("mod_revision", "sub")
+by_revision_and_sub = attrgetter("mod_revision", "sub")
 
 
 class LostChanges:
@@ -131,7 +131,7 @@ class History:
         """
         found: list[Record] = []
         if revision <= self.base_revision:
-            start = bisect_left(self.base, (revision, sub), key=by_place)
+            start = bisect_left(self.base, (revision, sub), key=by_revision_and_sub)
             stop = bisect_right(self.base, last, key=by_mod_revision)
             found = self.base[start : min(stop, start + limit)]
             revision, sub = self.base_revision + 1, 0

@@ -389,8 +389,8 @@ def _check_key(key: bytes, changes: list[Record]) -> None:
     for record in changes:
         assert record.key == key
         if before is not None:
-            place = (record.mod_revision, record.sub)
-            assert (before.mod_revision, before.sub) < place, key
+            revision_and_sub = (record.mod_revision, record.sub)
+            assert (before.mod_revision, before.sub) < revision_and_sub, key
         if record.version and before is not None:
             again = before.version > 0
             created = before.create_revision if again else record.mod_revision

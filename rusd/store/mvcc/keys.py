@@ -116,7 +116,7 @@ def merge_steps(
         while merge.unfinished:
             if budget.left <= 0:
                 yield
-            merge.go_on()
+            merge.merge_more()
             budget.left -= merge.cost
         if budget.left <= 0:
             yield
@@ -170,17 +170,17 @@ class _Merge:
         self._kept = [key for key in chunk if key not in gone] if gone else list(chunk)
         self.cost = len(chunk) / CHEAP
 
-    def go_on(self) -> None:
+    def merge_more(self) -> None:
         """Merge the next batch of new keys into the current chunk."""
         stop = min(self._entered + self._chunk_keys, self._stop)
-        come = self._entering[self._entered : stop]
+        added = self._entering[self._entered : stop]
         self._entered = stop
         kept = self._kept
-        cut = len(kept) if stop == self._stop else bisect_right(kept, come[-1])
+        cut = len(kept) if stop == self._stop else bisect_right(kept, added[-1])
         piece = kept[:cut]
         self._kept = kept[cut:]
-        if come:
-            piece = sorted([*piece, *come]) if piece else list(come)  # linear for two sorted lists
+        if added:
+            piece = sorted([*piece, *added]) if piece else list(added)  # linear for two sorted lists
         self.cost = len(piece) / CHEAP
         for start in range(0, len(piece), self._chunk_keys):
             self._append(piece[start : start + self._chunk_keys])

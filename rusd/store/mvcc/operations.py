@@ -48,7 +48,7 @@ LeaseExists = Callable[[int], bool]
 _KEY_COST: Final = 3
 """The cost of a single-key operation, in records (see :mod:`rusd.base.steps`)."""
 
-_LOOK_COST: Final = 0.25
+_VISIT_COST: Final = 0.25
 """The cost of visiting an operation without executing it."""
 
 _BYTES_PER_RECORD: Final = 8192
@@ -177,7 +177,7 @@ def apply_short_branch(
     if not operations:
         return TxnResult(transaction.view_revision, succeeded, [])
     _check_operation(transaction, operations[0], lease_exists)
-    response = _carry_out(transaction, operations[0])
+    response = _execute_single_key(transaction, operations[0])
     return TxnResult(transaction.view_revision, succeeded, [response], _weight(response))
 
 
@@ -276,7 +276,7 @@ def _choose(view: View, request: TxnRequest, budget: TimeBudget) -> Steps[_Plan]
         if isinstance(operation, TxnRequest):
             nested[position] = yield from _choose(view, operation, budget)
             budget.left -= 1
-        budget.left -= _LOOK_COST
+        budget.left -= _VISIT_COST
         if budget.left <= 0:
             yield
     return _Plan(succeeded, operations, nested)
@@ -369,7 +369,7 @@ def _check(
             yield from _check(transaction, plan.nested[position], lease_exists, budget)
         else:
             _check_operation(transaction, operation, lease_exists)
-        budget.left -= _LOOK_COST
+        budget.left -= _VISIT_COST
         if budget.left <= 0:
             yield
 
@@ -415,7 +415,7 @@ def _execute(transaction: WriteTransaction, plan: _Plan, budget: TimeBudget) -> 
         elif isinstance(operation, DeleteRangeRequest) and operation.range_end:
             response = yield from delete_steps(transaction, operation, budget)
         else:
-            response = _carry_out(transaction, operation)
+            response = _execute_single_key(transaction, operation)
         responses.append(response)
         weight += _weight(response)
         budget.left -= _KEY_COST
@@ -424,7 +424,7 @@ def _execute(transaction: WriteTransaction, plan: _Plan, budget: TimeBudget) -> 
     return TxnResult(0, plan.succeeded, responses, weight)
 
 
-def _carry_out(transaction: WriteTransaction, operation: Operation) -> OpResult:
+def _execute_single_key(transaction: WriteTransaction, operation: Operation) -> OpResult:
     """Execute a single-key operation.  An empty operation does nothing."""
     if isinstance(operation, PutRequest):
         return _put(transaction, operation)

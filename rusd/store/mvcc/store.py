@@ -375,9 +375,9 @@ def _check(store: Store) -> None:
     records: list[Record] = []
     while part := cursor.take(1000):
         records += part
-    places = [(record.mod_revision, record.sub) for record in records]
-    assert places == sorted(set(places)), "history is out of order"
-    assert all(place[0] <= store.current_revision for place in places)
+    revisions = [(record.mod_revision, record.sub) for record in records]
+    assert revisions == sorted(set(revisions)), "history is out of order"
+    assert all(revision[0] <= store.current_revision for revision in revisions)
     per_key = list(
         chain.from_iterable(
             entry if isinstance(entry, list) else [entry] for entry in index.histories.values()

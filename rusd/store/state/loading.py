@@ -34,7 +34,7 @@ class Loading:
         self._leases = LeaseStore(sizes)
 
     @property
-    def place(self) -> tuple[int, int]:
+    def index_and_term(self) -> tuple[int, int]:
         """The index and term of the last entry included in the snapshot."""
         return self._summary.index, self._summary.term
 

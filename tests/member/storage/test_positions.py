@@ -59,17 +59,17 @@ def test_every_entry_is_found_by_reading_on_from_a_mark(seed: int) -> None:
         elif action < 0.1 and sequence > 1:
             keep = chance.randrange(1, sequence + 1)
             positions.drop_before(keep)
-            live = {index: place for index, place in live.items() if place.sequence >= keep}
+            live = {index: position for index, position in live.items() if position.sequence >= keep}
         else:
             back = chance.choice((0, 0, 0, 1, 5))
             first = max(positions.first_index, positions.last_index + 1 - back)
             count = chance.randrange(1, 5)
-            place = BatchPosition(sequence, offset)
-            positions.append(first, count, place)
-            file.append((place, first, count))
+            position = BatchPosition(sequence, offset)
+            positions.append(first, count, position)
+            file.append((position, first, count))
             offset += chance.choice((512, 1024, 50_000))
             live = {index: where for index, where in live.items() if index < first}
-            live.update(dict.fromkeys(range(first, first + count), place))
+            live.update(dict.fromkeys(range(first, first + count), position))
         positions.check()
         assert (positions.first_index, positions.last_index + 1) == (
             min(live, default=positions.last_index + 1),
@@ -78,12 +78,16 @@ def test_every_entry_is_found_by_reading_on_from_a_mark(seed: int) -> None:
     found: dict[int, BatchPosition] = {}
     for span in positions.spans(positions.first_index, positions.last_index + 1):
         low = span.low
-        for place, first, count in file:
-            if place < span.place or place.sequence != span.place.sequence or low >= first + count:
+        for position, first, count in file:
+            if (
+                position < span.position
+                or position.sequence != span.position.sequence
+                or low >= first + count
+            ):
                 continue
             assert first <= low
             high = min(first + count, span.high)
-            found.update(dict.fromkeys(range(low, high), place))
+            found.update(dict.fromkeys(range(low, high), position))
             low = high
             if low == span.high:
                 break

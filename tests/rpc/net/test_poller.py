@@ -49,10 +49,10 @@ async def test_a_turn_is_called_for_all_that_comes_until_it_declines(
 
     attended: list[bool] = []
 
-    async def attend() -> None:
-        attended.append(await poller.attend(channel, turn))
+    async def monitor() -> None:
+        attended.append(await poller.monitor(channel, turn))
 
-    nursery.start_soon(attend)
+    nursery.start_soon(monitor)
     await wait_all_tasks_blocked()
     peer.send(b"first")
     await called.wait()
@@ -74,7 +74,7 @@ async def test_a_channel_that_an_earlier_turn_closed_gets_no_turn(
     turns: list[int] = []
     ended: list[int] = []
 
-    async def attend(mine: int) -> None:
+    async def monitor(mine: int) -> None:
         def turn() -> bool:
             turns.append(mine)
             other = pairs[1 - mine][0]
@@ -84,15 +84,15 @@ async def test_a_channel_that_an_earlier_turn_closed_gets_no_turn(
             pairs[mine][0].close()
             return False
 
-        assert await poller.attend(pairs[mine][0], turn)
+        assert await poller.monitor(pairs[mine][0], turn)
         ended.append(mine)
 
     for _, peer in pairs:
         peer.send(b"x")
     with trio.fail_after(120):
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(attend, 0)
-            tasks.start_soon(attend, 1)
+            tasks.start_soon(monitor, 0)
+            tasks.start_soon(monitor, 1)
     assert len(turns) == 1
     assert sorted(ended) == [0, 1]
 
@@ -103,7 +103,7 @@ async def test_a_cancelled_task_gets_no_more_turns(nursery: trio.Nursery, pairs:
     channel, peer = pairs[0]
     with trio.CancelScope() as scope:
         scope.cancel()
-        await poller.attend(channel, lambda: pytest.fail("called"))
+        await poller.monitor(channel, lambda: pytest.fail("called"))
     peer.send(b"x")
     await wait_all_tasks_blocked(0.01)
     assert channel.try_receive(10) == b"x"
@@ -115,7 +115,7 @@ async def test_without_a_descriptor_the_caller_waits_by_itself(nursery: trio.Nur
     transport = MemoryTransport()
     listener = await transport.listen("127.0.0.1", 0)
     channel = await transport.connect(*listener.address)
-    assert not await poller.attend(channel, lambda: pytest.fail("called"))
+    assert not await poller.monitor(channel, lambda: pytest.fail("called"))
 
 
 async def test_when_the_poller_ends_every_task_goes_on_by_itself(nursery: trio.Nursery, pairs: Pairs) -> None:
@@ -124,10 +124,10 @@ async def test_when_the_poller_ends_every_task_goes_on_by_itself(nursery: trio.N
     async with trio.open_nursery() as running:
         running.start_soon(poller.run)
         await wait_all_tasks_blocked()
-        nursery.start_soon(poller.attend, channel, lambda: pytest.fail("called"))
+        nursery.start_soon(poller.monitor, channel, lambda: pytest.fail("called"))
         await wait_all_tasks_blocked()
         running.cancel_scope.cancel()
-    assert not await poller.attend(channel, lambda: pytest.fail("called"))
+    assert not await poller.monitor(channel, lambda: pytest.fail("called"))
 
 
 async def test_polling_is_given_up_where_nothing_comes(nursery: trio.Nursery, pairs: Pairs) -> None:
@@ -142,7 +142,7 @@ async def test_polling_is_given_up_where_nothing_comes(nursery: trio.Nursery, pa
 
     looks = Looks(poller)
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.attend, channel, turn)
+    nursery.start_soon(poller.monitor, channel, turn)
     await wait_all_tasks_blocked()
     for number in range(1, 41):
         peer.send(b"x")
@@ -171,7 +171,7 @@ async def test_a_rare_success_does_not_keep_up_the_polling(nursery, pairs, monke
     monkeypatch.setattr(os, "sched_yield", let_another_process_run)
     poller = Poller()
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.attend, channel, turn)
+    nursery.start_soon(poller.monitor, channel, turn)
     for _ in range(100):
         peer.send(b"x")
         await wait_all_tasks_blocked()
@@ -206,7 +206,7 @@ async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
 
     poller = Poller(Client(), now=lambda: len(turns) * turn_seconds)
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.attend, channel, turn)
+    nursery.start_soon(poller.monitor, channel, turn)
     peer.send(b"x")
     while len(turns) < 200:
         await trio.lowlevel.checkpoint()
@@ -255,7 +255,7 @@ async def test_it_sleeps_in_its_own_epoll_only_while_no_other_task_has_work(
     monkeypatch.setattr(select, "epoll", Epoll)
     poller = Poller(Member())
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.attend, channel, turn)
+    nursery.start_soon(poller.monitor, channel, turn)
     peer.send(b"x")
     while has_busy_neighbour and not done.is_set():
         await trio.lowlevel.checkpoint()
@@ -280,7 +280,7 @@ async def test_the_processor_is_not_yielded_again_to_a_process_that_keeps_it(
     monkeypatch.setattr(os, "sched_yield", let_another_process_run)
     poller = Poller(now=lambda: yields * yield_seconds)
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.attend, channel, lambda: channel.try_receive(1) != b"!")
+    nursery.start_soon(poller.monitor, channel, lambda: channel.try_receive(1) != b"!")
     peer.send(b"x")
     await wait_all_tasks_blocked()
     assert min(yields, 50) == expected
@@ -311,7 +311,7 @@ async def test_other_tasks_run_between_long_turns_and_every_channel_gets_its_tur
     poller = Poller(now=lambda: time)
     for mine, (_, peer) in enumerate(pairs):
         peer.send(b"x")
-        nursery.start_soon(poller.attend, pairs[mine][0], lambda mine=mine: turn(mine))
+        nursery.start_soon(poller.monitor, pairs[mine][0], lambda mine=mine: turn(mine))
     await wait_all_tasks_blocked()
     nursery.start_soon(count)
     nursery.start_soon(poller.run)
@@ -359,7 +359,7 @@ async def test_connections_send_together_after_at_most_eight_turns(nursery: trio
             channel = SocketChannel(ours, ("127.0.0.1", 1))
             stack.callback(channel.close)
             theirs.send(b"x")
-            nursery.start_soon(poller.attend, channel, partial(turn, channel))
+            nursery.start_soon(poller.monitor, channel, partial(turn, channel))
         await wait_all_tasks_blocked()
         nursery.start_soon(poller.run)
         with trio.fail_after(120):
@@ -412,7 +412,7 @@ async def test_connections_are_served_together_until_the_time_is_up(nursery, pai
 
     poller = Poller(Member(), now=lambda: float(story.count(slow_step)))
     for channel, peer in pairs:
-        nursery.start_soon(poller.attend, channel, Connection(channel).turn)
+        nursery.start_soon(poller.monitor, channel, Connection(channel).turn)
         peer.send(b"x")
     await wait_all_tasks_blocked()
     nursery.start_soon(poller.run)

@@ -259,7 +259,7 @@ class Stub:
     closed = False
     opened = settings_acknowledged = True
     unfinished = 0
-    turns = 0
+    reads = 0
     paused = False
     relieved: Callable[[], int] | None = None
     sender = SimpleNamespace(answer_probe=lambda: False)
