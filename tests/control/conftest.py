@@ -1,4 +1,4 @@
-"""Fixtures for tests that hold on a server, on a cluster and on the proxy."""
+"""Fixtures for tests that run against a server, a cluster and the proxy."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def running_target(request: pytest.FixtureRequest) -> Iterator[Any]:
 
 @pytest.fixture
 def other(running_target: Any) -> Iterator[Client]:
-    """A client with the name "other"."""
+    """A client named "other"."""
     with Client(running_target.address_for("other").endpoint) as client:
         yield client
 
 
 @pytest.fixture
 def target(running_target: Any, other: Client) -> Iterator[Any]:
-    """A server, a cluster or the proxy, without keys and calls."""
+    """A server, a cluster or the proxy, with no keys and no recorded calls."""
     everything = rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0")
     other.call("KV/DeleteRange", everything, rpc_pb2.DeleteRangeResponse)
     running_target.break_watches()
@@ -39,7 +39,7 @@ def target(running_target: Any, other: Client) -> Iterator[Any]:
 
 @pytest.fixture(params=[Client, JsonClient], ids=["grpc", "json"])
 def worker(request: pytest.FixtureRequest, target: Any) -> Iterator[Any]:
-    """A client with the name "worker"."""
+    """A client named "worker"."""
     with request.param(target.address_for("worker").endpoints[-1]) as client:
         yield client
 

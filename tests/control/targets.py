@@ -1,4 +1,4 @@
-"""What tests aim their faults at: a server, a cluster and the proxy, with clients for gRPC and for JSON."""
+"""The targets of fault injection (a server, a cluster and the proxy), and gRPC and JSON clients for them."""
 
 from __future__ import annotations
 
@@ -103,12 +103,12 @@ class JsonClient:
         self.open("kv/put", {"key": key, "value": value}).close()
 
     def get(self, key: bytes) -> bytes | None:
-        with self.open("kv/range", {"key": key}) as answer:
-            return next((base64.b64decode(kv["value"]) for kv in json.load(answer).get("kvs", ())), None)
+        with self.open("kv/range", {"key": key}) as response:
+            return next((base64.b64decode(kv["value"]) for kv in json.load(response).get("kvs", ())), None)
 
 
 def refusal(function: Any, *arguments: object) -> str:
-    """Return the text of the error with which a call of either client fails."""
+    """Make a gRPC or JSON call that must fail, and return its error message."""
     try:
         function(*arguments)
     except grpc.RpcError as error:
@@ -116,11 +116,11 @@ def refusal(function: Any, *arguments: object) -> str:
     except urllib.error.HTTPError as error:
         with error:
             return json.load(error)["message"]
-    raise AssertionError("the call has succeeded")
+    raise AssertionError("the call succeeded")
 
 
 class Renewals:
-    """One stream that renews leases."""
+    """A lease keep-alive stream."""
 
     def __init__(self, client: Client) -> None:
         self._requests: queue.Queue[rpc_pb2.LeaseKeepAliveRequest | None] = queue.Queue()
@@ -134,14 +134,14 @@ class Renewals:
         self._requests.put(None)
 
     def renew(self, lease: int) -> tuple[int, int]:
-        """Renew a lease, and return the next answer, which may be an earlier one."""
+        """Renew a lease, and return the next response, which may belong to an earlier request."""
         self._requests.put(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         return self.next()
 
     def next(self) -> tuple[int, int]:
-        """Return the id and the TTL of the next answer."""
-        answer = next(self._responses)
-        return answer.ID, answer.TTL
+        """Return the id and the TTL of the next response."""
+        response = next(self._responses)
+        return response.ID, response.TTL
 
 
 class Watches:
@@ -161,7 +161,7 @@ class Watches:
         self._responses.cancel()
 
     def create(self, prefix: bytes, start: int = 0) -> None:
-        """Create a watch.  Its confirmation must be the next response, so nothing else was on its way."""
+        """Create a watch.  Its confirmation must be the next response, so nothing else was in flight."""
         self.send(create_request={"key": prefix, "range_end": prefix[:-1] + b"0", "start_revision": start})
         assert self.next().created
 
@@ -176,6 +176,6 @@ class Watches:
         keys: list[bytes] = []
         while len(keys) < count:
             events = self.next().events
-            assert events, "another response came first"
+            assert events, "another response arrived first"
             keys += [event.kv.key for event in events]
         return keys

@@ -1,4 +1,4 @@
-"""A client is known by the address that it connects to."""
+"""A client is identified by the address that it connects to."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.control.targets import JsonClient
 from tests.testing.clients import SECONDS, Client
 
 
-def test_an_address_has_all_forms_and_stays_with_its_name() -> None:
+def test_an_address_has_every_format_and_is_stable_for_its_name() -> None:
     with Etcd() as etcd:
         worker = etcd.address_for("worker")
         assert worker.url == f"http://{worker.endpoint}" == f"http://{worker.host}:{worker.port}"
@@ -33,7 +33,7 @@ def test_an_address_has_all_forms_and_stays_with_its_name() -> None:
 
 
 @pytest.mark.parametrize("kind", [Client, JsonClient])
-def test_a_name_is_any_text(target: Any, kind: Any) -> None:
+def test_a_name_can_be_any_printable_text(target: Any, kind: Any) -> None:
     name = "café@host:1 100%"
     with kind(target.address_for(name).endpoint) as client:
         client.get(b"k")
@@ -41,7 +41,7 @@ def test_a_name_is_any_text(target: Any, kind: Any) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a\nb", "x" * 101, None, b"worker"])
-def test_a_wrong_name_is_refused(name: Any) -> None:
+def test_an_invalid_name_is_rejected(name: Any) -> None:
     with (
         Etcd() as etcd,
         pytest.raises(ValueError, match='a string of 1 to 100 printable characters, such as "worker"'),
@@ -49,7 +49,7 @@ def test_a_wrong_name_is_refused(name: Any) -> None:
         etcd.address_for(name)
 
 
-def test_addresses_refuse_clients_while_their_member_is_down_and_return_with_it() -> None:
+def test_addresses_refuse_connections_until_their_member_restarts() -> None:
     with Cluster(1) as cluster:
         before = cluster.address_for("before")
         cluster.kill(0)
@@ -63,7 +63,7 @@ def test_addresses_refuse_clients_while_their_member_is_down_and_return_with_it(
         assert [call.client for call in cluster.calls] == ["before", "during"]
 
 
-def test_a_client_with_a_name_finds_its_own_addresses_in_the_list_of_members() -> None:
+def test_a_named_client_sees_its_own_addresses_in_the_member_list() -> None:
     with Cluster(2) as cluster:
         worker = cluster.address_for("worker")
         for endpoint, urls in ((worker.endpoint, worker.urls), (cluster[0].endpoint, cluster.urls)):
@@ -73,7 +73,7 @@ def test_a_client_with_a_name_finds_its_own_addresses_in_the_list_of_members() -
             assert sorted(url for member in members for url in member.clientURLs) == sorted(urls)
 
 
-def test_names_reach_calls_through_tls(tmp_path: Path) -> None:
+def test_client_names_work_over_tls(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     issued, url = authority.issue("etcd"), "https://127.0.0.1:0"
     files = {"cert_file": str(issued.cert), "key_file": str(issued.key)}
@@ -90,7 +90,7 @@ def test_names_reach_calls_through_tls(tmp_path: Path) -> None:
         assert etcd.calls_matching(client="worker") == ["KV/Range"] * 2
 
 
-def test_a_fixed_port_is_refused_while_it_is_in_use_and_is_free_at_once_afterwards() -> None:
+def test_a_fixed_port_is_rejected_while_in_use_and_is_reusable_right_afterwards() -> None:
     port = free_port()
     for _ in range(2):
         with Etcd() as etcd, Etcd() as second:
@@ -103,7 +103,7 @@ def test_a_fixed_port_is_refused_while_it_is_in_use_and_is_free_at_once_afterwar
             assert second.address_for("worker").port != port
 
 
-def test_a_fixed_port_is_not_shared_with_a_program_that_allows_it() -> None:
+def test_a_fixed_port_is_not_shared_with_a_program_that_sets_reuse_port() -> None:
     with socket.create_server(("127.0.0.1", 0), reuse_port=True) as program, Etcd() as etcd:
         with pytest.raises(ValueError, match="is in use"):
             etcd.address_for("worker", port=program.getsockname()[1])
@@ -141,7 +141,7 @@ def test_the_endpoints_of_a_client_share_its_name_and_look_like_members(kind: An
         ("old", {"endpoints": 3}, "already has the address"),
     ],
 )
-def test_wrong_ports_and_endpoints_are_refused(name: str, options: Any, text: str) -> None:
+def test_invalid_ports_and_endpoints_are_rejected(name: str, options: Any, text: str) -> None:
     with Etcd() as etcd:
         etcd.address_for("old")
         with pytest.raises(ValueError, match=text):

@@ -37,12 +37,12 @@ class Api:
         self.headers = {"Authorization": f"Bearer {token}"}
 
     def __call__(self, path: str, body: object = None, **headers: str) -> Any:
-        """Send ``body`` as JSON, or a GET request without it, and return the answer with its status."""
+        """Send ``body`` as JSON, or a GET request if it is None.  Return the status and the response."""
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, self.headers | headers)
         try:
-            with urllib.request.urlopen(request, timeout=60) as answer:
-                return answer.status, json.load(answer)
+            with urllib.request.urlopen(request, timeout=60) as response:
+                return response.status, json.load(response)
         except urllib.error.HTTPError as refusal:
             with refusal:
                 return refusal.code, json.load(refusal)["error"]
@@ -69,7 +69,7 @@ def client(server: Running) -> Iterator[Client]:
 
 
 @pytest.mark.full
-def test_a_planned_error_is_met_and_the_calls_are_listed(api: Api, client: Client) -> None:
+def test_a_planned_error_is_triggered_and_the_calls_are_listed(api: Api, client: Client) -> None:
     assert api("/fail", {"method": "KV/Put", "error": "request timed out", "applied": True}) == (200, {})
     assert api("/unmet")[1] == [
         'KV/Put was to fail with "etcdserver: request timed out", but no matching call arrived'
@@ -98,19 +98,19 @@ def test_other_users_see_neither_the_token_nor_passwords(server: Running, api: A
     assert api("/calls")[1] == [{"method": "Auth/Authenticate", "request": {"name": "alice"}}]
 
 
-def test_every_command_works_with_the_names_of_python(api: Api) -> None:
+def test_commands_take_the_same_argument_names_as_in_python(api: Api) -> None:
     assert api("/calls") == (200, [])
     assert api("/delay", {"method": "KV/Put", "seconds": 1}) == (200, {})
     assert api("/advance", {"seconds": 3600}) == (200, {})
     assert api("/break-watches", {"error": "no leader"}) == (200, {"result": 0})
-    status, answer = api("/compact", {})
+    status, response = api("/compact", {})
     assert status == 200
-    assert answer["result"] >= 1
+    assert response["result"] >= 1
     assert api("/lose-leader", {"seconds": 0.1}) == (200, {})
     assert api("/advance", {"seconds": 1}) == (200, {})  # waits for a leader, which the next test needs
 
 
-def test_wrong_requests_are_told_what_would_be_right(api: Api) -> None:
+def test_errors_for_invalid_requests_explain_the_fix(api: Api) -> None:
     assert api("/fail", {"method": "KV/Put"}) == (400, "the argument 'error' is missing")
     assert api("/fail", {"methods": "KV/Put"}) == (
         400,
@@ -127,7 +127,7 @@ def test_wrong_requests_are_told_what_would_be_right(api: Api) -> None:
     assert "POST /fail" in text
 
 
-def test_wrong_arguments_for_keys_and_holds_are_told_what_would_be_right(api: Api) -> None:
+def test_errors_for_invalid_key_and_hold_arguments_explain_the_fix(api: Api) -> None:
     assert api("/checkpoint", {"exclude": "own/"}) == (
         400,
         "exclude must be of type list[str] | None, not 'own/'",
@@ -176,19 +176,19 @@ def test_an_outage_lasts_until_it_is_ended(api: Api, client: Client) -> None:
     assert api("/break-renewals", {}) == api("/expire-logins", {}) == (200, {"result": 0})
 
 
-def test_a_call_of_a_named_client_is_held_and_released(api: Api) -> None:
+def test_a_named_clients_call_is_held_and_released(api: Api) -> None:
     address = api("/address-for", {"name": "worker"})[1]["result"]
     assert address["env"] == {"ETCDCTL_ENDPOINTS": f"http://{address['host']}:{address['port']}"}
     hold = api("/hold", {"method": "write", "key": "h", "client": "worker"})[1]["result"]
     assert api("/wait", {"hold": hold, "timeout": 0})[0] == 400
     call = {"method": "KV/Put", "request": {"key": "aA==", "value": "c2VjcmV0"}, "client": "worker"}
     with Client(address["endpoint"]) as worker:
-        answer = worker.begin("KV/Put", rpc_pb2.PutRequest(key=b"h", value=b"secret"), rpc_pb2.PutResponse)
+        response = worker.begin("KV/Put", rpc_pb2.PutRequest(key=b"h", value=b"secret"), rpc_pb2.PutResponse)
         assert api("/wait", {"hold": hold, "timeout": 60}) == (200, {"result": call})
         assert api("/get", {"key": "h"})[1] == {"result": None}
         assert api("/release", {"hold": hold}) == api("/release", {"hold": hold}) == (200, {})
         assert api("/get", {"key": "h"})[1] == {"result": "secret"}
-        answer.result()
+        response.result()
     assert api("/calls-matching", {"client": "worker"})[1] == {"result": [call]}
     assert api("/calls-matching", {"method": "read"})[1] == {"result": []}
     assert "worker" in str(api("/timeline")[1])
@@ -198,16 +198,16 @@ def test_a_call_of_a_named_client_is_held_and_released(api: Api) -> None:
 
 def test_events_are_held_until_the_faults_are_cleared(api: Api, client: Client) -> None:
     create = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"e"))
-    answers = client.watch(iter([create]))
-    assert next(answers).created
+    responses = client.watch(iter([create]))
+    assert next(responses).created
     hold = api("/hold-events", {"prefix": "e"})[1]["result"]
     api("/put", {"key": "e", "value": "1"})
     assert api("/wait", {"hold": hold, "timeout": 60}) == (200, {})
     api("/clear-faults", {})
-    assert next(answers).events[0].kv.value == b"1"
+    assert next(responses).events[0].kv.value == b"1"
     api("/lag-events", {"seconds": 0.001, "key": "e"})
     api("/put", {"key": "e", "value": "2"})
-    assert next(answers).events[0].kv.value == b"2"
+    assert next(responses).events[0].kv.value == b"2"
     assert "lagged" in str(api("/timeline")[1])
     api("/clear-faults", {})
     assert api("/break-watches", {"prefix": "other"}) == (200, {"result": 0})
@@ -240,7 +240,7 @@ def test_frozen_time_needs_the_api() -> None:
 
 
 @pytest.mark.full
-def test_a_variable_ends_the_server_with_its_parent(tmp_path: Path) -> None:
+def test_an_environment_variable_makes_the_server_exit_with_its_parent(tmp_path: Path) -> None:
     ready = tmp_path / "ready.json"
     command = shlex.join([sys.executable, "-m", "rusd", "--data-dir=:memory:", *PORTS])
     variables = environment(ETCD_READY_FILE=str(ready), ETCD_END_WITH_PARENT="true")
@@ -249,10 +249,10 @@ def test_a_variable_ends_the_server_with_its_parent(tmp_path: Path) -> None:
     ) as parent:
         wait_for_ready_file(ready, parent)
         parent.kill()
-        assert parent.communicate(timeout=60)[0] == b""  # which returns when the server has ended
+        assert parent.communicate(timeout=60)[0] == b""  # returns when the server exits
 
 
-def test_web_pages_and_strangers_are_refused(api: Api) -> None:
+def test_foreign_web_pages_and_wrong_tokens_are_rejected(api: Api) -> None:
     assert api("/calls", Authorization="Bearer wrong")[0] == 401
     assert api("/calls", Host="evil.example:80")[0] == 421
     assert api("/calls", Origin="http://evil.example")[0] == 403
@@ -264,15 +264,15 @@ def test_web_pages_and_strangers_are_refused(api: Api) -> None:
 def test_a_chosen_token_is_not_shown_to_others(tmp_path: Path) -> None:
     with running(tmp_path, "--control=:0", "--control-token", "s3cret", data=":memory:") as server:
         assert Api(server.ready["control_url"], "s3cret")("/calls") == (200, [])
-        with urllib.request.urlopen(f"{server.ready['client_urls'][0]}/debug/vars", timeout=60) as answer:
-            command_line = json.load(answer)["cmdline"]
+        with urllib.request.urlopen(f"{server.ready['client_urls'][0]}/debug/vars", timeout=60) as response:
+            command_line = json.load(response)["cmdline"]
         assert command_line[command_line.index("--control-token") + 1] == "***"
         assert server.log("Running: ")[0]["args"] == command_line
         assert "s3cret" not in server.log_path.read_text()
 
 
 @pytest.mark.full
-def test_an_address_that_cannot_be_used_ends_the_start() -> None:
+def test_an_unusable_control_address_fails_startup() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = f"127.0.0.1:{other.getsockname()[1]}"
         done = run("--data-dir=:memory:", f"--control={taken}", *PORTS)
@@ -283,7 +283,7 @@ def test_an_address_that_cannot_be_used_ends_the_start() -> None:
     assert fatal(done.stderr)["error"] == '--control must be HOST:PORT, for example 127.0.0.1:0, not "here"'
 
 
-async def test_a_server_inside_a_program_refuses_the_flag() -> None:
+async def test_an_embedded_server_rejects_the_flag() -> None:
     with pytest.raises(rusd.StartError, match=r"in Python, use rusd\.testing\.Etcd"):
         async with rusd.serve(local_config(control="127.0.0.1:0")):
             pytest.fail("the server started")
@@ -306,7 +306,7 @@ def test_a_server_sleeps_and_dies_at_crash_points(tmp_path: Path) -> None:
         assert server.process.wait(60) == 2
 
 
-def test_leases_are_listed_and_ended_by_ids_that_javascript_can_read(api: Api, client: Client) -> None:
+def test_leases_are_listed_and_expired_by_ids_that_javascript_can_read(api: Api, client: Client) -> None:
     lease = client.grant(60)
     assert api("/put", {"key": "leased", "value": "v", "lease": str(lease)})[0] == 200
     [found] = api("/leases", {"key": "leased"})[1]["result"]
@@ -355,7 +355,7 @@ def test_the_server_is_down_until_its_outage_ends(server: Running, api: Api) -> 
 
 
 @pytest.mark.full
-def test_a_signal_ends_a_server_that_is_down(tmp_path: Path) -> None:
+def test_a_signal_terminates_a_server_that_is_down(tmp_path: Path) -> None:
     with running(tmp_path, "--control=:0", data=":memory:") as server:
         Api(server.ready["control_url"], server.ready["control_token"])("/outage", {"kind": "down"})
         server.process.send_signal(signal.SIGTERM)
@@ -363,7 +363,7 @@ def test_a_signal_ends_a_server_that_is_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_the_members_of_a_cluster_come_back_one_after_the_other(tmp_path: Path) -> None:
+def test_the_members_of_a_cluster_can_restart_one_at_a_time(tmp_path: Path) -> None:
     urls = dict(zip("ab", (f"http://127.0.0.1:{port}" for port in free_ports(2)), strict=True))
     common = ["--control=:0", "--ready-file=-", *PORTS[:2]]
     common += ["--initial-cluster=" + ",".join(f"{name}={url}" for name, url in urls.items())]

@@ -1,4 +1,4 @@
-"""Wrong arguments get an error that says what would be right."""
+"""Invalid arguments raise an error that explains the fix."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.control.targets import Proxied
 
 
 @pytest.mark.parametrize("wrong", ["1", None, True, -1, math.nan, 10**400], ids=lambda each: str(each)[:5])
-def test_seconds_are_checked_alike(target: Any, wrong: Any) -> None:
+def test_all_durations_are_validated_the_same_way(target: Any, wrong: Any) -> None:
     saved = target.checkpoint() if not isinstance(target, Proxied) else None
     with target.hold("write") as held:
         commands = [lambda seconds: target.delay("write", seconds), held.wait, held.release]
@@ -28,11 +28,11 @@ def test_a_revision_is_checked(target: Any, wrong: Any) -> None:
         target.compact(wrong)
 
 
-def test_applied_is_no_text(target: Any) -> None:
+def test_applied_must_be_a_bool(target: Any) -> None:
     with pytest.raises(ValueError, match="applied must be True or False, not 'no'"):
         target.fail("write", "no leader", applied="no")
 
 
-def test_a_delay_can_be_endless(target: Any) -> None:
+def test_a_delay_can_be_infinite(target: Any) -> None:
     target.delay("write", math.inf)
     assert "delay by inf s" in target.timeline

@@ -1,4 +1,4 @@
-"""Waiting for the calls of a program."""
+"""Waiting for a program's calls."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_the_test_sees_the_effect_of_the_call(target, other):
         writing.result()
 
 
-def test_a_held_call_has_come(target, other):
+def test_a_held_call_counts_as_arrived(target, other):
     with target.hold("KV/Put"):
         writing = begin_put(other, b"k")
         assert target.wait_for_call("KV/Put", timeout=SECONDS).client == "other"
@@ -45,7 +45,7 @@ def test_a_held_call_has_come(target, other):
     writing.result()
 
 
-def test_a_call_for_a_lock_is_in_its_queue():
+def test_a_lock_call_counts_once_it_is_queued():
     with Etcd() as etcd, Client(etcd.endpoint) as client:
         requests = [v3lock_pb2.LockRequest(name=b"lock", lease=client.grant(60)) for _ in range(2)]
         calls = [client.begin("Lock/Lock", each, v3lock_pb2.LockResponse, "v3lockpb") for each in requests]
@@ -70,7 +70,7 @@ def test_a_watch_counts_only_once_it_exists(target, other):
             target.wait_for_call("Watch/Watch", count=2, timeout=0)
 
 
-def test_a_time_out_shows_what_came_instead(target, other):
+def test_a_timeout_shows_the_calls_that_arrived_instead(target, other):
     other.get(b"jobs/1")
     with pytest.raises(
         TimeoutError, match=r"no call matched write within 0 s\. Latest(.|\n)*jobs/1"
@@ -97,7 +97,7 @@ RUNNERS = pytest.mark.parametrize(
 
 
 @RUNNERS
-def test_a_program_in_the_same_event_loop_runs_meanwhile(run):
+def test_a_program_in_the_same_event_loop_runs_during_the_wait(run):
     seen, writes = [], []
 
     async def wait_for_call():
@@ -107,7 +107,7 @@ def test_a_program_in_the_same_event_loop_runs_meanwhile(run):
         seen.append(await held.wait_async(SECONDS))
 
     async def program():
-        for _ in range(3):  # so that the waits begin first
+        for _ in range(3):  # so that the waits start first
             await (trio.sleep(0) if trio.lowlevel.in_trio_task() else asyncio.sleep(0))
         writes.append(begin_put(client, b"k"))
 
@@ -117,7 +117,7 @@ def test_a_program_in_the_same_event_loop_runs_meanwhile(run):
 
 
 @RUNNERS
-def test_a_wait_that_blocks_an_event_loop_names_the_better_call(run):
+def test_a_wait_that_blocks_an_event_loop_suggests_the_async_method(run):
     async def main():
         with pytest.raises(TimeoutError, match=r"await etcd\.wait_for_call_async"):
             etcd.wait_for_call(timeout=0)

@@ -1,4 +1,4 @@
-"""A server that is restored from a backup, so that its revision goes back."""
+"""Restoring a server from a backup, which rolls its revision back."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.control.targets import JsonClient, Proxied, Watches, in_loop
 from tests.testing.clients import Client
 
 
-def test_keys_leases_and_revision_go_back_and_addresses_holds_and_time_stay(pool):
+def test_a_restore_rolls_back_the_data_but_keeps_addresses_holds_and_time(pool):
     with Etcd(frozen_time=True) as etcd:
         control, worker = etcd.control, etcd.address_for("worker")
         with Client(worker.endpoint) as client:
@@ -48,6 +48,6 @@ def test_a_cluster_and_the_proxy_refuse_backups():
                 in_loop(target, target.control.back_up)
 
 
-def test_a_checkpoint_is_no_backup():
+def test_a_checkpoint_is_not_a_backup():
     with Etcd() as etcd, pytest.raises(ValueError, match=r"needs the result of back_up\(\)"):
         in_loop(etcd, etcd.control.restore_backup, etcd.checkpoint())

@@ -51,7 +51,7 @@ def gofail() -> Iterator[Ask]:
         ("return", []),
     ],
 )
-def test_terms_have_their_meaning_in_gofail(terms: str, expected: list[object]) -> None:
+def test_terms_mean_the_same_as_in_gofail(terms: str, expected: list[object]) -> None:
     happened: list[object] = []
     points = CrashPoints(happened.append, happened.append)
     points.enable({POINT: terms})
@@ -64,14 +64,14 @@ def test_terms_have_their_meaning_in_gofail(terms: str, expected: list[object]) 
 @pytest.mark.parametrize(
     "terms", ["", "die", "break", "panic->", "panicpanic", "sleep", 'sleep("x")', 'sleep("-1s")', "-1*panic"]
 )
-def test_wrong_terms_set_nothing(terms: str) -> None:
+def test_invalid_terms_change_nothing(terms: str) -> None:
     points = CrashPoints()
     with pytest.raises(ValueError, match=r"cannot read|sleep|duration"):
         points.enable({"walAfterSync": "off", POINT: terms})
     assert points.setting("walAfterSync") is None
 
 
-def test_wrong_names_and_lists_are_explained() -> None:
+def test_invalid_names_and_lists_are_explained() -> None:
     with pytest.raises(ValueError, match="similar ones are: walBeforeSync"):
         CrashPoints().crash_at("walBeforeSink")
     with pytest.raises(ValueError, match="POINT=TERMS"):
@@ -99,7 +99,7 @@ def test_a_point_is_set_read_and_removed(gofail: Ask) -> None:
     assert [gofail("DELETE", f"/{POINT}")[0] for _ in range(2)] == [204, 400]
 
 
-def test_wrong_requests_are_refused(gofail: Ask) -> None:
+def test_invalid_requests_are_rejected(gofail: Ask) -> None:
     assert gofail("PUT", "/nowhere", "panic")[0] == 400
     assert gofail("GET", "/nowhere/count")[0] == 404
     assert gofail("POST", f"/{POINT}", "panic")[0] == 405
@@ -121,7 +121,7 @@ def process_with(folder: Path, **variables: str) -> ServerProcess:
 
 
 @pytest.mark.full
-def test_a_process_answers_and_then_dies_at_its_point(tmp_path: Path) -> None:
+def test_a_process_responds_and_then_dies_at_its_crash_point(tmp_path: Path) -> None:
     port = free_port()
     server = process_with(tmp_path, GOFAIL_HTTP=f"127.0.0.1:{port}")
     server.launch()
@@ -138,7 +138,7 @@ def test_a_process_answers_and_then_dies_at_its_point(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_points_can_be_set_for_the_start_and_unknown_ones_are_ignored(tmp_path: Path) -> None:
+def test_points_can_be_set_at_startup_and_unknown_ones_are_ignored(tmp_path: Path) -> None:
     server = process_with(tmp_path, GOFAIL_FAILPOINTS="beforeCommit=panic;beforePublishing=panic")
     server.launch()
     with pytest.raises(rusd.StartError, match="panic: beforePublishing"):
@@ -146,7 +146,7 @@ def test_points_can_be_set_for_the_start_and_unknown_ones_are_ignored(tmp_path: 
     assert re.search(r'"level":"warn".*no crash point \'beforeCommit\'', server.log_tail(1000))
 
 
-async def test_in_a_process_gofail_delays_one_work_and_sleep_at_blocks_the_event_loop(monkeypatch) -> None:
+async def test_in_a_process_gofail_delays_one_operation_but_sleep_at_blocks_the_loop(monkeypatch) -> None:
     blocked = []
     monkeypatch.setattr(time, "sleep", lambda _: blocked.append(trio.lowlevel.in_trio_run()))
     points = points_of_process()

@@ -1,4 +1,4 @@
-"""The parts of the control API, as a program uses them that serves calls or commands itself."""
+"""Using the parts of the control API in a program that serves calls or commands itself."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.control.test_api import Api
 from tests.testing.clients import Client
 
 
-async def test_a_call_meets_and_suffers_its_faults() -> None:
+async def test_faults_are_matched_and_then_injected() -> None:
     faults, request = Faults(RealClock()), rpc_pb2.PutRequest(key=b"k")
     faults.fail("KV/Put", find_error("no leader"))
     faults.delay("KV/Put", 0.001, times=1)
@@ -33,7 +33,7 @@ async def test_a_call_meets_and_suffers_its_faults() -> None:
     assert faults.meet("KV/Put", request) is None
 
 
-async def test_a_port_serves_a_control() -> None:
+async def test_a_control_port_serves_an_embedded_server() -> None:
     environment = real_environment(log_sink=ListSink())
     port = ControlPort(":0", "secret", [], environment, make_logger(environment.log_sink, environment.clock))
     async with rusd.serve(local_config(), port.environment) as server, trio.open_nursery() as nursery:

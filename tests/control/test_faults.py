@@ -1,4 +1,4 @@
-"""Errors and delays that a test plans for the calls of its server."""
+"""Errors and delays that a test plans for calls to its server."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def error_of(function, *arguments: object) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details()
 
 
-def test_a_server_without_control_has_its_plain_handlers() -> None:
+def test_a_server_without_control_does_not_wrap_its_handlers() -> None:
     def handler(_call: Call, _request: rpc_pb2.PutRequest) -> bytes:
         return b""
 
@@ -51,7 +51,7 @@ def test_a_server_without_control_has_its_plain_handlers() -> None:
     assert registry.methods[b"/etcdserverpb.KV/Put"].handler is handler
 
 
-def test_a_planned_error_is_met_once(etcd: Etcd, client: Client) -> None:
+def test_a_planned_error_is_triggered_once(etcd: Etcd, client: Client) -> None:
     etcd.fail("KV/Put", "request timed out")
     client.get(b"k")
     assert error_of(client.put, b"k", b"1") == (
@@ -64,7 +64,7 @@ def test_a_planned_error_is_met_once(etcd: Etcd, client: Client) -> None:
     assert etcd.calls[-1].request.value == b"2"
 
 
-def test_many_calls_of_one_connection_can_wait_for_their_answers(etcd: Etcd, client: Client) -> None:
+def test_many_calls_on_one_connection_can_wait_for_their_responses(etcd: Etcd, client: Client) -> None:
     etcd.drop_answer("KV/Put", times=100)
     calls = [
         client.begin("KV/Put", rpc_pb2.PutRequest(key=b"%d" % n), rpc_pb2.PutResponse) for n in range(100)
@@ -86,12 +86,12 @@ def test_a_call_can_fail_after_it_was_applied(etcd: Etcd, client: Client) -> Non
     )
 
 
-def test_a_refused_call_gets_the_refusal_and_not_the_planned_error(etcd: Etcd, client: Client) -> None:
+def test_a_rejected_call_gets_the_real_error_instead_of_the_planned_one(etcd: Etcd, client: Client) -> None:
     etcd.fail("KV/Put", "request timed out", applied=True)
     assert error_of(client.put, b"", b"1")[1] == "etcdserver: key is not provided"
 
 
-def test_errors_are_met_in_order_and_patterns_match_several_methods(etcd: Etcd, client: Client) -> None:
+def test_errors_are_triggered_in_order_and_patterns_match_several_methods(etcd: Etcd, client: Client) -> None:
     etcd.fail("KV/*", "leader changed", times=2)
     etcd.fail("KV/Put", "too many requests")
     errors = [
@@ -115,13 +115,13 @@ def test_a_delayed_call_is_served_later(etcd: Etcd, client: Client) -> None:
     assert client.get(b"k") == b"1"
 
 
-def test_a_dropped_answer_leaves_the_client_waiting_for_a_call_that_was_applied(
+def test_a_dropped_response_leaves_the_client_waiting_for_a_call_that_was_applied(
     etcd: Etcd, client: Client
 ) -> None:
     etcd.drop_answer("KV/Put")
     call = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"k", value=b"1"), rpc_pb2.PutResponse)
     eventually(lambda: client.get(b"k") is not None, "the write is applied")
-    client.put(b"k", b"2")  # the next one is answered again
+    client.put(b"k", b"2")  # the next call gets its response
     assert not call.done()
     call.cancel()
     etcd.check_faults()
@@ -133,7 +133,7 @@ def test_a_dropped_answer_leaves_the_client_waiting_for_a_call_that_was_applied(
     etcd.clear_faults()
 
 
-def test_an_error_that_no_call_met_is_reported_at_the_end() -> None:
+def test_an_untriggered_error_is_reported_at_the_end() -> None:
     with ExitStack() as stack:
         etcd = stack.enter_context(Etcd())
         etcd.fail("KV/Put", "leader changed", times=2)
@@ -143,7 +143,7 @@ def test_an_error_that_no_call_met_is_reported_at_the_end() -> None:
             stack.close()
 
 
-def test_another_failure_is_not_hidden_by_an_error_that_no_call_met() -> None:
+def test_an_untriggered_error_does_not_hide_another_failure() -> None:
     def fail_otherwise() -> None:
         with Etcd() as etcd:
             etcd.fail("KV/Put", "leader changed")
@@ -153,7 +153,7 @@ def test_another_failure_is_not_hidden_by_an_error_that_no_call_met() -> None:
         fail_otherwise()
 
 
-def test_wrong_names_are_refused_with_similar_ones(etcd: Etcd) -> None:
+def test_unknown_names_are_rejected_with_suggestions(etcd: Etcd) -> None:
     with pytest.raises(ValueError, match=r"no method 'KV/Get'; similar ones are: .*KV/Put"):
         etcd.fail("KV/Get", "leader changed")
     with pytest.raises(ValueError, match=r"no error 'timed out'; similar ones are: 'request timed out'"):
@@ -203,13 +203,13 @@ def test_watches_are_cancelled_by_a_compaction(etcd: Etcd, client: Client) -> No
     cancelled = watch.next()
     assert cancelled.canceled
     assert cancelled.compact_revision == 2
-    watch.create()  # the stream goes on
+    watch.create()  # the stream stays open
     assert watch.next().created
     watch.close()
     assert error_of(lambda: client.get(b"k", revision=1))[1].endswith("required revision has been compacted")
 
 
-def test_a_message_of_an_open_stream_meets_errors_too(etcd: Etcd, client: Client) -> None:
+def test_errors_also_hit_messages_on_an_open_stream(etcd: Etcd, client: Client) -> None:
     watch = Watch(client)
     assert watch.next().created
     etcd.fail("Watch/Watch", "no leader")
@@ -218,15 +218,15 @@ def test_a_message_of_an_open_stream_meets_errors_too(etcd: Etcd, client: Client
     watch.close()
 
 
-def test_each_renewal_on_an_open_stream_meets_errors_once(etcd: Etcd, client: Client) -> None:
+def test_each_renewal_on_an_open_stream_is_checked_for_faults_once(etcd: Etcd, client: Client) -> None:
     renewal = rpc_pb2.LeaseKeepAliveRequest(ID=client.grant(60))
     requests: queue.Queue[rpc_pb2.LeaseKeepAliveRequest | None] = queue.Queue()
-    answers = client.keep_alive(iter(requests.get, None))
+    responses = client.keep_alive(iter(requests.get, None))
     requests.put(renewal)
-    assert next(answers).TTL == 60
+    assert next(responses).TTL == 60
     etcd.fail("Lease/LeaseKeepAlive", "leader changed")
     requests.put(renewal)
-    assert error_of(next, answers)[1] == "etcdserver: leader changed"
+    assert error_of(next, responses)[1] == "etcdserver: leader changed"
     requests.put(None)
     assert etcd.calls == ["Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Lease/LeaseKeepAlive"]
 
@@ -242,7 +242,7 @@ def test_only_the_latest_calls_are_remembered() -> None:
     assert faults.calls == []
 
 
-def test_a_request_that_its_handler_makes_smaller_does_not_use_up_the_memory_for_calls() -> None:
+def test_a_request_that_its_handler_shrinks_does_not_leak_call_log_space() -> None:
     faults = Faults(RealClock(), most_call_bytes=1000)
     for _ in range(3):
         request = rpc_pb2.AuthUserAddRequest(name="u", password="p" * 900)
@@ -283,7 +283,7 @@ def test_a_server_without_a_leader_serves_again_when_it_has_one(etcd: Etcd, clie
 
 
 @pytest.mark.parametrize("frozen_time", [True, False])
-def test_an_hour_passes_for_leases_at_once(frozen_time: bool) -> None:
+def test_leases_can_be_aged_by_an_hour_instantly(frozen_time: bool) -> None:
     with Etcd(frozen_time=frozen_time) as etcd, Client(etcd.endpoint) as client:
         client.put(b"k", b"1", client.grant(3600))
         etcd.advance(3500)
@@ -294,15 +294,15 @@ def test_an_hour_passes_for_leases_at_once(frozen_time: bool) -> None:
             etcd.advance(-1)
 
 
-def test_time_without_a_leader_does_not_make_leases_longer() -> None:
+def test_time_without_a_leader_does_not_extend_leases() -> None:
     with Etcd(frozen_time=True) as etcd, Client(etcd.endpoint) as client:
         client.put(b"k", b"1", client.grant(3600))
         etcd.lose_leader(0.1)
-        etcd.advance(3700)  # a new leader gives leases an election timeout more
+        etcd.advance(3700)  # a new leader extends leases by an election timeout
         assert client.get(b"k") is None
 
 
-def test_a_cluster_meets_errors_at_any_member_and_can_lose_its_leader() -> None:
+def test_cluster_errors_hit_any_member_and_the_cluster_can_lose_its_leader() -> None:
     with (
         Cluster(3, heartbeat_interval=20, election_timeout=200, frozen_time=True) as cluster,
         Client(cluster[0].endpoint) as one,
@@ -316,7 +316,7 @@ def test_a_cluster_meets_errors_at_any_member_and_can_lose_its_leader() -> None:
         one.put(b"k", b"1", one.grant(3600))
         cluster.lose_leader(0.1)
         other.put(b"other", b"2")
-        cluster.advance(3700)  # a new leader gives leases an election timeout more
+        cluster.advance(3700)  # a new leader extends leases by an election timeout
         assert one.get(b"k") is None
         assert cluster.calls.count("KV/Put") == 5
 
@@ -329,8 +329,8 @@ def test_an_applied_error_for_a_whole_service_leaves_its_streams_alone(etcd: Etc
         client.grant(3600)
 
 
-async def test_an_applied_error_waits_for_a_handler_that_works_later() -> None:
-    """A write is such a call if the token of its client must be verified first."""
+async def test_an_applied_error_waits_for_a_handler_that_defers_its_work() -> None:
+    """A write is deferred if its client's token must be verified first."""
     applied = []
 
     async def write(out: AnswerParts) -> None:
@@ -365,7 +365,7 @@ async def test_the_streams_of_any_method_can_be_broken() -> None:
         assert faults.break_streams("Lease/*", find_error("no leader")) == 1
 
 
-def test_a_server_without_control_has_its_plain_listener_and_loads_nothing_for_tests() -> None:
+def test_a_server_without_control_uses_a_plain_listener_and_imports_no_test_code() -> None:
     program = """
 import sys, rusd, trio
 async def main():

@@ -16,13 +16,13 @@ from tests.testing.clients import SECONDS, Client
 
 @pytest.fixture
 def hints(target):
-    """Returns the names of the hints since the last time."""
+    """A function that returns the names of the hints given since its last call."""
     target.take_hints()
     return lambda: list(target.take_hints())
 
 
 @pytest.mark.parametrize("error", ["no leader", COMPACTED])
-def test_a_break_before_the_watch_exists(target, other, hints, error):
+def test_breaking_watches_before_one_exists_gives_a_hint(target, other, hints, error):
     target.break_watches(error)
     assert hints() == ["no-watch"]
     with Watches(other, b"other/"):
@@ -32,7 +32,7 @@ def test_a_break_before_the_watch_exists(target, other, hints, error):
         assert "no-watch" not in hints()
 
 
-def test_a_watch_that_is_cancelled_as_compacted_should_have_missed_something(target, other, hints):
+def test_cancelling_an_up_to_date_watch_as_compacted_gives_a_hint(target, other, hints):
     with Watches(other, b"jobs/") as watches:
         target.break_watches(COMPACTED)
         assert watches.next().canceled
@@ -45,7 +45,7 @@ def test_a_watch_that_is_cancelled_as_compacted_should_have_missed_something(tar
         assert hints() == []
 
 
-def test_a_compaction_beside_a_watch_should_refuse_some_client(target, other, hints):
+def test_a_compaction_during_a_watch_gives_a_hint_unless_a_client_is_refused(target, other, hints):
     old = target.put("k", "old")
     target.compact()
     assert hints() == []
@@ -75,7 +75,7 @@ def test_a_hint_is_ignored_until_the_end_of_the_test(target, hints):
 
 
 @pytest.mark.parametrize("kind", [Etcd, Cluster])
-def test_time_passes_for_a_lease_that_is_being_renewed(kind):
+def test_expiring_a_lease_that_is_being_renewed_gives_a_hint(kind):
     with (
         kind(frozen_time=True) as etcd,
         Client(etcd.address_for("a").endpoints[-1]) as a,
@@ -99,19 +99,19 @@ def test_time_passes_for_a_lease_that_is_being_renewed(kind):
         (lambda etcd: etcd.hold("write"), False),
     ],
 )
-def test_a_test_that_hinders_the_renewals_means_it(fault, is_meant):
+def test_there_is_no_hint_if_the_test_blocks_the_renewals(fault, is_intended):
     with Etcd(frozen_time=True) as etcd, Client(etcd.address_for("a").endpoint) as a, Renewals(a) as stream:
         stream.renew(a.grant(60))
         with fault(etcd):
             etcd.advance(61)
-        assert bool(etcd.take_hints()) != is_meant
+        assert bool(etcd.take_hints()) != is_intended
 
 
-def test_a_client_that_has_closed_its_stream_renews_no_more():
+def test_a_closed_stream_does_not_count_as_renewing():
     with Etcd(frozen_time=True) as etcd, Client(etcd.endpoint) as client:
         with Renewals(client) as stream:
             stream.renew(client.grant(60))
-        eventually(lambda: not etcd.faults.open_streams("Lease/LeaseKeepAlive"), "it has ended")
+        eventually(lambda: not etcd.faults.open_streams("Lease/LeaseKeepAlive"), "the stream is closed")
         etcd.advance(61)
         assert etcd.take_hints() == {}
 
@@ -119,9 +119,7 @@ def test_a_client_that_has_closed_its_stream_renews_no_more():
 @pytest.mark.parametrize(
     ("others", "steps", "expected"), [(1, [61], ["renewed-lease"]), (1, [30, 31], []), (0, [61], [])]
 )
-def test_a_renewal_with_its_own_stream_counts_beside_other_leases_until_the_next_advance(
-    others, steps, expected
-):
+def test_a_one_off_renewal_counts_until_the_next_advance_if_other_leases_exist(others, steps, expected):
     with Etcd(frozen_time=True) as etcd, Client(etcd.endpoint) as client:
         for _ in range(others):
             client.grant(60)

@@ -1,4 +1,4 @@
-"""Calls that stand still until the test releases them."""
+"""Calls that are held until the test releases them."""
 
 from __future__ import annotations
 
@@ -52,20 +52,20 @@ def test_one_call_is_held_while_others_pass(
     assert held.calls == ["KV/Put"]
 
 
-def test_calls_are_carried_out_in_order_although_their_client_has_left(target: Any, other: Client) -> None:
+def test_calls_are_applied_in_order_after_their_client_disconnects(target: Any, other: Client) -> None:
     with target.hold("write", times=None) as held:
         with Client(target.address_for("worker").endpoint) as client:
             for count in range(1, 11):
                 call = begin_put(client, b"%d" % count)
                 held.wait(SECONDS, count)
                 call.cancel()
-        eventually(lambda: str(target.timeline).count("the client gave up") == 10, "the server knows it")
+        eventually(lambda: str(target.timeline).count("the client gave up") == 10, "the server notices")
         assert other.get(b"k") is None
     assert other.get(b"k") == b"10"
     assert str(target.timeline).count("but the client had given up  [held]") == 10
 
 
-def test_a_call_is_carried_out_after_its_deadline(target: Any, other: Client) -> None:
+def test_a_call_is_applied_after_its_deadline(target: Any, other: Client) -> None:
     request = rpc_pb2.PutRequest(key=b"k", value=b"late")
     with target.hold("write", times=None) as held:
         while not held.calls:  # on a slow machine, the deadline can pass before the call is sent
@@ -75,13 +75,13 @@ def test_a_call_is_carried_out_after_its_deadline(target: Any, other: Client) ->
     assert other.get(b"k") == b"late"
 
 
-def test_a_json_call_is_carried_out_after_its_connection_has_ended(target: Any, other: Client) -> None:
+def test_a_json_call_is_applied_after_its_connection_closes(target: Any, other: Client) -> None:
     address = target.address_for("worker")
     with target.hold("write", client="worker") as held:
         with closing(HTTPConnection(address.host, address.port)) as connection:
             connection.request("POST", "/v3beta/kv/put", '{"key": "aw==", "value": "MQ=="}')
             held.wait(SECONDS)
-        eventually(lambda: "the client gave up" in target.timeline, "the server knows it")
+        eventually(lambda: "the client gave up" in target.timeline, "the server notices")
     assert other.get(b"k") == b"1"
 
 
@@ -92,8 +92,8 @@ def test_a_held_call_keeps_its_login(kind: str) -> None:
         client.open("auth/user/add", root).close()
         client.open("auth/user/grant", {"user": "root", "role": "root"}).close()
         client.open("auth/enable", {}).close()
-        with client.open("auth/authenticate", root) as answer:
-            token = json.load(answer)["token"]
+        with client.open("auth/authenticate", root) as login:
+            token = json.load(login)["token"]
         for headers, status in (({"Authorization": token}, 200), ({}, 400)):
             with etcd.hold("write") as held:
                 connection.request("POST", "/v3/kv/put", '{"key": "aw=="}', headers)
@@ -104,7 +104,7 @@ def test_a_held_call_keeps_its_login(kind: str) -> None:
         assert token not in json.dumps(etcd.timeline.json(values=True))
 
 
-def test_a_held_call_meets_its_error_afterwards(target: Any, other: Client) -> None:
+def test_a_held_call_gets_its_planned_error_after_the_release(target: Any, other: Client) -> None:
     target.fail("write", "request timed out", applied=True)
     with target.hold("write") as held:
         call = begin_put(other, b"1")
@@ -123,7 +123,7 @@ def test_clearing_the_faults_releases_calls(target: Any, other: Client) -> None:
     held.release()  # twice is fine
 
 
-def test_waiting_in_vain_shows_what_came_instead(target: Any, other: Client) -> None:
+def test_a_wait_that_times_out_shows_the_calls_that_arrived_instead(target: Any, other: Client) -> None:
     with target.hold("write", key="jobs/1") as held:
         other.put(b"job/1", b"1")
         text = r"the hold for write of jobs/1 caught no call within 0.01 s\. .*\n.*KV/Put job/1"
@@ -141,13 +141,13 @@ def test_a_renewal_can_be_held(target: Any, other: Client, gives_up: bool) -> No
     requests: queue.Queue[Any] = queue.Queue()
     requests.put(rpc_pb2.LeaseKeepAliveRequest(ID=other.grant(3600)))
     with target.hold("Lease/LeaseKeepAlive") as held:
-        answers = other.keep_alive(iter(requests.get, None))
+        responses = other.keep_alive(iter(requests.get, None))
         held.wait(SECONDS)
         if gives_up:
-            answers.cancel()
-            eventually(lambda: "the client gave up" in target.timeline, "the server knows it")
+            responses.cancel()
+            eventually(lambda: "the client gave up" in target.timeline, "the server notices")
     assert "3600 s left" in target.timeline
-    assert gives_up or next(answers).TTL == 3600
+    assert gives_up or next(responses).TTL == 3600
     requests.put(None)
 
 
@@ -161,10 +161,10 @@ def test_a_released_call_may_wait_for_a_lock_and_leaves_the_queue_with_its_clien
         assert list(etcd.timeline)[-1].is_waiting
         assert client.get(b"lock/%x" % second) == b""
         waiter.cancel()
-        eventually(lambda: client.get(b"lock/%x" % second) is None, "the key of the waiter is deleted")
+        eventually(lambda: client.get(b"lock/%x" % second) is None, "the waiter's key is deleted")
 
 
-def test_a_held_call_ends_with_its_member() -> None:
+def test_a_held_call_fails_when_its_member_restarts() -> None:
     with Cluster(1) as cluster, Client(cluster[0].endpoint) as client:
         with cluster.hold("write") as held:
             call = begin_put(client, b"1")
@@ -177,7 +177,7 @@ def test_a_held_call_ends_with_its_member() -> None:
 
 
 @pytest.mark.parametrize("kind", ["server", "proxy"])
-def test_the_client_of_a_held_call_is_released_when_its_server_ends(kind: str) -> None:
+def test_the_client_of_a_held_call_gets_an_error_when_the_server_stops(kind: str) -> None:
     with ExitStack() as stack:
         with started(kind) as etcd:
             held = etcd.hold("write")
@@ -187,7 +187,7 @@ def test_the_client_of_a_held_call_is_released_when_its_server_ends(kind: str) -
 
 
 @pytest.mark.parametrize("method", ["KV/Put", "Lock/Lock"])
-def test_a_release_on_a_paused_member_names_the_calls_that_are_left(method: str) -> None:
+def test_a_release_on_a_paused_member_lists_the_unfinished_calls(method: str) -> None:
     with Cluster(3) as cluster, Client(cluster[0].endpoint) as client:
         cluster.move_leader(1)
         held, lease = cluster.hold(method, times=None), client.grant(3600)
@@ -244,27 +244,27 @@ def test_a_full_hold_refuses_more_calls() -> None:
     assert small.is_full
 
 
-async def test_each_held_call_can_get_its_own_fate() -> None:
+async def test_each_held_call_can_have_its_own_outcome() -> None:
     faults, timeout = Faults(RealClock()), find_error("request timed out")
     environment = make_environment(hooks=ControlHooks(faults))
     log = make_logger(environment.log_sink, environment.clock)
-    answers = []
+    responses = []
 
     async def call(name: str, request: Any) -> Any:
         async def run() -> None:
             try:
-                answers.append(await client.unary(f"/etcdserverpb.KV/{name}", request.SerializeToString()))
+                responses.append(await client.unary(f"/etcdserverpb.KV/{name}", request.SerializeToString()))
             except StatusError as error:
-                answers.append(error.message)
+                responses.append(error.message)
             faults.timeline.notify()
 
         nursery.start_soon(run)
         await hold.wait(SECONDS, len(hold.seen) + 1)
         return hold.calls[-1]
 
-    async def told(count: int) -> Any:
-        assert await faults.timeline.wait_until(lambda: len(answers) == count, SECONDS)
-        return answers[-1]
+    async def nth_response(count: int) -> Any:
+        assert await faults.timeline.wait_until(lambda: len(responses) == count, SECONDS)
+        return responses[-1]
 
     async with rusd.serve(local_config(), environment):
         url = parse_url((await faults.address_for("a"))[0])
@@ -272,27 +272,27 @@ async def test_each_held_call_can_get_its_own_fate() -> None:
         async with connect(environment, url.host, url.port, log) as client, trio.open_nursery() as nursery:
             lost = await call("Put", rpc_pb2.PutRequest(key=b"k", value=b"lost"))
             lost.release(error=timeout)
-            assert (await told(1), lost.entry.applied) == (timeout.message, False)
+            assert (await nth_response(1), lost.entry.applied) == (timeout.message, False)
             late = await call("Put", rpc_pb2.PutRequest(key=b"k", value=b"late"))
             late.fail_now(timeout)
-            assert await told(2) == timeout.message
+            assert await nth_response(2) == timeout.message
             applied = await call("Put", rpc_pb2.PutRequest(key=b"k", value=b"applied"))
             applied.release(error=timeout, applied=True)
-            assert (await told(3), applied.entry.revision) == (timeout.message, 2)
+            assert (await nth_response(3), applied.entry.revision) == (timeout.message, 2)
             late.release()
             await late.wait_settled()
             assert (late.entry.revision, late.entry.error.message) == (3, timeout.message)
             (await call("Range", rpc_pb2.RangeRequest(key=b"k", serializable=True))).release(revision=2)
-            stale = rpc_pb2.RangeResponse.FromString(await told(4))
+            stale = rpc_pb2.RangeResponse.FromString(await nth_response(4))
             assert (stale.kvs[0].value, stale.header.revision) == (b"applied", 2)
-            slow, may_answer = await call("Put", rpc_pb2.PutRequest(key=b"k")), trio.Event()
-            slow.release(answer_after=may_answer)
+            slow, may_respond = await call("Put", rpc_pb2.PutRequest(key=b"k")), trio.Event()
+            slow.release(answer_after=may_respond)
             await slow.wait_settled()
             (await call("Range", rpc_pb2.RangeRequest(key=b"k"))).release()
-            assert rpc_pb2.RangeResponse.FromString(await told(5)).kvs[0].mod_revision == 4
+            assert rpc_pb2.RangeResponse.FromString(await nth_response(5)).kvs[0].mod_revision == 4
             assert not slow.answer.settled
-            may_answer.set()
-            assert rpc_pb2.PutResponse.FromString(await told(6)).header.revision == 4
+            may_respond.set()
+            assert rpc_pb2.PutResponse.FromString(await nth_response(6)).header.revision == 4
     faults.close_addresses()
 
 
@@ -317,12 +317,12 @@ def check_that_a_worker_without_its_lock_writes_nothing(fencing: bool) -> None:
             held.wait(SECONDS)
             etcd.advance(61)
             work(etcd.endpoint, b"new", fencing)
-        assert client.get(b"jobs/1") == b"new", "the old result has replaced the new one"
+        assert client.get(b"jobs/1") == b"new", "the old result replaced the new one"
 
 
 @pytest.mark.parametrize("runs", [1, pytest.param(100, marks=pytest.mark.long)])
-def test_a_lock_without_fencing_is_found_each_time(runs: int) -> None:
+def test_a_lock_without_fencing_is_caught_every_time(runs: int) -> None:
     for _ in range(runs):
-        with pytest.raises(AssertionError, match="the old result has replaced the new one"):
+        with pytest.raises(AssertionError, match="the old result replaced the new one"):
             check_that_a_worker_without_its_lock_writes_nothing(fencing=False)
         check_that_a_worker_without_its_lock_writes_nothing(fencing=True)

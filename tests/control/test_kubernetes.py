@@ -1,4 +1,4 @@
-"""Reading the objects of Kubernetes, and a timeline that names them."""
+"""Decoding Kubernetes objects, and showing them by name in the timeline."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_key_belongs_to_its_resource(key: str, group: str, plural: str) -> Non
 @pytest.mark.parametrize(
     "value", [b"", b"{", b'{"kind": "A"}', b"k8s:enc:", b"k8s\0", b"k8s\0\x0d\0", as_protobuf(b"Pod")[:-1]]
 )
-def test_other_values_are_no_objects(value: bytes) -> None:
+def test_other_values_are_not_decoded_as_objects(value: bytes) -> None:
     assert kubernetes.decode(value) is None
 
 
@@ -102,12 +102,12 @@ def write(client: Client, key: bytes, revision: int, value: bytes | None) -> int
     return client.call("KV/Txn", txn, rpc_pb2.TxnResponse).header.revision
 
 
-def story(server: Etcd, **options: Any) -> list[str]:
+def shown_lines(server: Etcd, **options: Any) -> list[str]:
     lines = object_lines(server.timeline.entries(), **options)
     return [line.split(maxsplit=1)[1] for line in lines if "(test)" not in line]
 
 
-def test_writes_are_told_without_the_api_servers_own(server: Etcd, client: Client) -> None:
+def test_writes_are_shown_except_for_the_api_servers_own(server: Etcd, client: Client) -> None:
     first = write(client, APP, 0, as_json(spec={"replicas": 1}))
     second = write(client, APP, first, as_json(spec={"replicas": 2}))
     write(client, APP, first, as_json(spec={"replicas": 1}, status={"phase": "up"}))
@@ -117,17 +117,17 @@ def test_writes_are_told_without_the_api_servers_own(server: Etcd, client: Clien
     write(client, b"/registry/masterleases/a", 0, as_protobuf(b"Endpoints"))
     own = as_json("Namespace", {"managedFields": [{"manager": "kube-apiserver"}]})
     write(client, b"/registry/namespaces/default", 0, own)
-    assert story(server) == [
+    assert shown_lines(server) == [
         "create App default/shop",
         "update App default/shop: spec.replicas",
         "update App default/shop: status.phase → conflict",
         "delete App default/shop",
     ]
-    assert story(server, last=1) == ["delete App default/shop"]
-    assert story(server, values=True)[0] == "create App default/shop: spec.replicas = 1"
+    assert shown_lines(server, last=1) == ["delete App default/shop"]
+    assert shown_lines(server, values=True)[0] == "create App default/shop: spec.replicas = 1"
 
 
-def test_faults_are_told_also_for_an_object_of_an_earlier_test(server: Etcd, client: Client) -> None:
+def test_faults_are_shown_even_for_an_object_from_an_earlier_test(server: Etcd, client: Client) -> None:
     revision = write(client, APP, 0, as_json())
     server.clear_calls()
     with Watches(client) as watches, server.hold_events() as held:
@@ -137,21 +137,21 @@ def test_faults_are_told_also_for_an_object_of_an_earlier_test(server: Etcd, cli
         held.wait(SECONDS)
         server.fail("read", "no leader")
         refusal(client.get, APP)
-    assert story(server) == [
+    assert shown_lines(server) == [
         "update App default/shop: spec",
         'read App default/shop → error "no leader"  [fail with "no leader"]',
         "event for App default/shop  [held]",
     ]
 
 
-def test_a_streamed_list_shows_what_a_write_has_replaced(server: Etcd, client: Client) -> None:
+def test_a_streamed_list_provides_the_version_that_a_write_replaced(server: Etcd, client: Client) -> None:
     for number in range(10):  # they fill the first chunk
         client.put(b"/registry/example.com/apps/default/%d" % number, b"")
     revision = write(client, APP, 0, as_json(spec=1, status=1))
     server.clear_calls()
     assert len(list(client.stream(b"/registry/example.com/apps/"))) == 2
     write(client, APP, revision, as_json(spec=2, status=1))
-    assert story(server) == ["update App default/shop: spec"]
+    assert shown_lines(server) == ["update App default/shop: spec"]
 
 
 @pytest.mark.parametrize(
@@ -159,7 +159,7 @@ def test_a_streamed_list_shows_what_a_write_has_replaced(server: Etcd, client: C
 )
 def test_a_secret_shows_no_values(server: Etcd, client: Client, secret: bytes) -> None:
     write(client, b"/registry/secrets/default/shop", 0, secret)
-    assert story(server, values=True) == ["create Secret default/shop: data.pin"]
+    assert shown_lines(server, values=True) == ["create Secret default/shop: data.pin"]
     assert show_value(secret) == "<Secret default/shop>"
 
 

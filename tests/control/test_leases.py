@@ -1,4 +1,4 @@
-"""Looking at leases, and ending some of them."""
+"""Listing leases, and expiring some of them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def register(client, key, ttl=60):
     return lease
 
 
-def test_a_lease_has_its_times_keys_and_client(target, a, other):
+def test_a_lease_reports_its_ttls_keys_and_client(target, a, other):
     first, second = register(a, b"jobs/2"), other.grant(30)
     a.put(b"jobs/1", b"", first)
     with Client(target.address_for("a").endpoints[0]) as again:
@@ -40,7 +40,7 @@ def test_a_lease_has_its_times_keys_and_client(target, a, other):
     assert target.calls == []
 
 
-def test_a_lease_that_a_lock_or_a_campaign_grants_has_the_client(target, a):
+def test_a_lease_granted_by_a_lock_or_a_campaign_belongs_to_the_caller(target, a):
     lock, campaign = v3lock_pb2.LockRequest(name=b"lock"), v3election_pb2.CampaignRequest(name=b"election")
     a.begin("Lock/Lock", lock, v3lock_pb2.LockResponse, "v3lockpb").result()
     a.begin("Election/Campaign", campaign, v3election_pb2.CampaignResponse, "v3electionpb").result()
@@ -61,7 +61,7 @@ def test_a_lease_must_match_all_filters(target, a, other):
     assert ids(key="jobs/plain") == ids(lease=first, client="other") == ids(lease=0) == []
 
 
-def test_only_the_selected_leases_end_and_no_fault_is_met(target, a, other):
+def test_only_the_selected_leases_expire_and_no_fault_is_triggered(target, a, other):
     lost, kept = register(a, b"jobs/1"), register(other, b"jobs/2")
     target.fail("write", "no leader", times=None)
     with Watches(other, b"jobs/") as watches:
@@ -92,7 +92,7 @@ def test_selecting_no_lease_is_an_error_that_lists_the_others(target, a):
         ({"notify": "no"}, "True or False"),
     ],
 )
-def test_a_wrong_argument_ends_no_lease(target, a, arguments, text):
+def test_an_invalid_argument_expires_nothing(target, a, arguments, text):
     a.grant(60)
     with pytest.raises(ValueError, match=text):
         target.expire_leases(**arguments)
@@ -100,7 +100,7 @@ def test_a_wrong_argument_ends_no_lease(target, a, arguments, text):
 
 
 @pytest.mark.parametrize("notify", [False, True])
-def test_only_notify_tells_a_stream_and_only_the_one_that_renews_the_lease(target, a, notify):
+def test_a_stream_is_notified_only_on_request_and_only_if_it_renews_the_lease(target, a, notify):
     lost, kept = a.grant(60), a.grant(50)
     with Renewals(a) as stream, Renewals(a) as second:
         assert (stream.renew(lost), second.renew(kept)) == ((lost, 60), (kept, 50))
@@ -111,7 +111,7 @@ def test_only_notify_tells_a_stream_and_only_the_one_that_renews_the_lease(targe
         assert stream.renew(lost) == (lost, 0)
 
 
-def test_a_client_is_told_on_a_new_stream_that_has_renewed_nothing_yet():
+def test_a_client_is_notified_on_a_new_stream_that_has_not_renewed_anything():
     with Etcd() as etcd, Client(etcd.address_for("a").endpoint) as a, Client(etcd.endpoint) as other:
         lost, kept = a.grant(60), other.grant(50)
         with Renewals(a) as stream, Renewals(other) as foreign:
@@ -122,7 +122,7 @@ def test_a_client_is_told_on_a_new_stream_that_has_renewed_nothing_yet():
 
 
 @pytest.mark.parametrize("is_real", [False, True])
-def test_a_member_that_is_cut_off_tells_no_client(is_real):
+def test_a_member_that_is_cut_off_does_not_notify_its_clients(is_real):
     with Cluster() as cluster:
         follower = (cluster.leader + 1) % 3
         with Client(cluster[follower].endpoint) as client, Renewals(client) as stream:
@@ -134,14 +134,14 @@ def test_a_member_that_is_cut_off_tells_no_client(is_real):
             assert stream.renew(kept) == (kept, 50)
 
 
-def test_an_id_that_is_granted_again_has_its_new_client(target, a, other):
+def test_a_reused_lease_id_belongs_to_its_new_client(target, a, other):
     for client, name in (a, "a"), (other, "other"):
         client.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=60), rpc_pb2.LeaseGrantResponse)
         assert [lease.client for lease in target.leases()] == [name]
         target.expire_leases(lease=7)
 
 
-def test_the_client_of_a_lease_survives_a_restart_and_needs_no_login():
+def test_a_leases_owner_survives_a_restart_and_is_listed_without_a_login():
     with Etcd() as etcd, Client(etcd.address_for("a").endpoint) as a, Client(etcd.endpoint) as plain:
         a.grant(60), plain.grant(60)
         etcd._loop.run(etcd.control.enable_auth, "secret")
@@ -150,7 +150,7 @@ def test_the_client_of_a_lease_survives_a_restart_and_needs_no_login():
         assert etcd.expire_leases(client="a") == 1
 
 
-def test_the_client_is_kept_while_its_lease_lives():
+def test_the_owner_is_remembered_as_long_as_the_lease_exists():
     timeline = Timeline(ManualClock(), most_entries=3)
     for lease in range(1, 10):
         timeline.add(entry := Entry("call", "a", call=SeenCall("Lease/LeaseGrant", b"", "a")))
@@ -160,7 +160,7 @@ def test_the_client_is_kept_while_its_lease_lives():
     assert [timeline.owner_of(lease) for lease in (1, 2, 9)] == ["a", "", "a"]
 
 
-def test_a_delete_meets_no_fault_and_is_no_call(target, other):
+def test_a_delete_bypasses_faults_and_is_not_recorded_as_a_call(target, other):
     for key in "jobs/1", "jobs/2", "jobs/3", "other":
         target.put(key, "")
     with Watches(other, b"jobs/") as watches:

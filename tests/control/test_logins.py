@@ -61,7 +61,7 @@ def with_users(etcd, *names):
     return [User(etcd.address_for(name).endpoint, name) for name in names]
 
 
-def test_only_the_earlier_tokens_of_the_client_expire(etcd, pool):
+def test_only_the_clients_existing_tokens_expire(etcd, pool):
     a, b = with_users(etcd, "a", "b")
     with a, b:
         a.log_in()
@@ -85,7 +85,7 @@ def test_only_the_earlier_tokens_of_the_client_expire(etcd, pool):
         assert etcd.expire_logins() == 0
 
 
-def test_open_watches_go_on_but_new_ones_and_renewals_are_refused(etcd):
+def test_open_watches_continue_but_new_ones_and_renewals_are_refused(etcd):
     (a,) = with_users(etcd, "a")
     renewals, renewal = queue.Queue(), rpc_pb2.LeaseKeepAliveRequest(ID=a.grant(60))
     with a, Watches(a, b"a/") as earlier:
@@ -99,9 +99,9 @@ def test_open_watches_go_on_but_new_ones_and_renewals_are_refused(etcd):
         with Watches(a) as later:
             for watches in (earlier, later):
                 watches.send(create_request={"key": b"b"})
-                answer = watches.next()
-                assert (answer.created, answer.canceled, answer.watch_id) == (True, True, -1)
-                assert answer.cancel_reason == f"rpc error: code = Unauthenticated desc = {INVALID}"
+                response = watches.next()
+                assert (response.created, response.canceled, response.watch_id) == (True, True, -1)
+                assert response.cancel_reason == f"rpc error: code = Unauthenticated desc = {INVALID}"
         in_loop(etcd, etcd.data.put, "a/1", "v")
         assert earlier.keys(1) == [b"a/1"]
 
@@ -116,7 +116,7 @@ def test_a_login_expires_on_all_members():
                 client.call("KV/Range", request, rpc_pb2.RangeResponse, metadata=metadata)
 
 
-def test_a_user_is_added_again_with_a_new_password_and_access_control_is_enabled_once(etcd):
+def test_adding_a_user_again_changes_the_password_and_auth_is_enabled_only_once(etcd):
     in_loop(etcd, etcd.control.add_user, "a", "first")
     in_loop(etcd, etcd.control.enable_auth, "secret")
     in_loop(etcd, etcd.control.enable_auth, "ignored")

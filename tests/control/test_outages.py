@@ -1,4 +1,4 @@
-"""Times in which clients can't use the server, and streams that break."""
+"""Outages, during which clients can't use the server, and broken streams."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def is_refused(endpoint):
     return False
 
 
-def test_a_refused_client_loses_its_connections_and_others_go_on(target, other):
+def test_a_refused_client_loses_its_connections_and_others_are_unaffected(target, other):
     address = target.address_for("worker")
     watch = {"create_request": {"key": b"a"}}
     with (
@@ -75,7 +75,7 @@ def test_a_refused_client_loses_the_connection_of_a_held_call(target, pool):
 
 
 @pytest.mark.parametrize("make", [Etcd, lambda: Cluster(1)], ids=["server", "cluster"])
-def test_an_outage_for_all_has_the_own_address_and_later_names_and_survives_a_restart(make):
+def test_a_global_outage_covers_the_main_address_and_later_clients_and_survives_a_restart(make):
     with make() as target:
         own = target.endpoint if isinstance(target, Etcd) else target[0].endpoint
         for restarts in (False, True):
@@ -116,7 +116,7 @@ def test_without_a_leader_streams_end_and_calls_fail_before_planned_errors(targe
     target.check_faults()
 
 
-def test_a_silent_server_keeps_connections_and_answers_afterwards(target, other):
+def test_a_silent_server_keeps_connections_and_responds_afterwards(target, other):
     address = target.address_for("worker")
     with (
         Client(address.endpoint) as client,
@@ -138,7 +138,7 @@ def test_a_silent_server_keeps_connections_and_answers_afterwards(target, other)
         assert plain.getresponse().status == 200
 
 
-def test_a_hold_that_is_planned_during_a_silence_is_left_for_a_later_call(target):
+def test_a_hold_planned_during_a_silent_outage_is_saved_for_a_later_call(target):
     with Client(target.address_for("worker").endpoint) as client:
         client.put(b"first", b"")
         with target.outage("silent", client="worker"):
@@ -153,14 +153,14 @@ def test_a_hold_that_is_planned_during_a_silence_is_left_for_a_later_call(target
         hold.release()
 
 
-def test_wrong_outages_are_refused(target):
+def test_invalid_outages_are_rejected(target):
     with pytest.raises(ValueError, match="'down', 'no leader', 'silent', 'cut off', not 'dead'"):
         target.outage("dead")
     with pytest.raises(ValueError, match="no client is named 'typo'"):
         target.outage(client="typo")
 
 
-def test_renewals_break_for_one_client_and_its_watches_go_on(target, other):
+def test_renewals_break_for_one_client_and_its_watches_continue(target, other):
     endpoint = target.address_for("worker").endpoint
     with (
         renewing(endpoint) as stream,

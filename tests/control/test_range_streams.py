@@ -1,4 +1,4 @@
-"""A streamed range meets the faults, and is recorded, as any other read."""
+"""A streamed range is subject to faults, and is recorded, like any other read."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.client import eventually
 from tests.testing.clients import SECONDS, Client
 
 KEYS = 35
-"""They make three chunks."""
+"""Enough keys for three chunks."""
 
 
 @pytest.fixture(scope="module", params=["server", "proxy"])
@@ -42,7 +42,7 @@ def entry_of(target: Any) -> Any:
     return [entry for entry in target.timeline if entry.call == "KV/RangeStream"][-1]
 
 
-def test_the_timeline_has_all_chunks_as_one_answer(target: Any, other: Client) -> None:
+def test_the_timeline_shows_all_chunks_as_one_response(target: Any, other: Client) -> None:
     revision = fill(other, b"v")
     assert len(list(other.stream(b"k/"))) == 3
     entry = entry_of(target)
@@ -51,7 +51,7 @@ def test_the_timeline_has_all_chunks_as_one_answer(target: Any, other: Client) -
     assert f"→ {KEYS} keys, revision {revision}" in target.timeline
 
 
-def test_a_held_range_has_what_was_written_meanwhile(target: Any, other: Client) -> None:
+def test_a_held_range_sees_writes_made_during_the_hold(target: Any, other: Client) -> None:
     with target.hold("KV/Range") as by_name, target.hold("read", key="k/001") as held:
         chunks = other.stream(b"k/")
         assert held.wait(SECONDS) == "KV/RangeStream"
@@ -74,17 +74,17 @@ def test_a_held_range_can_be_answered_from_an_older_revision(target: Any, other:
     assert [chunk.header.revision for chunk in chunks] == [0, 0, revision]
 
 
-def test_it_stays_held_after_its_client_has_left(target: Any, other: Client) -> None:
+def test_a_range_stays_held_after_its_client_disconnects(target: Any, other: Client) -> None:
     with target.hold("read") as held:
         call = other.stream(b"k/")
         held.wait(SECONDS)
         call.cancel()
-        eventually(lambda: "the client gave up" in target.timeline, "the server knows it")
+        eventually(lambda: "the client gave up" in target.timeline, "the server notices")
         assert not entry_of(target).is_done
     assert entry_of(target).is_done
 
 
-def test_it_can_fail_or_lose_its_answer_after_it_was_carried_out(target: Any, other: Client) -> None:
+def test_a_range_can_fail_or_lose_its_response_after_it_was_served(target: Any, other: Client) -> None:
     fill(other, b"v")
     target.fail("read", "request timed out", applied=True)
     assert refusal(next, other.stream(b"k/")) == "etcdserver: request timed out"
@@ -97,14 +97,14 @@ def test_it_can_fail_or_lose_its_answer_after_it_was_carried_out(target: Any, ot
     call.cancel()
 
 
-def test_an_error_of_etcd_is_recorded(target: Any, other: Client) -> None:
+def test_an_etcd_error_is_recorded(target: Any, other: Client) -> None:
     revision = fill(other, b"old")
     other.call("KV/Compact", rpc_pb2.CompactionRequest(revision=fill(other, b"")), rpc_pb2.CompactionResponse)
     assert COMPACTED in refusal(next, other.stream(b"k/", revision=revision))
     assert f'→ error "mvcc: {COMPACTED}"' in target.timeline
 
 
-def test_of_a_large_range_only_the_size_and_the_revision_are_kept(target: Any, other: Client) -> None:
+def test_only_the_size_and_revision_of_a_large_range_are_kept(target: Any, other: Client) -> None:
     revision = fill(other, bytes(KEPT_BYTES // 25))
     assert len(values(other.stream(b"k/"))) == KEYS
     entry = entry_of(target)
@@ -112,7 +112,7 @@ def test_of_a_large_range_only_the_size_and_the_revision_are_kept(target: Any, o
     assert entry.size < 1000 < KEPT_BYTES < entry.cut_bytes
 
 
-async def test_a_client_that_leaves_early_has_got_the_first_chunks() -> None:
+async def test_the_first_chunks_are_recorded_if_the_client_disconnects_early() -> None:
     async def send_first_chunk(call: Call, requests: Any, responses: Any) -> None:
         await requests.receive()
         await responses.send(rpc_pb2.RangeStreamResponse(range_response={"kvs": [{}]}).SerializeToString())

@@ -74,7 +74,7 @@ def test_prefixes_overlap_if_one_begins_with_the_other(one: bytes, other: bytes)
         ("write", {"skip": 1.5}, "skip must be an integer"),
     ],
 )
-def test_wrong_arguments_are_told_the_right_ones(method: Any, arguments: Any, text: str) -> None:
+def test_errors_for_invalid_arguments_explain_the_fix(method: Any, arguments: Any, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         select(method, **arguments, clients=["worker"])
 
@@ -97,7 +97,7 @@ def test_an_error_hits_one_call_of_one_client(target: Any, worker: Any, other: C
     ]
 
 
-def test_each_fault_counts_the_calls_to_skip_by_itself(target: Any, other: Client) -> None:
+def test_each_fault_has_its_own_skip_count(target: Any, other: Client) -> None:
     target.fail("read", "leader changed", key="k")
     target.fail("read", "no leader", key="k", skip=1)
     assert [refusal(other.get, b"k"), refusal(other.get, b"k")] == [
@@ -106,7 +106,7 @@ def test_each_fault_counts_the_calls_to_skip_by_itself(target: Any, other: Clien
     ]
 
 
-def test_delays_and_dropped_answers_are_aimed_too(target: Any, other: Client) -> None:
+def test_delays_and_dropped_responses_take_filters_too(target: Any, other: Client) -> None:
     target.delay("read", 3600, key="slow")
     target.drop_answer("write", key="silent")
     other.put(b"k", b"1")

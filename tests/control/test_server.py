@@ -1,4 +1,4 @@
-"""What tests can do to a server that can't carry it out at once."""
+"""Test commands that a server can't execute immediately."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def control_of(machine: Machine) -> Control:
     return Control(machine.server, Faults(machine.environment.clock), machine.lease_clock)
 
 
-async def test_leases_expire_on_a_leader_that_has_just_stood_still(autojump_clock: Any) -> None:
+async def test_leases_expire_on_a_leader_that_was_just_paused(autojump_clock: Any) -> None:
     """After a pause, a leader revokes no leases until a majority has confirmed that it still leads."""
     async with running_cluster("a", "b", "c", frozen_time=True) as cluster:
         leader = await cluster.leader()
@@ -37,7 +37,7 @@ async def test_a_follower_refuses_to_advance_and_names_the_leader(autojump_clock
 
 
 @pytest.mark.parametrize("arguments", [("advance", 10.0), ("compact", 1), ("fill_quota",)])
-async def test_without_a_leader_commands_fail_with_the_error_of_etcd(
+async def test_without_a_leader_commands_fail_with_etcds_error(
     autojump_clock: Any, arguments: tuple[Any, ...]
 ) -> None:
     name, *values = arguments

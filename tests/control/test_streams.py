@@ -16,7 +16,7 @@ from tests.support.client import eventually
 from tests.testing.clients import SECONDS, Client
 
 
-def test_only_the_selected_events_wait(target: Any, other: Client) -> None:
+def test_only_the_selected_events_are_held(target: Any, other: Client) -> None:
     with Watches(other, b"config/", b"jobs/") as watches:
         with target.hold_events(prefix="config/") as held:
             for key in (b"config/1", b"config/2", b"jobs/1"):
@@ -39,7 +39,7 @@ def test_the_events_of_a_watch_stay_in_order(target: Any, other: Client) -> None
         assert watches.keys(2) == [b"a/2", b"a/3"]
 
 
-def test_progress_waits_and_never_leads_back(target: Any, other: Client) -> None:
+def test_a_progress_notification_is_held_and_never_goes_backwards(target: Any, other: Client) -> None:
     with Watches(other, b"config/", b"jobs/") as watches:
         with target.hold_events(prefix="config/") as held:
             other.put(b"config/1", b"1")
@@ -53,7 +53,7 @@ def test_progress_waits_and_never_leads_back(target: Any, other: Client) -> None
         assert (progress.watch_id, progress.header.revision) == (-1, newest)
 
 
-def test_each_lagging_event_comes_late_by_itself(target: Any, other: Client) -> None:
+def test_each_event_is_lagged_separately(target: Any, other: Client) -> None:
     with Watches(other, b"slow/", b"a/") as watches:
         target.lag_events(3600, prefix="slow/")
         target.lag_events(0.03, key="a/1")
@@ -92,12 +92,12 @@ def test_a_hold_outlasts_a_lag(target: Any, other: Client) -> None:
 
 
 @pytest.mark.parametrize("seconds", [-1, "1s", None, float("nan")])
-def test_a_lag_is_a_length_of_time(target: Any, seconds: Any) -> None:
+def test_a_lag_must_be_a_duration(target: Any, seconds: Any) -> None:
     with pytest.raises(ValueError, match="a lag must be"):
         target.lag_events(seconds)
 
 
-def test_one_client_of_the_json_gateway_lags(target: Any, other: Client) -> None:
+def test_events_can_be_held_for_one_json_gateway_client(target: Any, other: Client) -> None:
     worker = JsonClient(target.address_for("worker").endpoints[-1])
     with worker.open("watch", {"create_request": {"key": b"a/1"}}) as lines, Watches(other, b"a/") as watches:
         assert json.loads(lines.readline())["result"]["created"]
@@ -110,7 +110,7 @@ def test_one_client_of_the_json_gateway_lags(target: Any, other: Client) -> None
         assert json.loads(lines.readline())["result"]["compact_revision"]
 
 
-async def test_a_watch_over_a_websocket_has_its_name(target: Any) -> None:
+async def test_a_watch_over_a_websocket_has_its_clients_name(target: Any) -> None:
     address = target.address_for("worker")
     async with (
         await trio.open_tcp_stream(address.host, address.port) as stream,
@@ -124,7 +124,7 @@ async def test_a_watch_over_a_websocket_has_its_name(target: Any) -> None:
         nursery.cancel_scope.cancel()
 
 
-def test_few_events_are_kept_and_none_is_lost(target: Any, other: Client) -> None:
+def test_the_event_buffer_is_bounded_and_loses_nothing(target: Any, other: Client) -> None:
     keys = [b"a/%02d" % number for number in range(30)]
     with Watches(other, b"a/") as watches:
         with target.hold_events() as held:
@@ -136,7 +136,7 @@ def test_few_events_are_kept_and_none_is_lost(target: Any, other: Client) -> Non
         assert watches.keys(30) == keys
 
 
-def test_a_watch_can_be_cancelled_while_its_events_wait(target: Any, other: Client) -> None:
+def test_a_watch_can_be_cancelled_while_its_events_are_held(target: Any, other: Client) -> None:
     with Watches(other, b"a/") as watches:
         with target.hold_events() as held:
             other.put(b"a/1", b"1")

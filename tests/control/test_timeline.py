@@ -1,4 +1,4 @@
-"""The record of calls, events, ends of leases and actions, and its views."""
+"""The timeline of calls, events, ended leases and test actions, and its output formats."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def lines(text: str) -> list[str]:
     return [re.sub(r" +", " ", line).split(maxsplit=1)[1] for line in text.splitlines()]
 
 
-def test_the_timeline_tells_what_happened() -> None:
+def test_the_timeline_shows_what_happened() -> None:
     swap = rpc_pb2.TxnRequest(
         compare=[{"key": b"jobs/1", "target": "VALUE", "value": b"secret"}],
         success=[{"request_put": {"key": b"jobs/1", "value": b"top secret", "lease": 10}}],
@@ -126,7 +126,7 @@ def test_breaking_watches_is_one_action_on_each_target(target: Any) -> None:
     assert [entry.text.split()[0] for entry in target.timeline] == ["break", "break", "compact"]
 
 
-def test_the_proxy_finds_out_that_a_lease_has_expired() -> None:
+def test_the_proxy_detects_that_a_lease_expired() -> None:
     with (
         Etcd(heartbeat_interval=10, election_timeout=100) as etcd,
         Proxied(etcd.url) as proxy,
@@ -147,7 +147,7 @@ def test_passwords_and_tokens_never_appear() -> None:
     assert "secret" not in json.dumps(etcd.timeline.json(values=True))
 
 
-def test_large_answers_and_events_are_not_kept(target: Any, other: Client) -> None:
+def test_large_responses_and_events_are_not_kept(target: Any, other: Client) -> None:
     with Watches(other, b"a/") as watches:
         other.put(b"a/1", bytes(1_100_000))
         watches.next()
@@ -187,7 +187,7 @@ SECRET = field(1, field(1, b"v1"), field(2, b"Secret")) + field(
         (b"x" * 201, "x" * 200 + "… (201 bytes)"),
     ],
 )
-def test_values_fit_into_a_line(value: bytes, shown: str) -> None:
+def test_values_fit_on_one_line(value: bytes, shown: str) -> None:
     assert show_value(value) == shown
 
 

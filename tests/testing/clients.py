@@ -1,4 +1,4 @@
-"""A blocking client, as the applications have it that are tested with rusd.testing."""
+"""A blocking client, like those in the applications that are tested with rusd.testing."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Client:
         return call(request, **({"timeout": SECONDS, "wait_for_ready": True} | options))
 
     def begin(self, method: str, request: Any, response: Any, package: str = "etcdserverpb") -> grpc.Future:
-        """Call a unary method, and return without waiting for the answer."""
+        """Call a unary method, and return without waiting for the response."""
         return self._channel.unary_unary(
             f"/{package}.{method}", type(request).SerializeToString, response.FromString
         ).future(request, timeout=SECONDS, wait_for_ready=True)
@@ -41,11 +41,11 @@ class Client:
 
     def get(self, key: bytes, timeout: float = SECONDS, **options: Any) -> bytes | None:
         request = rpc_pb2.RangeRequest(key=key, **options)
-        answer = self.call("KV/Range", request, rpc_pb2.RangeResponse, timeout=timeout)
-        return answer.kvs[0].value if answer.kvs else None
+        reply = self.call("KV/Range", request, rpc_pb2.RangeResponse, timeout=timeout)
+        return reply.kvs[0].value if reply.kvs else None
 
     def stream(self, prefix: bytes, **options: Any) -> Any:
-        """Read the keys with a prefix by ``KV/RangeStream``.  The result yields the chunks."""
+        """Read the keys with a prefix through ``KV/RangeStream``.  The result yields the chunks."""
         call = self._channel.unary_stream(
             "/etcdserverpb.KV/RangeStream",
             rpc_pb2.RangeRequest.SerializeToString,
@@ -55,7 +55,7 @@ class Client:
         return call(request, timeout=SECONDS, wait_for_ready=True)
 
     def watch(self, requests: Any) -> Any:
-        """Open a stream of watches."""
+        """Open a watch stream."""
         return self._open("Watch/Watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse, requests)
 
     def grant(self, seconds: int) -> int:

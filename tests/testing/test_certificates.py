@@ -1,4 +1,4 @@
-"""The files of the certificate authority for tests and examples."""
+"""The files written by the certificate authority that tests and examples use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``rusd.testing.Cluster``: members and links that fail, on real time."""
+"""``rusd.testing.Cluster``: members and links that fail, in real time."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_removed_members_and_learners_do_not_count_for_a_majority() -> None:
             client.call("Cluster/MemberAdd", learner, rpc_pb2.MemberAddResponse)
         cluster.restart(1, wiped=True)
         cluster.kill(0)
-        cluster.heal()  # would wait for a leader in vain, if the learner counted
+        cluster.heal()  # would time out waiting for a leader if the learner counted
 
 
 def test_a_member_with_a_changed_peer_url_counts_for_a_majority() -> None:
@@ -97,7 +97,7 @@ def test_a_member_with_a_changed_peer_url_counts_for_a_majority() -> None:
 
 
 @pytest.mark.full
-def test_a_paused_leader_answers_nobody_until_it_continues(cluster: Cluster) -> None:
+def test_a_paused_leader_does_not_respond_until_it_resumes(cluster: Cluster) -> None:
     leader = cluster.leader
     with Client(cluster[leader].endpoint) as client:
         client.put(b"k", b"1")
@@ -117,11 +117,11 @@ def test_leases_expire_although_their_leader_has_failed(fail: Callable[[Cluster,
         with Client(cluster[leader].endpoint) as client:
             client.put(b"k", b"1", client.grant(3600))
         fail(cluster, leader)
-        cluster.advance(3700)  # a new leader gives leases an election timeout more
+        cluster.advance(3700)  # a new leader extends leases by an election timeout
         assert get(cluster, cluster.leader) is None
 
 
-def test_a_paused_member_refuses_what_it_could_not_do(cluster: Cluster) -> None:
+def test_a_paused_member_rejects_commands_that_it_cannot_run(cluster: Cluster) -> None:
     leader = cluster.leader
     put(cluster, leader, b"1")
     cluster.pause(leader)
@@ -130,7 +130,7 @@ def test_a_paused_member_refuses_what_it_could_not_do(cluster: Cluster) -> None:
         cluster[leader].compact()
 
 
-def test_the_latest_time_without_a_leader_counts(cluster: Cluster) -> None:
+def test_the_latest_lose_leader_duration_wins(cluster: Cluster) -> None:
     cluster.lose_leader(0.05)
     cluster.lose_leader(3600)
     with pytest.raises(grpc.RpcError) as caught:
@@ -141,7 +141,7 @@ def test_the_latest_time_without_a_leader_counts(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seconds", [-1, math.inf, math.nan])
-def test_a_wrong_time_without_a_leader_changes_nothing(cluster: Cluster, seconds: float) -> None:
+def test_an_invalid_lose_leader_duration_changes_nothing(cluster: Cluster, seconds: float) -> None:
     with pytest.raises(ValueError, match="must be a finite number of seconds"):
         cluster.lose_leader(seconds)
     put(cluster, 0, b"1")
@@ -165,7 +165,7 @@ def test_one_cut_link_leaves_a_majority(cluster: Cluster) -> None:
     assert get(cluster, other) == b"1"
 
 
-def test_leadership_moves_where_the_test_says(cluster: Cluster) -> None:
+def test_leadership_moves_to_the_requested_member(cluster: Cluster) -> None:
     leader = cluster.leader
     successor = cluster.move_leader()
     assert successor == cluster.leader != leader
@@ -197,14 +197,14 @@ def test_a_member_that_waits_for_a_majority_can_be_killed(cluster: Cluster) -> N
     put(cluster, 0, b"1")
 
 
-def test_wrong_numbers_are_refused_with_the_right_ones(cluster: Cluster) -> None:
+def test_invalid_member_numbers_are_rejected_with_the_valid_range(cluster: Cluster) -> None:
     with pytest.raises(IndexError, match="there is no member 3; the members are 0 to 2"):
         cluster.kill(3)
     with pytest.raises(ValueError, match="at least one member"):
         Cluster(0)
 
 
-def test_a_call_meets_the_faults_of_its_member_and_of_the_cluster(cluster: Cluster) -> None:
+def test_a_call_gets_both_its_members_faults_and_the_clusters(cluster: Cluster) -> None:
     cluster[0].delay("KV/Put", 0.001)
     cluster.fail("KV/Put", "request timed out", applied=True)
     with pytest.raises(grpc.RpcError, match="request timed out"):
@@ -234,10 +234,10 @@ def test_watches_can_be_compacted_while_a_member_is_cut_off(cluster: Cluster) ->
     cluster.cut((cluster.leader + 1) % 3)
     with Client(cluster[cluster.leader].endpoint) as client:
         request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k"))
-        answers = client.watch(iter([request]))
-        assert next(answers).created
+        responses = client.watch(iter([request]))
+        assert next(responses).created
         assert cluster.break_watches("required revision has been compacted") == 1
-        assert next(answers).canceled
+        assert next(responses).canceled
 
 
 def test_mistakes_with_members_are_explained(cluster: Cluster) -> None:

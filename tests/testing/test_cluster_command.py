@@ -1,4 +1,4 @@
-"""``rusd cluster``: a cluster in one process, steered through HTTP."""
+"""``rusd cluster``: a cluster in one process, controlled over HTTP."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_a_member_dies_and_sleeps_at_a_crash_point(api: Api) -> None:
     assert api(f"/members/{follower}/get", {"key": "point"})[1] == {"result": "2"}
 
 
-def test_a_wrong_member_is_told_the_right_ones(api: Api) -> None:
+def test_the_error_for_an_unknown_member_lists_the_valid_ones(api: Api) -> None:
     assert api("/kill", {"member": 3}) == (400, "there is no member 3; the members are 0 to 2")
     assert api("/kill", {"number": 0}) == (400, "there is no argument 'number'; valid arguments: member")
     assert api("/members/x/calls") == (404, "there is no member x; choose from: 0, 1, 2")
@@ -124,7 +124,7 @@ def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
         ("--control=here", "must be HOST:PORT"),
     ],
 )
-def test_a_wrong_flag_is_told_what_would_be_right(
+def test_the_error_for_an_invalid_flag_explains_the_fix(
     flag: str, advice: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as end:
@@ -140,7 +140,7 @@ def test_a_crash_that_has_not_happened_is_unmet(api: Api) -> None:
     assert api("/unmet")[1] == []
 
 
-def test_a_member_may_be_given_by_its_names_in_python(api: Api) -> None:
+def test_the_member_argument_accepts_its_python_names(api: Api) -> None:
     for path, name in ("/kill", "index"), ("/cut", "one"), ("/cut", "index"):
         assert api(path, {name: 7}) == (400, "there is no member 7; the members are 0 to 2")
     assert "pass only one" in api("/kill", {"index": 0, "member": 0})[1]

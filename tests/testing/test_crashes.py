@@ -46,7 +46,7 @@ def test_a_member_dies_exactly_at_its_point(point: str, power_loss: bool, expect
         assert get(cluster, 0) == expected
 
 
-def test_a_point_can_be_skipped_and_can_come_after_the_answer() -> None:
+def test_a_point_can_be_skipped_and_can_follow_the_response() -> None:
     with Cluster(1) as cluster:
         cluster.crash_at(0, "afterAnswer", skip=1, power_loss=True)
         put(cluster, 0, b"1")
@@ -86,7 +86,7 @@ def test_a_member_that_dies_while_it_receives_a_snapshot_catches_up(point: str) 
     with Cluster(3, snapshot_catchup_entries=2, **FAST) as cluster:
         follower = (cluster.leader + 1) % 3
         cluster.kill(follower)
-        cluster.move_leader()  # The new leader keeps no entries for a member that has never answered.
+        cluster.move_leader()  # The new leader keeps no entries for a member that has never responded.
         with Client(cluster[cluster.leader].endpoint) as client:
             for number in range(10):
                 client.put(b"k", b"%d" % number)
@@ -98,11 +98,11 @@ def test_a_member_that_dies_while_it_receives_a_snapshot_catches_up(point: str) 
 
 
 @pytest.mark.full
-def test_the_others_go_on_while_a_member_sleeps() -> None:
+def test_the_other_members_keep_working_while_one_sleeps() -> None:
     with Cluster(3, **FAST) as cluster:
         sleeper = cluster.leader
         cluster.sleep_at(sleeper, "raftBeforeLeaderSend", 3600)
-        eventually(lambda: cluster.leader != sleeper, "another member leads")
+        eventually(lambda: cluster.leader != sleeper, "another member is the leader")
         put(cluster, cluster.leader, b"1")
         cluster.resume(sleeper)
         cluster.sleep_at(sleeper, "beforeAnswer", 0.01)
@@ -121,7 +121,7 @@ def fall_asleep(cluster: Cluster, seconds: float) -> None:
         pending.cancel()
 
 
-def test_clear_faults_ends_a_sleep_but_no_pause() -> None:
+def test_clear_faults_ends_a_sleep_but_not_a_pause() -> None:
     with Cluster(1) as cluster:
         fall_asleep(cluster, 3600)
         cluster.clear_faults()
@@ -143,7 +143,7 @@ def test_a_pause_outlasts_the_sleep_in_which_it_began() -> None:
         cluster.clear_faults()
 
 
-def test_wrong_arguments_and_a_crash_that_never_happens_are_reported() -> None:
+def test_invalid_arguments_and_a_crash_that_never_happens_are_reported() -> None:
     with Cluster(1) as cluster:
         with pytest.raises(ValueError, match="similar ones are"):
             cluster.crash_at(0, "beforeCommit")

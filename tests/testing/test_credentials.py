@@ -19,8 +19,8 @@ from tests.test_cli import Running
 
 
 def version(url: str, context: ssl.SSLContext) -> str:
-    with urllib.request.urlopen(f"{url}/version", context=context, timeout=60) as answer:
-        return str(json.load(answer)["etcdserver"])
+    with urllib.request.urlopen(f"{url}/version", context=context, timeout=60) as response:
+        return str(json.load(response)["etcdserver"])
 
 
 @pytest.mark.full
@@ -38,7 +38,7 @@ def test_etcdctl_needs_nothing_but_the_variables(kind: Any) -> None:
     assert not os.path.exists(etcd.ca_file)
 
 
-def test_the_certificate_of_a_client_is_needed_only_if_the_server_demands_it() -> None:
+def test_a_client_certificate_is_needed_only_if_the_server_requires_it() -> None:
     with Etcd(tls=True) as etcd:
         context = ssl.create_default_context(cafile=etcd.ca_file)
         context.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -67,7 +67,7 @@ def test_the_proxy_logs_in_for_its_commands_again_after_a_restart(tmp_path: Path
             proxy.kill()
 
 
-def test_a_plain_server_has_none_and_other_values_are_refused() -> None:
+def test_a_plain_server_has_no_credentials_and_auth_must_be_a_bool() -> None:
     etcd = Etcd()
     assert (etcd.ca_file, etcd.cert_file, etcd.key_file, etcd.user, etcd.password) == (None,) * 5
     with pytest.raises(TypeError, match="auth must be True or False, not 'alice'"):

@@ -1,4 +1,4 @@
-"""The outage "down", in which the server is dead."""
+"""The "down" outage, during which the server is not running."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_keys_addresses_and_faults_stay_and_leases_get_their_full_ttl(etcd):
     etcd.clear_faults()
 
 
-def test_what_needs_the_server_says_that_it_is_down(etcd):
+def test_methods_that_need_the_server_report_that_it_is_down(etcd):
     with etcd.outage("down"):
         needing = etcd.items, etcd.leases, etcd.compact, etcd.fill_quota, etcd.restart, etcd.lose_leader
         for method in (*needing, etcd.expire_logins):
@@ -100,14 +100,14 @@ def test_the_port_is_kept_and_freed_with_the_server():
     assert not accepts(etcd)
 
 
-def test_it_is_for_all_clients(etcd):
+def test_the_outage_cannot_be_limited_to_one_client(etcd):
     address = etcd.address_for("a")
     with pytest.raises(ValueError, match='takes no client argument; to cut off one client, use "refused"'):
         etcd.outage("down", client="a")
     assert accepts(address)
 
 
-def test_the_proxy_refuses_it():
+def test_the_proxy_rejects_the_outage():
     with started("proxy") as proxy:
         with pytest.raises(ValueError, match="the proxy did not start etcd"):
             proxy.outage("down")
@@ -115,7 +115,7 @@ def test_the_proxy_refuses_it():
 
 
 @pytest.mark.full
-def test_an_outage_starts_only_the_members_that_it_has_killed():
+def test_an_outage_restarts_only_the_members_that_it_killed():
     with Cluster(5, **FAST) as cluster:
         cluster.kill(0)
         single = cluster[1].outage("down")
@@ -132,7 +132,7 @@ def test_an_outage_starts_only_the_members_that_it_has_killed():
 
 
 @pytest.mark.full
-def test_a_real_etcd_is_killed_and_its_leases_can_be_ended():
+def test_a_real_etcd_is_killed_and_its_leases_can_be_expired():
     with RealEtcd(str(etcd_binary()), **FAST) as etcd:
         with Client(etcd.address_for("a").endpoint) as client:
             client.put(b"k", b"v", client.grant(600))

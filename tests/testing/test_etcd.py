@@ -55,7 +55,7 @@ def test_it_works_under_asyncio() -> None:
     asyncio.run(main())
 
 
-def test_settings_are_those_of_the_server() -> None:
+def test_settings_are_passed_to_the_server() -> None:
     with Etcd(quota_backend_bytes=1000) as etcd, Client(etcd.endpoint) as client:
         with pytest.raises(grpc.RpcError, match="database space exceeded"):
             client.put(b"k", bytes(2000))
@@ -74,7 +74,7 @@ def test_an_unknown_setting_is_refused_at_once_and_changes_nothing() -> None:
         assert etcd.get("k") == b"v"
 
 
-def test_a_server_that_cannot_start_says_why_and_leaves_nothing() -> None:
+def test_a_server_that_cannot_start_says_why_and_leaves_nothing_behind() -> None:
     before = threading.active_count()
     with socket.create_server(("127.0.0.1", 0)) as other:
         url = f"http://127.0.0.1:{other.getsockname()[1]}"

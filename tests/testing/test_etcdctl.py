@@ -39,7 +39,7 @@ def test_a_flag_replaces_its_variable(line, seen, are_exported, tmp_path, monkey
     assert subprocess.check_output(command, env=OURS if are_exported else {}, text=True) == f"{seen} {line}\n"
 
 
-def test_an_actor_of_the_explorer_has_a_wrapper_until_it_is_stopped(tmp_path, monkeypatch) -> None:
+def test_an_explorer_actor_has_a_wrapper_until_it_is_stopped(tmp_path, monkeypatch) -> None:
     (tmp_path / "etcdctl").write_text('#!/bin/sh\necho "${ETCDCTL_ENDPOINTS--}"')
     (tmp_path / "etcdctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
@@ -67,7 +67,7 @@ def test_without_an_etcdctl_there_is_no_wrapper(tmp_path, monkeypatch) -> None:
         ({"CACERT": __file__, "CERT": __file__, "KEY": __file__, "API": "3", "WRITE_OUT": "json"}, True),
     ],
 )
-def test_a_leftover_goes_only_if_it_can_not_work(values, stay) -> None:
+def test_an_inherited_variable_is_removed_only_if_it_cannot_work(values, stay) -> None:
     caller = {f"ETCDCTL_{name}": value for name, value in values.items()}
     ours = {"ETCDCTL_ENDPOINTS": "a", "ETCDCTL_USER": "root:new"}
     assert without_leftovers(caller, ours) == (caller if stay else {})

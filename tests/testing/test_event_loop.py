@@ -1,4 +1,4 @@
-"""Trio in a thread of its own."""
+"""Running Trio in its own thread."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class CountingLoop(EventLoop):
-    """Counts the functions that were to be called in the event loop, and calls them at once."""
+    """Counts the functions submitted to the event loop, and calls them immediately."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -24,7 +24,7 @@ class CountingLoop(EventLoop):
 
 
 def test_faults_and_calls_change_only_in_the_event_loop() -> None:
-    """The server uses both lists there, and a change in between would make calls fail."""
+    """The server uses both lists there, and a concurrent change would make calls fail."""
     loop = CountingLoop()
     faulty = Faulty(loop)
     faulty.clear_faults()

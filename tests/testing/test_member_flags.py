@@ -1,4 +1,4 @@
-"""Each flag of a plain server takes effect in ``rusd cluster`` and ``rusd run``, or is given a reason."""
+"""Each server flag either takes effect in ``rusd cluster`` and ``rusd run``, or the user is told why not."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ VALUES = ("7", "7s", "true", ANY_PORT, "LeaseCheckpoint=true", "existing", "on")
 REFUSED = (
     r"(data|wal)-dir|.*-peer-urls|initial-cluster(-state)?|discovery(-srv|-endpoints|-token)?|proxy|version"
 )
-ONLY_ALONE = r"name|.*-urls"
+SINGLE_MEMBER_ONLY = r"name|.*-urls"
 
 
 def example(name: str) -> str:
@@ -42,10 +42,10 @@ def cluster_with(*flags: str, members: int = 1):
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_each_flag_becomes_a_setting_or_gets_a_reason(size: int) -> None:
+def test_each_flag_becomes_a_setting_or_gets_an_explanation(size: int) -> None:
     for name in KINDS.keys() - {"config-file"}:
         words, present = [f"--{name}={example(name)}"], RENAMED.get(name, name)
-        if re.fullmatch(REFUSED, name) or (size > 1 and re.fullmatch(ONLY_ALONE, name)):
+        if re.fullmatch(REFUSED, name) or (size > 1 and re.fullmatch(SINGLE_MEMBER_ONLY, name)):
             with pytest.raises(ValueError, match=f"{name}.*: .+"):
                 read_settings(words, size, tls=False)
             continue
@@ -67,7 +67,7 @@ def test_the_flags_that_only_a_process_reads_are_known() -> None:
     assert {name for name in read if not re.fullmatch(known, name)} == for_greeting
 
 
-def test_the_flags_of_a_process_take_effect(tmp_path: Path) -> None:
+def test_process_level_flags_take_effect(tmp_path: Path) -> None:
     log, ready = tmp_path / "log", tmp_path / "ready"
     flags = (f"--log-outputs={log}", f"--ready-file={ready}", "--control-token=mine", "--frozen-time")
     with cluster_with(*flags, "--control=127.0.0.1:0", members=3) as cluster:
@@ -92,6 +92,6 @@ def test_a_single_member_takes_its_name_and_its_addresses_from_a_file(tmp_path: 
 
 
 @pytest.mark.parametrize("flag", ["--log-outputs", "--ready-file"])
-def test_a_file_that_can_not_be_written_is_a_warning(flag: str, tmp_path: Path) -> None:
+def test_an_unwritable_file_causes_a_warning(flag: str, tmp_path: Path) -> None:
     with cluster_with(f"{flag}={tmp_path}/missing/file") as cluster:
         assert re.fullmatch(f"{flag} has no effect: .*No such file.*", *cluster.warnings)

@@ -15,8 +15,8 @@ FAST = {"heartbeat_interval": 50, "election_timeout": 500}
 
 def listed(endpoint):
     with Client(endpoint) as client:
-        answer = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest(), rpc_pb2.MemberListResponse)
-    return {member.name: member.clientURLs[0] for member in answer.members if not member.isLearner}
+        response = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest(), rpc_pb2.MemberListResponse)
+    return {member.name: member.clientURLs[0] for member in response.members if not member.isLearner}
 
 
 def test_a_cluster_of_one_grows_and_its_first_member_leaves():
@@ -77,7 +77,7 @@ def test_a_removal_must_leave_a_majority():
 
 
 @pytest.mark.full
-def test_members_change_beside_a_dead_one_with_tls_and_logins():
+def test_membership_changes_with_a_dead_member_tls_and_auth():
     with Cluster(3, tls=True, auth=True, **FAST) as cluster, ThreadPoolExecutor() as pool:
         dead = (cluster.leader + 1) % 3
         cluster.kill(dead)
@@ -93,7 +93,7 @@ def test_members_change_beside_a_dead_one_with_tls_and_logins():
         assert all(url.startswith("https://") for url in cluster.urls)
 
 
-def test_a_cut_member_is_cut_from_a_new_one_too_and_a_removed_one_keeps_its_unmet_faults():
+def test_a_partition_covers_new_members_and_a_removed_member_keeps_its_unmet_faults():
     with Cluster(4, **FAST) as cluster:
         cut = (cluster.leader + 1) % 4
         cluster.cut(cut)
@@ -107,7 +107,7 @@ def test_a_cut_member_is_cut_from_a_new_one_too_and_a_removed_one_keeps_its_unme
         cluster.clear_faults()
 
 
-def test_a_member_that_a_client_has_removed_can_leave_too():
+def test_remove_member_accepts_a_member_that_a_client_already_removed():
     with Cluster(3, strict_reconfig_check=False, **FAST) as cluster:
         leader = cluster.leader
         request = rpc_pb2.MemberRemoveRequest(ID=cluster[(leader + 1) % 3].member_id)

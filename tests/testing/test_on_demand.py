@@ -39,9 +39,9 @@ class Process:
         self.api = api_of(self.ready)
 
     def start(self, *flags, **arguments):
-        status, answer = self.api("/start", {"flags": flags, **arguments})
-        assert status == 200, answer
-        return answer["result"]
+        status, response = self.api("/start", {"flags": flags, **arguments})
+        assert status == 200, response
+        return response["result"]
 
     @contextmanager
     def server(self, *flags, **arguments):
@@ -120,11 +120,11 @@ def test_a_request_needs_the_token(rusd, path):
         ("/put", {}, "choose from: POST /start, POST /stop"),
     ],
 )
-def test_a_wrong_request_is_told_what_is_right(rusd, path, body, text):
+def test_the_error_for_an_invalid_request_explains_the_fix(rusd, path, body, text):
     assert text in rusd.api(path, body)[1]
 
 
-def test_a_wrong_flag_of_the_process_is_refused_at_once(capsys):
+def test_an_invalid_process_flag_is_rejected_immediately(capsys):
     with pytest.raises(SystemExit, match="2"):
         main(["--on-demand", "--data-dir=here"])
     assert "--data-dir can't be used" in capsys.readouterr().err
@@ -133,10 +133,10 @@ def test_a_wrong_flag_of_the_process_is_refused_at_once(capsys):
 @pytest.mark.full
 def test_the_number_of_servers_has_a_limit(rusd):
     with ThreadPoolExecutor(8) as pool:
-        answers = list(pool.map(lambda _: rusd.api("/start", {}), range(MAX_SERVERS + 3)))
-        ids = [answer["result"]["id"] for status, answer in answers if status == 200]
+        responses = list(pool.map(lambda _: rusd.api("/start", {}), range(MAX_SERVERS + 3)))
+        ids = [response["result"]["id"] for status, response in responses if status == 200]
         assert set(pool.map(lambda each: rusd.api("/stop", {"server": each})[0], ids)) == {200}
-    refusals = [answer for status, answer in answers if status != 200]
+    refusals = [response for status, response in responses if status != 200]
     assert len(refusals) == 3
     assert f"its limit of {MAX_SERVERS} servers; send /stop" in refusals[0]
     with rusd.server():
@@ -145,7 +145,7 @@ def test_the_number_of_servers_has_a_limit(rusd):
 
 @pytest.mark.full
 @pytest.mark.parametrize("ending", ["pipe", "signal"])
-def test_the_process_ends_and_leaves_no_file(tmp_path, ending):
+def test_the_process_exits_and_leaves_no_files(tmp_path, ending):
     stdin = subprocess.PIPE if ending == "pipe" else subprocess.DEVNULL
     with launched("--tls", "--max-txn-ops=1", stdin=stdin, TMPDIR=str(tmp_path)) as rusd:
         ready = rusd.start("--members=2")
@@ -177,14 +177,14 @@ def test_the_process_serves_with_an_unusual_pipe_as_input(kind):
 
 
 @pytest.mark.full
-def test_the_process_ends_if_its_parent_has_ended_before_its_start(tmp_path):
+def test_the_process_exits_if_its_parent_exited_before_it_started(tmp_path):
     script = 'exec 3<&0; (cat; exec "$@") <&3 &'  # rusd starts when the input is closed
     command = ["sh", "-c", script, "sh", *MODULE, "cluster", "--on-demand", f"--ready-file={tmp_path}/ready"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, **pipes, env=environment(), start_new_session=True) as shell:
         try:
             shell.wait(DEADLINE)
-            shell.communicate(timeout=DEADLINE)  # which returns when rusd has ended
+            shell.communicate(timeout=DEADLINE)  # returns when rusd exits
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
@@ -219,11 +219,11 @@ def test_a_start_returns_the_warnings_about_its_own_flags(rusd, tmp_path):
         assert configured["warnings"] == []
 
 
-def test_an_own_certificate_with_tls_gets_a_warning():
+def test_a_custom_certificate_with_tls_gets_a_warning():
     assert "--cert-file replaces" in read_settings(["--cert-file=c", "--key-file=k"], 1, tls=True)[1][0]
 
 
-# -- nothing is left for the next server
+# -- nothing leaks into the next server
 
 COMMANDS = {
     "/fail": {"method": "*", "error": "no leader", "times": None},
@@ -264,20 +264,20 @@ LAST_COMMANDS = {
     "/add-member": {},
 }
 """After one of these, the next command could wait for a leader."""
-LOOKING = "wait release end-outage calls-matching wait-for-call take-hints get items leases leader "
-LOOKING += "wait-for-crash crash-points"
+READ_ONLY = "wait release end-outage calls-matching wait-for-call take-hints get items leases leader "
+READ_ONLY += "wait-for-crash crash-points"
 
 
 def test_all_commands_that_change_something_are_tried(rusd):
     with rusd.server() as ready:
         known = re.findall(r"POST (\S+),", api_of(ready)("/nothing", {})[1])
-    assert set(known) == {*COMMANDS, *LAST_COMMANDS, *(f"/{name}" for name in LOOKING.split())}
+    assert set(known) == {*COMMANDS, *LAST_COMMANDS, *(f"/{name}" for name in READ_ONLY.split())}
 
 
-def spoil(rusd, seed):
+def run_random_test(rusd, seed):
     """Run a test with random flags and commands, whose clients are still connected when its server stops."""
-    dice = random.Random(seed)
-    flags = dice.sample(["--frozen-time", "--auth", "--tls", "--max-txn-ops=1", "--name=other"], 2)
+    rng = random.Random(seed)
+    flags = rng.sample(["--frozen-time", "--auth", "--tls", "--max-txn-ops=1", "--name=other"], 2)
     ready = rusd.start(*flags)
     with client_of(ready) as client, ExitStack() as streams:
         if not {"--tls", "--auth"} & set(flags):
@@ -285,8 +285,8 @@ def spoil(rusd, seed):
             streams.enter_context(Renewals(client)).renew(lease)
             streams.enter_context(Watches(client, b"k/"))
             client.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="left"), rpc_pb2.AuthRoleAddResponse)
-        for path, body in [*dice.sample([*COMMANDS.items()], 8), dice.choice([*LAST_COMMANDS.items()])]:
-            assert api_of(ready)(path, body(dice.choice) if callable(body) else body)[0] in (200, 400)
+        for path, body in [*rng.sample([*COMMANDS.items()], 8), rng.choice([*LAST_COMMANDS.items()])]:
+            assert api_of(ready)(path, body(rng.choice) if callable(body) else body)[0] in (200, 400)
             if "--tls" not in flags:
                 streams.callback(
                     client.begin("KV/Range", rpc_pb2.RangeRequest(key=b"k"), rpc_pb2.RangeResponse).cancel
@@ -295,7 +295,7 @@ def spoil(rusd, seed):
 
 
 def observe(rusd):
-    """Return all that a test can see of a new server, without ports, tokens and times."""
+    """Return everything that a test can observe about a new server, except ports, tokens and times."""
     with rusd.server() as ready, client_of(ready) as client:
         api = api_of(ready)
         seen = [sorted(ready), ready["members"][0]["name"], len(ready["members"])]
@@ -312,10 +312,10 @@ def observe(rusd):
             name = {"RoleList": "AuthRoleList", "UserList": "AuthUserList"}.get(
                 short := method.split("/")[1], short
             )
-            answer = client.call(
+            response = client.call(
                 method, getattr(rpc_pb2, f"{name}Request")(), getattr(rpc_pb2, f"{name}Response")
             )
-            seen.append(re.sub(r"dbSize.*\n", "", str(answer)))
+            seen.append(re.sub(r"dbSize.*\n", "", str(response)))
         with Watches(client) as watches:
             watches.create(b"k/", start=1)
             client.put(b"k/1", b"v", client.grant(60))
@@ -329,11 +329,11 @@ def observe(rusd):
 
 @pytest.mark.full
 @pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 500), marks=pytest.mark.long)], ids=str)
-def test_the_next_server_cannot_be_told_from_the_first(seeds):
+def test_a_later_server_is_indistinguishable_from_the_first(seeds):
     with launched() as rusd:
         first = observe(rusd)
         for seed in seeds:
-            spoil(rusd, seed)
+            run_random_test(rusd, seed)
             assert observe(rusd) == first, f"seed {seed}"
 
 
@@ -349,7 +349,7 @@ def test_the_process_does_not_grow():
     with launched() as rusd:
         process = psutil.Process(rusd.process.pid)
         for seed in range(2000):
-            spoil(rusd, seed)
+            run_random_test(rusd, seed)
             if seed == 199:
                 early = usage()
         late = usage()

@@ -12,7 +12,7 @@ import pytest
 from rusd.testing import Etcd
 from tests.support.installed_pytest import run_pytest
 
-# It does what the real libraries do to the server: Trio is unusable, and so are imports during a test.
+# This affects the server as the real libraries do: Trio is unusable, and so are imports during a test.
 PATCHED = """
 import sys, types, pytest
 
@@ -42,7 +42,7 @@ def test_fake_files(fs, etcd): assert fs.is_patching
 
 
 @pytest.mark.full
-def test_the_fixtures_name_green_threads_and_start_without_fake_files(tmp_path: Path) -> None:
+def test_the_fixtures_report_green_threads_and_bypass_fake_files(tmp_path: Path) -> None:
     (project := tmp_path / "project").mkdir()
     (project / "test_it.py").write_text(PATCHED)
     output = run_pytest(project, "-rN").output
@@ -66,7 +66,7 @@ def test_a_server_refuses_green_threads(
         pass
 
 
-def test_a_patched_socket_is_no_obstacle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_patched_socket_module_is_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "gevent.monkey", SimpleNamespace(is_module_patched="socket".__eq__))
     with Etcd() as etcd:
         assert etcd.get("a") is None

@@ -1,4 +1,4 @@
-"""The ports from which servers get a free one."""
+"""The port ranges from which servers pick a free port."""
 
 import itertools
 
@@ -11,7 +11,7 @@ def share(worker, workers):
     return share_of_ports({"PYTEST_XDIST_WORKER": worker, "PYTEST_XDIST_WORKER_COUNT": workers})
 
 
-def test_the_workers_of_pytest_never_choose_the_same_port():
+def test_pytest_workers_never_choose_the_same_port():
     shares = [share(f"gw{number}", "4") for number in range(4)]
     assert list(itertools.chain(*shares)) == list(range(*PORTS))
 

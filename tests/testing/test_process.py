@@ -58,7 +58,7 @@ def test_an_old_etcd_gets_only_flags_that_it_knows(old_etcd: Path) -> None:
     assert "--experimental-compaction-batch-limit=7" in old_etcd.with_suffix(".flags").read_text().split()
 
 
-def test_a_setting_that_an_old_etcd_lacks_is_named_without_the_help(old_etcd: Path) -> None:
+def test_a_setting_unknown_to_an_old_etcd_is_reported_without_its_help_text(old_etcd: Path) -> None:
     etcd = EtcdProcess(str(old_etcd), log_format="json")
     with (
         pytest.raises(rusd.StartError, match=r"status 2:\nflag provided but not defined: -log-format$"),
@@ -97,7 +97,7 @@ def test_a_server_that_is_not_ready_in_time_is_killed(tmp_path: Path) -> None:
     assert not server.running
 
 
-def test_a_server_outlives_the_thread_that_launched_it_and_ends_although_paused(tmp_path: Path) -> None:
+def test_a_server_outlives_the_thread_that_launched_it_and_terminates_while_paused(tmp_path: Path) -> None:
     server = shell(tmp_path, "exec sleep 1000")
     with ThreadPoolExecutor(1) as thread:
         thread.submit(server.launch).result()
@@ -107,8 +107,8 @@ def test_a_server_outlives_the_thread_that_launched_it_and_ends_although_paused(
 
 
 @pytest.mark.parametrize("number", [signal.SIGCONT, signal.SIGSTOP])
-def test_a_server_and_its_children_end_when_their_parent_is_killed(tmp_path: Path, number: int) -> None:
-    os.mkfifo(tmp_path / "server.log")  # Its reader sees an end when all writers have ended.
+def test_a_server_and_its_children_exit_when_their_parent_is_killed(tmp_path: Path, number: int) -> None:
+    os.mkfifo(tmp_path / "server.log")  # Its reader sees EOF when all writers have exited.
     code = f"""
 import os, pathlib, sys
 from rusd.testing.process import Program, ServerProcess
@@ -129,7 +129,7 @@ os.kill(os.getpid(), 9)
     assert parent.returncode == -signal.SIGKILL
 
 
-def test_no_port_is_given_twice_before_its_server_starts() -> None:
+def test_no_port_is_handed_out_twice_before_its_server_starts() -> None:
     assert len({free_port() for _ in range(1000)}) == 1000
 
 

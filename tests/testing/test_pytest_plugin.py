@@ -196,7 +196,7 @@ def test_the_server_is_empty(etcd, number):
 
 
 @pytest.mark.full
-def test_an_error_that_no_call_met_fails_its_test_alone(project: Path) -> None:
+def test_an_untriggered_error_fails_only_its_own_test(project: Path) -> None:
     test = """
 import pytest
 
@@ -226,7 +226,7 @@ def test_failed_before(etcd):
 
 
 @pytest.mark.full
-def test_a_wrong_call_is_shown_without_the_code_of_rusd(project: Path) -> None:
+def test_the_traceback_of_an_invalid_call_hides_rusds_code(project: Path) -> None:
     test = """
 import pytest
 
@@ -302,7 +302,7 @@ def test_leader(etcd):
         assert f"{what} needs rusd, and --etcd-binary runs a real etcd" in result.output
 
 
-def test_the_plugin_works_with_the_pluggy_of_older_versions_of_pytest(
+def test_the_plugin_works_with_the_pluggy_of_older_pytest_versions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """pytest 7 allows pluggy 1.0, whose decorator refuses newer arguments."""
@@ -336,7 +336,7 @@ def test_the_plugin_imports_nothing_before_it_is_used() -> None:
 
 
 @pytest.mark.full
-def test_options_take_the_settings_of_the_marker(project: Path) -> None:
+def test_options_accept_the_same_settings_as_the_marker(project: Path) -> None:
     options = "auth = true\n  bcrypt-cost=4\n  max_txn_ops = 7\n  members = 1\n  auth_token_ttl ="
     (project / "pytest.ini").write_text(f"[pytest]\netcd_options =\n  {options}")
     test = """
@@ -356,7 +356,7 @@ def test_it(etcd, etcd_cluster):
     [
         (None, "bin/etcd", "{root}/bin/etcd"),
         (None, "./missing", "{root}/./missing"),
-        (None, "../bin/etcd", "../bin/etcd"),  # which exists only as seen from the current folder
+        (None, "../bin/etcd", "../bin/etcd"),  # exists only relative to the current folder
         (None, "~/etcd", "/home/user/etcd"),
         (None, "/opt/etcd", "/opt/etcd"),
         (None, "etcd", "etcd"),
@@ -365,7 +365,7 @@ def test_it(etcd, etcd_cluster):
         ("~/etcd", "other", "/home/user/etcd"),
     ],
 )
-def test_the_path_of_etcd_starts_where_it_is_written(
+def test_the_etcd_path_is_relative_to_where_it_is_configured(
     project: Path, monkeypatch: pytest.MonkeyPatch, option: str | None, setting: str, found: str
 ) -> None:
     (project / "bin").mkdir()
@@ -380,8 +380,8 @@ def test_the_path_of_etcd_starts_where_it_is_written(
 
 @pytest.mark.full
 def test_the_summary_names_excluded_prefixes_that_look_like_a_mistake(project: Path) -> None:
-    doubtful = ["a/ b/", "a/,b/", "a/;b/", '"a/"', "'a/'", "a/ # ours", "a/#ours", "[a/]"]
-    lines = "\n  ".join([*doubtful, "own/", "user#", "/it's:ok/"])
+    suspicious = ["a/ b/", "a/,b/", "a/;b/", '"a/"', "'a/'", "a/ # ours", "a/#ours", "[a/]"]
+    lines = "\n  ".join([*suspicious, "own/", "user#", "/it's:ok/"])
     (project / "pytest.ini").write_text(f"[pytest]\netcd_restore = true\netcd_restore_exclude = {lines}")
     test = """
 def test_write(etcd_session):
@@ -393,7 +393,7 @@ def test_read(etcd_session):
 """
     result = run(project, test, "-W", "error")
     assert result.status == pytest.ExitCode.OK, result.output
-    assert re.findall("etcd_restore_exclude: (.*) counts as", result.output) == list(map(repr, doubtful))
+    assert re.findall("etcd_restore_exclude: (.*) counts as", result.output) == list(map(repr, suspicious))
 
 
 @pytest.mark.full

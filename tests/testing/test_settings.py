@@ -1,4 +1,4 @@
-"""Settings that a test gives as text, and values that the command line would refuse."""
+"""Settings that a test passes as strings, and values that the command line would reject."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def has_gateway(etcd: Member) -> bool:
         return False
 
 
-def test_the_text_of_each_flag_gives_its_value() -> None:
+def test_each_setting_can_be_parsed_from_a_string() -> None:
     for flag in FLAGS.values():
         config = local_config(**{flag.attribute: flag.kind.show(flag.default)})
         assert getattr(config, flag.attribute) == flag.default, flag.name
@@ -65,7 +65,7 @@ def test_frozen_time_can_be_text(text: str, is_frozen: bool) -> None:
         assert (etcd.lease_clock.monotonic() == before) == is_frozen
 
 
-def test_an_unreadable_size_is_refused_by_the_constructor() -> None:
+def test_an_unparsable_size_is_rejected_by_the_constructor() -> None:
     with pytest.raises(TypeError, match="size must be a whole number, such as 3, not 'five'"):
         Cluster("five")
 
@@ -80,7 +80,7 @@ def test_an_unreadable_size_is_refused_by_the_constructor() -> None:
         ("listen_metrics_urls", "127.0.0.1", "use URLs such as"),
     ],
 )
-def test_unreadable_text_fails_the_start_and_says_what_is_right(name: str, value: Any, advice: str) -> None:
+def test_unparsable_text_fails_startup_and_explains_the_fix(name: str, value: Any, advice: str) -> None:
     with pytest.raises(rusd.StartError, match=f"^{name}=.* is invalid: .*{advice}"), Etcd(**{name: value}):
         pass
 
@@ -112,7 +112,7 @@ def test_a_value_that_only_the_command_line_refuses_is_kept_with_a_warning(
 
 
 @pytest.mark.parametrize("text", ["", "maybe"])
-def test_text_that_earlier_releases_start_with_gets_a_value_and_a_warning(text: str) -> None:
+def test_text_that_earlier_releases_accepted_gets_a_value_and_a_warning(text: str) -> None:
     numbers = ["auth_token_ttl", "bcrypt_cost", "max_concurrent_streams", "max_learners", "max_watch_bytes"]
     expected = {name: getattr(rusd.Config(), name) for name in [*numbers, "self_signed_cert_validity"]}
     expected["enable_grpc_gateway"] = bool(text)
@@ -133,7 +133,7 @@ def test_each_unknown_gate_is_named_after_configure() -> None:
         assert "no feature gate Other" in etcd.log
 
 
-def test_a_word_for_false_asks_for_no_client_certificate() -> None:
+def test_a_word_meaning_false_disables_client_certificates() -> None:
     with Etcd(tls=True, client_cert_auth="no") as etcd:
         assert not etcd.components.inputs.config.trusted_ca_file
 
@@ -172,6 +172,6 @@ def test_an_option_is_written_like_a_flag_or_like_the_marker(option: str, name: 
         ("pre-vote=false,auth=true", "use true or false"),
     ],
 )
-def test_a_wrong_option_is_refused(option: str, message: str) -> None:
+def test_an_invalid_option_is_rejected(option: str, message: str) -> None:
     with pytest.raises(ValueError, match=message):
         read_option(option)

@@ -1,4 +1,4 @@
-"""Threads of servers in tests."""
+"""The threads that test servers use."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from rusd.testing.threads import EndingThreads
 
 
-async def test_the_thread_of_a_call_has_ended_when_the_call_returns() -> None:
+async def test_a_calls_thread_has_exited_when_the_call_returns() -> None:
     before = threading.enumerate()
     thread = await EndingThreads().run(threading.current_thread)
     assert thread not in before

@@ -53,6 +53,6 @@ def test_the_classes_for_tests_cannot_be_imported() -> None:
 
 
 @pytest.mark.parametrize("module", ["rusd.cli", "rusd.rusdutl.command"])
-def test_the_commands_end_with_the_sentence(module: str) -> None:
+def test_the_commands_exit_with_the_message(module: str) -> None:
     done = python(f"from {module} import main; main()")
     assert (done.returncode, done.stderr) == (1, f"{SENTENCE}\n")

@@ -1,4 +1,4 @@
-"""Keys for the test itself, checkpoints and restarts: the same on a server, a cluster and a real etcd."""
+"""Direct key access, checkpoints and restarts, which work the same on a server, a cluster and a real etcd."""
 
 from __future__ import annotations
 
@@ -51,15 +51,15 @@ def client(etcd: Any) -> Iterator[Client]:
 
 
 def leases(client: Client) -> set[int]:
-    answer = client.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest(), rpc_pb2.LeaseLeasesResponse)
-    return {lease.ID for lease in answer.leases}
+    response = client.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest(), rpc_pb2.LeaseLeasesResponse)
+    return {lease.ID for lease in response.leases}
 
 
 def revoke(client: Client, lease: int) -> None:
     client.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease), rpc_pb2.LeaseRevokeResponse)
 
 
-def test_the_test_reads_and_writes_past_faults_and_calls(etcd: Any) -> None:
+def test_the_tests_reads_and_writes_bypass_faults_and_the_call_log(etcd: Any) -> None:
     etcd.fail("*", "no leader", times=None)
     revision = etcd.put("jobs/2", "ü")
     assert etcd.put(b"jobs/1", b"") == revision + 1
@@ -81,13 +81,13 @@ def test_a_restore_is_one_new_revision_that_watchers_see(etcd: Any, client: Clie
         revision = etcd.put(key, "new")
     etcd.compact()
     everything = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=revision + 1)
-    answers = client.watch(iter([rpc_pb2.WatchRequest(create_request=everything)]))
-    assert next(answers).created
+    responses = client.watch(iter([rpc_pb2.WatchRequest(create_request=everything)]))
+    assert next(responses).created
 
     assert etcd.restore(saved) == 152
 
     assert etcd.items() == {b"changed": b"old", b"deleted": b"old", b"own/1": b"new", b"same": b"old"}
-    assert [event.kv.mod_revision for event in next(answers).events] == [revision + 1] * 152
+    assert [event.kv.mod_revision for event in next(responses).events] == [revision + 1] * 152
     assert etcd.restore(saved) == 0
 
 
@@ -106,15 +106,15 @@ def test_a_restore_ends_delays_and_undoes_their_writes(etcd: Any, client: Client
     saved = etcd.checkpoint()
     etcd.delay("write", 3600)
     put = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"late"), rpc_pb2.PutResponse)
-    eventually(lambda: etcd.calls, "the write has come")
+    eventually(lambda: etcd.calls, "the write has arrived")
     etcd.clear_faults()
-    assert etcd.get("late") is None  # it is still on its way, so that a test can overtake it
+    assert etcd.get("late") is None  # it is still in flight, so that a test can overtake it
     assert etcd.restore(saved) == 1
     put.result()
     assert etcd.items() == {}
 
 
-def test_a_restore_ends_the_delays_of_released_calls_in_turn(etcd: Any, client: Client) -> None:
+def test_a_restore_ends_the_delays_of_released_calls_in_order(etcd: Any, client: Client) -> None:
     saved = etcd.checkpoint()
     etcd.delay("write", 3600)
     held = etcd.hold("write", times=None)
@@ -145,7 +145,7 @@ def test_a_restore_brings_leases_back_and_revokes_new_ones(etcd: Any, client: Cl
     assert list(etcd.items()) == [b"own/1"]
 
 
-def test_the_preset_leaves_the_keys_and_leases_of_kubernetes_alone(etcd: Any, client: Client) -> None:
+def test_the_preset_leaves_kubernetes_own_keys_and_leases_alone(etcd: Any, client: Client) -> None:
     saved = etcd.checkpoint()
     own = [b"/registry/leases/kube-system/apiserver-a", b"/registry/masterleases/1", b"compact_rev_key"]
     for key in own:
@@ -200,7 +200,7 @@ def test_access_control_and_keys_survive_a_restart(kind: str) -> None:
         assert etcd.restore(saved) == 1
 
 
-def test_a_lease_gets_its_full_time_also_through_a_follower() -> None:
+def test_a_restore_through_a_follower_also_resets_lease_ttls() -> None:
     with make("cluster", frozen_time=True) as cluster, Client(cluster[0].endpoint) as client:
         client.put(b"a", b"1", client.grant(60))
         saved = cluster.checkpoint()
@@ -216,7 +216,7 @@ def test_a_restore_can_repeat_until_nothing_writes(monkeypatch: pytest.MonkeyPat
     written, restore_once, began = threading.Event(), data.restore_once, []
 
     async def restore_in_step(*arguments: Any) -> Any:
-        """Let the second round wait for the writer, however slow that is."""
+        """Make the second round wait for the writer, however slow that is."""
         began.append(trio.current_time())
         if len(began) == 2:
             assert await trio.to_thread.run_sync(written.wait, SECONDS)
@@ -228,12 +228,12 @@ def test_a_restore_can_repeat_until_nothing_writes(monkeypatch: pytest.MonkeyPat
         client = stack.enter_context(Client(etcd.endpoint))
         etcd.put("a", "1")
         watch = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"a"))
-        answers = client.watch(iter([watch]))
-        assert next(answers).created
+        responses = client.watch(iter([watch]))
+        assert next(responses).created
 
         def write_back_twice() -> None:
             for _ in range(2):
-                while next(answers).events[-1].kv.version:  # until the key is deleted
+                while next(responses).events[-1].kv.version:  # until the key is deleted
                     pass
                 etcd.put("a", "again")
                 written.set()
@@ -249,7 +249,7 @@ def test_a_restore_can_repeat_until_nothing_writes(monkeypatch: pytest.MonkeyPat
         assert etcd.items() == {}
 
 
-def test_wrong_arguments_are_told_what_would_be_right() -> None:
+def test_errors_for_invalid_arguments_explain_the_fix() -> None:
     with Etcd() as etcd:
         with pytest.raises(TypeError, match="the value must be str or bytes, not 1"):
             etcd.put("a", 1)

@@ -17,13 +17,13 @@ class Difference:
 NO_LEADER = "Unavailable: no leader"
 NO_LEASE = "NotFound: requested lease not found"
 LEADERLESS_WRITE = "DeadlineExceeded: context deadline exceeded"
-WATCH_ENDED, WATCH_GOES_ON = f"created, {NO_LEADER}", "created, PUT config/last 1"
+WATCH_ENDED, WATCH_CONTINUES = f"created, {NO_LEADER}", "created, PUT config/last 1"
 TWO_EVENTS = "created, PUT config/a 1, PUT config/a 2"
 
 DIFFERENCES = [
     Difference(
         ("refused-is-no-kill", "cut-off-no-majority-lease", "no-leader-lease"),
-        "Leases get older during these outages, as if the rest of the cluster went on.  After a start or an "
+        "Leases age during these outages, as if the rest of the cluster kept running.  After a start or an "
         'election, etcd gives each lease its full TTL.  outage("down") and lose_leader() do that too.',
         {"renewal afterwards": (NO_LEASE, "ok"), "lease's key afterwards": ("no key", "alive")},
     ),
@@ -35,8 +35,8 @@ DIFFERENCES = [
     ),
     Difference(
         ("cut-off-events",),
-        "A single server has one copy of the data, so a serializable read is never old.  Cluster.cut() gives "
-        "old data.",
+        "A single server has one copy of the data, so a serializable read is never stale.  Cluster.cut() "
+        "produces stale data.",
         {"serializable read": ("new", "old")},
     ),
     Difference(
@@ -53,21 +53,21 @@ DIFFERENCES = [
     Difference(
         ("no-leader", "break-watches"),
         'The kit ends each watch with "no leader", and etcd only those that require a leader.',
-        {"watch afterwards": (WATCH_ENDED, WATCH_GOES_ON)},
+        {"watch afterwards": (WATCH_ENDED, WATCH_CONTINUES)},
     ),
     Difference(
         ("break-watches",),
-        "The kit ends only the streams of watches.  etcd ends all streams that require a leader.",
+        "The kit ends only watch streams.  etcd ends all streams that require a leader.",
         {"session with leader afterwards": ("open", "done")},
     ),
     Difference(
         ("break-renewals",),
-        "The kit ends only the streams of renewals.  etcd ends all streams that require a leader.",
-        {"watch with leader afterwards": (WATCH_GOES_ON, WATCH_ENDED)},
+        "The kit ends only keep-alive streams.  etcd ends all streams that require a leader.",
+        {"watch with leader afterwards": (WATCH_CONTINUES, WATCH_ENDED)},
     ),
     Difference(
         ("fail-no-leader-plain",),
-        'fail() gives any error to any call.  etcd answers a write with "no leader" only if it requires one.',
+        'fail() can fail any call in any way.  etcd fails a write with "no leader" only if it requires one.',
         {"call": (NO_LEADER, LEADERLESS_WRITE)},
     ),
     Difference(
@@ -78,17 +78,17 @@ DIFFERENCES = [
     ),
     Difference(
         ("drop-answer",),
-        "The kit drops one answer.  A network that loses it also keeps back the events on that connection.",
+        "The kit drops one response.  A network that loses it also blocks the events on that connection.",
         {"watch": ("created, PUT config/a 1", "created")},
     ),
     Difference(
         ("hold-events-read",),
-        "The kit holds only events.  A network that holds them also holds the answers on that connection.",
+        "The kit holds only events.  A network that holds them also holds the responses on that connection.",
         {"read": ("1", "no answer")},
     ),
     Difference(
         ("break-watches-up-to-date",),
-        "The kit cancels the watch as if it had missed changes.  A compaction of etcd does not disturb a "
+        "The kit cancels the watch as if it had missed changes.  A real compaction does not disturb a "
         "watch that is up to date.",
         {
             "watch afterwards": (
@@ -113,13 +113,13 @@ DIFFERENCES = [
     ),
     Difference(
         ("expire-leases-notify-is-early",),
-        "notify=True saves the client's wait.  etcd tells it only at its next renewal, a third of the TTL "
-        "after the last one.",
+        "notify=True spares the client a wait.  etcd notifies it only at its next renewal, a third of the "
+        "TTL after the last one.",
         {"session": ("done", "open")},
     ),
     Difference(
         ("kill-leader-write",),
-        "A follower of etcd loses a write that it can't send to its dead leader.  A follower of rusd keeps "
+        "An etcd follower loses a write that it can't send to its dead leader.  A rusd follower keeps "
         "it for the next leader.  fail() can cause etcd's error: see the row fail-leader-failure.",
         {
             "call": ("ok", "Unavailable: request timed out, possibly due to previous leader failure"),
@@ -130,7 +130,7 @@ DIFFERENCES = [
 
 
 def mismatches(row, kit, etcd):
-    """Compare the transcripts of the row with the name ``row``.
+    """Compare the transcripts of the row named ``row``.
 
     Return a line for each difference that is not listed, and for each listed one that is not there.
     """

@@ -1,4 +1,4 @@
-"""The Go program that meets the faults.  ``tests/interop/go/twin/main.go`` explains its steps."""
+"""The Go program that experiences the faults.  ``tests/interop/go/twin/main.go`` explains its steps."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def running_program(urls, user=None, password=None):
 
 
 class Program:
-    """The running program.  ``transcript`` has what it has seen, by the labels that a scene has given."""
+    """The running program.  ``transcript`` maps a scene's labels to what the program observed."""
 
     def __init__(self, process):
         self._process = process
@@ -30,17 +30,17 @@ class Program:
         """Return the result of a step.  The program itself limits the wait."""
         print(step, file=self._process.stdin, flush=True)
         line = self._process.stdout.readline()
-        assert line, f"the program has ended at {step!r}"
+        assert line, f"the program exited at {step!r}"
         return line.strip()
 
     def prepare(self, *steps):
-        """Take steps that must succeed."""
+        """Run steps that must succeed."""
         for step in steps:
             result = self.ask(step)
             assert result in ("ok", "created", "started"), f"{step}: {result}"
 
     def see(self, label, step):
-        """Take a step, and add its result to the transcript."""
+        """Run a step, and add its result to the transcript."""
         self.note(label, self.ask(step))
 
     def note(self, label, result):

@@ -1,4 +1,4 @@
-"""Processes of the reference etcd, and the real causes of faults: signals, a bad network, time and load."""
+"""Reference etcd processes, and the real causes of faults: signals, a bad network, time and load."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def wait_until(condition, what):
             if result := condition():
                 return result
         time.sleep(0.02)
-    raise TimeoutError(f"waited in vain for {what}")
+    raise TimeoutError(f"timed out waiting for {what}")
 
 
 @contextmanager
@@ -59,7 +59,7 @@ def real_etcd(size, folder, flags):
 
 
 class RealEtcd:
-    """A cluster of etcd.  The test's own calls, such as :meth:`put`, go to the leader, past the proxies."""
+    """A cluster of etcd.  The test's own calls, such as :meth:`put`, go directly to the leader."""
 
     def __init__(self, loop, cluster):
         self._loop = loop
@@ -97,7 +97,7 @@ class RealEtcd:
                 self.put("ballast", "x" * 100_000)
             return self._ask("maintenance/alarm").get("alarms")
 
-        wait_until(is_full, "the alarm NOSPACE")
+        wait_until(is_full, "the NOSPACE alarm")
 
     def enable_auth(self):
         self._ask("auth/user/add", name="root", password="secret")
@@ -108,7 +108,7 @@ class RealEtcd:
     def let_time_pass(self, seconds):
         """Return when a new lease of ``seconds`` has expired, so that they have passed on etcd's clock."""
         lease = self._ask("lease/grant", TTL=seconds)["ID"]
-        wait_until(lambda: self._ask("lease/timetolive", ID=lease).get("TTL") == "-1", "the end of a lease")
+        wait_until(lambda: self._ask("lease/timetolive", ID=lease).get("TTL") == "-1", "a lease to expire")
 
     # -- what an operator does
 
@@ -133,7 +133,7 @@ class RealEtcd:
         member = self._cluster.members[index]
         asked = next(other for other in self._awake() if other is not member)
         wait_until(lambda: self._post(asked, "cluster/member/remove", ID=member.id), "the removal")
-        assert self._loop.run(self._cluster.ends, index, WAIT_SECONDS), "a removed member ends by itself"
+        assert self._loop.run(self._cluster.ends, index, WAIT_SECONDS), "a removed member exits by itself"
         self._loop.run(self._cluster.leaves, index)
         self.wait_until_serving()
 
@@ -189,8 +189,8 @@ class RealEtcd:
 
     @contextmanager
     def stalled(self, *ways, lose=False):
-        """Forward nothing on ``ways``, each a sender and a receiver.  After the block, the waiting data
-        arrive, or with ``lose``, the connections are reset.
+        """Forward nothing on ``ways``, each a sender and a receiver.  After the block, the buffered data
+        arrives, or with ``lose``, the connections are reset.
         """
         with self._ruled(ways, Rule(hold=True)):
             yield
@@ -199,15 +199,15 @@ class RealEtcd:
         self.wait_until_serving()
 
     def reset(self, *ways):
-        """Reset the connections that were opened along ``ways``, and lose the data that wait in the proxy."""
+        """Reset the connections that were opened along ``ways``, and discard the proxy's buffered data."""
         self._loop.call(partial(self._cluster.proxy.reset, ways))
 
     def slowed(self, way, seconds):
-        """Forward each piece of data on ``way`` late."""
+        """Delay all data on ``way``."""
         return self._ruled([way], Rule(delay=seconds))
 
     def partitioned(self, index):
-        """Let nothing pass between a member and the others."""
+        """Block all traffic between a member and the others."""
         others = [member.index for member in self._cluster.members if member.index != index]
         return self.stalled(*(way for other in others for way in ((index, other), (other, index))), lose=True)
 
@@ -252,8 +252,8 @@ class RealEtcd:
         def send(path, request, headers):
             message = urllib.request.Request(f"{member.url}/v3/{path}", json.dumps(request).encode(), headers)
             try:
-                with opener.open(message, timeout=WAIT_SECONDS) as answer:
-                    return json.load(answer)
+                with opener.open(message, timeout=WAIT_SECONDS) as reply:
+                    return json.load(reply)
             except urllib.error.HTTPError as error:
                 error.close()
                 raise

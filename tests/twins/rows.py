@@ -16,7 +16,7 @@ LEADER, FOLLOWER, THIRD = 0, 1, 2
 
 
 @attrs.frozen
-class Stage:
+class Topology:
     """The servers of both sides.  The program connects to the members ``used``, or to a single server."""
 
     kit_size: int = 1
@@ -30,7 +30,7 @@ class Stage:
 
 @attrs.frozen
 class Row:
-    """A fault of the kit and its twin, which the program meets in the same scene.
+    """A fault of the kit and its twin, which the program experiences in the same scene.
 
     ``kit`` gets an ``Etcd`` or a ``Cluster``, and ``twin`` a ``RealEtcd``.  If the fault lasts, they return a
     context manager.
@@ -38,28 +38,30 @@ class Row:
 
     name: str
     scene: Callable
-    stage: Stage
+    topology: Topology
     kit: Callable
     twin: Callable
 
     def play_on_the_kit(self):
         """Return the transcript of the program on rusd."""
-        stage = self.stage
-        if stage.kit_size == 1:
-            with Etcd(auth=stage.has_auth) as etcd:
+        topology = self.topology
+        if topology.kit_size == 1:
+            with Etcd(auth=topology.has_auth) as etcd:
                 return self._play(etcd, [etcd.url], self.kit)
-        with Cluster(stage.kit_size, auth=stage.has_auth) as cluster:
+        with Cluster(topology.kit_size, auth=topology.has_auth) as cluster:
             cluster.move_leader(LEADER)
-            return self._play(cluster, [cluster.urls[index] for index in stage.used], self.kit)
+            return self._play(cluster, [cluster.urls[index] for index in topology.used], self.kit)
 
     def play_on_etcd(self, folder):
         """Return the transcript of the program on a new etcd, whose data and logs go into ``folder``."""
-        stage = self.stage
-        with real_etcd(stage.etcd_size, folder, stage.etcd_flags) as etcd:
+        topology = self.topology
+        with real_etcd(topology.etcd_size, folder, topology.etcd_flags) as etcd:
             etcd.move_leader(LEADER)
-            if stage.has_auth:
+            if topology.has_auth:
                 etcd.enable_auth()
-            urls = [etcd.open_proxy()] if stage.has_proxy else [etcd.urls[index] for index in stage.used]
+            urls = (
+                [etcd.open_proxy()] if topology.has_proxy else [etcd.urls[index] for index in topology.used]
+            )
             return self._play(etcd, urls, self.twin)
 
     def _play(self, etcd, urls, cause):

@@ -1,7 +1,7 @@
 """What the program does before, during and after a fault.
 
-A scene gets the program, the server for the test's own ``put`` and ``get``, and a function that begins the
-fault and returns its ``with`` block.  It can't tell the kit from etcd.
+A scene gets the program, the server for the test's own ``put`` and ``get``, and a function that starts the
+fault and returns its ``with`` block.  It can't distinguish the kit from etcd.
 
 A step with ``BRIEFLY`` shows that something does not happen, so a slow machine does not change its result.
 All other steps wait for their result.
@@ -14,15 +14,15 @@ from tests.twins.real import wait_until
 BRIEFLY = "patience=0.3"
 
 
-def _settle_in(program):
+def _set_up(program):
     """Write a key, and open a watch and a session that require a leader, and two that don't."""
     program.prepare("write job value=old", "watch plain", "watch strict leader")
     program.prepare("session plain ttl=120", "session strict ttl=120 leader")
 
 
-def _look_around(program, etcd, events=1):
-    """See what has survived of :func:`_settle_in`.  ``events`` includes the one that this causes."""
-    program.ask("read job")  # A read is repeated if it meets the old connection, but a write is not.
+def _observe(program, etcd, events=1):
+    """Check what remains of :func:`_set_up`'s work.  ``events`` includes the event that this causes."""
+    program.ask("read job")  # A read is retried if it uses the old connection, but a write is not.
     program.see("read afterwards", "read job")
     program.see("write afterwards", "write other value=new")
     etcd.put("config/last", "1")
@@ -34,20 +34,20 @@ def _look_around(program, etcd, events=1):
     program.see("session's key afterwards", "read plain")
 
 
-# -- the server is away
+# -- the server is unavailable
 
 
 def idle(program, etcd, fault):
     """The program makes no call during the fault."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         pass
-    _look_around(program, etcd)
+    _observe(program, etcd)
 
 
 def unreachable(program, etcd, fault):
     """The program waits for a server that does not answer."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         program.see("read", f"read job {BRIEFLY}")
         program.see("serializable read", f"read job serializable {BRIEFLY}")
@@ -55,21 +55,21 @@ def unreachable(program, etcd, fault):
         program.prepare("write job value=new background")
         program.see("write", f"answer job {BRIEFLY}")
     program.see("write at last", "answer job")
-    _look_around(program, etcd)
+    _observe(program, etcd)
 
 
 def missed_changes(program, etcd, fault):
     """Another client changes two keys during the fault."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         etcd.put("config/a", "1")
         etcd.put("config/b", "2")
         program.see("watch", f"events plain count=1 {BRIEFLY}")
-    _look_around(program, etcd, events=3)
+    _observe(program, etcd, events=3)
 
 
 def longer_than_a_lease(program, etcd, fault):
-    """The fault outlasts a lease.  It ends when the client gives up a session with a longer TTL."""
+    """The fault outlasts a lease.  It ends when the client gives up on a session with a longer TTL."""
     program.prepare("session clock ttl=7", "lease config/owner ttl=4")
     with fault():
         program.see("session", "done clock")
@@ -78,7 +78,7 @@ def longer_than_a_lease(program, etcd, fault):
 
 
 def abandoned_writes(program, etcd, fault):
-    """The program gives up many writes, because etcd may apply each of them or not."""
+    """The program abandons many writes, because etcd may or may not apply each of them."""
     keys = [f"jobs/{number}" for number in range(50)]
     program.prepare("write other value=old")
     with fault():
@@ -95,7 +95,7 @@ def abandoned_writes(program, etcd, fault):
 
 def leaderless(program, etcd, fault):
     """The program's member has no leader, for longer than etcd lets a call wait."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         program.see("watch with leader", "events strict count=1")
         program.see("session with leader", "done strict")
@@ -107,7 +107,7 @@ def leaderless(program, etcd, fault):
         program.see("new watch", "watch third")
         program.see("write", "answer job")
         program.see("read", "answer other")
-    _look_around(program, etcd)
+    _observe(program, etcd)
 
 
 def stale_member(program, etcd, fault):
@@ -122,34 +122,34 @@ def stale_member(program, etcd, fault):
 
 
 def failover(program, etcd, fault):
-    """The program goes on when the other members have a leader again."""
-    _settle_in(program)
+    """The program continues when the other members have a leader again."""
+    _set_up(program)
     with fault():
         etcd.put("elected", "")
-        _look_around(program, etcd)
+        _observe(program, etcd)
 
 
 def until_the_watch_ends(program, etcd, fault):
     """The fault lasts until it has ended the watch that requires a leader."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         program.see("watch with leader", "events strict count=1")
-    _look_around(program, etcd)
+    _observe(program, etcd)
 
 
 def until_the_session_ends(program, etcd, fault):
     """The fault lasts until it has ended the session that requires a leader."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         program.see("session with leader", "done strict")
-    _look_around(program, etcd)
+    _observe(program, etcd)
 
 
 # -- one call is hit
 
 
 def one_call(step):
-    """Return a scene in which the program takes this step during the fault."""
+    """Return a scene in which the program runs this step during the fault."""
 
     def scene(program, etcd, fault):
         program.prepare("write job value=old")
@@ -161,7 +161,7 @@ def one_call(step):
 
 
 def slow_calls(program, etcd, fault):
-    """The program gives up one slow write, and waits for another."""
+    """The program abandons one slow write, and waits for another."""
     program.prepare("write job value=old")
     with fault():
         program.see("impatient write", f"write job value=new {BRIEFLY}")
@@ -170,7 +170,7 @@ def slow_calls(program, etcd, fault):
 
 
 def unanswered_write(program, etcd, fault):
-    """A write is applied, and the program still waits for its answer."""
+    """A write is applied, and the program is still waiting for its response."""
     program.prepare("watch plain")
     with fault():
         program.prepare("write config/a value=1 background")
@@ -182,7 +182,7 @@ def unanswered_write(program, etcd, fault):
 
 
 def overtaken_write(program, etcd, fault):
-    """Another client writes the same key while the program's write is on its way."""
+    """Another client writes the same key while the program's write is in flight."""
     program.prepare("watch plain")
     with fault():
         program.prepare("write config/a value=slow background")
@@ -194,19 +194,19 @@ def overtaken_write(program, etcd, fault):
 
 def waiting_write(program, etcd, fault):
     """A write begins during the fault, and ends after it."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         program.prepare("write job value=new background")
         program.see("write", f"answer job {BRIEFLY}")
     program.see("write at last", "answer job")
-    _look_around(program, etcd)
+    _observe(program, etcd)
 
 
 # -- events and history
 
 
 def late_events(program, etcd, fault):
-    """Events come late, but without the end of the fault."""
+    """Events arrive late, but before the fault ends."""
     program.prepare("watch plain")
     with fault():
         etcd.put("config/a", "1")
@@ -216,7 +216,7 @@ def late_events(program, etcd, fault):
 
 
 def read_ahead_of_the_watch(program, etcd, fault):
-    """The program reads a key whose event it has not got."""
+    """The program reads a key whose event it has not received."""
     program.prepare("watch plain")
     with fault():
         etcd.put("config/a", "1")
@@ -267,7 +267,7 @@ def owner(verb, ttl, patience):
 
 def full(program, etcd, fault):
     """The program tries each kind of call on a full server."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         program.see("write", "write job value=new")
         program.see("new lease", "lease another ttl=60")
@@ -280,27 +280,27 @@ def full(program, etcd, fault):
 
 
 def old_login(program, etcd, fault):
-    """The program uses its login again after the fault, first on its open stream of watches."""
-    _settle_in(program)
+    """The program uses its login again after the fault, first on its open watch stream."""
+    _set_up(program)
     with fault():
         program.see("new watch", "watch second")
         program.see("write", "write job value=new")
-    _look_around(program, etcd)
+    _observe(program, etcd)
 
 
 def other_members(program, etcd, fault):
     """The program lists the members before and after the fault."""
-    _settle_in(program)
+    _set_up(program)
     program.see("members", "members all")
     with fault():
         pass
-    _look_around(program, etcd)
+    _observe(program, etcd)
     program.see("members afterwards", "members all")
 
 
 def left_alone(program, etcd, fault):
     """The program's only member does not come back."""
-    _settle_in(program)
+    _set_up(program)
     with fault():
         etcd.put("config/a", "1")
         program.see("serializable read", f"read job serializable {BRIEFLY}")

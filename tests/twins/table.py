@@ -1,4 +1,4 @@
-"""The table of twins: each fault of the test kit, beside the real cause that it stands for.
+"""The table of twins: each fault in the test kit, next to the real cause that it stands for.
 
 :mod:`tests.twins.differences` says where the two differ.
 """
@@ -11,17 +11,17 @@ from contextlib import contextmanager
 from tests.twins import scenes
 from tests.twins.program import running_program
 from tests.twins.real import PROGRAM, wait_until
-from tests.twins.rows import FOLLOWER, LEADER, THIRD, Row, Stage
+from tests.twins.rows import FOLLOWER, LEADER, THIRD, Row, Topology
 
-SINGLE = Stage()
-PROXIED = Stage(has_proxy=True)
-AS_FOLLOWER = Stage(etcd_size=3, used=(FOLLOWER,))
+SINGLE = Topology()
+PROXIED = Topology(has_proxy=True)
+AS_FOLLOWER = Topology(etcd_size=3, used=(FOLLOWER,))
 """The kit's single server stands for a follower in a cluster."""
-AT_LEADER = Stage(3, 3, (LEADER,))
-AT_FOLLOWER = Stage(3, 3, (FOLLOWER,))
-AT_ALL = Stage(3, 3, (LEADER, FOLLOWER, THIRD))
+AT_LEADER = Topology(3, 3, (LEADER,))
+AT_FOLLOWER = Topology(3, 3, (FOLLOWER,))
+AT_ALL = Topology(3, 3, (LEADER, FOLLOWER, THIRD))
 
-REQUESTS, ANSWERS = (PROGRAM, LEADER), (LEADER, PROGRAM)
+REQUESTS, RESPONSES = (PROGRAM, LEADER), (LEADER, PROGRAM)
 COMPACTED = "required revision has been compacted"
 OWNER = "config/owner"
 
@@ -113,7 +113,7 @@ def away_during_a_compaction(etcd):
 
 def renewals_stalled(etcd):
     with etcd.stalled(REQUESTS):
-        wait_until(lambda: etcd.get(OWNER) is None, "the end of the lease")
+        wait_until(lambda: etcd.get(OWNER) is None, "the lease to expire")
 
 
 @contextmanager
@@ -125,15 +125,15 @@ def flooded(etcd):
 
 
 @contextmanager
-def killed_before_the_answer_is_out(etcd):
-    """Kill the leader when it has applied the program's write, and lose the answer in the proxy."""
+def killed_before_the_response_arrives(etcd):
+    """Kill the leader when it has applied the program's write, and drop the response in the proxy."""
 
     def kill_after_the_write():
         wait_until(lambda: etcd.get("job") == b"new", "the write")
         etcd.kill(LEADER)
         etcd.reset(REQUESTS)
 
-    with ThreadPoolExecutor(1) as pool, etcd.stalled(ANSWERS):
+    with ThreadPoolExecutor(1) as pool, etcd.stalled(RESPONSES):
         killing = pool.submit(kill_after_the_write)
         yield
         killing.result()
@@ -160,13 +160,13 @@ ROWS = [
     Row("refused-is-no-kill", scenes.longer_than_a_lease, SINGLE,
         lambda etcd: etcd.outage("refused"), lambda etcd: etcd.killed(LEADER)),
     Row("silent", scenes.unreachable, PROXIED,
-        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, ANSWERS)),
+        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-events", scenes.missed_changes, PROXIED,
-        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, ANSWERS)),
+        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-lease", scenes.longer_than_a_lease, PROXIED,
-        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, ANSWERS)),
+        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-abandoned", scenes.abandoned_writes, PROXIED,
-        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, ANSWERS)),
+        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-sigstop", scenes.unreachable, SINGLE,
         lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stopped(LEADER)),
     Row("silent-sigstop-lease", scenes.longer_than_a_lease, SINGLE,
@@ -219,17 +219,17 @@ ROWS = [
     Row("delay", scenes.slow_calls, PROXIED,
         lambda etcd: etcd.delay("write", 3), lambda etcd: etcd.slowed(REQUESTS, 3)),
     Row("drop-answer", scenes.unanswered_write, PROXIED,
-        lambda etcd: etcd.drop_answer("write"), lambda etcd: etcd.stalled(ANSWERS)),
+        lambda etcd: etcd.drop_answer("write"), lambda etcd: etcd.stalled(RESPONSES)),
     Row("hold", scenes.overtaken_write, PROXIED,
         lambda etcd: etcd.hold("write"), lambda etcd: etcd.stalled(REQUESTS)),
     Row("hold-abandoned", scenes.abandoned_writes, AS_FOLLOWER,
         lambda etcd: etcd.hold("write", times=None), lambda etcd: etcd.stalled((FOLLOWER, LEADER))),
     Row("hold-events", scenes.missed_changes, PROXIED,
-        lambda etcd: etcd.hold_events(), lambda etcd: etcd.stalled(ANSWERS)),
+        lambda etcd: etcd.hold_events(), lambda etcd: etcd.stalled(RESPONSES)),
     Row("hold-events-read", scenes.read_ahead_of_the_watch, PROXIED,
-        lambda etcd: etcd.hold_events(), lambda etcd: etcd.stalled(ANSWERS)),
+        lambda etcd: etcd.hold_events(), lambda etcd: etcd.stalled(RESPONSES)),
     Row("lag-events", scenes.late_events, PROXIED,
-        lambda etcd: etcd.lag_events(3), lambda etcd: etcd.slowed(ANSWERS, 3)),
+        lambda etcd: etcd.lag_events(3), lambda etcd: etcd.slowed(RESPONSES, 3)),
 
     # -- history
     Row("compact", scenes.old_revisions, SINGLE, lambda etcd: etcd.compact(), lambda etcd: etcd.compact()),
@@ -255,9 +255,9 @@ ROWS = [
     Row("expire-leases-notify-is-early", scenes.owner("session", ttl=120, patience=5), SINGLE,
         lambda etcd: etcd.expire_leases(key=OWNER, notify=True), lambda etcd: etcd.revoke_lease_of(OWNER)),
     Row("expire-logins", scenes.old_login,
-        Stage(has_auth=True, etcd_flags=("--auth-token-ttl=3", "--bcrypt-cost=4")),
+        Topology(has_auth=True, etcd_flags=("--auth-token-ttl=3", "--bcrypt-cost=4")),
         lambda etcd: etcd.expire_logins(), lambda etcd: etcd.let_time_pass(5)),
-    Row("fill-quota", scenes.full, Stage(etcd_flags=("--quota-backend-bytes=1000000",)),
+    Row("fill-quota", scenes.full, Topology(etcd_flags=("--quota-backend-bytes=1000000",)),
         lambda etcd: etcd.fill_quota(), lambda etcd: etcd.write_until_full()),
 
     # -- a cluster
@@ -300,8 +300,8 @@ ROWS = [
         lambda cluster: cluster.remove_member(LEADER), lambda etcd: etcd.remove_member(LEADER)),
     Row("remove-own-member", scenes.left_alone, AT_FOLLOWER,
         lambda cluster: cluster.remove_member(FOLLOWER), lambda etcd: etcd.remove_member(FOLLOWER)),
-    Row("crash-at", scenes.one_call("write job value=new"), Stage(3, 3, has_proxy=True),
-        lambda cluster: crash_at(cluster, "beforeAnswer"), killed_before_the_answer_is_out),
+    Row("crash-at", scenes.one_call("write job value=new"), Topology(3, 3, has_proxy=True),
+        lambda cluster: crash_at(cluster, "beforeAnswer"), killed_before_the_response_arrives),
     Row("sleep-at", scenes.waiting_write, AT_FOLLOWER,
         lambda cluster: sleep_at(cluster, "walBeforeSync"), lambda etcd: etcd.stopped(FOLLOWER)),
 ]
@@ -314,7 +314,7 @@ WITHOUT_A_REAL_CAUSE = {
 """The methods that change what a program sees, but stand for no fault of etcd."""
 
 NOT_FAULTS = {
-    # They look, or wait.
+    # They only read or wait.
     "address_for", "calls_matching", "check_faults", "checkpoint", "copy_log_to", "get", "items", "leases",
     "wait_for_call", "wait_for_call_async",
     # They set up a test, or clean up after it.

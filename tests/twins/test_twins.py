@@ -1,7 +1,7 @@
-"""Each fault of the test kit does to a client what its real cause does on etcd.
+"""Each fault in the test kit has the same effect on a client as its real cause has on etcd.
 
 One program on etcd's Go client plays the same scene twice: on rusd with the kit's fault, and on the reference
-etcd with the real cause, the fault's *twin*.  A row passes if the kit's transcript is one that etcd gives,
+etcd with the real cause, the fault's *twin*.  A row passes if the kit's transcript is one that etcd produces,
 apart from exactly the known differences.
 
     scripts/test -m long tests/twins
@@ -22,7 +22,7 @@ BY_NAME = {row.name: row for row in ROWS}
 CHEAP = ["restart", "hold", "compact", "break-watches-compacted", "expire-leases-revoked"]
 
 TRIES = 15
-"""How often etcd plays a row at most.  The kit plays it once.
+"""The maximum number of times that etcd plays a row.  The kit plays it once.
 
 Some causes have several outcomes.  For example, a timeout mentions the previous leader only in about half of
 the tries.
@@ -36,12 +36,14 @@ def compare(row, folder):
         if not problems:
             return
         failures.append("\n".join(problems))
-    pytest.fail(f"etcd has not given the kit's transcript in {TRIES} tries:\n\n" + "\n\n".join(set(failures)))
+    pytest.fail(
+        f"etcd did not produce the kit's transcript in {TRIES} tries:\n\n" + "\n\n".join(set(failures))
+    )
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("name", CHEAP)
-def test_a_cheap_fault_is_like_its_twin(name, tmp_path):
+def test_a_cheap_fault_matches_its_twin(name, tmp_path):
     compare(BY_NAME[name], tmp_path)
 
 

@@ -87,7 +87,7 @@ def test_a_pin_has_no_password_or_token(module, capsys, source, url, ending):
 
 
 @pytest.mark.parametrize("url", ["https://ann:SECRET@example.invalid/rusd.git", "file:///home/ann/rusd"])
-def test_the_default_pin_is_the_commit_of_the_installation_unless_that_is_local(tmp_path, monkeypatch, url):
+def test_the_default_pin_is_the_installed_commit_unless_the_source_is_local(tmp_path, monkeypatch, url):
     (info := tmp_path / "rusd-1.dist-info").mkdir()
     (info / "direct_url.json").write_text(
         json.dumps({"url": url, "vcs_info": {"vcs": "git", "commit_id": COMMIT}})
@@ -135,13 +135,13 @@ def test_a_wheel_at_a_url_is_pinned_by_its_hash(module, tmp_path):
         ("file://ann:SECRET@/nowhere/rusd.git", "git can't read"),
     ],
 )
-def test_a_wrong_source_writes_nothing(module, capsys, source, text):
+def test_an_invalid_source_writes_nothing(module, capsys, source, text):
     assert vendor(source) == 1
     assert text in (message := capsys.readouterr().err) and "SECRET" not in message
     assert os.listdir(module) == ["go.mod"]
 
 
-def test_an_update_replaces_only_the_files_of_rusd(module, tmp_path):
+def test_an_update_replaces_only_rusds_files(module, tmp_path):
     assert vendor(small_wheel(tmp_path, "1")) == 0
     kit = module / "kit"
     (kit / "retired.go").write_bytes((kit / "pin.go").read_bytes())
@@ -161,7 +161,7 @@ def test_an_update_replaces_only_the_files_of_rusd(module, tmp_path):
         ("util.go", "package util\n", "already contains the Go package util"),
     ],
 )
-def test_a_file_of_the_user_is_never_overwritten(module, tmp_path, capsys, name, content, text):
+def test_a_users_file_is_never_overwritten(module, tmp_path, capsys, name, content, text):
     (kit := module / "kit").mkdir()
     (kit / name).symlink_to(module / "go.mod") if content is None else (kit / name).write_text(content)
     before = files_in(kit)
@@ -170,7 +170,7 @@ def test_a_file_of_the_user_is_never_overwritten(module, tmp_path, capsys, name,
     assert files_in(kit) == before
 
 
-def test_a_checkout_with_other_line_ends_keeps_the_script_and_the_wheel(module, tmp_path):
+def test_a_checkout_with_other_line_endings_keeps_the_script_and_the_wheel(module, tmp_path):
     (module / ".gitattributes").write_text("* text eol=crlf\n")
     wheel = small_wheel(tmp_path)
     assert vendor(wheel) == 0
@@ -204,7 +204,7 @@ def test_an_old_go_line_is_refused(module, capsys):
         ("src/test/java/org/native", None),
     ],
 )
-def test_the_folder_implies_the_package_in_java(module, capsys, folder, package):
+def test_the_folder_determines_the_java_package(module, capsys, folder, package):
     assert main(["java", folder, f"--from={URL}"]) == (0 if package else 1)
     if package:
         assert f"\npackage {package};" in (module / folder / "Etcd.java").read_text()

@@ -1,4 +1,4 @@
-"""``rusd fault-proxy`` in front of a rusd.  tests/interop has it in front of a real etcd."""
+"""``rusd fault-proxy`` in front of rusd.  tests/interop runs it in front of a real etcd."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_a_call_fails_before_it_reaches_etcd_or_after_it_was_applied(
     ]
 
 
-def test_an_answer_is_late_or_never_comes(api: Api, client: Client) -> None:
+def test_a_response_is_delayed_or_dropped(api: Api, client: Client) -> None:
     api("/delay", {"method": "KV/Range", "seconds": 0.2, "times": 1})
     began = time.monotonic()
     assert client.get(b"late") is None
@@ -124,14 +124,16 @@ def test_a_streamed_range_is_stale_too(api: Api, client: Client) -> None:
     for key in keys:
         client.put(key, b"old")
     api("/stale-reads", {})
-    assert client.get(b"list/", range_end=b"list/\xff") == b"old"  # the same request, with another answer
+    assert (
+        client.get(b"list/", range_end=b"list/\xff") == b"old"
+    )  # the same request, with a different response type
     assert [len(chunk.kvs) for chunk in client.stream(b"list/")] == [10, 2]
     client.put(keys[-1], b"new")
     (stale,) = client.stream(b"list/")
     assert ([kv.value for kv in stale.kvs], stale.count) == ([b"old"] * 12, 12)
 
 
-def test_a_read_that_etcd_refuses_gets_no_earlier_answer(etcd: Etcd, api: Api, client: Client) -> None:
+def test_a_read_that_etcd_rejects_does_not_get_a_stale_response(etcd: Etcd, api: Api, client: Client) -> None:
     api("/stale-reads", {})
     client.get(b"k")
     etcd.fail("KV/Range", "permission denied")
@@ -158,7 +160,7 @@ def test_watches_are_cancelled_as_if_their_history_was_compacted(api: Api, clien
     assert (cancelled.canceled, cancelled.watch_id) == (True, created.watch_id)
     assert cancelled.compact_revision == created.header.revision
     assert cancelled.header.member_id == created.header.member_id
-    watch.create()  # the stream goes on, and etcd has forgotten the old watch
+    watch.create()  # the stream stays open, and etcd has forgotten the old watch
     assert watch.next().created
     client.put(b"k", b"2")
     event = watch.next()
@@ -166,12 +168,12 @@ def test_watches_are_cancelled_as_if_their_history_was_compacted(api: Api, clien
     watch.close()
 
 
-def test_the_history_and_the_quota_are_those_of_etcd(api: Api, client: Client) -> None:
+def test_compaction_and_the_quota_apply_to_the_real_etcd(api: Api, client: Client) -> None:
     client.put(b"k", b"1")
     client.put(b"k", b"2")
-    status, answer = api("/compact", {})
-    assert (status, api("/compact", {})) == (200, (200, answer))
-    assert error_of(lambda: client.get(b"k", revision=answer["result"] - 1))[1].endswith(COMPACTED)
+    status, response = api("/compact", {})
+    assert (status, api("/compact", {})) == (200, (200, response))
+    assert error_of(lambda: client.get(b"k", revision=response["result"] - 1))[1].endswith(COMPACTED)
     assert "future revision" in api("/compact", {"revision": 1_000_000})[1]
     assert api("/fill-quota", {}) == (200, {})
     assert error_of(client.put, b"k", b"3")[1] == "etcdserver: mvcc: database space exceeded"
@@ -183,10 +185,10 @@ def test_the_history_and_the_quota_are_those_of_etcd(api: Api, client: Client) -
     client.put(b"k", b"3")
 
 
-def test_http_requests_get_the_answers_of_etcd(etcd: Etcd, proxy: Running) -> None:
+def test_http_requests_get_etcds_responses(etcd: Etcd, proxy: Running) -> None:
     url = proxy.ready["client_urls"][0]
-    with urllib.request.urlopen(f"{url}/health", timeout=PATIENCE) as answer:
-        assert json.load(answer) == {"health": "true", "reason": ""}
+    with urllib.request.urlopen(f"{url}/health", timeout=PATIENCE) as response:
+        assert json.load(response) == {"health": "true", "reason": ""}
     put = json.dumps({"key": "aA==", "value": "MQ=="}).encode()
     urllib.request.urlopen(f"{url}/v3/kv/put", put, PATIENCE).close()
     assert etcd.calls == ["KV/Put"]
@@ -195,23 +197,23 @@ def test_http_requests_get_the_answers_of_etcd(etcd: Etcd, proxy: Running) -> No
     refusal.value.close()
 
 
-def test_health_checks_of_load_balancers_are_answered(proxy: Running) -> None:
-    """They often use HTTP/1.0, without the header ``Host``."""
+def test_load_balancer_health_checks_are_answered(proxy: Running) -> None:
+    """They often use HTTP/1.0, without a ``Host`` header."""
     host, port = proxy.ready["client_urls"][0].removeprefix("http://").split(":")
     with socket.create_connection((host, int(port)), PATIENCE) as connection:
         connection.sendall(b"GET /health HTTP/1.0\r\n\r\n")
-        with connection.makefile("rb") as answer:
-            assert b" 200 " in answer.readline()
+        with connection.makefile("rb") as response:
+            assert b" 200 " in response.readline()
 
 
-def test_what_a_real_etcd_cannot_do_is_refused(api: Api) -> None:
+def test_commands_that_a_real_etcd_cannot_support_are_rejected(api: Api) -> None:
     for command in ("/advance", "/lose-leader"):
         status, text = api(command, {"seconds": 1})
         assert status == 400
         assert "`rusd --control` can do that" in text
 
 
-def test_strangers_are_refused(api: Api) -> None:
+def test_wrong_tokens_and_foreign_web_pages_are_rejected(api: Api) -> None:
     assert api("/fail", {}, Authorization="Bearer wrong")[0] == 401
     assert api("/fail", {}, Origin="http://evil.example")[0] == 403
 
@@ -225,7 +227,7 @@ def test_strangers_are_refused(api: Api) -> None:
         (["--listen=http://127.0.0.1:0", "--upstream=unix:///run/etcd"], "--upstream must look like http://"),
     ],
 )
-def test_wrong_flags_are_told_what_would_be_right(
+def test_errors_for_invalid_flags_explain_the_fix(
     flags: list[str], text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as end:
@@ -241,7 +243,7 @@ def test_certificates_for_an_etcd_without_tls_get_a_warning(etcd: Etcd, tmp_path
     assert proxy.log("ignoring --cacert, --cert and --key, because no --upstream begins with https://")
 
 
-def test_a_missing_certificate_is_named_at_the_start(etcd: Etcd, tmp_path: Path) -> None:
+def test_a_missing_certificate_is_reported_at_startup(etcd: Etcd, tmp_path: Path) -> None:
     flags = (f"--upstream=https://{etcd.endpoint}", "--listen=http://127.0.0.1:0", "--cacert=missing.pem")
     proxy = Running(tmp_path, "fault-proxy", *flags)
     proxy.kill()
@@ -249,7 +251,7 @@ def test_a_missing_certificate_is_named_at_the_start(etcd: Etcd, tmp_path: Path)
     assert "missing.pem" in warning["error"]
 
 
-def test_a_port_that_is_taken_ends_the_start() -> None:
+def test_a_port_in_use_fails_startup() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = f"127.0.0.1:{other.getsockname()[1]}"
         flags = ("--upstream=http://127.0.0.1:2379", "--listen=http://127.0.0.1:0", f"--control={taken}")
@@ -263,7 +265,7 @@ def test_only_the_first_argument_is_a_subcommand() -> None:
         parse(["--name=a", "fault-proxy"], {}, str)
 
 
-# -- the way of a call
+# -- forwarding a call
 
 
 async def serve(environment: Environment, registry: Registry, nursery: trio.Nursery, port: int = 0) -> Url:
@@ -292,7 +294,7 @@ async def connect_to(proxy: Proxy, environment: Environment, nursery: trio.Nurse
     return client
 
 
-async def test_metadata_deadline_and_trailers_are_passed_on() -> None:
+async def test_metadata_deadline_and_trailers_are_forwarded() -> None:
     environment = make_environment(transport=MemoryTransport())
     seen = []
 
@@ -319,7 +321,7 @@ async def test_metadata_deadline_and_trailers_are_passed_on() -> None:
     assert 0 < seconds <= 1000
 
 
-async def test_the_first_etcd_that_can_be_reached_is_used_also_after_it_was_lost() -> None:
+async def test_the_first_reachable_etcd_is_used_even_after_a_disconnect() -> None:
     environment = make_environment(transport=MemoryTransport())
     registry = etcd_that(lambda _call, _request: b"")
     dead = parse_url("http://127.0.0.1:1")

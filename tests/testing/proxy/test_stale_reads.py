@@ -1,4 +1,4 @@
-"""Which reads get earlier answers, and how many answers are kept."""
+"""Which reads get stale responses, and how many responses are cached."""
 
 from __future__ import annotations
 
@@ -11,67 +11,67 @@ from rusd.rpc.grpc import Call
 from rusd.testing.proxy.stale_reads import OVERHEAD_BYTES, STREAMED_BYTES, StaleReads
 
 
-def begun(share: float = 1.0, **limits: int) -> StaleReads:
+def active_stale_reads(share: float = 1.0, **limits: int) -> StaleReads:
     reads = StaleReads(Random(1), **limits)
     reads.begin(share)
     return reads
 
 
 def read(
-    reads: StaleReads, key: bytes, answer: bytes, *headers: tuple[bytes, bytes], serializable: bool = False
+    reads: StaleReads, key: bytes, response: bytes, *headers: tuple[bytes, bytes], serializable: bool = False
 ) -> bytes:
     request = rpc_pb2.RangeRequest(key=key, serializable=serializable).SerializeToString()
-    return reads.choose(Call(headers=headers), request, answer)
+    return reads.choose(Call(headers=headers), request, response)
 
 
-def test_a_share_of_the_reads_gets_the_oldest_of_the_latest_answers() -> None:
-    reads = begun(0.25, max_responses=3)
-    true = []
-    for answer in (b"%d" % number for number in range(1000)):
-        if (given := read(reads, b"k", answer)) == answer:
-            true.append(answer)
+def test_a_share_of_the_reads_gets_the_oldest_cached_response() -> None:
+    reads = active_stale_reads(0.25, max_responses=3)
+    fresh = []
+    for response in (b"%d" % number for number in range(1000)):
+        if (given := read(reads, b"k", response)) == response:
+            fresh.append(response)
         else:
-            assert given == true[-3:][0]
-    assert 700 < len(true) < 800
+            assert given == fresh[-3:][0]
+    assert 700 < len(fresh) < 800
 
 
 @pytest.mark.parametrize("serializable", [False, True])
 def test_only_the_chosen_kind_of_read_is_stale(serializable: bool) -> None:
     reads = StaleReads(Random(1))
     reads.begin(serializable=serializable)
-    for answer in (b"old", b"new"):
-        assert read(reads, b"k", answer, serializable=serializable) == b"old"
-        assert read(reads, b"k", answer, serializable=not serializable) == answer
-        assert reads.choose(Call(), b"\xff", answer) == answer
+    for response in (b"old", b"new"):
+        assert read(reads, b"k", response, serializable=serializable) == b"old"
+        assert read(reads, b"k", response, serializable=not serializable) == response
+        assert reads.choose(Call(), b"\xff", response) == response
 
 
 @pytest.mark.parametrize("header", [b"token", b"authorization"])
-def test_users_never_get_the_answers_of_other_users(header: bytes) -> None:
-    reads = begun()
+def test_users_never_get_other_users_responses(header: bytes) -> None:
+    reads = active_stale_reads()
     read(reads, b"k", b"secret", (header, b"alice"))
     assert read(reads, b"k", b"new", (header, b"bob")) == b"new"
     assert read(reads, b"k", b"new") == b"new"
     assert read(reads, b"k", b"new", (header, b"alice")) == b"secret"
 
 
-def test_the_least_recently_used_answers_are_dropped_at_the_limit() -> None:
-    reads = begun(max_bytes=2 * (OVERHEAD_BYTES + 3))
+def test_the_least_recently_used_responses_are_dropped_at_the_limit() -> None:
+    reads = active_stale_reads(max_bytes=2 * (OVERHEAD_BYTES + 3))
     for key in (b"a", b"b", b"a", b"c"):
         read(reads, key, b"old")
     read(reads, b"too large to keep", bytes(10_000))
     assert [read(reads, key, b"new") for key in (b"a", b"c", b"b")] == [b"old", b"old", b"new"]
 
 
-async def test_only_the_beginning_of_a_large_streamed_range_is_kept_back() -> None:
-    async def receive_for_ever() -> bytes:
+async def test_only_the_start_of_a_large_streamed_range_is_buffered() -> None:
+    async def receive_forever() -> bytes:
         return bytes(STREAMED_BYTES // 2)
 
-    assert len(await begun().choose_chunks(Call(), b"", receive_for_ever)) == 3
-    assert await StaleReads(Random(1)).choose_chunks(Call(), b"", receive_for_ever) == []
+    assert len(await active_stale_reads().choose_chunks(Call(), b"", receive_forever)) == 3
+    assert await StaleReads(Random(1)).choose_chunks(Call(), b"", receive_forever) == []
 
 
-def test_no_answers_are_kept_while_the_fault_is_off() -> None:
-    reads = begun()
+def test_no_responses_are_cached_while_the_fault_is_off() -> None:
+    reads = active_stale_reads()
     read(reads, b"k", b"1")
     reads.end()
     assert read(reads, b"k", b"2") == b"2"

@@ -63,7 +63,7 @@ def client(code):
 
 @pytest.fixture
 def variables(tmp_path):
-    """The environment of a run.  Its temporary folder must be empty in the end."""
+    """The environment of a run.  Its temporary folder must be empty at the end."""
     folder = tmp_path / "tem p'orary"
     folder.mkdir()
     yield environment(TMPDIR=str(folder))
@@ -87,14 +87,14 @@ def run(start):
     def run(*words, text="", **options):
         with start(*words, **options) as process:
             output, errors = process.communicate(text, DEADLINE)
-        # On a busy machine, any command may take so long that it is told of the unused server.
+        # On a busy machine, any command may take long enough to get the warning about an unused server.
         return process.returncode, output, re.sub("rusd run: the command (neither|did not) .*\n", "", errors)
 
     return run
 
 
 def processes():
-    """Return the id, the parent and the group of each process that has not ended."""
+    """Return the id, the parent and the group of each process that has not exited."""
     table = subprocess.check_output(["ps", "-A", "-o", "pid=,ppid=,pgid=,stat="], text=True)
     return [tuple(map(int, row[:3])) for row in map(str.split, table.splitlines()) if "Z" not in row[3]]
 
@@ -113,7 +113,7 @@ def descendants(parent):
 # -- what the command gets --------------------------------------------------------------------------
 
 
-def test_the_command_has_the_streams_the_arguments_and_the_last_word(run) -> None:
+def test_the_command_gets_the_streams_and_arguments_and_sets_the_exit_status(run) -> None:
     reader, writer = os.pipe()
     code = f"import os, sys; os.write({writer}, b'more'); print(input(), sys.argv[1:]); sys.exit('bad')"
     with open(reader, "rb", buffering=0) as inherited, open(writer):
@@ -148,7 +148,7 @@ raise SystemExit(7)
 
 
 @pytest.mark.full
-def test_a_member_that_the_test_kills_removes_or_wipes_is_no_death_of_the_server(run) -> None:
+def test_killing_removing_or_wiping_a_member_is_not_reported_as_a_server_death(run) -> None:
     code = """
 import time
 name, password = os.environ["ETCDCTL_USER"].split(":")
@@ -162,7 +162,7 @@ call("cluster/member/remove", token, ID=members["member4"])
 try:
     control("/restart", member=3, wiped=True)
 except OSError:
-    time.sleep(1)  # rusd looks for dead members meanwhile, and nothing shows that it has
+    time.sleep(1)  # let rusd check for dead members, which the test can't observe
     print(call("kv/put", token, key="YQ==")["header"]["revision"])
 """
     flags = ["--members=5", "--tls", "--auth", "--flag=--strict-reconfig-check=false"]
@@ -195,16 +195,16 @@ raise SystemExit(3)
 """
     status, _, errors = run(NO_SERVER, "--verbose", "--", *client(code))
     assert status == 3
-    assert re.search(rf"the last writes .*{tmp_path.name}, .*\n[ .\d]+create Pod default/a\n$", errors)
+    assert re.search(rf"the last writes .*{tmp_path.name} \(.*\n[ .\d]+create Pod default/a\n$", errors)
 
 
-def test_a_script_without_a_first_line_runs_as_in_a_shell(run, tmp_path) -> None:
+def test_a_script_without_a_shebang_runs_as_in_a_shell(run, tmp_path) -> None:
     (tmp_path / "script").write_text('echo "$1"')
     (tmp_path / "script").chmod(0o755)
     assert run(NO_SERVER, "--", "./script", "a b") == (0, "a b\n", "")
 
 
-def test_the_variables_of_etcdctl_can_be_left_out_and_flags_get_their_warnings(run, variables) -> None:
+def test_the_etcdctl_variables_can_be_omitted_and_flags_produce_warnings(run, variables) -> None:
     variables["ETCDCTL_ENDPOINTS"] = "another.invalid:2379"
     flags = ("--no-etcdctl-env", "--flag=--peer-auto-tls", "--flag=--log-outputs=stdout")
     _, output, errors = run(*flags, "env")
@@ -231,7 +231,7 @@ OWN_ETCD = "etcd --wrong 2>/dev/null"
     ],
     ids=["unused", "not started", "called", "started", "both", "tox"],
 )
-def test_a_command_that_misses_rusd_is_told_so(variables, flag, script, status, advice) -> None:
+def test_a_command_that_does_not_use_rusd_gets_advice(variables, flag, script, status, advice) -> None:
     code = "import sys, rusd.testing.run.command as run; run.MOMENT_SECONDS = 0; run.main(sys.argv[1:])"
     command = [sys.executable, "-c", code, flag, "sh", "-c", script]
     done = subprocess.run(
@@ -271,25 +271,25 @@ def test_a_port_in_use_is_not_shared(run) -> None:
     assert re.fullmatch(f"rusd run: .* port {port} is in use; .*\n", errors)
 
 
-def test_the_death_of_the_server_is_told_although_the_command_has_failed_first(start) -> None:
+def test_a_server_death_is_reported_even_if_the_command_failed_first(start) -> None:
     with start("--", "sh", "-c", "echo ready; read line; exit 1") as process:
         assert process.stdout.readline() == "ready\n"
-        (keeper,) = (pid for pid in descendants(process.pid) if os.getpgid(pid) == pid)
-        os.kill(keeper, signal.SIGSTOP)
+        (supervisor,) = (pid for pid in descendants(process.pid) if os.getpgid(pid) == pid)
+        os.kill(supervisor, signal.SIGSTOP)
         before = descendants(process.pid)
         process.stdin.close()
-        eventually(lambda: len(descendants(process.pid)) < len(before), "the end of the command")
-        os.kill(keeper, signal.SIGKILL)
+        eventually(lambda: len(descendants(process.pid)) < len(before), "the command has exited")
+        os.kill(supervisor, signal.SIGKILL)
         assert process.stderr.read().startswith("rusd run: the server died with signal 9")
         assert process.wait(DEADLINE) == 125
 
 
-def test_the_death_of_the_server_ends_the_command(start) -> None:
+def test_a_server_death_terminates_the_command(start) -> None:
     with start("--", "sh", "-c", "echo ready; exec sleep 600") as process:
         assert process.stdout.readline() == "ready\n"
         others = descendants(process.pid)
-        (keeper,) = (pid for pid in others if os.getpgid(pid) == pid)
-        os.kill(keeper, signal.SIGKILL)
+        (supervisor,) = (pid for pid in others if os.getpgid(pid) == pid)
+        os.kill(supervisor, signal.SIGKILL)
         assert re.fullmatch("rusd run: the server died with signal 9 .*\n", process.stderr.read())
         assert process.wait(DEADLINE) == 125
     assert not living(others)
@@ -308,7 +308,7 @@ def test_the_death_of_the_server_ends_the_command(start) -> None:
         ("--env 127.0.0.1:2379 true", "expected a variable name"),
     ],
 )
-def test_a_wrong_flag_is_told_what_would_be_right(line, advice, capsys) -> None:
+def test_the_error_for_an_invalid_flag_explains_the_fix(line, advice, capsys) -> None:
     with pytest.raises(SystemExit) as end:
         main(line.split())
     assert end.value.code == 2
@@ -324,7 +324,7 @@ def test_each_signal_reaches_the_command_once(variables, before) -> None:
     with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, process_group=0) as process:
         try:
             assert process.stdout.readline() == b"ready\n"
-            # While rusd stands still, the command takes its own copy, so that a second one would show.
+            # The command handles its own copy while rusd is stopped, so a duplicate would be visible.
             os.kill(process.pid, signal.SIGSTOP)
             os.killpg(process.pid, signal.SIGINT)
             if not before:
@@ -371,7 +371,7 @@ def test_nothing_is_left_after_a_signal(start, number, flag) -> None:
         process.send_signal(number)
         assert process.wait(DEADLINE) == -number
         if number == signal.SIGKILL:
-            eventually(lambda: not living(others), "the keeper has cleaned up")
+            eventually(lambda: not living(others), "the supervisor has cleaned up")
         assert not living(others)
         assert process.stderr.read() == ""
 
@@ -439,7 +439,7 @@ def test_job_control_works_and_the_server_outlives_ctrl_c(variables, tmp_path) -
     code = """
 import select, signal
 def read():
-    while not select.select([0], [], [], 0.1)[0]:  # a plain read would miss a signal that came just before it
+    while not select.select([0], [], [], 0.1)[0]:  # a plain read would miss a signal sent just before it
         pass
     return os.read(0, 100)
 put = lambda: call("kv/put", key="YQ==")["header"]["revision"]
