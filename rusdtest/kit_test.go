@@ -44,7 +44,7 @@ func watch(t testing.TB, url string) {
 	t.Cleanup(func() { response.Body.Close() })
 }
 
-func leasesEndOneByOne(t *testing.T, etcd *rusdtest.Etcd) {
+func leasesExpireOneByOne(t *testing.T, etcd *rusdtest.Etcd) {
 	grant(t, etcd.AddressFor("a").URL, largeID)
 	grant(t, etcd.URL, 2)
 	etcd.PutWithLease("leader/\xff", "a", largeID)
@@ -77,22 +77,22 @@ func keysAreDeleted(t *testing.T, etcd *rusdtest.Etcd) {
 }
 
 func callsAreAwaited(t *testing.T, etcd *rusdtest.Etcd) {
-	held, answers := etcd.Hold("write", rusdtest.Times(2)), make(chan string, 2)
-	go func() { answers <- put(etcd.URL, "a", "1") }()
+	held, responses := etcd.Hold("write", rusdtest.Times(2)), make(chan string, 2)
+	go func() { responses <- put(etcd.URL, "a", "1") }()
 	want(t, held.WaitForCall(patiently).Request["key"], any("YQ=="))
 	worker := etcd.AddressFor("worker")
-	go func() { answers <- put(worker.URL, "b", "1") }()
+	go func() { responses <- put(worker.URL, "b", "1") }()
 	held.Wait(rusdtest.Count(2), patiently)
 	want(t, held.WaitForCall(rusdtest.Count(2)).Client, "worker")
 	held.ReleaseWithin(time.Minute)
-	wantText(t, <-answers, "header")
-	wantText(t, <-answers, "header")
+	wantText(t, <-responses, "header")
+	wantText(t, <-responses, "header")
 
 	want(t, etcd.WaitForCall("write", rusdtest.Count(2)).Client, "worker")
-	go func() { answers <- put(etcd.URL, "c", "1") }()
+	go func() { responses <- put(etcd.URL, "c", "1") }()
 	want(t, etcd.WaitForCall("write", rusdtest.Key("c"), patiently).Method, "KV/Put")
 	wantItems(t, etcd, map[string]string{"a": "1", "b": "1", "c": "1"})
-	wantText(t, <-answers, "header")
+	wantText(t, <-responses, "header")
 }
 
 func anAddressHasOptions(t *testing.T, etcd *rusdtest.Etcd) {
@@ -161,7 +161,7 @@ func TestAClusterGrowsAndShrinks(t *testing.T) {
 
 	cluster.RemoveMember(0)
 	if !slices.Equal(cluster.Members, []*rusdtest.Etcd{first, second, third}) {
-		t.Fatal("the members have changed their numbers: ", cluster.Members)
+		t.Fatal("the members were renumbered: ", cluster.Members)
 	}
 	for _, seen := range []*rusdtest.Cluster{cluster, rusdtest.ConnectCluster(t, readyFile)} {
 		want(t, seen.URLs, []string{second.URL, third.URL})
@@ -178,7 +178,7 @@ func TestTheEndOfATest(t *testing.T) {
 		return outputOf(t, func(t testing.TB) { test(rusdtest.Connect(t, readyFile)) })
 	}
 
-	t.Run("logs each hint in one line, and only in Go's words", func(t *testing.T) {
+	t.Run("logs each hint on one line, using only Go names", func(t *testing.T) {
 		output := outputOf(t, func(t testing.TB) {
 			etcd := shared.Use(t)
 			etcd.BreakWatches("no leader")
@@ -187,7 +187,7 @@ func TestTheEndOfATest(t *testing.T) {
 			etcd.WaitForCall("Watch/Watch", patiently)
 			etcd.BreakWatches(rusdtest.Compacted)
 			if t.Failed() {
-				t.Fatal("a hint has failed the test")
+				t.Fatal("a hint failed the test")
 			}
 		})
 		want(t, strings.Count(output, "\n"), 2)
@@ -202,7 +202,7 @@ func TestTheEndOfATest(t *testing.T) {
 		wantText(t, connected(func(etcd *rusdtest.Etcd) { etcd.BreakWatches("no leader") }), "no-watch")
 		wantText(t, connected(func(etcd *rusdtest.Etcd) { etcd.IgnoreHint("no-wotch") }), "no-watch")
 	})
-	t.Run("logs no hint of an earlier user", func(t *testing.T) {
+	t.Run("logs no hint from an earlier user", func(t *testing.T) {
 		rusdtest.Connect(t, readyFile).BreakWatches("no leader")
 		want(t, connected(func(*rusdtest.Etcd) {}), "")
 	})
@@ -216,7 +216,7 @@ func TestTheEndOfATest(t *testing.T) {
 		}), "")
 		wantItems(t, shared.Use(t), nil)
 	})
-	t.Run("follows a wrong call, whose message says why", func(t *testing.T) {
+	t.Run("follows an invalid call, whose message says why", func(t *testing.T) {
 		taken, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
@@ -250,18 +250,18 @@ func TestTheEndOfATest(t *testing.T) {
 			etcd.CrashAt("beforeAnswer")
 			put(etcd.URL, "a", "1")
 			if point := etcd.WaitForCrash(patiently); point != "beforeAnswer" {
-				t.Error("the server has crashed at ", point)
+				t.Error("the server crashed at ", point)
 			}
 		}), "")
 	})
 }
 
 func TestAServerThatHasNoHints(t *testing.T) {
-	older := httptest.NewServer(http.HandlerFunc(func(answer http.ResponseWriter, request *http.Request) {
+	older := httptest.NewServer(http.HandlerFunc(func(writer http.ResponseWriter, request *http.Request) {
 		if strings.Contains(request.URL.Path, "hint") {
-			http.Error(answer, `{"error": "there are: POST /fail"}`, http.StatusNotFound)
+			http.Error(writer, `{"error": "there are: POST /fail"}`, http.StatusNotFound)
 		} else {
-			fmt.Fprint(answer, "null")
+			fmt.Fprint(writer, "null")
 		}
 	}))
 	defer older.Close()

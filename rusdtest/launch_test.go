@@ -41,7 +41,7 @@ func TestALaunchedServerServesOneTestAtATime(t *testing.T) {
 	want(t, server.Close(), nil)
 	if connection, err := net.Dial("tcp", server.Endpoint); err == nil {
 		connection.Close()
-		t.Fatal("the server runs after Close")
+		t.Fatal("the server is still running after Close")
 	}
 	wantText(t, outputOf(t, func(t testing.TB) { server.Use(t) }), "after Close")
 }
@@ -62,7 +62,7 @@ type likeGinkgo struct{ testing.TB }
 
 func (t likeGinkgo) Errorf(format string, a ...any) { t.Fatalf(format, a...) }
 
-func TestAnUnmetFaultEndsWithItsTestAlthoughErrorfDoesNotReturn(t *testing.T) {
+func TestAnUnmetFaultIsClearedEvenIfErrorfDoesNotReturn(t *testing.T) {
 	server, _ := rusdtest.Launch()
 	defer server.Close()
 	wantText(t, outputOf(t, func(t testing.TB) { server.Use(likeGinkgo{t}).Fail("write", "no leader") }), "etcd timeline")

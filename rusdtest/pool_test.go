@@ -67,8 +67,8 @@ func isRunning(pid int) bool {
 	return syscall.Kill(pid, 0) == nil
 }
 
-// useAndSpoil checks that a server is new, and leaves it with a key, a fault and an outage.
-func useAndSpoil(t testing.TB, flags ...string) *rusdtest.Etcd {
+// useAndDirty checks that a server is new, and leaves it with a key, a fault and an outage.
+func useAndDirty(t testing.TB, flags ...string) *rusdtest.Etcd {
 	etcd := rusdtest.Start(t, flags...)
 	if revision := etcd.Put("left", "over"); revision != 2 || len(etcd.Calls()) > 0 {
 		t.Fatalf("the server is not new: revision %d, calls %v", revision, etcd.Calls())
@@ -81,10 +81,10 @@ func useAndSpoil(t testing.TB, flags ...string) *rusdtest.Etcd {
 func TestProcessesAreReused(t *testing.T) {
 	pids := launches(t, "")
 	var port string
-	t.Run("first", func(t *testing.T) { port = useAndSpoil(t, "--max-request-bytes=100").Endpoint })
+	t.Run("first", func(t *testing.T) { port = useAndDirty(t, "--max-request-bytes=100").Endpoint })
 	if connection, err := net.Dial("tcp", port); err == nil {
 		connection.Close()
-		t.Fatal("the server has outlived its test")
+		t.Fatal("the server outlived its test")
 	}
 	t.Run("other flags", func(t *testing.T) {
 		wantText(t, put(rusdtest.Start(t).URL, "large", strings.Repeat("x", 1000)), `"revision":"2"`)
@@ -93,12 +93,12 @@ func TestProcessesAreReused(t *testing.T) {
 
 	// A long run of similar tests gets prestarted servers, using at most one extra process.
 	for number := range 12 {
-		t.Run(fmt.Sprint("row ", number), func(t *testing.T) { useAndSpoil(t) })
+		t.Run(fmt.Sprint("streak ", number), func(t *testing.T) { useAndDirty(t) })
 	}
 	for range 2 {
-		t.Run("the row ends", func(t *testing.T) {
-			if etcd := useAndSpoil(t, "--auth"); etcd.User == "" {
-				t.Fatal("the server has the flags of the row")
+		t.Run("the streak ends", func(t *testing.T) {
+			if etcd := useAndDirty(t, "--auth"); etcd.User == "" {
+				t.Fatal("the server has the streak's flags")
 			}
 		})
 	}
@@ -157,7 +157,7 @@ func TestManyServersNeedNoMoreProcessesThanCores(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	pids := launches(t, "")
 	for range 16 {
-		useAndSpoil(t)
+		useAndDirty(t)
 	}
 	wantLaunches(t, pids(), 2)
 }
@@ -198,9 +198,9 @@ func TestABrokenProcessHarmsNoOtherTest(t *testing.T) {
 	if _, err := os.Stat(certificate); err == nil || isRunning(pids()[0]) {
 		t.Fatal("the process or its certificates are left")
 	}
-	t.Run("next", func(t *testing.T) { useAndSpoil(t) })
+	t.Run("next", func(t *testing.T) { useAndDirty(t) })
 	syscall.Kill(pids()[1], syscall.SIGKILL)
-	t.Run("after a death while idle", func(t *testing.T) { useAndSpoil(t) })
+	t.Run("after a death while idle", func(t *testing.T) { useAndDirty(t) })
 	wantText(t, outputOf(t, func(t testing.TB) {
 		rusdtest.Start(t)
 		syscall.Kill(pids()[2], syscall.SIGKILL)
@@ -218,7 +218,7 @@ func TestAFailedTestLogsOnlyItsOwnServer(t *testing.T) {
 	wantText(t, failing("earlier"), `"name":"earlier"`)
 	output := failing("later")
 	if wantText(t, output, `"name":"later"`); strings.Contains(output, "earlier") {
-		t.Fatal("the log has lines of another test:\n", output)
+		t.Fatal("the log has lines from another test:\n", output)
 	}
 }
 
@@ -236,17 +236,17 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "the goroutines have ended", func() bool { return runtime.NumGoroutine() <= before })
+	eventually(t, "the goroutines have exited", func() bool { return runtime.NumGoroutine() <= before })
 }
 
 func TestARusdThatDoesNotKnowTheFlagGetsAProcessForEachTest(t *testing.T) {
 	pids := launches(t, `case "$*" in *--on-demand*) exit 2 ;; esac`)
 	for range 2 {
-		t.Run("test", func(t *testing.T) { useAndSpoil(t) })
+		t.Run("test", func(t *testing.T) { useAndDirty(t) })
 	}
 	wantLaunches(t, pids(), 3)
 	if isRunning(pids()[2]) {
-		t.Fatal("the process has outlived its test")
+		t.Fatal("the process outlived its test")
 	}
 }
 
@@ -277,7 +277,7 @@ func TestProcessesEndWithTheTestProgram(t *testing.T) {
 				t.Fatalf("%v:\n%s", err, output)
 			}
 			wantLaunches(t, pids(), 1)
-			eventually(t, "rusd has ended", func() bool { return !isRunning(pids()[0]) })
+			eventually(t, "rusd has exited", func() bool { return !isRunning(pids()[0]) })
 			if left, _ := os.ReadDir(folder); len(left) > 0 {
 				t.Fatal("files are left: ", left)
 			}
@@ -294,7 +294,7 @@ func TestManyAtOnce(t *testing.T) {
 	for number := range count {
 		t.Run(fmt.Sprint(number), func(t *testing.T) {
 			t.Parallel()
-			useAndSpoil(t, [][]string{nil, {"--tls"}, {"--auth"}, nil}[number%4]...)
+			useAndDirty(t, [][]string{nil, {"--tls"}, {"--auth"}, nil}[number%4]...)
 		})
 	}
 }

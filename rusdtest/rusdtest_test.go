@@ -83,8 +83,8 @@ func TestAServer(t *testing.T) {
 	empty := etcd.Checkpoint()
 	// The parts share the server, because each start takes a second. They use it only with the outer t.
 	for _, part := range []func(*testing.T, *rusdtest.Etcd){
-		faultsAreAimed, aHeldCallWaits, eventsWait, dataIsRestored, timePassesOnDemand, writesFailAndSurvive,
-		outagesEnd, renewalsBreak, leasesEndOneByOne, keysAreDeleted, callsAreAwaited, anAddressHasOptions,
+		faultsAreTargeted, aHeldCallWaits, eventsWait, dataIsRestored, timePassesOnDemand, writesFailAndSurvive,
+		outagesEnd, renewalsBreak, leasesExpireOneByOne, keysAreDeleted, callsAreAwaited, anAddressHasOptions,
 		aLeaseSurvivesWhileTheServerIsDown, aSingleServerCrashes,
 	} {
 		part(t, etcd)
@@ -94,7 +94,7 @@ func TestAServer(t *testing.T) {
 	}
 }
 
-func faultsAreAimed(t *testing.T, etcd *rusdtest.Etcd) {
+func faultsAreTargeted(t *testing.T, etcd *rusdtest.Etcd) {
 	worker := etcd.AddressFor("worker")
 	etcd.Fail("write", "request timed out",
 		rusdtest.Prefix("jobs/"), rusdtest.Client("worker"), rusdtest.Skip(1), rusdtest.Applied())
@@ -118,13 +118,13 @@ func faultsAreAimed(t *testing.T, etcd *rusdtest.Etcd) {
 
 func aHeldCallWaits(t *testing.T, etcd *rusdtest.Etcd) {
 	held := etcd.Hold("write", rusdtest.Key("a"))
-	answer := make(chan string, 1)
-	go func() { answer <- put(etcd.URL, "a", "late") }()
+	reply := make(chan string, 1)
+	go func() { reply <- put(etcd.URL, "a", "late") }()
 	held.Wait(rusdtest.Timeout(time.Minute))
 	wantItems(t, etcd, nil)
 	held.Release()
 	wantItems(t, etcd, map[string]string{"a": "late"})
-	wantText(t, <-answer, "header")
+	wantText(t, <-reply, "header")
 }
 
 func outagesEnd(t *testing.T, etcd *rusdtest.Etcd) {
@@ -145,13 +145,13 @@ func outagesEnd(t *testing.T, etcd *rusdtest.Etcd) {
 
 func renewalsBreak(t *testing.T, etcd *rusdtest.Etcd) {
 	held := etcd.Hold("Lease/LeaseKeepAlive")
-	answer := make(chan string, 1)
-	go func() { answer <- post(http.DefaultClient, etcd.URL+"/v3/lease/keepalive", map[string]any{"ID": 1}) }()
+	reply := make(chan string, 1)
+	go func() { reply <- post(http.DefaultClient, etcd.URL+"/v3/lease/keepalive", map[string]any{"ID": 1}) }()
 	held.Wait(rusdtest.Timeout(time.Minute))
 	if count := etcd.BreakRenewals("leader changed"); count != 1 {
 		t.Fatalf("%d streams were broken, want 1", count)
 	}
-	wantText(t, <-answer, "leader changed")
+	wantText(t, <-reply, "leader changed")
 }
 
 func eventsWait(t *testing.T, etcd *rusdtest.Etcd) {
@@ -223,7 +223,7 @@ func writesFailAndSurvive(t *testing.T, etcd *rusdtest.Etcd) {
 	etcd.Put("b", "1")
 	etcd.Restart()
 	if value, _ := etcd.Get("b"); value != "1" {
-		t.Fatal("the restart has lost a key")
+		t.Fatal("the restart lost a key")
 	}
 	http.DefaultClient.CloseIdleConnections()
 	etcd.FillQuota()
@@ -251,7 +251,7 @@ func TestAClusterWithTLSAndAUser(t *testing.T) {
 		old := cluster.Leader()
 		fault.begin(old)
 		if cluster.Leader() == old {
-			t.Fatal("the old leader still leads")
+			t.Fatal("the old leader is still the leader")
 		}
 		fault.end(old)
 	}
@@ -293,7 +293,7 @@ func runUntilReady(t *testing.T, server *exec.Cmd, readyFile string) {
 	for {
 		select {
 		case <-ended:
-			t.Fatal("the server has ended: ", server.ProcessState)
+			t.Fatal("the server exited: ", server.ProcessState)
 		case <-time.After(10 * time.Millisecond):
 			if _, err := os.Stat(readyFile); err == nil {
 				return
@@ -314,20 +314,20 @@ func TestASharedServer(t *testing.T) {
 			t.Fatal(output)
 		}
 	})
-	t.Run("an error that no call meets fails its test", func(t *testing.T) {
+	t.Run("an untriggered error fails its test", func(t *testing.T) {
 		wantText(t, outputOf(t, func(t testing.TB) { shared.Use(t).Fail("KV/Put", "no leader") }), "KV/Put was to fail")
 	})
-	t.Run("a wrong option gets the names of the right ones", func(t *testing.T) {
+	t.Run("the error for an invalid option lists the valid ones", func(t *testing.T) {
 		wantText(t, outputOf(t, func(t testing.TB) { shared.Use(t).Hold("write", rusdtest.Applied()) }), "prefix")
 	})
 	t.Run("a hold is released before the cleanup that waits for its client", func(t *testing.T) {
-		etcd, answer := shared.Use(t), make(chan string)
-		t.Cleanup(func() { wantText(t, <-answer, "header") })
+		etcd, reply := shared.Use(t), make(chan string)
+		t.Cleanup(func() { wantText(t, <-reply, "header") })
 		held := etcd.Hold("write")
-		go func() { answer <- put(etcd.URL, "compact_rev_key", "1") }()
+		go func() { reply <- put(etcd.URL, "compact_rev_key", "1") }()
 		held.Wait(rusdtest.Timeout(time.Minute))
 	})
-	t.Run("the reset ends a time without a leader", func(t *testing.T) {
+	t.Run("the reset ends a leaderless period", func(t *testing.T) {
 		etcd := shared.Use(t)
 		etcd.Put("b", "1")
 		etcd.LoseLeader(time.Hour)

@@ -1,9 +1,9 @@
 """A lock that protects data even from a client that does not know that it has lost the lock.
 
-A client can be stopped for longer than its lease lives, for example by the garbage collector or a sleeping
+A client can be paused for longer than its lease's TTL, for example by the garbage collector or a sleeping
 laptop.  When it continues, it still believes that it has the lock, although the server has already given the
 lock to another client.  So each write must prove that the lock is still held: it is a transaction, and etcd
-rejects it if the key of the lock is gone.  This is called fencing.
+rejects it if the lock's key is gone.  This is called fencing.
 
 Start a server with ``scripts/serve``, then run this program.
 """
@@ -33,8 +33,8 @@ async def write(channel: Any, lock_key: bytes, key: bytes, value: bytes) -> bool
         key=lock_key, target=rpc_pb2.Compare.CREATE, result=rpc_pb2.Compare.GREATER, create_revision=0
     )
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value))
-    answer = await rpc_grpc.KVStub(channel).Txn(rpc_pb2.TxnRequest(compare=[held], success=[put]))
-    return bool(answer.succeeded)
+    response = await rpc_grpc.KVStub(channel).Txn(rpc_pb2.TxnRequest(compare=[held], success=[put]))
+    return bool(response.succeeded)
 
 
 async def main(host: str, port: int) -> None:
@@ -45,7 +45,7 @@ async def main(host: str, port: int) -> None:
         old = await lock(channel, b"locks/stock", forgetful)
         print("first client: writes", await write(channel, old, b"stock/apples", b"12"))
 
-        # Now the first client is stopped.  Instead of waiting, end its lease as the server would.
+        # Now the first client is paused.  Instead of waiting, end its lease as the server would.
         await leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=forgetful))
 
         async with open_session(channel) as lease:

@@ -1,4 +1,4 @@
-"""A local copy of some keys that is always up to date, also after the connection was lost."""
+"""A local copy of some keys that is always up to date, even after the connection is lost."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import trio
 from etcdpb import kv_pb2, rpc_grpc, rpc_pb2
 
 QUIET_SECONDS = 5
-"""If nothing changes for so long, the client asks the server for a sign of life."""
+"""If nothing changes for this long, the client asks the server for a sign of life."""
 
 Changed = Callable[[Mapping[bytes, bytes]], None]
 
@@ -20,7 +20,7 @@ Changed = Callable[[Mapping[bytes, bytes]], None]
 async def follow(host: str, port: int, prefix: bytes, changed: Changed) -> None:
     """Call ``changed`` with all keys under ``prefix`` and their values, now and after every change.
 
-    Run this as a task.  It ends only when it is cancelled: if the server can't be reached, it tries again
+    Run this as a task.  It ends only when it is cancelled: if the server can't be reached, it retries
     every second, and then continues after the last revision that it has seen.  So no change is missed.
     """
     copy = _Copy(prefix, changed)
@@ -78,7 +78,7 @@ class _Copy:
 
 
 async def _receive(stream: Any) -> Any:
-    """Return the next response.  Raises :class:`trio.TooSlowError` if the server doesn't react any more."""
+    """Return the next response.  Raises :class:`trio.TooSlowError` if the server stops responding."""
     with trio.move_on_after(QUIET_SECONDS):
         return await _next(stream)
     await stream.send_message(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))

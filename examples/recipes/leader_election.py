@@ -1,4 +1,4 @@
-"""Leader election: of several workers, exactly one does the work, and another one continues when it stops.
+"""Leader election: of several workers, exactly one does the work, and another takes over when it stops.
 
 Start a server with ``scripts/serve``, then run this program.  It runs three workers.  Each one leads once and
 then steps down.

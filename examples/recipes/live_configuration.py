@@ -4,8 +4,8 @@ Start a server with ``scripts/serve``, then run this program.  Change the config
 
     etcdctl put config/web/colour blue
 
-You can also stop the server and start it again.  The program continues with the next change, and ends as soon
-as the key ``config/web/stop`` exists.
+You can also stop the server and start it again.  The program continues with the next change, and exits when
+the key ``config/web/stop`` exists.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A rate limit for all processes together: each user may send a few requests in any ten seconds.
+"""A rate limit shared by all processes: each user may send a few requests in any ten seconds.
 
 A user has a fixed number of slots.  A request creates the key of a free slot with a lease of ten seconds, and
 the server deletes the key when the lease expires.  If all slots are taken, the request is refused.

@@ -1,4 +1,4 @@
-"""A lease that lives as long as a block of code: the base of locks, elections and service discovery."""
+"""A lease that lives as long as a block of code: the basis of locks, elections and service discovery."""
 
 from __future__ import annotations
 
@@ -43,15 +43,15 @@ async def open_session(channel: Any, ttl: int = 5) -> AsyncIterator[int]:
 
 
 async def _renew(leases: Any, lease: int, expires: float) -> None:
-    """Renew the lease three times in its life.  ``expires`` is in seconds of Trio's clock."""
+    """Renew the lease three times per TTL.  ``expires`` is in seconds of Trio's clock."""
     stream = await leases.LeaseKeepAlive()
     while True:
         asked = trio.current_time()
-        answer = None
+        response = None
         with trio.move_on_at(expires):
             await stream.send_message(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
-            answer = await stream.receive_message()
-        if answer is None or answer.TTL == 0:
+            response = await stream.receive_message()
+        if response is None or response.TTL == 0:
             raise LeaseLostError(f"lease {lease:x} could not be renewed")
-        expires = asked + answer.TTL
-        await trio.sleep_until(asked + answer.TTL / 3)
+        expires = asked + response.TTL
+        await trio.sleep_until(asked + response.TTL / 3)

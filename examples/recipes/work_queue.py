@@ -1,4 +1,4 @@
-"""A work queue: each job is done, also if a worker dies in the middle of it.
+"""A work queue: each job gets done, even if a worker dies in the middle of it.
 
 A worker claims a job with a key that belongs to its lease.  When the job is done, the worker deletes the job
 and the claim in one transaction.  If the worker dies, only the claim disappears, and another worker takes the
@@ -88,7 +88,7 @@ async def work(host: str, port: int, name: str) -> None:
 
 
 async def main(host: str, port: int) -> None:
-    """Let a worker die with a job in its hands, and two others do all jobs."""
+    """Let a worker die in the middle of a job, and let two others finish all jobs."""
     async with purerpc.insecure_channel(host, port) as channel, open_session(channel) as lease:
         queue = Queue(channel, lease)
         for number in range(1, 6):

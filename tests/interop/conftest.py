@@ -1,4 +1,4 @@
-"""Fixtures of the interoperability tests: a server, and clients in other languages."""
+"""Fixtures for the interoperability tests: a server, and clients in other languages."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ def server(tmp_path: Path) -> Iterator[Server]:
 def login(request: pytest.FixtureRequest, server: Server, tmp_path: Path) -> dict[str, str]:
     """Run a test twice; the second time, its client must log in.
 
-    Return the environment that tells the client its user.
+    Return the environment variables with the client's credentials.
     """
     return log_in(server, tmp_path) if request.param == "as a user" else {}
 
 
 def log_in(server: Server, folder: Path, *flags: str) -> dict[str, str]:
-    """Enable access control, and return the environment that tells a client its user.
+    """Enable access control, and return the environment variables with a client's credentials.
 
     ``flags`` are for etcdctl.
     """
@@ -59,13 +59,13 @@ def installed(tmp_path: Path) -> dict[str, str]:
 
 @pytest.fixture
 def go_client() -> str:
-    """The program of the module in the folder ``go``, built."""
+    """The compiled program from the ``go`` folder."""
     return prepare.go_program(prepare.GO_CLIENT)
 
 
 @pytest.fixture
 def node_folder() -> Path:
-    """A folder with the packages for Node, from which scripts can be run."""
+    """A folder with the Node packages, from which scripts can be run."""
     return prepare.node_folder()
 
 
@@ -87,6 +87,6 @@ def run(
         check=False,
     )
     assert done.returncode == 0, (
-        f"{' '.join(command)} ended with {done.returncode}:\n{done.stdout}\n{done.stderr}"
+        f"{' '.join(command)} exited with {done.returncode}:\n{done.stdout}\n{done.stderr}"
     )
     return [line.removeprefix("ok ") for line in done.stdout.splitlines() if line.startswith("ok ")]

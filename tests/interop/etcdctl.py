@@ -1,8 +1,8 @@
 """Run etcdctl and make its output comparable.
 
-Versions, ids of members, raft terms and revisions are the same on both servers (see
-:mod:`tests.support.processes`) and stay as they are.  Replaced are the endpoint, ids of leases that the
-server chose, sizes, raft indexes, durations, and the seconds that are left of a lease.
+Versions, member ids, raft terms and revisions are the same on both servers (see
+:mod:`tests.support.processes`) and stay as they are.  The following are replaced: the endpoint, lease ids
+that the server chose, sizes, raft indexes, durations, and a lease's remaining TTL.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.support.tools import PATIENT_LOGIN, etcd_binary
 COMMAND_SECONDS = 120.0
 _REPLACEMENTS: Sequence[tuple[re.Pattern[str], str]] = (
     (re.compile(r"127\.0\.0\.1:\d+"), "ENDPOINT"),
-    # The client's own log, with times and addresses of objects.
+    # The client's own log, with timestamps and object addresses.
     (re.compile(r'^\{"level":.*\n?', re.MULTILINE), ""),
     (re.compile(r"took = \S+"), "took = TIME"),
     (re.compile(r'"Took" : \S+'), '"Took" : TIME'),
@@ -38,7 +38,7 @@ _REPLACEMENTS: Sequence[tuple[re.Pattern[str], str]] = (
     (re.compile(r"-?\d+(\.\d+)? [kM]B"), "SIZE"),
     (re.compile(r"\d+%"), "SHARE"),
     (re.compile(r"\b\d+(\.\d+)?[mµ]s\b"), "TIME"),
-    # Of a line of endpoint status: the term stays, the two indexes go.
+    # In a line of endpoint status, keep the term and replace the two indexes.
     (re.compile(r"((?:true|false), \d+), \d+, \d+,"), r"\1, INDEX, INDEX,"),
     (re.compile(r"((?:true|false) │ +\d+ │) +\d+ │ +\d+ │"), r"\1 INDEX │ INDEX │"),
     # The widths of a table's columns follow their contents.
@@ -72,7 +72,7 @@ class Etcdctl:
     running: list[Background] = attrs.Factory(list)
 
     def run(self, *arguments: str, stdin: str = "", seconds: float = COMMAND_SECONDS) -> Result:
-        """Run one command to its end."""
+        """Run one command to completion."""
         done = subprocess.run(
             self._command(arguments),
             input=stdin,
@@ -108,7 +108,7 @@ class Etcdctl:
         return started
 
     def stop(self) -> None:
-        """Stop all commands in the background."""
+        """Stop all background commands."""
         for one in self.running:
             one.stop()
 
@@ -128,7 +128,7 @@ class Etcdctl:
 
 
 class Background:
-    """A running etcdctl whose output is read as it comes."""
+    """A running etcdctl whose output is read as it arrives."""
 
     def __init__(
         self, command: Sequence[str], folder: Path, stdin: str, normalise: Callable[[str], str]
@@ -154,15 +154,15 @@ class Background:
         self._reader.start()
 
     def wait_for_lines(self, count: int, seconds: float = COMMAND_SECONDS) -> list[str]:
-        """Wait until so many lines have been printed, and return all there are."""
+        """Wait until ``count`` lines have been printed, and return all lines so far."""
         with self._changed:
             assert self._changed.wait_for(lambda: len(self._lines) >= count, seconds), (
-                f"{count} lines expected, but these came: {self._lines}"
+                f"expected {count} lines, but got: {self._lines}"
             )
             return [self._normalise(line) for line in self._lines]
 
     def first_lines(self, count: int) -> list[str]:
-        """Wait for the first ``count`` lines, and return them.  They are fewer if the command ends before."""
+        """Wait for the first ``count`` lines and return them, or fewer if the command exits first."""
         with self._changed:
             self._changed.wait_for(lambda: len(self._lines) >= count or self._has_ended, COMMAND_SECONDS)
             return [self._normalise(line) for line in self._lines[:count]]

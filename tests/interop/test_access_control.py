@@ -194,7 +194,7 @@ def test_each_command_as_each_user(secured: TWO, user: str) -> None:
     run("get", "secret")
 
 
-def test_rights_change_at_once(secured: TWO) -> None:
+def test_permission_changes_take_effect_immediately(secured: TWO) -> None:
     works(secured, ALICE, "put", "a/1", "2")
     works(secured, ROOT, "role", "revoke-permission", "writer", "a/", "--prefix")
     fails(secured, ALICE, "put", "a/1", "3")

@@ -25,7 +25,7 @@ pytestmark = [
 
 PODS = 100
 ENTRIES_WHILE_DOWN = 10
-"""A killed member stays away until the others have applied so many entries without it."""
+"""A killed member stays down until the others have applied this many entries without it."""
 
 
 def applied_index(members):
@@ -71,7 +71,7 @@ def listed(plane, path):
     return plane.wait_until(f"{path} is listed", lambda: plane.api.find(path))["items"]
 
 
-def test_a_deployment_lives_through_the_death_of_each_member(tmp_path):
+def test_a_deployment_survives_the_death_of_each_member(tmp_path):
     try:
         find_programs()
     except BenchmarkError as error:

@@ -1,4 +1,4 @@
-"""rusd on the data directories of a real etcd and of etcdutl."""
+"""Running rusd on data directories written by a real etcd or by etcdutl."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rusd.etcd_files.locks import locked
 from rusd.member.storage import FormatError
 from rusd.member.storage.datadir import CONVERSION_MARK
 from tests.etcd_files.directories import files_of, put_files
-from tests.interop.test_snapshots import ctl, fill, picture, run
+from tests.interop.test_snapshots import ctl, dump_state, fill, run
 from tests.server.bootstrap.test_conversion import start
 from tests.support.cluster import running_cluster
 from tests.support.processes import Server, StartError
@@ -24,11 +24,11 @@ pytestmark = pytest.mark.interop
 
 
 @pytest.mark.parametrize("has_wal_dir", [False, True])
-def test_rusd_replaces_a_stopped_etcd_and_names_the_way_back(tmp_path: Path, *, has_wal_dir: bool) -> None:
+def test_rusd_replaces_a_stopped_etcd_and_logs_how_to_roll_back(tmp_path: Path, *, has_wal_dir: bool) -> None:
     wal_dir = str(tmp_path / "logs") if has_wal_dir else ""
     with Server("etcd", tmp_path, [f"--wal-dir={wal_dir}"], sync=False) as etcd:
         lease = fill(etcd)
-        before = picture(etcd, lease)
+        before = dump_state(etcd, lease)
         with pytest.raises(FormatError, match="stop that process first"):
             start(RealDisk(), etcd.data_dir, wal_dir)
         (log,) = tmp_path.rglob("*.wal")
@@ -40,15 +40,15 @@ def test_rusd_replaces_a_stopped_etcd_and_names_the_way_back(tmp_path: Path, *, 
         )
         etcd.terminate()
     with Server("rusd", tmp_path, [f"--wal-dir={wal_dir}"], sync=False) as rusd:
-        assert picture(rusd, lease) == before
+        assert dump_state(rusd, lease) == before
         ctl(rusd, "put", "later", "value")
     (line,) = (line for line in rusd.log_path.read_text().splitlines() if "back-to-etcd" in line)
     _, *flags = shlex.split(json.loads(line)["back-to-etcd-without-later-writes"])
     with Server("etcd", tmp_path, flags, sync=False) as etcd:
-        assert picture(etcd, lease) == before
+        assert dump_state(etcd, lease) == before
 
 
-def test_etcd_does_not_begin_anew_during_a_conversion(tmp_path: Path) -> None:
+def test_etcd_does_not_start_afresh_during_a_conversion(tmp_path: Path) -> None:
     put_files(RealDisk(fsync=False), tmp_path / "data", {f"member/wal/{CONVERSION_MARK}": b""})
     put_files(RealDisk(fsync=False), tmp_path / "data/member/before-rusd", files_of("stopped"))
     with pytest.raises(StartError), Server("etcd", tmp_path, sync=False):

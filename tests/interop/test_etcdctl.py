@@ -73,7 +73,7 @@ def test_put_and_get(both: TWO) -> None:
     works(both, "get", "k03", "--print-value-only", "--consistency=s")
     for target in ("CREATE", "KEY", "MODIFY", "VALUE", "VERSION"):
         for order in ("ASCEND", "DESCEND"):
-            # Few enough for etcd to keep the order of equals.
+            # Few enough for etcd to keep the order of ties.
             works(both, "get", "k00", "k06", f"--sort-by={target}", f"--order={order}", "--limit=5")
         works(both, "get", "k00", "k06", f"--sort-by={target}", "--stream")
     fails(both, "get", "k00", "k06", "--order=DESCEND", "--stream")
@@ -157,7 +157,7 @@ def test_leases(both: TWO) -> None:
 
 def test_a_lease_kept_alive(both: TWO) -> None:
     def keep_alive(etcdctl: Etcdctl) -> list[str]:
-        """Return more lines than one life of the lease has.  A stall of the machine can end the lease."""
+        """Return the output of renewals over more than one TTL.  A machine stall can expire the lease."""
         for _ in range(3):
             etcdctl.remember("lease", r"lease ([0-9a-f]+) granted", "lease", "grant", "2")
             printed = etcdctl.background("lease", "keep-alive", "${lease}").first_lines(5)
@@ -239,7 +239,7 @@ def test_members(both: TWO) -> None:
     remembers(both, "member", r"Member +([0-9a-f]+) added", "member", "add", "other", "--learner", url)
     works(both, "member", "list", TABLE)
     again = "member", "add", "again", "--learner", url
-    for one in both:  # an id is made of the second too, and an id that exists is another error
+    for one in both:  # ids depend on the current second, and a duplicate id gives a different error
         eventually(lambda one=one: "ID already" not in one.run(*again).stderr, "another id")
     fails(both, *again)
     fails(both, "member", "add", "another", "--learner", "--peer-urls=http://127.0.0.1:2")
@@ -257,7 +257,7 @@ def test_downgrade(both: TWO) -> None:
     fails(both, "downgrade", "validate", "x")
     works(both, "downgrade", "validate", "3.6")
     works(both, "downgrade", "enable", "3.6")
-    for one in both:  # the answer to the next command depends on it
+    for one in both:  # the response to the next command depends on it
         wait_for_cluster_version(one.server, "3.6.0")
     fails(both, "downgrade", "enable", "3.6")
     works(both, "downgrade", "cancel")
@@ -267,15 +267,15 @@ def wait_for_cluster_version(server: Server, version: str) -> None:
     """Wait until the server has changed the version, which it does every few seconds."""
     deadline = time.monotonic() + COMMAND_SECONDS
     while True:
-        with urllib.request.urlopen(f"{server.url}/version", timeout=60) as answer:
-            if (found := json.load(answer)["etcdcluster"]) == version:
+        with urllib.request.urlopen(f"{server.url}/version", timeout=60) as response:
+            if (found := json.load(response)["etcdcluster"]) == version:
                 return
         assert time.monotonic() < deadline, found
         time.sleep(0.1)
 
 
 def test_a_full_database(tmp_path: Path) -> None:
-    """The steps with which operators end a NOSPACE alarm."""
+    """The steps that operators take to clear a NOSPACE alarm."""
     large = "v" * 600_000
     # etcd learns the size of its database with each batch, by default 100 ms later.
     with start_two(tmp_path, "--quota-backend-bytes=1000000", "--backend-batch-limit=1") as both:

@@ -35,7 +35,7 @@ class Target:
 
 @pytest.fixture(params=["http", "https"])
 def proxy(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Running]:
-    """A proxy without TLS, whose etcd may demand certificates."""
+    """A proxy without TLS, whose etcd may require certificates."""
     server_flags, proxy_flags = [], ["--listen=http://127.0.0.1:0"]
     if request.param == "https":
         authority = Authority(tmp_path)
@@ -69,7 +69,7 @@ def etcdctl(proxy: Running, tmp_path: Path) -> Iterator[Etcdctl]:
     etcdctl.stop()
 
 
-def test_calls_fail_and_lose_their_answers(api: Api, etcdctl: Etcdctl) -> None:
+def test_calls_fail_and_lose_their_responses(api: Api, etcdctl: Etcdctl) -> None:
     api("/fail", {"method": "KV/Put", "error": "too many requests"})
     refused = etcdctl.run("put", "k", "1")
     assert (refused.status, "etcdserver: too many requests" in refused.stderr) == (1, True)
@@ -116,10 +116,10 @@ def test_watches_break(api: Api, etcdctl: Etcdctl, error: str) -> None:
     assert error in " ".join(watch.wait_for_lines(4))
 
 
-def test_http_requests_are_passed_on(proxy: Running, etcdctl: Etcdctl) -> None:
+def test_http_requests_are_forwarded(proxy: Running, etcdctl: Etcdctl) -> None:
     url = proxy.ready["client_urls"][0]
-    with urllib.request.urlopen(f"{url}/version", timeout=60) as answer:
-        assert json.load(answer)["etcdserver"] == "3.7.4"
+    with urllib.request.urlopen(f"{url}/version", timeout=60) as response:
+        assert json.load(response)["etcdserver"] == "3.7.4"
     key = {"key": base64.b64encode(b"k").decode()}
     with urllib.request.urlopen(f"{url}/v3/watch", json.dumps({"create_request": key}).encode(), 60) as watch:
         assert json.loads(watch.readline())["result"]["created"]
@@ -130,7 +130,7 @@ def test_http_requests_are_passed_on(proxy: Running, etcdctl: Etcdctl) -> None:
     refusal.value.close()
 
 
-def test_everything_else_is_passed_on(etcdctl: Etcdctl, tmp_path: Path) -> None:
+def test_everything_else_is_forwarded(etcdctl: Etcdctl, tmp_path: Path) -> None:
     assert etcdctl.run("put", "large", stdin="x" * 1_000_000).status == 0
     assert len(etcdctl.run("get", "large", "--print-value-only").stdout) == 1_000_000
     assert "request is too large" in etcdctl.run("put", "large", stdin="x" * 1_600_000).stderr

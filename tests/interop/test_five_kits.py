@@ -37,10 +37,10 @@ EXCEPTIONS = {
         "crash-points": "Python's reference links to the list of the points.",
     }
 }
-"""The reasons why a kit lacks a command."""
+"""Why a kit doesn't have a command."""
 
 ONLY_IN_PYTHON = ("configure", "copy-log-to", "explore", "*-async")
-"""The methods that take Python's objects, or share an event loop with the test."""
+"""The methods that take Python objects, or share an event loop with the test."""
 
 QUERIES = {"calls", "unmet", "timeline", "objects", "ready-file"}
 """The GET requests, which have no declaration."""
@@ -50,7 +50,7 @@ ROUTES = {"Outage.end": "end-outage", "check_faults": "unmet"}
 ARGUMENTS = {"index": "member", "one": "member"}
 """The arguments that have a second name over HTTP, which Go uses."""
 SELVES = {Held: "hold", Outage: "outage"}
-"""The arguments with an id that takes the place of these objects."""
+"""The id arguments that replace these objects over HTTP."""
 
 SERVER = "--data-dir=:memory: --control=127.0.0.1:0 --listen-client-urls=http://127.0.0.1:0 "
 SERVER += "--listen-peer-urls=http://127.0.0.1:0"
@@ -96,7 +96,7 @@ def python_commands(kit: type) -> Commands:
 
 @attrs.frozen
 class Api:
-    """A control API, which is asked only in ways that it refuses, because a refusal lists what is right."""
+    """A control API.  It is sent only invalid requests, because its error messages list what is valid."""
 
     url: str
     token: str
@@ -106,8 +106,8 @@ class Api:
         request = urllib.request.Request(f"{self.url}/{route}", json.dumps(arguments).encode(), headers)
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60)
-        with refused.value as answer:
-            return json.load(answer)["error"]
+        with refused.value as response:
+            return json.load(response)["error"]
 
     def takes(self, route: str, argument: str) -> bool:
         return "must be of type" in self.refusal(route, {argument: {}})
@@ -160,7 +160,7 @@ _GO_REQUEST = re.compile(r'\.(?:command|hold|query|request)\((?:http\.\w+, )?(?:
 
 
 def options_of(method: go_source.Function) -> list[str]:
-    """Return the options that the comment of a method lists.  Go's types let it take any."""
+    """Return the options listed in a method's comment.  Go's types would let it take any."""
     listed = re.search(r"Options?:([^.]*)", method.comment)
     return re.findall(r"\[(\w+)\]", listed[1]) if listed else []
 
@@ -262,7 +262,7 @@ def test_python_has_the_declared_defaults(kit: type, target: Target) -> None:
             assert (None if default == () else default) == argument.default, (command.name, argument.name)
 
 
-def test_a_request_with_the_wrong_method_is_told_the_right_one(apis: dict[str, Api]) -> None:
+def test_the_error_for_a_wrong_http_method_names_the_right_one(apis: dict[str, Api]) -> None:
     api = ApiClient(apis["cluster"].url, apis["cluster"].token)
     assert api("/members/0/compact") == (
         405,
@@ -272,9 +272,9 @@ def test_a_request_with_the_wrong_method_is_told_the_right_one(apis: dict[str, A
     assert api("/address-for", {"client": "a"}) == api("/address-for", {"name": "a"})
 
 
-@pytest.mark.parametrize(("kit", "place"), [(Etcd, "server"), (Etcd, "member"), (Cluster, "cluster")])
-def test_http_takes_the_names_of_pythons_arguments(kit: type, place: str, apis: dict[str, Api]) -> None:
-    api = apis[place]
+@pytest.mark.parametrize(("kit", "api_name"), [(Etcd, "server"), (Etcd, "member"), (Cluster, "cluster")])
+def test_http_accepts_the_python_argument_names(kit: type, api_name: str, apis: dict[str, Api]) -> None:
+    api = apis[api_name]
     routes = api.commands()
     given = [
         (route, name) for route, names in python_commands(kit).items() if route in routes for name in names
@@ -288,7 +288,7 @@ def test_http_takes_the_names_of_pythons_arguments(kit: type, place: str, apis: 
     [(Etcd, ["Etcd"]), (Cluster, ["Cluster", "Etcd"]), (Held, ["Hold"]), (Outage, ["Outage"])],
     ids=["Etcd", "Cluster", "Held", "Outage"],
 )
-def test_a_method_in_go_has_its_name_in_python(owner: type, receivers: list[str]) -> None:
+def test_go_methods_are_named_after_the_python_ones(owner: type, receivers: list[str]) -> None:
     in_go, declared = go_commands(*receivers), go_source.exported(GO_FILES)
     names = [name for name in python_members(owner) if route_of(owner, name) in in_go and name not in ROUTES]
     assert names
@@ -299,11 +299,11 @@ def test_a_method_in_go_has_its_name_in_python(owner: type, receivers: list[str]
         assert set(go_commands(*receivers, name=spelled)) <= {route_of(owner, name)}
 
 
-def test_each_option_in_go_is_listed_by_a_method() -> None:
+def test_each_go_option_is_listed_by_a_method() -> None:
     assert {option for method in GO_FUNCTIONS for option in options_of(method)} == set(GO_OPTIONS)
 
 
-def test_a_method_in_go_lists_options_if_it_takes_some() -> None:
+def test_a_go_method_lists_its_options_if_it_takes_any() -> None:
     takers = {(method.receiver, method.name) for method in GO_FUNCTIONS if "...Option" in method.parameters}
     assert {(method.receiver, method.name) for method in GO_FUNCTIONS if options_of(method)} == takers
 

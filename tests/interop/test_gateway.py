@@ -1,4 +1,4 @@
-"""The JSON gateway with clients that others wrote: the suite of etcd3gw, and a web page in Chromium."""
+"""The JSON gateway with third-party clients: etcd3gw's test suite, and a web page in Chromium."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ socket.onmessage = (message) => window.lines.push(JSON.parse(message.data).resul
 def test_the_suite_of_etcd3gw_passes(server: Server) -> None:
     port = str(server.host_and_port[1])
     variables = {"TOOZ_TEST_HTTP_URL": server.url, "TOOZ_TEST_ETCD_PORT": port}
-    variables["PYTEST_ADDOPTS"] = ""  # the options of this pytest may need plugins that the other one lacks
+    variables["PYTEST_ADDOPTS"] = (
+        ""  # the options of this pytest may need plugins that the other one doesn't have
+    )
     done = subprocess.run(
         [python_with(ETCD3GW), "-m", "pytest", "-q", "-p", "no:cacheprovider", "--pyargs", "etcd3gw.tests"],
         env=os.environ | variables,
@@ -56,7 +58,7 @@ def test_etcd3gw_watches_large_values_and_a_long_backlog(server: Server) -> None
 
 
 class Browser:
-    """A headless Chromium, steered over the WebDriver protocol."""
+    """A headless Chromium, controlled over the WebDriver protocol."""
 
     def __init__(self, port: int) -> None:
         self._url = f"http://127.0.0.1:{port}/session"

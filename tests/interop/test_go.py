@@ -1,4 +1,4 @@
-"""Go: etcd's own clientv3 and its recipes, from the small module beside this file."""
+"""Go: etcd's own clientv3 and its recipes, from the small module next to this file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_clientv3_works(server: Server, go_client: str, login: dict[str, str]) -
     assert run([go_client, server.url], extra=login) == CHECKS
 
 
-def test_a_watch_of_clientv3_survives_a_restart(server: Server, go_client: str) -> None:
+def test_a_clientv3_watch_survives_a_restart(server: Server, go_client: str) -> None:
     with started(
         [go_client, server.url, "restart"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as client:

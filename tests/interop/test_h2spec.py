@@ -1,18 +1,17 @@
-"""Run h2spec, the conformance test of HTTP/2, in strict mode, with the exact list of failures and their
+"""Run h2spec, the HTTP/2 conformance test, in strict mode, with the exact list of failures and their
 reasons.
 
-h2spec was written for RFC 7540.  RFC 9113 took back one rule, so these cases fail on purpose:
+h2spec was written for RFC 7540.  RFC 9113 withdrew one rule, so these cases fail on purpose:
 
 ``DEPENDS_ON_ITSELF``  RFC 7540 §5.3.1 made a stream that depends on itself a stream error.  RFC 9113 §5.3
     deprecates priorities, and an endpoint that doesn't use them ignores their content (§5.3.2).
 
 Against a whole server, three more cases fail:
 
-``WANTS_CONTENT``  h2spec waits for DATA in the answer to its GET of a page.  gRPC answers a wrong method with
-    headers alone, like any error.  The same cases pass against the bare engine, which sends content.
-``OTHER_PREFACE``  A connection that doesn't begin like HTTP/2 is taken for HTTP/1.1, which the same port
-speaks.
-    It gets "400 Bad Request" before it is closed, and h2spec can't read that.
+``WANTS_CONTENT``  h2spec waits for DATA in the response to its GET of a page.  gRPC answers a wrong method
+    with headers alone, like any error.  The same cases pass against the bare engine, which sends content.
+``OTHER_PREFACE``  A connection that doesn't start like HTTP/2 is treated as HTTP/1.1, which the same port
+    speaks.  It gets "400 Bad Request" before it is closed, and h2spec can't read that.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ pytestmark = [pytest.mark.interop, pytest.mark.long]
 MODULE = Path(__file__).parent / "h2spec"
 RUN_SECONDS = 300.0
 CASES = 146
-NEED_CONTENT = 5  # cases it leaves out where answers have no content, or no limit of streams is announced
+NEED_CONTENT = 5  # cases that it skips if responses have no content, or no stream limit is announced
 
 DEPENDS_ON_ITSELF = {
     ("http2/5.3.1", "Sends HEADERS frame that depend on itself"),
@@ -76,7 +75,7 @@ def failures(binary: Path, port: int, report: Path) -> tuple[int, int, set[tuple
     return len(cases), skipped, failed
 
 
-class Answering:
+class MinimalServer:
     """The engine with a minimal server on top: each request gets headers, content and trailers."""
 
     def __init__(self) -> None:
@@ -102,7 +101,7 @@ class Answering:
         return lambda *_: None
 
 
-async def answer_all(listener: Any) -> None:
+async def serve_all(listener: Any) -> None:
     clock = RealClock()
     log = make_logger(ListSink(), clock)
     timer = Timer(clock, log)
@@ -112,7 +111,7 @@ async def answer_all(listener: Any) -> None:
             channel = await listener.accept()
             link = Link(
                 channel,
-                Answering(),
+                MinimalServer(),
                 nursery,
                 clock=clock,
                 deadlines=timer.deadlines,
@@ -122,10 +121,10 @@ async def answer_all(listener: Any) -> None:
             nursery.start_soon(link.run)
 
 
-async def test_the_engine_fails_only_what_the_rfc_has_taken_back(h2spec: Path, tmp_path: Path) -> None:
+async def test_the_engine_fails_only_the_rules_that_the_rfc_withdrew(h2spec: Path, tmp_path: Path) -> None:
     listener = await SocketTransport().listen("127.0.0.1", 0)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(answer_all, listener)
+        nursery.start_soon(serve_all, listener)
         count, skipped, failed = await trio.to_thread.run_sync(
             partial(failures, h2spec, listener.address[1], tmp_path / "report.xml")
         )
@@ -135,7 +134,9 @@ async def test_the_engine_fails_only_what_the_rfc_has_taken_back(h2spec: Path, t
     assert failed == DEPENDS_ON_ITSELF
 
 
-def test_a_server_fails_what_grpc_and_a_shared_port_make_of_it_too(h2spec: Path, tmp_path: Path) -> None:
+def test_a_server_also_fails_the_cases_affected_by_grpc_and_the_shared_port(
+    h2spec: Path, tmp_path: Path
+) -> None:
     with Server(kind_under_test(), tmp_path) as server:
         count, skipped, failed = failures(h2spec, server.host_and_port[1], tmp_path / "report.xml")
         with socket.create_connection(server.host_and_port):

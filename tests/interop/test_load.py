@@ -1,11 +1,11 @@
-"""No guard against floods hits grpcio, grpc-go or grpc-js, at ten times their usual load on one channel.
+"""grpcio, grpc-go and grpc-js trigger no flood protection at ten times their usual load on one channel.
 
-A small program in each language reads *orders*, as lines of JSON, and answers each with a line:
+A small program in each language reads commands as JSON lines, and answers each with a line:
 
 ============  =========================================================================
 ``call``      start ``count`` unary calls of ``path``, which time out after ``seconds``
-``listen``    start as many streams, which send ``request`` and read all answers
-``converse``  start streams that send ``request`` again after each answer
+``listen``    start as many streams, which send ``request`` and read all responses
+``converse``  start streams that send ``request`` again after each response
 ``abandon``   start streams, and cancel them before they have sent a message
 ``cancel``    cancel all calls
 ``wait``      wait for all calls, and count their status codes
@@ -97,7 +97,7 @@ def load(request: pytest.FixtureRequest, server: Server) -> Iterator[Load]:
             client.call(RANGE, rpc_pb2.RangeRequest(key=b"none", serializable=True))
         finally:
             process.kill()
-    # Clients connect again without telling their caller, so only the server knows.
+    # Clients reconnect without telling their caller, so only the server knows.
     assert not re.findall(r".*ending a connection.*", server.log_path.read_text())
 
 
@@ -188,7 +188,7 @@ class TestTwoMembers:
 
     @pytest.mark.long
     @pytest.mark.parametrize("keys", [1, 10], ids=["one value", "a range"])
-    def test_more_may_be_asked_for_than_the_server_holds(self, load: Load, keys: int) -> None:
+    def test_clients_may_request_more_data_than_the_server_buffers(self, load: Load, keys: int) -> None:
         for number in range(keys):
             load.call(PUT, rpc_pb2.PutRequest(key=b"large%d" % number, value=bytes(1_100_000 // keys)))
         load.call(RANGE, rpc_pb2.RangeRequest(key=b"large", range_end=b"largf"), 600)
@@ -221,11 +221,11 @@ def test_streams_may_be_cancelled_before_their_first_message(load: Load) -> None
         assert load.wait() == {Code.CANCELLED: 10}
 
 
-def test_the_smallest_answers_may_be_confirmed_one_by_one(server: Server, load: Load) -> None:
+def test_the_smallest_responses_may_be_acknowledged_one_by_one(server: Server, load: Load) -> None:
     load.start("converse", RENEW, rpc_pb2.LeaseKeepAliveRequest(ID=1))
     wait_for_calls(server, RENEW, MANY, "msg_sent")
     assert load.cancel() == {Code.CANCELLED: 1}
 
 
-def test_large_writes_may_come_together(load: Load) -> None:
+def test_large_writes_may_arrive_together(load: Load) -> None:
     load.call(PUT, rpc_pb2.PutRequest(key=b"k", value=bytes(1_000_000)), 100)

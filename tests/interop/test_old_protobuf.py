@@ -1,4 +1,4 @@
-"""rusd beside python-etcd3 and the oldest protobuf that it supports."""
+"""rusd together with python-etcd3 and the oldest protobuf that it supports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ USE_PROTOBUF = (
     "tests/api/gateway/test_json_gateway.py",
     "tests/store/mvcc/test_nesting.py",
 )
-"""The tests of the code that asks more of protobuf than to read and write fields."""
+"""The tests of the code that uses protobuf for more than reading and writing fields."""
 
 OLD_DATETIME = "ignore::DeprecationWarning:google.protobuf.internal.well_known_types"
 """This protobuf calls ``utcfromtimestamp``, which Python 3.12 has deprecated."""

@@ -1,7 +1,7 @@
 """Paste the commands of the documentation into a shell, page by page, and compare what they print.
 
-Each page gets an empty folder that looks like the repository, and a network of its own, where all the usual
-ports are free.  When the shell ends, the system kills all servers that it has started.
+Each page gets an empty folder that looks like the repository, and its own network, where all the usual
+ports are free.  When the shell exits, the system kills all servers that it started.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ def test_commands_work_when_they_are_pasted(page: str, tmp_path: Path) -> None:
     if subprocess.run(
         [*unshare, program("ip"), "link"], capture_output=True, check=False, timeout=100
     ).returncode:
-        missing("this system doesn't let a test have a network of its own")
+        missing("this system doesn't let a test have its own network")
     for path, command in PROGRAMS.items():
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(f"#!/bin/bash\n{command}\n")

@@ -50,7 +50,7 @@ def test_aetcd_works(server: Server, login: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("order", ["etcdpb.rpc_pb2, aetcd", "aetcd, etcdpb.rpc_pb2"])
-def test_etcdpb_and_a_client_package_live_in_one_process(order: str) -> None:
+def test_etcdpb_and_a_client_package_coexist_in_one_process(order: str) -> None:
     script = (
         f"import {order}\n"
         "ours, theirs = etcdpb.rpc_pb2.PutRequest(key=b'k'), aetcd.rpc.PutRequest(key=b'k')\n"

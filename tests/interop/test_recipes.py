@@ -54,7 +54,7 @@ PYTHON_BUGS = {
     ),
     "broken_watch": Bug(', "start_revision": self._revision + 1', "", "eventually", STILL_FALSE),
     "compaction": Bug(
-        "self._revision = 0\n", "self._revision = answer.compact_revision - 1\n", "eventually", STILL_FALSE
+        "self._revision = 0\n", "self._revision = response.compact_revision - 1\n", "eventually", STILL_FALSE
     ),
     "failed_write": Bug("put(key, job", 'put(f"jobs/{uuid.uuid4()}".encode(), job', "== 1", "assert 2 == 1"),
     "expired_login": Bug(
@@ -63,7 +63,7 @@ PYTHON_BUGS = {
     "server_down": Bug("spawn(repeat, self.run, self.stopped)", "spawn(self.run)", "wait_for_call", NO_CALL),
     "silent_server": Bug(" or time.monotonic() >= self._deadline", "", "deposed.wait", "assert False"),
     "dead_member": Bug('",".join(endpoints)', "endpoints[0]", "queue.submit", "DEADLINE_EXCEEDED"),
-    "replaced_member": Bug("self.stopped.wait(0.1)", "self.stopped.wait()", "roster.urls ==", STILL_FALSE),
+    "replaced_member": Bug("self.stopped.wait(0.1)", "self.stopped.wait()", "members.urls ==", STILL_FALSE),
 }
 
 GO_BUGS = {
@@ -84,7 +84,7 @@ GO_BUGS = {
     ),
     "BrokenWatch": Bug(", clientv3.WithRev(cache.revision+1)", "", "up to date", STILL_FALSE),
     "Compaction": Bug(
-        "cache.revision = 0", "cache.revision = answer.CompactRevision - 1", "up to date", STILL_FALSE
+        "cache.revision = 0", "cache.revision = response.CompactRevision - 1", "up to date", STILL_FALSE
     ),
     "FailedWrite": Bug("Put(ctx, key, job)", "Put(ctx, key+rand.Text(), job)", "one job", "false"),
     "ExpiredLogin": Bug(
@@ -168,7 +168,7 @@ def test_each_bug_in_python_fails_its_recipe(tmp_path: Path) -> None:
 
 
 def run_go(command: list[str], folder: Path, installed: dict[str, str]) -> str:
-    """Return what the tests print, without the log of etcd's client."""
+    """Return what the tests print, without the etcd client's log."""
     done = subprocess.run(
         command,
         cwd=folder,

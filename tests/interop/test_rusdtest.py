@@ -1,4 +1,4 @@
-"""The Go package ``rusdtest``, and the operator for Kubernetes whose tests use it."""
+"""The Go package ``rusdtest``, and the Kubernetes operator whose tests use it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.interop
 
 OPERATOR = ROOT / "examples" / "kubernetes"
 QUICK_BUILD = ("-vet=off", "-gcflags=all=-N -l -dwarf=false")
-"""Without optimizations, the libraries of Kubernetes take less time to compile."""
+"""Without optimizations, the Kubernetes libraries take less time to compile."""
 
 WITH_GO = RELEASES[1:]
 """The releases that have the package."""
@@ -85,7 +85,7 @@ def passed_tests(command: list[str], variables: dict[str, str]) -> int:
     return done.stdout.count("--- PASS")
 
 
-def test_the_package_works_with_a_server_that_starts_none_on_demand(tmp_path: Path) -> None:
+def test_the_package_works_with_a_server_without_on_demand_support(tmp_path: Path) -> None:
     command = [*go_test(GO_PACKAGE, "-vet=all"), "-run=TestAFailedTestLogs|TestAStartThatFails"]
     assert passed_tests(command, LIKE_ETCD | {"RUSD_BIN": released_program("c0b53e0a", tmp_path)}) == 2
 
@@ -100,13 +100,13 @@ def test_parallel_tests_have_no_race_and_leave_nothing(installed: dict[str, str]
     def is_left(process: psutil.Process) -> bool:
         return (process.info["environ"] or {}).get("TMPDIR") == str(folder)
 
-    eventually(lambda: not any(map(is_left, psutil.process_iter(["environ"]))), "all processes have ended")
+    eventually(lambda: not any(map(is_left, psutil.process_iter(["environ"]))), "all processes have exited")
     assert list(folder.iterdir()) == []
 
 
 @pytest.mark.parametrize("release", WITH_GO)
 def test_the_signatures_of_a_release_are_unchanged(release: str) -> None:
-    """Calls still compile after a method has got a variadic parameter, but a user's interface doesn't."""
+    """Calls still compile after a method gains a variadic parameter, but a user's interface doesn't."""
     released = go_source.exported(released_go_files(release))
     current = go_source.exported(go_source.files(GO_PACKAGE))
     assert released["Cluster.Put"] == "func(string, string) (int64)"

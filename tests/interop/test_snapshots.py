@@ -30,7 +30,7 @@ def run(program: str, *arguments: object) -> str:
 
 
 def rusdutl(*arguments: object, status: int = 0) -> str:
-    """Run ``rusdutl``, and return its output.  It must end with ``status``."""
+    """Run ``rusdutl``, and return its output.  It must exit with ``status``."""
     command = [sys.executable, "-m", "rusd.rusdutl", *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == status, f"{command}: {done.stdout}{done.stderr}"
@@ -41,13 +41,13 @@ def ctl(server: Server, *arguments: object) -> str:
     return run("etcdctl", f"--endpoints={server.target}", *arguments)
 
 
-def picture(server: Server, lease: str) -> dict[str, Any]:
+def dump_state(server: Server, lease: str) -> dict[str, Any]:
     """Return what must survive: keys at several revisions, the lease, and the hash of the whole history."""
     hashes = json.loads(ctl(server, "endpoint", "hashkv", "--write-out=json"))[0]["HashKV"]
     seen: dict[str, Any] = {name: hashes[name] for name in ("hash", "compact_revision", "hash_revision")}
     for revision in (0, 25, 40):
-        answer = json.loads(ctl(server, "get", "", "--from-key", f"--rev={revision}", "--write-out=json"))
-        seen[f"keys at {revision}"] = answer["kvs"]
+        response = json.loads(ctl(server, "get", "", "--from-key", f"--rev={revision}", "--write-out=json"))
+        seen[f"keys at {revision}"] = response["kvs"]
     held = json.loads(ctl(server, "lease", "timetolive", lease, "--keys", "--write-out=json"))
     seen["lease"] = held["granted-ttl"], held["keys"]
     return seen
@@ -79,7 +79,7 @@ def rusd(tmp_path: Path) -> Iterator[Server]:
 
 def test_etcd_serves_a_snapshot_of_rusd(rusd: Server, tmp_path: Path) -> None:
     lease = fill(rusd)
-    before = picture(rusd, lease)
+    before = dump_state(rusd, lease)
     file = tmp_path / "snapshot.db"
     assert "Server version 3.7.0" in ctl(rusd, "snapshot", "save", file)
     status = json.loads(run("etcdutl", "snapshot", "status", file, "--write-out=json"))
@@ -91,7 +91,7 @@ def test_etcd_serves_a_snapshot_of_rusd(rusd: Server, tmp_path: Path) -> None:
     (tmp_path / "etcd").mkdir()
     run("etcdutl", "snapshot", "restore", file, "--data-dir", tmp_path / "etcd" / "data")
     with Server("etcd", tmp_path / "etcd", sync=False) as etcd:
-        assert picture(etcd, lease) == before
+        assert dump_state(etcd, lease) == before
         ctl(etcd, "del", "", "--from-key")
         ctl(etcd, "compact", before["hash_revision"] + 1)
         ctl(etcd, "defrag")
@@ -102,39 +102,39 @@ def test_rusd_serves_a_snapshot_of_etcd(tmp_path: Path) -> None:
     file = tmp_path / "snapshot.db"
     with Server("etcd", tmp_path / "etcd", sync=False) as etcd:
         lease = fill(etcd)
-        before = picture(etcd, lease)
+        before = dump_state(etcd, lease)
         ctl(etcd, "snapshot", "save", file)
     (tmp_path / "rusd").mkdir()
     rusdutl("snapshot", "restore", file, "--data-dir", tmp_path / "rusd" / "data")
     with Server("rusd", tmp_path / "rusd", sync=False) as rusd:
-        assert picture(rusd, lease) == before
+        assert dump_state(rusd, lease) == before
 
 
 def test_a_data_directory_moves_to_rusd_and_back(tmp_path: Path) -> None:
     """The member keeps its name, its URLs and its id."""
     for name in ("one", "two", "three"):
         (tmp_path / name).mkdir()
-    # With this flag, a put stays out of etcd's database for long.
+    # With this flag, a put doesn't reach etcd's database for a long time.
     with Server("etcd", tmp_path / "one", ["--backend-batch-interval=1h"]) as first:
         lease = fill(first)
-        ctl(first, "endpoint", "hashkv")  # this writes to the database what came before
+        ctl(first, "endpoint", "hashkv")  # this flushes the earlier writes to the database
         ctl(first, "put", "last", "value")
         flags = f"--data-dir={first.data_dir}", f"--output-dir={tmp_path / 'two' / 'data'}"
         first.kill()
         assert "stop it with SIGTERM" in rusdutl("migrate", *flags, status=1)
         first.start()
-        before, members = picture(first, lease), ctl(first, "member", "list")
+        before, members = dump_state(first, lease), ctl(first, "member", "list")
         first.terminate()
     rusdutl("migrate", *flags)
     with Server("rusd", tmp_path / "two") as second:
-        assert (picture(second, lease), ctl(second, "member", "list")) == (before, members)
+        assert (dump_state(second, lease), ctl(second, "member", "list")) == (before, members)
         ctl(second, "put", "later", "value")
-        before = picture(second, lease)
+        before = dump_state(second, lease)
         second.kill()  # everything acknowledged is in the log
     flags = f"--data-dir={second.data_dir}", f"--output-dir={tmp_path / 'three' / 'data'}"
     rusdutl("migrate", *flags)
     with Server("etcd", tmp_path / "three") as third:
-        assert (picture(third, lease), ctl(third, "member", "list")) == (before, members)
+        assert (dump_state(third, lease), ctl(third, "member", "list")) == (before, members)
         ctl(third, "put", "later", "again")
         third.restart()
         assert "again" in ctl(third, "get", "later")
@@ -186,18 +186,18 @@ def test_users_and_roles_move_too(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("keys", [500, pytest.param(100_000, marks=pytest.mark.long)])
-def test_everything_survives_the_way_to_etcd_and_back(keys: int, tmp_path: Path) -> None:
+def test_everything_survives_a_round_trip_through_etcd(keys: int, tmp_path: Path) -> None:
     login = f"--user={whole_state.ROOT}:{whole_state.PASSWORD}"
     for name in ("one", "two", "three"):
         (tmp_path / name).mkdir()
     with Server("rusd", tmp_path / "one", sync=False) as first, Client(first.target) as client:
         whole_state.fill(client, keys)
-        before = whole_state.picture(client)
+        before = whole_state.dump_state(client)
         ctl(first, login, "snapshot", "save", tmp_path / "rusd.db")
     run("etcdutl", "snapshot", "restore", tmp_path / "rusd.db", "--data-dir", tmp_path / "two" / "data")
     with Server("etcd", tmp_path / "two", sync=False) as second, Client(second.target) as client:
-        assert not before.items() ^ whole_state.picture(client).items()
+        assert not before.items() ^ whole_state.dump_state(client).items()
         ctl(second, login, "snapshot", "save", tmp_path / "etcd.db")
     rusdutl("snapshot", "restore", tmp_path / "etcd.db", "--data-dir", tmp_path / "three" / "data")
     with Server("rusd", tmp_path / "three", sync=False) as third, Client(third.target) as client:
-        assert not before.items() ^ whole_state.picture(client).items()
+        assert not before.items() ^ whole_state.dump_state(client).items()

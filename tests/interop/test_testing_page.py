@@ -37,7 +37,7 @@ def indented(begin: str, page: str) -> list[str]:
 
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
-    """A project with the page's settings for pytest."""
+    """A project with the page's pytest settings."""
     settings = [block.removeprefix("[pytest]\n") for block in indented("[pytest]", PAGE)]
     assert len(settings) == 2
     folder = tmp_path / "project"
@@ -70,7 +70,7 @@ def test_the_examples_pass_on_rusd_and_on_etcd(project: Path) -> None:
     check_on_rusd_and_on_etcd(project, RUSD_AND_ETCD3GW, "advance")
 
 
-def test_the_example_of_the_front_page_fails_as_shown(tmp_path: Path) -> None:
+def test_the_readme_example_fails_as_shown(tmp_path: Path) -> None:
     page = (ROOT / "README.md").read_text()
     example, shown = re.findall(r"^```(?:python|text)\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "test_claim.py").write_text(example)
@@ -88,7 +88,7 @@ def test_grpc_clients_work_as_the_page_says(project: Path) -> None:
     check_on_rusd_and_on_etcd(project, RUSD_AND_CLIENTS, "frozen_time")
 
 
-def test_the_example_of_a_race_fails_for_the_mistake_that_it_is_about(project: Path) -> None:
+def test_the_race_example_fails_if_its_bug_is_introduced(project: Path) -> None:
     save_examples(PAGE.replace('client.replace("n", old, ', 'client.put("n", '), project)
     result = run_pytest(project, "-k", "no_increment_is_lost", python=str(python_with(RUSD_AND_ETCD3GW)))
     assert "assert b'1' == b'2'" in result.output

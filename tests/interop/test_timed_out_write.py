@@ -1,6 +1,6 @@
 """A write that times out although it was applied, as clients in Go, Python and Node see it.
 
-What a test gets from :meth:`rusd.testing.Etcd.fail` must look to them like what happens in a cluster of etcd.
+What a test gets from :meth:`rusd.testing.Etcd.fail` must look to them like a real etcd cluster's error.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def started(command: Sequence[str]) -> Iterator[RunningClient]:
 
 
 @pytest.mark.parametrize("kind", ["rusd", "etcd"])
-def test_an_error_on_demand_looks_like_that_of_a_slow_cluster(commands: Commands, kind: str) -> None:
+def test_an_injected_error_looks_like_that_of_a_slow_cluster(commands: Commands, kind: str) -> None:
     with Etcd() if kind == "rusd" else RealEtcd(str(etcd_binary())) as etcd:
 
         def fail() -> None:
@@ -107,20 +107,20 @@ def test_an_error_on_demand_looks_like_that_of_a_slow_cluster(commands: Commands
 
 
 @pytest.mark.long
-def test_a_slow_cluster_of_etcd_gives_these_errors(commands: Commands, tmp_path: Path) -> None:
+def test_a_slow_etcd_cluster_produces_these_errors(commands: Commands, tmp_path: Path) -> None:
     """The follower is stopped, and so the leader has the writes in its log but can't commit them yet."""
     with ExitStack() as stack:
         leader, follower = start_pair(tmp_path, stack)
 
         def stop() -> None:
             os.kill(follower.pid, signal.SIGSTOP)
-            os.waitpid(follower.pid, os.WUNTRACED)  # until all its threads stand still
+            os.waitpid(follower.pid, os.WUNTRACED)  # until all its threads have stopped
 
-        def go_on() -> None:
+        def resume() -> None:
             os.kill(follower.pid, signal.SIGCONT)
             wait_for_leader(leader)
 
-        assert see_timeouts(commands, leader.url, stop, go_on) == SEEN
+        assert see_timeouts(commands, leader.url, stop, resume) == SEEN
 
 
 def wait_for_leader(server: Server) -> None:

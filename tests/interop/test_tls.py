@@ -1,4 +1,4 @@
-"""Who may use a server with certificates: the same clients get the same answers from rusd and from etcd."""
+"""Who may use a server with certificates: the same clients get the same results from rusd and from etcd."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ pytestmark = pytest.mark.interop
 
 SECONDS = 60.0
 REFUSAL_SECONDS = 1.0
-"""The time for an etcdctl that is to be refused, because it tries again until then."""
+"""The timeout for an etcdctl that should be refused, because it keeps retrying until then."""
 
 
 @attrs.frozen
-class Papers:
-    """What a client trusts, and the certificate that it shows."""
+class Credentials:
+    """What a client trusts, and the certificate that it presents."""
 
     ca: Path
     own: Issued | None = None
 
 
-Client = Callable[[Server, Papers], bool]
+Client = Callable[[Server, Credentials], bool]
 
 
 def succeeds(*command: str) -> bool:
@@ -40,21 +40,29 @@ def succeeds(*command: str) -> bool:
     return done.returncode == 0
 
 
-def etcdctl(server: Server, papers: Papers, seconds: float = SECONDS / 2) -> bool:
-    shown = [] if papers.own is None else [f"--cert={papers.own.cert}", f"--key={papers.own.key}"]
+def etcdctl(server: Server, credentials: Credentials, seconds: float = SECONDS / 2) -> bool:
+    shown = (
+        [] if credentials.own is None else [f"--cert={credentials.own.cert}", f"--key={credentials.own.key}"]
+    )
     return succeeds(
         str(etcd_binary("etcdctl")),
         f"--endpoints={server.url}",
-        f"--cacert={papers.ca}",
+        f"--cacert={credentials.ca}",
         f"--command-timeout={seconds}s",
         *shown,
         *("get", "key"),
     )
 
 
-def curl(server: Server, papers: Papers) -> bool:
-    shown = [] if papers.own is None else ["--cert", str(papers.own.cert), "--key", str(papers.own.key)]
-    return succeeds(program("curl"), "--fail", "--cacert", str(papers.ca), *shown, f"{server.url}/health")
+def curl(server: Server, credentials: Credentials) -> bool:
+    shown = (
+        []
+        if credentials.own is None
+        else ["--cert", str(credentials.own.cert), "--key", str(credentials.own.key)]
+    )
+    return succeeds(
+        program("curl"), "--fail", "--cacert", str(credentials.ca), *shown, f"{server.url}/health"
+    )
 
 
 NODE = """
@@ -65,17 +73,17 @@ require("https").get(url + "/health", options, (answer) => process.exit(answer.s
 """
 
 
-def node(server: Server, papers: Papers) -> bool:
-    shown = [] if papers.own is None else [str(papers.own.cert), str(papers.own.key)]
-    return succeeds(program("node"), "-e", NODE, server.url, str(papers.ca), *shown)
+def node(server: Server, credentials: Credentials) -> bool:
+    shown = [] if credentials.own is None else [str(credentials.own.cert), str(credentials.own.key)]
+    return succeeds(program("node"), "-e", NODE, server.url, str(credentials.ca), *shown)
 
 
-def grpcio(server: Server, papers: Papers) -> bool:
-    key, cert = (None, None) if papers.own is None else (papers.own.key, papers.own.cert)
-    credentials = grpc.ssl_channel_credentials(
-        papers.ca.read_bytes(), key and key.read_bytes(), cert and cert.read_bytes()
+def grpcio(server: Server, credentials: Credentials) -> bool:
+    key, cert = (None, None) if credentials.own is None else (credentials.own.key, credentials.own.cert)
+    tls = grpc.ssl_channel_credentials(
+        credentials.ca.read_bytes(), key and key.read_bytes(), cert and cert.read_bytes()
     )
-    with grpc.secure_channel(server.target, credentials) as channel:
+    with grpc.secure_channel(server.target, tls) as channel:
         request = rpc_pb2.RangeRequest(key=b"key").SerializeToString()
         try:
             channel.unary_unary("/etcdserverpb.KV/Range")(request, timeout=SECONDS)
@@ -93,18 +101,18 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.fixture(scope="module")
-def papers(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Papers]:
+def credentials(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Credentials]:
     strange = Authority(tmp_path_factory.mktemp("strange"), "strange")
     ca = authority.cert
     return {
-        "no certificate": Papers(ca),
-        "right": Papers(ca, authority.issue("alice", usages=[CLIENT])),
-        "other name": Papers(ca, authority.issue("bob", hosts=["bob.example"], usages=[CLIENT])),
-        "of another CA": Papers(ca, strange.issue("alice")),
-        "expired": Papers(ca, authority.issue("old", days=(-9, -1))),
-        "revoked": Papers(ca, authority.issue("revoked")),
-        "only for servers": Papers(ca, authority.issue("web", usages=[SERVER])),
-        "distrusts the server": Papers(strange.cert, authority.issue("carol")),
+        "no certificate": Credentials(ca),
+        "right": Credentials(ca, authority.issue("alice", usages=[CLIENT])),
+        "other name": Credentials(ca, authority.issue("bob", hosts=["bob.example"], usages=[CLIENT])),
+        "of another CA": Credentials(ca, strange.issue("alice")),
+        "expired": Credentials(ca, authority.issue("old", days=(-9, -1))),
+        "revoked": Credentials(ca, authority.issue("revoked")),
+        "only for servers": Credentials(ca, authority.issue("web", usages=[SERVER])),
+        "distrusts the server": Credentials(strange.cert, authority.issue("carol")),
     }
 
 
@@ -127,18 +135,20 @@ def start(
         server.kill()
 
 
-def assert_served(server: Server, papers: Mapping[str, Papers], expected: Mapping[str, set[str]]) -> None:
-    """Check which clients get an answer, by the certificate that they show."""
+def assert_served(
+    server: Server, credentials: Mapping[str, Credentials], expected: Mapping[str, set[str]]
+) -> None:
+    """Check which clients are served, depending on the certificate that they present."""
 
     def is_served(name: str, client: Client) -> bool:
         if client is etcdctl and "etcdctl" not in expected[name]:
-            return etcdctl(server, papers[name], REFUSAL_SECONDS)
-        return client(server, papers[name])
+            return etcdctl(server, credentials[name], REFUSAL_SECONDS)
+        return client(server, credentials[name])
 
-    cases = [(name, client) for name in papers for client in CLIENTS]
+    cases = [(name, client) for name in credentials for client in CLIENTS]
     with ThreadPoolExecutor(4) as pool:
         answers = pool.map(lambda case: is_served(*case), cases)
-        found: dict[str, set[str]] = {name: set() for name in papers}
+        found: dict[str, set[str]] = {name: set() for name in credentials}
         for (name, client), answered in zip(cases, answers, strict=True):
             if answered:
                 found[name].add(client.__name__)
@@ -150,17 +160,17 @@ NONE: set[str] = set()
 
 
 def test_a_server_that_asks_for_no_certificates_serves_everyone_who_trusts_it(
-    start: Callable[..., Server], papers: Mapping[str, Papers]
+    start: Callable[..., Server], credentials: Mapping[str, Credentials]
 ) -> None:
-    expected = {name: NONE if name == "distrusts the server" else ALL for name in papers}
+    expected = {name: NONE if name == "distrusts the server" else ALL for name in credentials}
 
-    assert_served(start(), papers, expected)
+    assert_served(start(), credentials, expected)
 
 
 def test_a_server_that_checks_certificates_serves_only_the_right_ones(
-    start: Callable[..., Server], papers: Mapping[str, Papers], authority: Authority
+    start: Callable[..., Server], credentials: Mapping[str, Credentials], authority: Authority
 ) -> None:
-    revoked = papers["revoked"].own
+    revoked = credentials["revoked"].own
     assert revoked is not None
     server = start(
         "--client-cert-auth",
@@ -169,22 +179,22 @@ def test_a_server_that_checks_certificates_serves_only_the_right_ones(
         "--client-cert-allowed-hostname=localhost",
     )
 
-    assert_served(server, papers, {name: ALL if name == "right" else NONE for name in papers})
+    assert_served(server, credentials, {name: ALL if name == "right" else NONE for name in credentials})
 
 
 def test_no_client_accepts_a_certificate_for_another_host(
-    start: Callable[..., Server], papers: Mapping[str, Papers]
+    start: Callable[..., Server], credentials: Mapping[str, Credentials]
 ) -> None:
     server = start(hosts=["elsewhere.example", "10.1.1.1"])
 
-    assert_served(server, {"right": papers["right"]}, {"right": NONE})
+    assert_served(server, {"right": credentials["right"]}, {"right": NONE})
 
 
 def test_a_generated_certificate_is_valid_for_the_address(
     start: Callable[..., Server], tmp_path: Path
 ) -> None:
     server = start("--cert-file=", "--key-file=", "--auto-tls")
-    generated = Papers(server.data_dir / "fixtures" / "client" / "cert.pem")
+    generated = Credentials(server.data_dir / "fixtures" / "client" / "cert.pem")
 
     # The key that etcd generates is on a curve that grpcio does not support.
     expected = ALL if server.kind == "rusd" else ALL - {"grpcio"}

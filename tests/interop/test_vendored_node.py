@@ -33,7 +33,7 @@ RUNNERS = {
     "Jest": (JEST, "cjs", REQUIRE),
     "Jest with ES modules": (f"--experimental-vm-modules {JEST}", "mjs", IMPORT),
 }
-"""Node's arguments, the ending of the test file, and its imports."""
+"""Node's arguments, the extension of the test file, and its imports."""
 
 
 def rusd_bin(installed: dict[str, str]) -> dict[str, str]:
@@ -44,7 +44,7 @@ def wait_until_no_process_has(variable: str, value: str) -> None:
     def is_left(process: psutil.Process) -> bool:
         return (process.info["environ"] or {}).get(variable) == value
 
-    eventually(lambda: not any(map(is_left, psutil.process_iter(["environ"]))), "all processes have ended")
+    eventually(lambda: not any(map(is_left, psutil.process_iter(["environ"]))), "all processes have exited")
 
 
 @pytest.fixture
@@ -120,7 +120,7 @@ def test_the_end_of_a_test(runner: str, project: Path, installed: dict[str, str]
     wait_until_no_process_has("MARK", str(project))
 
 
-def test_hooks_subtests_and_skips_of_node_test(project: Path, installed: dict[str, str]) -> None:
+def test_hooks_subtests_and_skips_under_node_test(project: Path, installed: dict[str, str]) -> None:
     program("pgrep")
     shutil.copy(HELPERS / "hooks.test.mjs", project)
     command = [program("node"), "--test", "--test-reporter=spec"]
@@ -139,7 +139,9 @@ def test_hooks_subtests_and_skips_of_node_test(project: Path, installed: dict[st
     assert "no matching call arrived" not in output
 
 
-def test_jest_keeps_the_server_for_own_hooks_and_ends_each_files_process(project: Path, installed) -> None:
+def test_jest_keeps_the_server_for_the_users_hooks_and_stops_each_files_process(
+    project: Path, installed
+) -> None:
     program("pgrep")
     for name in "ab":
         shutil.copy(HELPERS / "shared.test.cjs", project / f"{name}.test.cjs")

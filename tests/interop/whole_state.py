@@ -1,6 +1,6 @@
 """Fill a server with everything that a snapshot contains, and read all of it back.
 
-:func:`picture` returns what must be equal on two servers with the same data.  Compare two pictures with
+:func:`dump_state` returns what must be equal on two servers with the same data.  Compare two dumps with
 ``before.items() ^ after.items()``, which has only the differences.
 """
 
@@ -21,9 +21,9 @@ OPERATIONS = 100
 
 PAGE_KEYS = 10_000
 LEASES = {-5: 1_000_000, 7: 3600, 1 << 62: 60_000}
-"""Ids, with the granted seconds.  The keys of a database are unsigned, so a negative id is the last there."""
+"""Ids, with the granted seconds.  Database keys are unsigned, so a negative id sorts last there."""
 
-Picture = dict[tuple[object, ...], object]
+StateDump = dict[tuple[object, ...], object]
 
 
 class Session:
@@ -33,15 +33,15 @@ class Session:
         self._client = client
         self._metadata: list[tuple[str, str]] = []
         request = rpc_pb2.AuthenticateRequest(name=ROOT, password=PASSWORD)
-        answer = client.call("Auth/Authenticate", request)
-        if answer.ok:
-            self._metadata.append(("token", answer.message.token))
+        reply = client.call("Auth/Authenticate", request)
+        if reply.ok:
+            self._metadata.append(("token", reply.message.token))
 
     def call(self, name: str, request: Message) -> Any:
         """Call a method that must succeed."""
-        answer = self._client.call(name, request, metadata=self._metadata)
-        assert answer.ok, f"{name}: {answer}"
-        return answer.message
+        reply = self._client.call(name, request, metadata=self._metadata)
+        assert reply.ok, f"{name}: {reply}"
+        return reply.message
 
 
 def fill(client: Client, keys: int) -> None:
@@ -65,13 +65,13 @@ def fill(client: Client, keys: int) -> None:
     _add_users(session)
 
 
-def picture(client: Client) -> Picture:
+def dump_state(client: Client) -> StateDump:
     """Return all keys at several revisions, the hashes of the history, leases, users, roles and members."""
     session = Session(client)
     header = rpc_pb2.HashKVRequest()
     newest = session.call("Maintenance/HashKV", header)
     compacted, current = newest.compact_revision, newest.hash_revision
-    found: Picture = {("revisions",): (compacted, current, newest.header.revision)}
+    found: StateDump = {("revisions",): (compacted, current, newest.header.revision)}
     for revision in sorted({compacted + 1, (compacted + current) // 2, current}):
         request = rpc_pb2.HashKVRequest(revision=revision)
         found["hash", revision] = session.call("Maintenance/HashKV", request).hash
@@ -86,16 +86,16 @@ def picture(client: Client) -> Picture:
         names = session.call(f"Auth/{method}List", getattr(rpc_pb2, f"Auth{method}ListRequest")())
         for name in getattr(names, f"{kind}s"):
             asked = getattr(rpc_pb2, f"Auth{method}GetRequest")(**{"name" if kind == "user" else kind: name})
-            answer = session.call(f"Auth/{method}Get", asked)
-            answer.ClearField("header")
-            found[kind, name] = answer.SerializeToString()
+            reply = session.call(f"Auth/{method}Get", asked)
+            reply.ClearField("header")
+            found[kind, name] = reply.SerializeToString()
     auth = session.call("Auth/AuthStatus", rpc_pb2.AuthStatusRequest())
     found["auth",] = auth.enabled, auth.authRevision
     return found
 
 
 def _write(session: Session, operations: Iterator[rpc_pb2.RequestOp]) -> None:
-    """Send ``operations`` in transactions.  A key may be only once in each."""
+    """Send ``operations`` in transactions.  A key may appear only once in each."""
     pending: dict[bytes, rpc_pb2.RequestOp] = {}
     for operation in operations:
         key = operation.request_put.key or operation.request_delete_range.key
@@ -149,7 +149,7 @@ def _keys(session: Session, revision: int) -> Iterator[Any]:
     start, more = b"\0", True
     while more:
         request = rpc_pb2.RangeRequest(key=start, range_end=b"\0", revision=revision, limit=PAGE_KEYS)
-        answer = session.call("KV/Range", request)
-        yield from answer.kvs
-        more = answer.more
-        start = answer.kvs[-1].key + b"\0" if answer.kvs else b""
+        reply = session.call("KV/Range", request)
+        yield from reply.kvs
+        more = reply.more
+        start = reply.kvs[-1].key + b"\0" if reply.kvs else b""

@@ -1,4 +1,4 @@
-// Package greetings shows how the tests of a Go program steer the etcd that they use.
+// Package greetings shows how the tests of a Go program control the etcd that they use.
 package greetings
 
 import (
@@ -13,7 +13,7 @@ import (
 	"rusd/rusdtest"
 )
 
-// connect returns a client, which ends with the test.
+// connect returns a client that is closed when the test ends.
 func connect(t *testing.T, endpoints []string) *clientv3.Client {
 	t.Helper()
 	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints})

@@ -1,4 +1,4 @@
-"""The few calls of etcd that the programs need, on grpcio."""
+"""The few etcd calls that the programs need, using grpcio."""
 
 import threading
 import time
@@ -20,7 +20,7 @@ def spawn(function, *arguments):
 
 
 def repeat(step, until):
-    """Call ``step`` again and again, also after an error of etcd, until the event ``until`` is set."""
+    """Call ``step`` repeatedly, even after an etcd error, until the event ``until`` is set."""
     while not until.is_set():
         with suppress(grpc.RpcError):
             step()
@@ -54,15 +54,15 @@ class Client:
         self._log_in()
         return self._send(method, request, self._metadata)
 
-    def stream(self, method, requests, answer_type, until):
-        """Yield the answers of a stream.  Raise ``grpc.RpcError`` if it breaks, or when ``until`` is set."""
-        begin = self._channel.stream_stream(f"/etcdserverpb.{method}", _encode, answer_type.FromString)
-        answers = begin(requests, metadata=self._metadata, wait_for_ready=True)
-        spawn(_cancel_when, until, answers)
+    def stream(self, method, requests, response_type, until):
+        """Yield a stream's responses.  Raise ``grpc.RpcError`` if it breaks, or when ``until`` is set."""
+        begin = self._channel.stream_stream(f"/etcdserverpb.{method}", _encode, response_type.FromString)
+        responses = begin(requests, metadata=self._metadata, wait_for_ready=True)
+        spawn(_cancel_when, until, responses)
         try:
-            yield from answers
+            yield from responses
         finally:
-            answers.cancel()
+            responses.cancel()
 
     def put(self, key, value, lease=0):
         return self.call("KV/Put", pb.PutRequest(key=key, value=value, lease=lease))
@@ -75,8 +75,8 @@ class Client:
         is_missing = pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=0)
         put = pb.RequestOp(request_put=pb.PutRequest(key=key, lease=lease))
         get = pb.RequestOp(request_range=pb.RangeRequest(key=key))
-        answer = self.call("KV/Txn", pb.TxnRequest(compare=[is_missing], success=[put, get], failure=[get]))
-        return answer.responses[-1].response_range.kvs[0]
+        response = self.call("KV/Txn", pb.TxnRequest(compare=[is_missing], success=[put, get], failure=[get]))
+        return response.responses[-1].response_range.kvs[0]
 
     def watch(self, key, until, **options):
         request = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key, **options))
@@ -84,8 +84,8 @@ class Client:
 
     def wait_for_delete(self, key, after, until):
         """Return when the key may have been deleted after the revision ``after``."""
-        for answer in self.watch(key, until, start_revision=after + 1, filters=["NOPUT"]):
-            if answer.events or answer.canceled:
+        for response in self.watch(key, until, start_revision=after + 1, filters=["NOPUT"]):
+            if response.events or response.canceled:
                 return
 
     def _log_in(self):
@@ -93,8 +93,8 @@ class Client:
         self._metadata = [("token", self._send("Auth/Authenticate", request, []).token)]
 
     def _send(self, method, request, metadata):
-        answer_type = getattr(pb, type(request).__name__.replace("Request", "Response"))
-        send = self._channel.unary_unary(f"/etcdserverpb.{method}", _encode, answer_type.FromString)
+        response_type = getattr(pb, type(request).__name__.replace("Request", "Response"))
+        send = self._channel.unary_unary(f"/etcdserverpb.{method}", _encode, response_type.FromString)
         return send(request, timeout=CALL_SECONDS, metadata=metadata, wait_for_ready=True)
 
 
@@ -121,12 +121,12 @@ class Session:
             self._client.call("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=self.lease))
 
     def _renew(self):
-        method, answer_type = "Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse
-        for answer in self._client.stream(method, self._renewals(), answer_type, self.ended):
-            if answer.TTL <= 0:  # the lease is gone
+        method, response_type = "Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse
+        for response in self._client.stream(method, self._renewals(), response_type, self.ended):
+            if response.TTL <= 0:  # the lease is gone
                 self.ended.set()
             else:
-                self._deadline = time.monotonic() + answer.TTL
+                self._deadline = time.monotonic() + response.TTL
 
     def _renewals(self):
         while not self.ended.is_set():

@@ -1,4 +1,4 @@
-"""The two fixtures of the recipes.  Change ``start``, so that it starts your program."""
+"""The two fixtures that the recipes use.  Change ``start`` so that it starts your program."""
 
 import time
 from contextlib import ExitStack

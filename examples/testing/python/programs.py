@@ -1,4 +1,4 @@
-"""Five small programs, which stand for yours in the recipes."""
+"""Five small programs, which stand in for yours in the recipes."""
 
 import threading
 import time
@@ -77,12 +77,12 @@ class Cache(Program):
             self.items = {kv.key.decode(): kv.value.decode() for kv in found.kvs}
             self._revision = found.header.revision
         options = {"range_end": end_of(b"config/"), "start_revision": self._revision + 1}
-        for answer in self.client.watch(b"config/", self.stopped, **options):
-            if answer.compact_revision:
+        for response in self.client.watch(b"config/", self.stopped, **options):
+            if response.compact_revision:
                 self._revision = 0
-            if answer.canceled:
+            if response.canceled:
                 return
-            for event in answer.events:
+            for event in response.events:
                 self._apply(event)
 
     def _apply(self, event):
@@ -98,7 +98,7 @@ class Queue(Program):
 
     def submit(self, job):
         """Add the job once.  Raise ``grpc.RpcError`` if that keeps failing for 5 s."""
-        # All attempts use the same key, because one that has failed may have been applied.
+        # All attempts use the same key, because a failed attempt may have been applied.
         key = f"jobs/{uuid.uuid4()}".encode()
         deadline = time.monotonic() + 5
         while True:
@@ -110,7 +110,7 @@ class Queue(Program):
                 time.sleep(PAUSE_SECONDS)
 
 
-class Roster(Program):
+class MemberList(Program):
     """Keeps the URLs of etcd's members in ``urls``, for example for a load balancer."""
 
     def __init__(self, client):
@@ -118,6 +118,6 @@ class Roster(Program):
         self.urls = set()
 
     def run(self):
-        answer = self.client.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))
-        self.urls = {url for member in answer.members for url in member.clientURLs}
+        response = self.client.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))
+        self.urls = {url for member in response.members for url in member.clientURLs}
         self.stopped.wait(0.1)

@@ -1,7 +1,7 @@
 """The recipes of docs/testing/recipes.md.  Install rusd, pytest and grpcio, and run ``pytest`` here."""
 
 import pytest
-from programs import Cache, Candidate, Queue, Roster, Service
+from programs import Cache, Candidate, MemberList, Queue, Service
 
 
 def test_failover(etcd, start):
@@ -118,8 +118,8 @@ def test_dead_member(etcd_cluster, start):
 
 
 def test_replaced_member(etcd_cluster, start, eventually):
-    roster = start(Roster, etcd_cluster)
-    eventually(lambda: len(roster.urls) == 3)
+    members = start(MemberList, etcd_cluster)
+    eventually(lambda: len(members.urls) == 3)
     etcd_cluster.add_member()
     etcd_cluster.remove_member((etcd_cluster.leader + 1) % 3)
-    eventually(lambda: roster.urls == set(etcd_cluster.urls))
+    eventually(lambda: members.urls == set(etcd_cluster.urls))

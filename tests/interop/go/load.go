@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-// order is one line of the standard input. ../test_load.py describes the orders.
+// order is one line of standard input. ../test_load.py describes the commands.
 type order struct {
 	Do, Path string
 	Request  []byte
@@ -23,7 +23,7 @@ type order struct {
 	Seconds  float64
 }
 
-// makeLoad follows orders, with the connection of clientv3.
+// makeLoad executes the commands on clientv3's connection.
 func makeLoad(connection *grpc.ClientConn) {
 	var running sync.WaitGroup
 	var lock sync.Mutex

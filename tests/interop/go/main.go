@@ -1,6 +1,6 @@
 // Drives a server with etcd's own Go client: clientv3 and the recipes built on it.
 //
-// Usage: interop http://host:port. Prints "ok <check>" for each check that passed and ends with status 1 at
+// Usage: interop http://host:port. Prints "ok <check>" for each check that passed and exits with status 1 at
 // the first that didn't. With "restart" as a second argument it only follows a restart; see followRestart.
 // With "timed-out KEY" it shows how a write fails; see showTimedOutWrite. With "load", see makeLoad.
 package main
@@ -116,7 +116,7 @@ func putAndGet(ctx context.Context, client *clientv3.Client) error {
 	)
 }
 
-// errorsAsValues: the client finds out which error it is by its text.
+// errorsAsValues: the client identifies an error by its text.
 func errorsAsValues(ctx context.Context, client *clientv3.Client) error {
 	_, empty := client.Put(ctx, "", "x")
 	_, noLease := client.Put(ctx, "k", "x", clientv3.WithLease(404))
@@ -300,7 +300,7 @@ func bigValues(ctx context.Context, client *clientv3.Client) error {
 	if err := errors.Join(faults...); err != nil {
 		return err
 	}
-	// Go's client takes any size of answer unless told otherwise.
+	// Go's client accepts responses of any size unless told otherwise.
 	found, err := client.Get(ctx, "big/", clientv3.WithPrefix())
 	if err != nil {
 		return err
@@ -335,7 +335,7 @@ func backlog(ctx context.Context, client *clientv3.Client, first int64, value []
 	return expect(bytes.Equal(events[0].Kv.Value, value) && bytes.Equal(events[1204].Kv.Value, value), len(events))
 }
 
-// deadlines pass while the answer is on its way: each call must end as such, or well.
+// deadlines expire while the response is in flight: each call must either time out or succeed.
 func deadlines(ctx context.Context, client *clientv3.Client) error {
 	for number := range 400 {
 		limited, cancel := context.WithTimeout(ctx, time.Duration(number)*100*time.Microsecond)
@@ -359,7 +359,7 @@ func followRestart(ctx context.Context, client *clientv3.Client) error {
 	if _, err := bufio.NewReader(os.Stdin).ReadString('\n'); err != nil {
 		return err
 	}
-	for { // the client may need a while to connect again
+	for { // the client may need a while to reconnect
 		if _, err := client.Put(ctx, "restart", "done"); err == nil {
 			break
 		} else if ctx.Err() != nil {
@@ -370,7 +370,7 @@ func followRestart(ctx context.Context, client *clientv3.Client) error {
 	return expect(open && response.Err() == nil && len(response.Events) > 0, open, response)
 }
 
-// lease tries again, because a stall of the machine can end a lease of two seconds.
+// lease retries, because a machine stall can expire a two-second lease.
 func lease(ctx context.Context, client *clientv3.Client) (err error) {
 	for range 3 {
 		if err = shortLeases(ctx, client); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
@@ -395,7 +395,7 @@ func shortLeases(ctx context.Context, client *clientv3.Client) error {
 	if err != nil {
 		return err
 	}
-	// More renewals than one life of the lease has.
+	// Enough renewals to span more than one TTL.
 	for range 5 {
 		if alive := <-kept; alive == nil {
 			return fmt.Errorf("kept alive: %w", rpctypes.ErrLeaseNotFound)

@@ -19,7 +19,7 @@ import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.*;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** Uses each kind of argument and result of the helper for Java. The tests whose names begin with "fails" must fail. */
+/** Uses each kind of argument and result of the Java helper. The tests whose names begin with "fails" must fail. */
 class HelperTest {
     @RegisterExtension final Etcd etcd = Etcd.server("--frozen-time");
 

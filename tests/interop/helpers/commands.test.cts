@@ -1,4 +1,4 @@
-// Uses each kind of argument and result of the helper for Node. TypeScript checks it against the declarations.
+// Uses each kind of argument and result of the Node helper. TypeScript checks it against the declarations.
 import { launchEtcd, startCluster, startEtcd, type Etcd, type TestContext } from './rusd/index.cjs';
 
 declare const require: any, Buffer: any;

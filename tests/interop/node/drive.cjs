@@ -1,6 +1,6 @@
 // Drives a server with Node's etcd3: `node drive.cjs http://host:port`.
 //
-// Prints "ok <check>" for each check that passed and ends with status 1 at the first that didn't.
+// Prints "ok <check>" for each check that passed and exits with status 1 at the first that didn't.
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -73,7 +73,7 @@ async function watch(client) {
   await late.cancel();
 }
 
-/** Runs `check` with a lease of two seconds, and again if a stall of the machine has ended that lease. */
+/** Runs `check` with a two-second lease, and again if a machine stall expired that lease. */
 async function withShortLease(client, options, check) {
   for (let tries = 1; ; tries++) {
     const short = client.lease(2, options);

@@ -1,4 +1,4 @@
-// Makes many calls on one channel of grpc-js: `node load.cjs host:port`. ../test_load.py describes the orders.
+// Makes many calls on one grpc-js channel: `node load.cjs host:port`. ../test_load.py describes the commands.
 'use strict';
 
 const { createInterface } = require('node:readline');

@@ -1,12 +1,12 @@
 // Shows how Node's etcd3 reports a write that times out: `node timed_out.cjs http://host:port KEY`.
 //
-// Each line on the standard input starts the next step: the write, and a look whether it was applied.
+// Each line on standard input starts the next step: the write, and a check of whether it was applied.
 'use strict';
 
 const { createInterface } = require('node:readline');
 const { Etcd3 } = require('etcd3');
 
-const once = { execute: (call) => call() }; // by default, the client tries writes again
+const once = { execute: (call) => call() }; // by default, the client retries writes
 
 async function main(hosts, key) {
   const client = new Etcd3({ hosts, faultHandling: { global: once, host: () => once } });

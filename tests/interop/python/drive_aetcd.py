@@ -8,7 +8,7 @@ import aetcd
 
 
 def check(name):
-    """Say that a check has passed."""
+    """Report that a check passed."""
     print("ok", name, flush=True)
 
 
@@ -23,7 +23,7 @@ async def take(watch, count):
 
 
 async def big_values(client):
-    """A backlog of 1,200 events and a large value, and then a large value that is new."""
+    """A backlog of 1,200 events and a large value, and then a new large value."""
     big, puts = os.urandom(500_000), [client.transactions.put(b"/b/%d" % n, b"x" * 100) for n in range(100)]
     first = (await client.put(b"/b/big", big)).header.revision
     for _ in range(12):
@@ -56,13 +56,13 @@ async def main(host, port):
         check("replace and delete")
 
         tests = client.transactions
-        succeeded, answers = await client.transaction(
+        succeeded, responses = await client.transaction(
             compare=[tests.value(b"/k/a") == b"3", tests.version(b"/none") == 0],
             success=[tests.put(b"/t/1", b"x"), tests.get(b"/k/a")],
             failure=[tests.put(b"/t/2", b"x")],
         )
         assert succeeded
-        assert answers[1][0][0] == b"3"
+        assert responses[1][0][0] == b"3"
         check("txn")
 
         watch = await client.watch_prefix(b"/w/")

@@ -8,12 +8,12 @@ import etcd3
 
 
 def check(name):
-    """Say that a check has passed."""
+    """Report that a check passed."""
     print("ok", name, flush=True)
 
 
 def big_values(client):
-    """A backlog of 1,200 events and a large value, and then a large value that is new."""
+    """A backlog of 1,200 events and a large value, and then a new large value."""
     big, puts = os.urandom(500_000), [client.transactions.put(f"/b/{n}", "x" * 100) for n in range(100)]
     first = client.put("/b/big", big).header.revision
     for _ in range(12):
@@ -55,13 +55,13 @@ def main(host, port, ca=None):
     check("replace and delete")
 
     tests = client.transactions
-    succeeded, answers = client.transaction(
+    succeeded, responses = client.transaction(
         compare=[tests.value("/k/a") == "3", tests.version("/none") == 0],
         success=[tests.put("/t/1", "x"), tests.get("/k/a"), tests.delete("/k/b")],
         failure=[tests.put("/t/2", "x")],
     )
     assert succeeded
-    assert answers[1][0][0] == b"3"
+    assert responses[1][0][0] == b"3"
     failed, _ = client.transaction(compare=[tests.create("/k/a") == 0], success=[], failure=[])
     assert not failed
     check("txn")
@@ -94,15 +94,15 @@ def main(host, port, ca=None):
     assert first.is_acquired()
     assert not second.acquire(timeout=0)
     waiter = threading.Thread(target=second.acquire, kwargs={"timeout": 30})
-    # python-etcd3 misses a release that comes before its watch, and then waits for its whole timeout.
+    # python-etcd3 misses a release that happens before its watch, and then waits for its whole timeout.
     watching, add_watch = threading.Event(), client.add_watch_callback
 
-    def add_watch_and_tell(*arguments):
+    def add_watch_and_signal(*arguments):
         watch_id = add_watch(*arguments)
         watching.set()
         return watch_id
 
-    client.add_watch_callback = add_watch_and_tell
+    client.add_watch_callback = add_watch_and_signal
     waiter.start()
     assert watching.wait(30)
     client.add_watch_callback = add_watch

@@ -1,4 +1,4 @@
-"""Watches large values with PyPI's etcd3gw, which takes each HTTP chunk for one message.
+"""Watches large values with PyPI's etcd3gw, which treats each HTTP chunk as one message.
 
 Run it in that package's own environment: ``drive_etcd3gw.py host port``.
 """
@@ -13,7 +13,7 @@ from etcd3gw.watch import Watcher
 
 
 def main(host, port):
-    """A backlog of 1,200 events and a large value, and then large values that are new."""
+    """A backlog of 1,200 events and a large value, and then new large values."""
     client, events, big = etcd3gw.client(host=host, port=int(port)), queue.Queue(), os.urandom(500_000)
     puts = [{"request_put": {"key": b64encode(b"b%d" % n).decode(), "value": "eA=="}} for n in range(100)]
     client.put("big", big)

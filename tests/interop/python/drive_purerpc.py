@@ -9,7 +9,7 @@ from etcdpb import rpc_grpc, rpc_pb2
 
 
 def check(name):
-    """Say that a check has passed."""
+    """Report that a check passed."""
     print("ok", name, flush=True)
 
 
@@ -51,7 +51,7 @@ async def main(host, port):
                 if len(revisions) > len(backlog):
                     assert response.events[0].kv.value == big.value
                     check("watch")
-                    # The stream has no end of its own: everything is left by being cancelled.
+                    # The stream never ends by itself, so leave by cancelling everything.
                     scope.cancel()
 
 

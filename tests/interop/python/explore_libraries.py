@@ -1,6 +1,6 @@
-"""Explores four bugs of published clients with the default settings, and prints ``ok NAME`` for each.
+"""Explores four bugs in published clients with the default settings, and prints ``ok NAME`` for each.
 
-The first argument is the program of a real etcd.  The others are the names of tests, by default all.
+The first argument is the path of a real etcd.  The others are test names; by default, all tests run.
 """
 
 import sys
@@ -48,7 +48,7 @@ def etcd3_lock(etcd):
 
 
 def tooz_groups(etcd):
-    """``delete_group`` deletes a group as empty that a member has just joined."""
+    """``delete_group`` deletes a group that it considers empty, although a member just joined."""
     coordinator(etcd, b"setup").create_group(b"g").get()
 
     def ask(name, method):

@@ -1,4 +1,7 @@
-"""What docs/testing.md says without an example, with gRPC clients.  ``test_testing_page.py`` runs this."""
+"""Checks, with gRPC clients, what docs/testing.md states without an example.
+
+``test_testing_page.py`` runs this.
+"""
 
 import os
 import subprocess
@@ -21,11 +24,13 @@ def client(etcd):
 def test_etcdctl(etcd):
     subprocess.run(["etcdctl", "put", "greeting", "hello"], env=os.environ | etcd.env, check=True)
 
+
 def test_grpcio(etcd):
     with grpc.insecure_channel(etcd.endpoint) as channel:
         path = "/etcdserverpb.KV/Put"
         put = channel.unary_unary(path, PutRequest.SerializeToString, PutResponse.FromString)
         assert put(PutRequest(key=b"greeting", value=b"hello")).header.revision == 2
+
 
 @pytest.mark.asyncio
 async def test_aetcd(etcd):
@@ -33,14 +38,17 @@ async def test_aetcd(etcd):
         await client.put(b"greeting", b"hello")
         assert (await client.get(b"greeting")).value == b"hello"
 
+
 def test_a_restore(etcd, client):
     saved = etcd.checkpoint(exclude=["own/"])
     client.put("jobs/1", "done")
     assert (etcd.restore(saved), etcd.items()) == (1, {})
 
+
 def test_the_flag_in_the_ini_file(client):
     with pytest.raises(Exception, match="request is too large"):
         client.put("greeting", "hello" * 1000)
+
 
 def test_a_watch_ends_with_its_client(client):
     client.add_watch_callback("greeting", print)
@@ -59,7 +67,7 @@ def test_a_write_times_out(etcd, client):
     assert etcd.get("jobs/1") is None
 
 
-def test_the_second_write_of_the_worker_times_out_but_is_applied(etcd):
+def test_the_workers_second_write_times_out_but_is_applied(etcd):
     address = etcd.address_for("worker")  # also has url, endpoint and env
     etcd.fail("write", "request timed out", applied=True, prefix="jobs/", client="worker", skip=1)
     with etcd3.client(address.host, address.port) as worker:
@@ -72,14 +80,14 @@ def test_the_second_write_of_the_worker_times_out_but_is_applied(etcd):
 
 
 def wait_for(client, key):
-    """A function of your program, which returns the value of a key as soon as it exists."""
+    """Code under test: returns the value of a key as soon as it exists."""
     read = client.get_response(key)
     if read.kvs:
         return read.kvs[0].value
     return client.watch_once(key, timeout=5, start_revision=read.header.revision + 1).value
 
 
-def test_a_key_that_comes_before_the_watch_is_found(etcd, client):
+def test_a_key_written_before_the_watch_starts_is_found(etcd, client):
     with ThreadPoolExecutor() as pool, etcd.hold("Watch/Watch") as held:
         found = pool.submit(wait_for, client, "config")
         held.wait()
@@ -88,7 +96,7 @@ def test_a_key_that_comes_before_the_watch_is_found(etcd, client):
 
 
 def take_job(client, worker):
-    """A function of your program, which gives a job to the first worker."""
+    """Code under test: assigns a job to the first worker."""
     with client.lock("jobs", ttl=10) as lock:
         if client.get("jobs/1")[0] is None:
             still_mine = client.transactions.value(lock.key) == lock.uuid

@@ -1,4 +1,4 @@
-"""Aimed faults, as a client of the JSON gateway sees them.  ``test_testing_page.py`` runs this."""
+"""Targeted faults, as a JSON gateway client sees them.  ``test_testing_page.py`` runs this."""
 
 from concurrent.futures import ThreadPoolExecutor
 from queue import Queue

@@ -1,4 +1,4 @@
-"""Makes many calls on one channel of grpcio: ``load.py host:port``.  ../test_load.py describes the orders."""
+"""Makes many calls on one grpcio channel: ``load.py host:port``.  ../test_load.py describes the commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import grpc
 
 
 async def finish(call: Any, kind: str, request: bytes) -> int:
-    """Go on with a call until it ends, and return its status code."""
+    """Drive a call until it ends, and return its status code."""
     with suppress(grpc.RpcError, asyncio.CancelledError, asyncio.InvalidStateError):
         if kind == "call":
             await call
@@ -33,7 +33,7 @@ async def finish(call: Any, kind: str, request: bytes) -> int:
 
 
 async def main(target: str) -> None:
-    """Follow the orders on the standard input."""
+    """Execute the commands from standard input."""
     options = [("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1)]
     calls: list[tuple[Any, asyncio.Task[int]]] = []
     async with grpc.aio.insecure_channel(target, options) as channel:

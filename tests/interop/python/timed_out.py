@@ -1,6 +1,6 @@
 """Show how python-etcd3 reports a write that times out: ``timed_out.py http://HOST:PORT KEY``.
 
-Each line on the standard input starts the next step: the write, and a look whether it was applied.
+Each line on standard input starts the next step: the write, and a check of whether it was applied.
 """
 
 import sys

@@ -9,7 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// connect returns a client, which ends with the test.
+// connect returns a client that is closed when the test ends.
 func connect(t *testing.T, endpoints []string, user, password string) *clientv3.Client {
 	t.Helper()
 	client, err := Connect(endpoints, user, password)
@@ -22,7 +22,7 @@ type program interface {
 	Run(context.Context, *clientv3.Client)
 }
 
-// start runs a program until the test ends, or until stop is called. Change it, so that it starts your program.
+// start runs a program until the test ends, or until stop is called. Change it so that it starts your program.
 func start(t *testing.T, program program, endpoints []string) (stop func()) {
 	t.Helper()
 	client := connect(t, endpoints, "", "")
@@ -38,7 +38,7 @@ func start(t *testing.T, program program, endpoints []string) (stop func()) {
 }
 
 // eventually polls until the condition is true, and fails the test after 10 s.
-// A shorter limit would be too tight, because clientv3 waits up to 6 s for the answer to a lease's first renewal.
+// A shorter limit would be too tight, because clientv3 waits up to 6 s for the response to a lease's first renewal.
 func eventually(t *testing.T, claim string, condition func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(10 * time.Second); !condition(); time.Sleep(10 * time.Millisecond) {

@@ -1,4 +1,4 @@
-// Package recipes has five small programs, which stand for yours in the tests of recipes_test.go.
+// Package recipes has five small programs, which stand in for yours in the tests of recipes_test.go.
 package recipes
 
 import (
@@ -32,7 +32,7 @@ func Connect(endpoints []string, user, password string) (*clientv3.Client, error
 	return clientv3.New(config)
 }
 
-// repeat calls step again and again, until ctx ends. The context of a step ends when the step returns.
+// repeat calls step repeatedly until ctx ends. A step's context ends when the step returns.
 func repeat(ctx context.Context, step func(context.Context)) {
 	for ctx.Err() == nil {
 		stepCtx, cancel := context.WithCancel(ctx)
@@ -71,7 +71,7 @@ func (candidate *Candidate) Run(ctx context.Context, client *clientv3.Client) {
 		}
 		defer revoke(client, session.Lease())
 		election := concurrency.NewElection(session, "leader")
-		// Campaign can succeed although the candidate's own key has expired meanwhile. Proclaim checks that key.
+		// Campaign can succeed although the candidate's own key has expired in the meantime. Proclaim checks that key.
 		if election.Campaign(session.Ctx(), "") != nil || election.Proclaim(session.Ctx(), "") != nil {
 			return
 		}
@@ -146,11 +146,11 @@ func (cache *Cache) Run(ctx context.Context, client *clientv3.Client) {
 			}
 			cache.load(found)
 		}
-		for answer := range client.Watch(ctx, "config/", clientv3.WithPrefix(), clientv3.WithRev(cache.revision+1)) {
-			if answer.CompactRevision != 0 {
+		for response := range client.Watch(ctx, "config/", clientv3.WithPrefix(), clientv3.WithRev(cache.revision+1)) {
+			if response.CompactRevision != 0 {
 				cache.revision = 0
 			}
-			cache.apply(answer.Events)
+			cache.apply(response.Events)
 		}
 	})
 }
@@ -184,7 +184,7 @@ type Queue struct {
 
 // Submit adds the job once. It returns an error if that keeps failing for 5 s.
 func (queue Queue) Submit(job string) error {
-	// All attempts use the same key, because one that has failed may have been applied.
+	// All attempts use the same key, because a failed attempt may have been applied.
 	key := "jobs/" + rand.Text()
 	deadline := time.Now().Add(5 * time.Second)
 	for {
@@ -198,35 +198,35 @@ func (queue Queue) Submit(job string) error {
 	}
 }
 
-// A Roster keeps the URLs of etcd's members, for example for a load balancer.
-type Roster struct {
+// A MemberList keeps the URLs of etcd's members, for example for a load balancer.
+type MemberList struct {
 	mutex sync.Mutex
 	urls  []string
 }
 
 // URLs returns the URLs, sorted.
-func (roster *Roster) URLs() []string {
-	roster.mutex.Lock()
-	defer roster.mutex.Unlock()
-	return slices.Sorted(slices.Values(roster.urls))
+func (list *MemberList) URLs() []string {
+	list.mutex.Lock()
+	defer list.mutex.Unlock()
+	return slices.Sorted(slices.Values(list.urls))
 }
 
 // Run keeps the URLs up to date until ctx ends.
-func (roster *Roster) Run(ctx context.Context, client *clientv3.Client) {
+func (list *MemberList) Run(ctx context.Context, client *clientv3.Client) {
 	repeat(ctx, func(ctx context.Context) {
 		callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		answer, err := client.MemberList(callCtx)
+		response, err := client.MemberList(callCtx)
 		if err != nil {
 			return
 		}
 		var urls []string
-		for _, member := range answer.Members {
+		for _, member := range response.Members {
 			urls = append(urls, member.ClientURLs...)
 		}
-		roster.mutex.Lock()
-		roster.urls = urls
-		roster.mutex.Unlock()
+		list.mutex.Lock()
+		list.urls = urls
+		list.mutex.Unlock()
 		wait(ctx, 100*time.Millisecond)
 	})
 }

@@ -149,11 +149,11 @@ func TestDeadMember(t *testing.T) {
 
 func TestReplacedMember(t *testing.T) {
 	cluster := rusdtest.StartCluster(t, 3)
-	roster := &Roster{}
-	start(t, roster, cluster.Endpoints)
-	eventually(t, "the roster has three members", func() bool { return len(roster.URLs()) == 3 })
+	list := &MemberList{}
+	start(t, list, cluster.Endpoints)
+	eventually(t, "the list has three members", func() bool { return len(list.URLs()) == 3 })
 	cluster.AddMember()
 	cluster.RemoveMember((cluster.Leader() + 1) % 3)
 	want := slices.Sorted(slices.Values(cluster.URLs))
-	eventually(t, "the roster is up to date", func() bool { return slices.Equal(roster.URLs(), want) })
+	eventually(t, "the list is up to date", func() bool { return slices.Equal(list.URLs(), want) })
 }

@@ -1,4 +1,4 @@
-//! Shows how the tests of a Rust program steer the etcd that they use.
+//! Shows how the tests of a Rust program control the etcd that they use.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use etcd_client::{Client, Error, PutOptions};
 use serde_json::{Value, json};
 
-/// One process starts the servers of all tests. It ends when its input is closed, which the end of the tests does.
+/// One process starts the servers of all tests. It exits when its input is closed, which happens when the tests end.
 static RUSD: LazyLock<Rusd> = LazyLock::new(|| {
     let mut process = Command::new("rusd")
         .args(["cluster", "--on-demand", "--log-level=error"])
@@ -44,7 +44,7 @@ fn request(ready: &Value, path: &str, arguments: Option<Value>) -> Value {
     serde_json::from_str(&request_text(ready, path, arguments)).unwrap()
 }
 
-/// A new server for one test. The test fails if a planned error has hit no call, and a failed test prints
+/// A new server for one test. The test fails if a planned error is never triggered, and a failed test prints
 /// the timeline.
 struct Etcd {
     ready: Value,

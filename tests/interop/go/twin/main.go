@@ -7,7 +7,7 @@
 //	leader        require a leader
 //	once          give up at etcd's first error, even if the client would try again
 //	patience=0.5  give up after that many seconds, with "no answer"
-//	background    go on at once; the verb "answer" with the same name gets the result
+//	background    continue immediately; the verb "answer" with the same name gets the result
 package main
 
 import (
@@ -71,13 +71,13 @@ func (s step) lasting() context.Context {
 	return context.Background()
 }
 
-// A watch remembers all that its channel has delivered.
+// A watch records everything that its channel has delivered.
 type watch struct {
 	channel clientv3.WatchChan
 	seen    []string
 }
 
-// wait returns all that the watch has seen, once that is count things, or the watch or ctx has ended.
+// wait returns everything that the watch has seen, once it has count items, or the watch or ctx has ended.
 func (w *watch) wait(ctx context.Context, count int) string {
 	for len(w.seen) < count && w.channel != nil && ctx.Err() == nil {
 		select {
@@ -113,7 +113,7 @@ type program struct {
 	answers  map[string]chan string
 }
 
-// perform carries out a step. The result counts only if there is no error.
+// perform executes a step. The result counts only if there is no error.
 func (p *program) perform(ctx context.Context, s step) (string, error) {
 	switch s.verb {
 	case "read":
@@ -207,7 +207,7 @@ func (p *program) session(ctx context.Context, s step, lease clientv3.LeaseID) (
 }
 
 // flood keeps etcd busy with writes that are slow to apply, until the program ends. It returns at the first
-// "too many requests", which etcd answers when 5000 committed entries wait to be applied.
+// "too many requests", which etcd returns when 5000 committed entries wait to be applied.
 func (p *program) flood(ctx context.Context, prefix string) error {
 	refused := make(chan struct{})
 	report := sync.OnceFunc(func() { close(refused) })
@@ -267,7 +267,7 @@ func (p *program) see(s step) string {
 	return strings.Join(slices.Compact(seen), ", then ")
 }
 
-// describe returns an error's code and text, without the addresses that an error of a connection has.
+// describe returns an error's code and text, without the addresses in a connection error.
 func describe(err error) string {
 	var known rpctypes.EtcdError
 	switch {
