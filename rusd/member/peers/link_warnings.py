@@ -56,8 +56,8 @@ class LinkWarnings:
     def probe_answered(self, response: bytes, *, sent_at: float, seconds: float, now: float) -> None:
         """Warn if the peer's clock is behind.  If it is ahead, the peer warns.
 
-        ``response`` is the peer's time, or empty from a release before 0.5.0.  Like ``sent_at``, it is in
-        seconds since the epoch.  ``seconds`` is the round trip, and ``now`` is monotonic.
+        ``response`` is the peer's time in nanoseconds since the epoch, or empty from a release before 0.5.0.
+        ``sent_at`` is in seconds since the epoch.  ``seconds`` is the round trip, and ``now`` is monotonic.
         """
         self._has_failed, self._round_trip = False, timedelta(seconds=seconds)
         if len(response) != _TIME_BYTES:
