@@ -10,8 +10,8 @@ Start reading with ``runs/run``.  Each layer imports only from the layers below 
 ``reports/``, ``external/``
     The HTML report, the animated recording, and JUnit XML.  Runs on the user's own cluster.
 ``runs/``
-    One complete run: start a cluster, send requests, inject faults, let it recover.  ``aiming`` makes such a
-    run for each scenario, and ``shrink`` searches for the smallest set of faults that still fails.
+    One complete run: start a cluster, send requests, inject faults, let it recover.  ``scenario_runner``
+    makes such a run for each scenario, and ``shrink`` finds the smallest set of faults that still fails.
 ``scenarios/``
     Short scripted tests that each target one guarantee.
 ``checkers/``

@@ -37,10 +37,18 @@ from .faults.schedule import format_selection, parse_selection
 from .long_history import load
 from .members.server import NoServerError, find_server
 from .reports.junit import write_junit
-from .reports.results import REPORT, as_played, indented, tell_findings, tell_played, tell_result, write_pages
-from .runs.aiming import ScenarioRunner
+from .reports.results import (
+    REPORT,
+    as_played,
+    indented,
+    print_findings,
+    print_played,
+    print_result,
+    write_pages,
+)
 from .runs.progress import Progress
 from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, head, interrupted_history, run
+from .runs.scenario_runner import ScenarioRunner
 from .runs.shrink import Failure, Search, Trial, find_failure
 from .scenarios import SCENARIOS, Scenario
 from .scenarios.base import ScenarioError
@@ -90,7 +98,7 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         if has_random_faults and not settings.workloads and choose(options.workloads or "", WORKLOADS):
             raise ValueError(f"--workloads {options.workloads} needs --auth")
         impossible = obstacles([fault.name for fault in settings.faults], settings.server, tls=settings.tls)
-        impossible |= _named_in_vain(options)
+        impossible |= _named_but_impossible(options)
         left_out = [f"{name} is left out: {reason}" for name, reason in impossible.items()]
         possible = [fault for fault in settings.faults if fault.name not in impossible]
         settings = attrs.evolve(settings, faults=possible)
@@ -103,7 +111,7 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         settings, left_out = attrs.evolve(settings, duration=0.0, faults=(), workloads=()), []
     if left_out and not possible:
         return _give_up("\n".join(["none of these faults is possible", *left_out]), options.junit, progress)
-    left_out += [*_workloads_named_in_vain(options, has_random_faults), *settings.overridden]
+    left_out += [*_skipped_workloads(options, has_random_faults), *settings.overridden]
     if options.show_schedule:
         for line in left_out:
             progress.say(line, is_error=True)
@@ -218,7 +226,7 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
     if options.shrink and serve_clients and not options.command:
         raise ValueError("--shrink has to rerun your application, so pass it with --command")
     chosen = choose("all" if options.faults is None else options.faults, FAULTS)
-    faults = [FAULTS[name] for name in chosen if not _lacking_flag(name, options)]
+    faults = [FAULTS[name] for name in chosen if not _missing_flag(name, options)]
     wanted = choose("none" if serve_clients else options.workloads or "all", WORKLOADS, "workload")
     workloads = [WORKLOADS[name] for name in wanted if options.auth or not WORKLOADS[name].needs_users]
     return Settings(
@@ -244,7 +252,7 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
     )
 
 
-def _lacking_flag(fault: str, options: argparse.Namespace) -> str:
+def _missing_flag(fault: str, options: argparse.Namespace) -> str:
     """Return the missing command-line flag that ``fault`` requires, or an empty string."""
     if fault in TLS_FAULTS and not options.tls:
         return "--tls"
@@ -253,21 +261,21 @@ def _lacking_flag(fault: str, options: argparse.Namespace) -> str:
     return ""
 
 
-def _named_in_vain(options: argparse.Namespace) -> dict[str, str]:
+def _named_but_impossible(options: argparse.Namespace) -> dict[str, str]:
     """Return the faults that ``--faults`` names but other flags rule out, each with the reason.
 
     Faults selected only through ``all`` are omitted, because nearly every run would list them.
     """
     reasons = {}
     for name in named(options.faults, FAULTS):
-        if flag := _lacking_flag(name, options):
+        if flag := _missing_flag(name, options):
             reasons[name] = f"it needs {flag}"
         elif FAULTS[name].nodes > options.members:
             reasons[name] = f"it needs at least {FAULTS[name].nodes} members"
     return reasons
 
 
-def _workloads_named_in_vain(options: argparse.Namespace, has_random_faults: bool) -> list[str]:
+def _skipped_workloads(options: argparse.Namespace, has_random_faults: bool) -> list[str]:
     """Return a line for each workload that ``--workloads`` names, but that can't run."""
     names = named(options.workloads, WORKLOADS)
     if not has_random_faults:
@@ -327,8 +335,8 @@ class _Test:
         scenarios, shrink_runs, progress = self._scenarios, self._shrink_runs, self._progress
         later: list[history.Record] = []
         if scenarios:
-            aiming = ScenarioRunner(settings, self._command_of, self._keep, self._tell)
-            later += trio.run(until_interrupted, aiming.play, scenarios, progress)
+            runner = ScenarioRunner(settings, self._command_of, self._keep, self._on_result)
+            later += trio.run(until_interrupted, runner.play, scenarios, progress)
         if settings.duration:
             try:
                 happened, verdict = _play(settings, progress)
@@ -340,8 +348,8 @@ class _Test:
             self.results.append(as_played(verdict))
             write_pages(happened, verdict, settings.folder)
             if scenarios:
-                tell_played(attrs.evolve(self.results[-1], report=""), settings.folder, progress)
-            tell_findings(happened, verdict, progress)
+                print_played(attrs.evolve(self.results[-1], report=""), settings.folder, progress)
+            print_findings(happened, verdict, progress)
             later += self._shrink(happened, verdict, shrink_runs)
         else:
             happened, later = history.History(), [head(settings), *later]
@@ -351,7 +359,7 @@ class _Test:
                 file.writelines(map(history.to_line, later))
             verdict = judge(happened)
             write_pages(happened, verdict, settings.folder)
-        tell_result(happened, verdict, settings.folder, progress)
+        print_result(happened, verdict, settings.folder, progress)
         return verdict
 
     def _shrink(self, happened: history.History, verdict: Verdict, runs: int | None) -> list[history.Shrunk]:
@@ -375,9 +383,9 @@ class _Test:
         _tidy(verdict, settings.folder)
         return REPORT
 
-    def _tell(self, played: history.Played) -> None:
+    def _on_result(self, played: history.Played) -> None:
         self.results.append(played)
-        tell_played(played, self._settings.folder, self._progress)
+        print_played(played, self._settings.folder, self._progress)
 
 
 def _status(verdict: Verdict) -> int:
@@ -492,8 +500,8 @@ def _check(file: Path) -> int:
     except (OSError, UnicodeDecodeError, history.FormatError) as error:
         progress.say(f"NOT CHECKED: {error}", is_error=True)
         return NOTHING
-    tell_findings(happened, verdict, progress)
-    tell_result(happened, verdict, folder, progress)
+    print_findings(happened, verdict, progress)
+    print_result(happened, verdict, folder, progress)
     return _status(verdict)
 
 

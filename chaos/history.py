@@ -446,8 +446,8 @@ class Edges:
     """The boundaries and initial state of a window of a long history.  The defaults cover a whole history.
 
     ``begun`` and ``ended`` are times.  The window starts after ``revision``, and ``keys`` is the store's
-    content at that revision.  ``increments`` counts each counter's earlier increments.  For ``doubt``, see
-    :class:`chaos.checkers.log.Cursor`.
+    content at that revision.  ``increments`` counts each counter's earlier increments.  For ``uncertain``,
+    see :class:`chaos.checkers.log.Cursor`.
     """
 
     begun: float = 0.0
@@ -455,7 +455,7 @@ class Edges:
     revision: int = 1
     keys: tuple[KeyValue, ...] = ()
     increments: Mapping[str, int] = attrs.Factory(dict)
-    doubt: range = range(0)
+    uncertain: range = range(0)
 
 
 @attrs.define

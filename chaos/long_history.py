@@ -95,8 +95,8 @@ class LongHistory(History):
 
     def around(self, at: float | None) -> History:
         time = math.inf if at is None else at
-        place = next(place for place, piece in enumerate(self.pieces) if time <= piece.ended)
-        stop = min(len(self.pieces), max(WINDOW_PIECES, place + 2))
+        position = next(position for position, piece in enumerate(self.pieces) if time <= piece.ended)
+        stop = min(len(self.pieces), max(WINDOW_PIECES, position + 2))
         pieces = self.pieces[stop - WINDOW_PIECES : stop]
         begun, ended = pieces[0].begun, pieces[-1].ended
         frequent = [*pieces[0].watches, *(record for piece in pieces for record in self.read(piece))]
@@ -171,10 +171,10 @@ def _survey(file: Path, piece_bytes: int) -> LongHistory:
 
 def _take_operation(history: LongHistory, operation: Operation) -> None:
     history.counts[operation.workload, operation.outcome] += 1
-    place = len(history.pieces) - 2
-    while place >= 0 and operation.invoked <= history.pieces[place].ended:
-        history.pieces[place].under_way.append(operation)
-        place -= 1
+    position = len(history.pieces) - 2
+    while position >= 0 and operation.invoked <= history.pieces[position].ended:
+        history.pieces[position].under_way.append(operation)
+        position -= 1
 
 
 def _recorded_at(record: Record) -> float:

@@ -24,9 +24,9 @@ def listed(words: Iterable[object]) -> str:
     return " and ".join(filter(None, (", ".join(texts[:-1]), *texts[-1:])))
 
 
-def cut(text: str, most: int) -> str:
-    """Truncate ``text`` to at most ``most`` characters, ending with an ellipsis if it was too long."""
-    return text if len(text) <= most else text[: most - 1] + "…"
+def cut(text: str, limit: int) -> str:
+    """Truncate ``text`` to at most ``limit`` characters, ending with an ellipsis if it was too long."""
+    return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
 def alike(items: Iterable[T], text_of: Callable[[T], str]) -> list[list[T]]:
@@ -37,8 +37,8 @@ def alike(items: Iterable[T], text_of: Callable[[T], str]) -> list[list[T]]:
     return list(groups.values())
 
 
-def describe_results(results: Iterable[Result], most: int = 8) -> str:
-    """Describe the results of a request's actions, showing at most ``most`` keys for each."""
+def describe_results(results: Iterable[Result], limit: int = 8) -> str:
+    """Describe the results of a request's actions, showing at most ``limit`` keys for each."""
     texts = []
     for result in results:
         if result is None:
@@ -46,6 +46,6 @@ def describe_results(results: Iterable[Result], most: int = 8) -> str:
         elif isinstance(result, int):
             texts.append(f"{result} deleted")
         else:
-            found = [f"{one.key}={one.value!r} (changed at revision {one.mod})" for one in result[:most]]
-            texts.append(", ".join(found) + " …" * (len(result) > most) if found else "no such key")
+            found = [f"{one.key}={one.value!r} (changed at revision {one.mod})" for one in result[:limit]]
+            texts.append(", ".join(found) + " …" * (len(result) > limit) if found else "no such key")
     return "; ".join(texts) or "nothing"

@@ -16,7 +16,7 @@ Start reading with ``judge``, which runs all of them:
     Leases that end too early or too late, and writes without the lock.
 ``past``
     Reads of old revisions.
-``proof``, ``answers``, ``usage``
+``proof``, ``responses``, ``usage``
     Whether a run without violations has tested enough to pass.
 ``windows``
     Applies the checks to a long history, a few minutes at a time.

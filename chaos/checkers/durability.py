@@ -79,14 +79,14 @@ class _Finding:
     spoiled: Set[str] = frozenset()
     highest: float = math.inf
 
-    def explains(self, violation: Violation, subject: Operation | None) -> bool:
-        """Return whether this loss can explain ``violation``, which concerns the operation ``subject``."""
+    def explains(self, violation: Violation, operation: Operation | None) -> bool:
+        """Return whether this loss can explain ``violation``, which concerns the operation ``operation``."""
         if violation.rule not in _RULES_ABOUT_KEYS:
             return False
         if violation.at is not None and violation.at < self.since:
             return False  # it was proven before the loss
         # Once the cluster reaches its old revision again, the model is right about the unaffected keys.
-        match subject:
+        match operation:
             case Operation(request=Range(key=key, end="") | Put(key=key), answer=Answer(revision=revision)):
                 return key in self.spoiled or revision < self.highest
         return True
@@ -114,8 +114,8 @@ def fold(history: History, log: Log, violations: list[Violation]) -> list[Violat
     explained: Counter[int] = Counter()
     others = []
     for violation in violations:
-        subject = operations.get(violation.operations[0]) if violation.operations else None
-        if causes := [index for index, one in enumerate(findings) if one.explains(violation, subject)]:
+        operation = operations.get(violation.operations[0]) if violation.operations else None
+        if causes := [index for index, one in enumerate(findings) if one.explains(violation, operation)]:
             explained[causes[-1]] += 1
         else:
             others.append(violation)

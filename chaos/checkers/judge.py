@@ -46,7 +46,7 @@ from . import (
     watch,
     windows,
 )
-from .answers import Answers, count
+from .responses import ResponseRates, count
 from .usage import Usage, describe_outcomes
 from .verdict import Violation
 
@@ -114,7 +114,7 @@ class Verdict:
         return next((one.at for one in self.to_show), None)
 
     @property
-    def lacking(self) -> str:
+    def violation_phrase(self) -> str:
         """The phrase that follows "no" in the summary of a passing run, such as "violation"."""
         has_accepted = self.accepted or any(one.outcome == ACCEPTED for one in self.scenarios)
         return "violation other than known bugs" if has_accepted else "violation"
@@ -173,7 +173,7 @@ class Verdict:
                 f"{' stale-reads' * self.run.stale_reads} faults={faults}"
             )
         if not self.violations:
-            result = self.untested or f"{self.work}, no {self.lacking}"
+            result = self.untested or f"{self.work}, no {self.violation_phrase}"
             return f"{self.word}{about}: {result}"
         rules = Counter(violation.rule for violation in self.violations)
         broken = ", ".join(f"{number} {rule}" for rule, number in sorted(rules.items()))
@@ -266,7 +266,7 @@ def judge(history: History) -> Verdict:
     noticed += [f"the known bug {bugs[one]}: {one.text}" for one in accepted]
     if unfinished and violations and all(one.text != unfinished for one in violations):
         noticed.append(unfinished)
-    answers = Answers.of(history, count(history))
+    rates = ResponseRates.of(history, count(history))
     return Verdict(
         run=runs[0] if runs else None,
         violations=tuple(violations),
@@ -275,8 +275,8 @@ def judge(history: History) -> Verdict:
         faults=tuple(sorted({fault.name for fault in history.faults})),
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
-        untested="" if violations else proof.why_untested(history, answers),
-        notes=(*([] if unfinished else answers.notes()), *limits.notes(history, found.gaps), *found.notes),
+        untested="" if violations else proof.why_untested(history, rates),
+        notes=(*([] if unfinished else rates.notes()), *limits.notes(history, found.gaps), *found.notes),
         refusals=_once_each(impossible),
         scenarios=scenarios,
         accepted=tuple(accepted),

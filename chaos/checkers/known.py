@@ -29,7 +29,7 @@ OLD_TIMERS = "OLD_TIMERS"
 EXPIRED_WAITER = "EXPIRED_WAITER"
 BUGS = (LOST_PLACE, STALE_COMPARISON, SHARED_KEY, LOWERED_PERMISSION, OLD_TOKEN, OLD_TIMERS, EXPIRED_WAITER)
 """The names of the known etcd bugs, which ``docs/chaos/scenarios.md`` explains."""
-_MENDED = {EXPIRED_WAITER: "etcd 3.4"}
+_ONLY_IN = {EXPIRED_WAITER: "etcd 3.4"}
 """The bugs that only older versions have."""
 WAKING_SECONDS = 5.0
 """How long a stalled leader's lease revocations may keep arriving after it resumes."""
@@ -65,7 +65,7 @@ def remark(violations: Sequence[Violation], bugs: Mapping[Violation, str]) -> st
         return f"not a known bug in {ETCD}"
     names = dict.fromkeys(bugs[one] for one in violations)
     what = "known bugs" if len(names) > 1 else "a known bug"
-    versions = listed(dict.fromkeys(_MENDED.get(name, ETCD) for name in names))
+    versions = listed(dict.fromkeys(_ONLY_IN.get(name, ETCD) for name in names))
     return f"{what} in {versions}, which --allow {','.join(names)} accepts"
 
 

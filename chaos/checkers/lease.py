@@ -39,7 +39,7 @@ class _Lease:
     revocations: list[Operation] = attrs.Factory(list)
     refused: list[Operation] = attrs.Factory(list)
     """The revocations that failed."""
-    doubtful: float = -math.inf
+    last_request_at: float = -math.inf
     """When the last grant or renewal request returned, whether or not it succeeded."""
 
 
@@ -49,7 +49,7 @@ def check(history: History, log: Log, ends: Mapping[int, int]) -> list[Violation
     for one in history.operations:
         match one.request:
             case Grant(lease=lease) | KeepAlive(lease=lease):
-                leases[lease].doubtful = max(leases[lease].doubtful, one.returned or math.inf)
+                leases[lease].last_request_at = max(leases[lease].last_request_at, one.returned or math.inf)
                 if one.outcome == OK and one.answer is not None and one.answer.ttl > 0:
                     leases[lease].renewals.append(one)
             case Revoke(lease=lease) if one.outcome != FAILED:
@@ -81,11 +81,11 @@ def overdue_after(ttl: int) -> float:
 
 def _check_overdue(history: History, leases: Mapping[int, _Lease]) -> list[Violation]:
     """Check that no read finds a lease's keys long after the last renewal, fault or election."""
-    unrest = [(fault.begun, fault.ended) for fault in history.of(Fault)]
+    disturbances = [(fault.begun, fault.ended) for fault in history.of(Fault)]
     seen: dict[int, tuple[int, int]] = {}
     for status in history.of(Status):
         if status.leader < 0 or seen.get(status.member) != (status.leader, status.term):
-            unrest.append((status.at, status.at))
+            disturbances.append((status.at, status.at))
         seen[status.member] = (status.leader, status.term)
     found: dict[int, Violation] = {}
     for one in history.operations:
@@ -93,16 +93,16 @@ def _check_overdue(history: History, leases: Mapping[int, _Lease]) -> list[Viola
             continue
         keys = one.answer.results[0] if one.answer.results else None
         for key in keys if isinstance(keys, tuple) else ():
-            asked = leases.get(key.lease)
-            if asked is None or not asked.renewals or key.lease in found:
+            requests = leases.get(key.lease)
+            if requests is None or not requests.renewals or key.lease in found:
                 continue
-            calm = one.invoked - max(
-                [asked.doubtful, *(end for begin, end in unrest if begin <= one.invoked)]
+            quiet_seconds = one.invoked - max(
+                [requests.last_request_at, *(end for begin, end in disturbances if begin <= one.invoked)]
             )
-            if calm > overdue_after(ttl := max(map(_ttl, asked.renewals))):
+            if quiet_seconds > overdue_after(ttl := max(map(_ttl, requests.renewals))):
                 text = (
                     f"lease {key.lease:x} has a TTL of {ttl} s, but its key {key.key} still existed after"
-                    f" {calm:.1f} s without a renewal, a fault or an election"
+                    f" {quiet_seconds:.1f} s without a renewal, a fault or an election"
                 )
                 found[key.lease] = Violation("lease", text, one.returned, (one.id,), _TOO_LATE)
     return list(found.values())
@@ -131,7 +131,9 @@ def _earliest_end(renewal: Operation, at: float, skews: Sequence[Skew]) -> float
     return renewal.invoked + _ttl(renewal) - sum(drifts)
 
 
-def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Sequence[Skew]) -> list[Violation]:
+def _check_end(
+    lease: int, requests: _Lease, revision: int, at: float, skews: Sequence[Skew]
+) -> list[Violation]:
     """Check a lease that ended at ``revision``, which a watcher received at the time ``at``."""
     violations = [
         Violation(
@@ -141,12 +143,12 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
             (one.id,),
             "A lease was renewed after it ended",
         )
-        for one in asked.renewals
+        for one in requests.renewals
         if one.invoked > at and _earliest_end(one, one.invoked, skews) - _ttl(one) > at
     ]
-    if any(one.invoked <= at for one in asked.revocations):
+    if any(one.invoked <= at for one in requests.revocations):
         return violations
-    before = [one for one in asked.renewals if one.invoked <= at]
+    before = [one for one in requests.renewals if one.invoked <= at]
     last = max(before, key=lambda one: _earliest_end(one, at, skews), default=None)
     if last is not None and (left := _earliest_end(last, at, skews) - at) > _ROUNDING_SECONDS:
         violations.append(
@@ -154,7 +156,7 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
                 "lease",
                 f"lease {lease:x} ended at revision {revision}, at least {left:.2f} s before its TTL of"
                 f" {_ttl(last)} s ran out",
-                settled([last, *asked.refused], at),
+                settled([last, *requests.refused], at),
                 (last.id,),
                 TOO_EARLY,
             )
@@ -164,7 +166,7 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
 
 def _check_late(
     lease: int,
-    asked: _Lease,
+    requests: _Lease,
     at: float,
     *,
     faults: Sequence[Fault],
@@ -172,16 +174,22 @@ def _check_late(
     skews: Sequence[Skew],
 ) -> list[Violation]:
     """Check that a lease expires soon after its TTL, unless a fault may have delayed the expiry."""
-    if not asked.renewals or math.isinf(asked.doubtful):
+    if not requests.renewals or math.isinf(requests.last_request_at):
         return []
-    ttl = max(_ttl(one) for one in asked.renewals)
-    latest = asked.doubtful + ttl + LATE_SECONDS + _drift(skews, asked.doubtful, at, is_slow=True)
-    if at <= latest or _disturbed(faults, statuses, asked.doubtful, at):
+    ttl = max(_ttl(one) for one in requests.renewals)
+    latest = (
+        requests.last_request_at
+        + ttl
+        + LATE_SECONDS
+        + _drift(skews, requests.last_request_at, at, is_slow=True)
+    )
+    if at <= latest or _disturbed(faults, statuses, requests.last_request_at, at):
         return []
     text = (
-        f"lease {lease:x} has a TTL of {ttl} s, but lasted {at - asked.doubtful:.1f} s after its last renewal"
+        f"lease {lease:x} has a TTL of {ttl} s,"
+        f" but lasted {at - requests.last_request_at:.1f} s after its last renewal"
     )
-    return [Violation("lease", text, at, (asked.renewals[-1].id,), _TOO_LATE)]
+    return [Violation("lease", text, at, (requests.renewals[-1].id,), _TOO_LATE)]
 
 
 def _disturbed(faults: Sequence[Fault], statuses: Sequence[Status], begin: float, end: float) -> bool:
@@ -196,8 +204,8 @@ def _check_revoked(leases: Mapping[int, _Lease], log: Log) -> list[Violation]:
     cursor = Cursor(log)
     revoked = {
         lease: (one.answer.revision, one.returned or one.invoked)
-        for lease, asked in leases.items()
-        for one in asked.revocations
+        for lease, requests in leases.items()
+        for one in requests.revocations
         if one.outcome == OK and one.answer is not None
     }
     violations = []

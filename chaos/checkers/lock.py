@@ -29,7 +29,7 @@ def check(history: History, log: Log, explained: Mapping[int, Operation]) -> lis
     for name in sorted(names):
         holders = _holders(name, log)
         violations += _check_writes(name, holders.by_revision, log, explained)
-        violations += _check_answers(name, holders, history, log, explained)
+        violations += _check_grants(name, holders, history, log, explained)
     return violations
 
 
@@ -41,7 +41,7 @@ class _Holders:
     """The holder from each revision on.  It is "" if the lock is free, and None if a gap hides it."""
     since: dict[str, int] = attrs.Factory(dict)
     """For each holder, a lower bound on the revision at which it acquired the lock."""
-    doubts: list[range] = attrs.Factory(list)
+    uncertain: list[range] = attrs.Factory(list)
     """The revision ranges in which the holder is unknown.
 
     Each runs from a gap to the next read of all keys, or past the end of the log if there is no such read.
@@ -60,11 +60,11 @@ def _holders(name: str, log: Log) -> _Holders:
         cursor.move_to(revision)
         if not cursor.knows_all:
             if before is not None:
-                holders.doubts.append(range(revision, sys.maxsize))
+                holders.uncertain.append(range(revision, sys.maxsize))
             holders.by_revision[revision] = before = None
             continue
         if before is None:
-            holders.doubts[-1] = range(holders.doubts[-1].start, revision)
+            holders.uncertain[-1] = range(holders.uncertain[-1].start, revision)
         keys = cursor.select(prefix, prefix_end(prefix))
         oldest = min(keys, key=lambda kv: kv.create, default=None)
         if oldest is not None and oldest.key != before:
@@ -95,19 +95,19 @@ def _check_writes(
     return violations
 
 
-def _check_answers(
+def _check_grants(
     name: str, holders: _Holders, history: History, log: Log, explained: Mapping[int, Operation]
 ) -> list[Violation]:
     """Check that clients really held the lock when they were told so."""
     begins = _begins(explained)
-    doubtful_times = [(_not_before(one.start, begins), log.known(one.stop)) for one in holders.doubts]
+    uncertain_times = [(_not_before(one.start, begins), log.known(one.stop)) for one in holders.uncertain]
     violations = []
     for one in history.operations:
         if not isinstance(one.request, Lock) or one.request.name != name or one.outcome != OK:
             continue
         assert one.answer is not None
         assert one.returned is not None
-        if any(first <= one.returned and one.invoked <= last for first, last in doubtful_times):
+        if any(first <= one.returned and one.invoked <= last for first, last in uncertain_times):
             continue  # the key may have held the lock during a gap
         begun = holders.since.get(one.answer.key)
         if begun is None:

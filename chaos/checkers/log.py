@@ -46,7 +46,7 @@ class Log:
     base: int = 1
     keys: tuple[KeyValue, ...] = ()
     """The initial keys, at the revision ``base``.  Empty except in a window of a long history."""
-    doubt: range = range(0)
+    uncertain: range = range(0)
     """The span of any earlier gaps that make ``keys`` uncertain.  See :class:`Cursor`."""
 
     @property
@@ -81,12 +81,12 @@ class Cursor(Store):
     """The known state of the keys at one revision of a log.  A cursor only moves forward.
 
     Any key may have changed during a gap.  Until the next read of all keys, only the keys that changed after
-    the gap are known, and ``doubt`` spans from the start of the first gap to the end of the latest one.
+    the gap are known, and ``uncertain`` spans from the start of the first gap to the end of the latest one.
     """
 
     def __init__(self, log: Log) -> None:
         super().__init__(log.keys)
-        self.doubt = log.doubt
+        self.uncertain = log.uncertain
         self._log = log
         self._gaps = {gap.start: gap for gap in log.gaps}
         stops = {*log.changes, *log.listings, *self._gaps}
@@ -95,42 +95,44 @@ class Cursor(Store):
 
     @property
     def knows_all(self) -> bool:
-        return not self.doubt
+        return not self.uncertain
 
     def knows(self, key: str, end: str = "") -> bool:
         """Return whether the state of ``key``, or of the whole range from ``key`` to ``end``, is known."""
-        return self.knows_all or (not end and key in self.keys and self.keys[key].mod >= self.doubt.stop)
+        return self.knows_all or (not end and key in self.keys and self.keys[key].mod >= self.uncertain.stop)
 
     def move_to(self, revision: int) -> None:
         """Apply all changes up to and including ``revision``."""
         while self._stops and self._stops[0] <= revision:
             stop = self._stops.popleft()
             if stop in self._gaps:
-                self.doubt = range(self.doubt.start if self.doubt else stop, self._gaps[stop].stop)
+                self.uncertain = range(
+                    self.uncertain.start if self.uncertain else stop, self._gaps[stop].stop
+                )
             self.apply(self._log.changes.get(stop, ()))
             self._take_listing(stop)
 
     def _take_listing(self, revision: int) -> None:
-        """Recover from a gap and clear ``doubt``, if a client read all keys at ``revision``.
+        """Recover from a gap and clear ``uncertain``, if a client read all keys at ``revision``.
 
         The read is trusted only for changes that no watcher received.  Other keys keep their state, so that
         the replay reports the read if it got them wrong.
         """
-        if not self.doubt or revision < self.doubt[-1] or revision not in self._log.listings:
+        if not self.uncertain or revision < self.uncertain[-1] or revision not in self._log.listings:
             return
         keys = (
-            self.keys.get(kv.key) if kv.mod < self.doubt.start or kv.mod in self._log.changes else kv
+            self.keys.get(kv.key) if kv.mod < self.uncertain.start or kv.mod in self._log.changes else kv
             for kv in self._log.listings[revision]
         )
         self.keys = Store(filter(None, keys)).keys
-        self.doubt = range(0)
+        self.uncertain = range(0)
 
 
 def edges_at(log: Log, revision: int) -> Edges:
     """Return the initial state for a history window that starts after ``revision``."""
     cursor = Cursor(log)
     cursor.move_to(revision)
-    return Edges(revision=revision, keys=tuple(cursor.keys.values()), doubt=cursor.doubt)
+    return Edges(revision=revision, keys=tuple(cursor.keys.values()), uncertain=cursor.uncertain)
 
 
 def last_revision(history: History) -> int:
@@ -164,9 +166,9 @@ def build(history: History) -> Log:
         listings=_listings(history),
         base=edges.revision,
         keys=edges.keys,
-        doubt=edges.doubt,
+        uncertain=edges.uncertain,
     )
-    tellers: dict[int, Watch] = {}
+    first_watches: dict[int, Watch] = {}
     for delivery in history.of(Delivery):
         watch = whole.get((delivery.watcher, delivery.session))
         if watch is None:
@@ -177,12 +179,12 @@ def build(history: History) -> Log:
             bare = tuple(Event(event.kind, event.kv) for event in events)
             known = log.changes.setdefault(revision, bare)
             log.seen[revision] = min(log.seen.get(revision, delivery.at), delivery.at)
-            teller = tellers.setdefault(revision, watch)
+            first_watch = first_watches.setdefault(revision, watch)
             if known != bare:
                 log.violations.append(
                     Violation(
                         "agreement",
-                        f"revision {revision} is {_brief(known)} on member {teller.member},"
+                        f"revision {revision} is {_brief(known)} on member {first_watch.member},"
                         f" but {_brief(bare)} on member {watch.member}",
                         delivery.at,
                     )

@@ -19,11 +19,11 @@ def match(causes: Mapping[int, Sequence[C]]) -> dict[int, C]:
     """
     step_of: dict[C, int] = {}
     for step in sorted(causes):
-        _place(step, causes, step_of)
+        _augment(step, causes, step_of)
     return {step: cause for cause, step in step_of.items()}
 
 
-def _place(step: int, causes: Mapping[int, Sequence[C]], step_of: dict[C, int]) -> bool:
+def _augment(step: int, causes: Mapping[int, Sequence[C]], step_of: dict[C, int]) -> bool:
     """Find a cause for ``step`` along an augmenting path.  Return whether there is one.
 
     The search is breadth-first and not recursive, because paths can be long.

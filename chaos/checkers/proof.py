@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from ..history import ACCEPTED, HELD, MISSED, Aim, Effect, Fault, History, Played, Run, Unfinished
 from . import usage
-from .answers import Answers
+from .responses import ResponseRates
 
 
-def why_untested(history: History, answers: Answers) -> str:
+def why_untested(history: History, rates: ResponseRates) -> str:
     """Return why a run without violations proves nothing, or an empty string if it may pass.
 
-    This does not read the operations themselves, only their counts in ``answers``.
+    This does not read the operations themselves, only their counts in ``rates``.
     """
     played = [fault for fault in history.of(Fault) if fault.number]
 
@@ -39,9 +39,9 @@ def why_untested(history: History, answers: Answers) -> str:
         return reason
     if played and all(fault.effect is Effect.IMPOSSIBLE for fault in played):
         return "none of the faults was possible"
-    if answers.are_too_few:
+    if rates.are_too_few:
         return (
-            f"the workloads got almost no responses: {answers.in_all};"
+            f"the workloads got almost no responses: {rates.overall};"
             " see the errors in the report, or give the cluster more time without faults"
         )
     return ""

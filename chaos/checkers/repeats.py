@@ -18,7 +18,7 @@ from .log import build
 
 
 @attrs.frozen
-class Doubt:
+class UnansweredWrite:
     """A write with an unknown outcome, and its retries.
 
     ``calls`` holds the write and the retries, up to the first one that was answered.  ``revisions`` lists the
@@ -52,14 +52,14 @@ class Doubt:
         return text
 
 
-def find_doubts(history: History) -> list[Doubt]:
+def find_unanswered_writes(history: History) -> list[UnansweredWrite]:
     """Return the unanswered writes that were retried or executed, with those executed most often first."""
     writes = sorted((call for call in history.of(Call) if call.digest), key=lambda call: call.invoked)
     chains = _chains(writes)
     if not chains:
         return []
     unexplained = _unexplained(history, {call.revision for call in writes})
-    doubts = []
+    unanswered = []
     # Match the latest chain first, because a change can only come from a call that was sent before it.
     for chain in reversed(chains):
         revisions = [call.revision for call in chain if call.revision]
@@ -71,11 +71,11 @@ def find_doubts(history: History) -> list[Doubt]:
                 revisions.append(revision)
                 room -= 1
         if len(chain) > 1:
-            doubts.append(Doubt(tuple(chain), tuple(sorted(revisions))))
+            unanswered.append(UnansweredWrite(tuple(chain), tuple(sorted(revisions))))
         elif revisions:
             following = next((call for call in writes if call.invoked >= chain[0].ended), None)
-            doubts.append(Doubt(tuple(chain), tuple(revisions), following))
-    return sorted(doubts, key=lambda one: (-min(2, len(one.revisions)), one.calls[0].invoked))
+            unanswered.append(UnansweredWrite(tuple(chain), tuple(revisions), following))
+    return sorted(unanswered, key=lambda one: (-min(2, len(one.revisions)), one.calls[0].invoked))
 
 
 def _chains(writes: list[Call]) -> list[list[Call]]:
@@ -114,3 +114,6 @@ def _unexplained(history: History, explained: set[int]) -> _Unexplained:
             if event.kind == PUT:
                 found.by_put[event.kv.key, event.kv.value].append(revision)
     return found
+
+
+Doubt, find_doubts = UnansweredWrite, find_unanswered_writes  # their names in earlier releases

@@ -49,11 +49,14 @@ def _check_counter(key: str, operations: Sequence[Operation], earlier: int) -> l
     for one, found in _reads(key, operations):
         assert one.returned is not None
         value = 0 if found is None else int(found.value)
-        least, most = earlier + bisect_left(answered, one.invoked), earlier + bisect_right(sent, one.returned)
-        if not least <= value <= most:
-            right = str(least) if least == most else f"between {least} and {most}"
+        minimum, maximum = (
+            earlier + bisect_left(answered, one.invoked),
+            earlier + bisect_right(sent, one.returned),
+        )
+        if not minimum <= value <= maximum:
+            right = str(minimum) if minimum == maximum else f"between {minimum} and {maximum}"
             # Until an increment has been refused, it can explain a value that is too high.
-            at = settled(adds, one.returned) if value > most else one.returned
+            at = settled(adds, one.returned) if value > maximum else one.returned
             violations.append(attrs.evolve(_violation(one, f"{key} was {value}, but must be {right}"), at=at))
     return violations
 
@@ -86,10 +89,12 @@ def _check_list(key: str, operations: Sequence[Operation]) -> list[Violation]:
                 _violation(one, f"{key} was {items}, which contradicts an earlier read: {known}")
             )
         longest[items[0]] = longer
-        least = _at(lengths.get(items[0], []), one.invoked)
-        if len(items) < least:
+        minimum = _at(lengths.get(items[0], []), one.invoked)
+        if len(items) < minimum:
             violations.append(
-                _violation(one, f"{key} had {counted(len(items), 'element')}, but {least} had been appended")
+                _violation(
+                    one, f"{key} had {counted(len(items), 'element')}, but {minimum} had been appended"
+                )
             )
     return violations
 

@@ -11,7 +11,7 @@ import attrs
 
 from ..history import FAILED, OK, UNKNOWN, Call, History, Load, Traffic
 from ..words import counted
-from .answers import Share
+from .responses import ResponseRate
 
 
 @attrs.frozen
@@ -79,9 +79,9 @@ def why_untested(history: History) -> str:
         return (
             "the command made no call to the cluster; it must connect to the addresses in ETCDCTL_ENDPOINTS"
         )
-    if share := _hardly_answered(history):
+    if rate := _hardly_answered(history):
         return (
-            f"the command got almost no responses: {share}; make it retry, and make it exit with an error if"
+            f"the command got almost no responses: {rate}; make it retry, and make it exit with an error if"
             " a call fails"
         )
     first, last = math.inf, -math.inf
@@ -101,7 +101,7 @@ def why_untested(history: History) -> str:
     )
 
 
-def _hardly_answered(history: History) -> Share | None:
+def _hardly_answered(history: History) -> ResponseRate | None:
     """Return the command's response rate if almost none of its calls were answered, else None."""
 
     def calls() -> Iterator[Call]:
@@ -110,9 +110,9 @@ def _hardly_answered(history: History) -> Share | None:
         )  # a fault ends even a useful stream
 
     outcomes = Counter(call.outcome for call in calls())
-    share = Share(outcomes[OK], outcomes.total())
-    if not share.is_next_to_nothing or any(one.hidden for one in history.each(Traffic)):
+    rate = ResponseRate(outcomes[OK], outcomes.total())
+    if not rate.is_negligible or any(one.hidden for one in history.each(Traffic)):
         return None
     # A command that retries without a delay also gets many errors, but it eventually succeeds.
     has_got_through = max(calls(), key=lambda call: call.invoked).outcome == OK
-    return None if has_got_through else share
+    return None if has_got_through else rate

@@ -152,24 +152,28 @@ class _Chain:
             self._position += 1
             self._check_previous(event, expected, delivery.at)
             return
-        place = self._place(event)
-        if place is None:
+        position = self._position_of(event)
+        if position is None:
             right = self._at(event.kv.mod, event.kv.key)
             instead = f", but the change was {_show(right)}" if right else ", which it did not ask for"
             self._add(f"received {_show(event)}{instead}", delivery.at, event)
             if right is not None and right is expected:
                 self._position += 1
-        elif place < self._position:
+        elif position < self._position:
             self._add(f"received {_show(event)} twice or too late", delivery.at)
         else:
             assert expected is not None
             self._add(
                 f"received {_show(event)} before {_show(expected)}"
-                + (f" and {place - self._position - 1} other events" if place - self._position > 1 else ""),
+                + (
+                    f" and {position - self._position - 1} other events"
+                    if position - self._position > 1
+                    else ""
+                ),
                 delivery.at,
                 expected,
             )
-            self._position = place + 1
+            self._position = position + 1
 
     def _check_previous(self, event: Event, expected: Event, at: float) -> None:
         assert self._watch is not None
@@ -201,19 +205,19 @@ class _Chain:
     def _next(self) -> Event | None:
         return self._expected[self._position] if self._position < len(self._expected) else None
 
-    def _place(self, event: Event) -> int | None:
+    def _position_of(self, event: Event) -> int | None:
         """Return the position of ``event`` among the expected events, or None."""
-        place = bisect_left(self._expected, event.kv.mod, key=lambda one: one.kv.mod)
-        while place < len(self._expected) and self._expected[place].kv.mod == event.kv.mod:
-            if _same(self._expected[place], event):
-                return place
-            place += 1
+        position = bisect_left(self._expected, event.kv.mod, key=lambda one: one.kv.mod)
+        while position < len(self._expected) and self._expected[position].kv.mod == event.kv.mod:
+            if _same(self._expected[position], event):
+                return position
+            position += 1
         return None
 
     def _at(self, revision: int, key: str) -> Event | None:
         """Return the expected event for ``key`` at ``revision``, or None."""
-        place = bisect_left(self._expected, revision, key=lambda one: one.kv.mod)
-        for event in self._expected[place:]:
+        position = bisect_left(self._expected, revision, key=lambda one: one.kv.mod)
+        for event in self._expected[position:]:
             if event.kv.mod != revision:
                 return None
             if event.kv.key == key:

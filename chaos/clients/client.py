@@ -169,30 +169,30 @@ class Client:
         self._log = make_logger(Silence(), environment.clock)
         self._nursery = nursery
         self._connection: Connection | None = None
-        self._life = trio.CancelScope()
+        self._connection_scope = trio.CancelScope()
 
     async def send(self, request: Request, timeout: float = CALL_SECONDS) -> Answer:
         """Send ``request`` and return the response.  ``timeout`` is in seconds.
 
         Raises :class:`Failed` or :class:`Unclear`.
         """
-        path, message, answer = to_message(request)
+        path, message, response_type = to_message(request)
         ends = not isinstance(request, KeepAlive)
-        return to_answer(await self.call(path, message, answer, timeout, ends=ends))
+        return to_answer(await self.call(path, message, response_type, timeout, ends=ends))
 
     async def call(
         self,
         path: str,
         message: Message,
-        answer: type[Message],
+        response_type: type[Message],
         timeout: float = CALL_SECONDS,
         *,
         ends: bool = True,
     ) -> Any:
         """Call the gRPC method ``path`` with one message, and return the first response message.
 
-        ``answer`` is the response type.  Pass ``ends=False`` for methods that take a stream of requests, to
-        keep the stream open until the response arrives.
+        Pass ``ends=False`` for methods that take a stream of requests, to keep the stream open until the
+        response arrives.
 
         Raises :class:`Failed` or :class:`Unclear`.  After :class:`Unclear` or :class:`AtLearner`, the next
         call uses a new connection, which a load balancer may route to another member.
@@ -214,7 +214,7 @@ class Client:
         if payload is None:
             raise Unclear("the call succeeded, but returned no response")
         try:
-            return answer.FromString(payload)
+            return response_type.FromString(payload)
         except DecodeError as error:
             raise Unclear(f"the response cannot be decoded: {error}") from error
 
@@ -224,8 +224,8 @@ class Client:
             self.confinement.check_method(path)
         try:
             if self._connection is None:
-                self._life = trio.CancelScope()
-                self._connection = await self._connect(self._addresses[self.member], self._life)
+                self._connection_scope = trio.CancelScope()
+                self._connection = await self._connect(self._addresses[self.member], self._connection_scope)
             connection = self._connection
             if self._credentials.user and not self.token:
                 self.token = await self._new_token(connection, timeout or CALL_SECONDS)
@@ -274,20 +274,20 @@ class Client:
 
     async def _log_in_for_all(self, address: Address) -> str:
         """Log in on a separate connection, which stays open if this client moves to another member."""
-        life = trio.CancelScope()
+        scope = trio.CancelScope()
         try:
-            return await self._log_in(await self._connect(address, life), SHARED_LOGIN_SECONDS)
+            return await self._log_in(await self._connect(address, scope), SHARED_LOGIN_SECONDS)
         finally:
-            life.cancel()
+            scope.cancel()
 
     async def _log_in(self, connection: Connection, seconds: float) -> str:
         request = rpc_pb2.AuthenticateRequest(
             name=self._credentials.user, password=self._credentials.password
         )
-        answer = await connection.unary(
+        payload = await connection.unary(
             "/etcdserverpb.Auth/Authenticate", request.SerializeToString(), timeout=seconds
         )
-        return rpc_pb2.AuthenticateResponse.FromString(answer).token
+        return rpc_pb2.AuthenticateResponse.FromString(payload).token
 
     def move(self, member: int | None = None) -> None:
         """Use ``member`` from now on, or the next member if none is given."""
@@ -296,26 +296,26 @@ class Client:
 
     def disconnect(self) -> None:
         """Close the connection.  Calls in progress raise :class:`Unclear`."""
-        self._life.cancel()
+        self._connection_scope.cancel()
         self._connection = None
 
-    async def _connect(self, address: Address, life: trio.CancelScope) -> Connection:
-        """Return a connection that is open until ``life`` is cancelled.  Raises :class:`StatusError`."""
+    async def _connect(self, address: Address, scope: trio.CancelScope) -> Connection:
+        """Return a connection that is open until ``scope`` is cancelled.  Raises :class:`StatusError`."""
         try:
             with trio.fail_after(CONNECT_SECONDS):
-                connection: Connection = await self._nursery.start(self._keep, address, life)
+                connection: Connection = await self._nursery.start(self._hold_open, address, scope)
         except (OSError, trio.TooSlowError) as error:
             text = f"no connection to {address.host}:{address.port}: {error}"
             raise StatusError(Code.UNAVAILABLE, text) from error
         return connection
 
-    async def _keep(
+    async def _hold_open(
         self,
         address: Address,
-        life: trio.CancelScope,
+        scope: trio.CancelScope,
         task_status: trio.TaskStatus[Connection] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        with life:
+        with scope:
             async with connect(
                 self._environment,
                 address.host,

@@ -69,14 +69,16 @@ class SharedLogin:
         wait times out.  Raises :class:`StatusError` on a timeout, or if the client's own login fails.
         """
         with trio.move_on_after(seconds):
-            while self._lacks_token(address) and trio.current_time() < (turn := self._turn(address)):
-                with trio.move_on_at(turn):
+            while self._needs_token(address) and trio.current_time() < (
+                due := self._next_login_time(address)
+            ):
+                with trio.move_on_at(due):
                     await self._waiting.park()
-            if self._lacks_token(address):
+            if self._needs_token(address):
                 own = self._latest = _Attempt(trio.current_time())
                 self._attempts[address] += 1
                 nursery.start_soon(self._run, own, address, log_in, name="login")
-                while self._lacks_token(address) and own.ended is None:
+                while self._needs_token(address) and own.ended is None:
                     await self._waiting.park()
                 if own.error is not None:
                     raise own.error
@@ -84,10 +86,10 @@ class SharedLogin:
         reason = "no response" if self._latest.error is None else self._latest.error.message
         raise StatusError(Code.DEADLINE_EXCEEDED, f"no login within {seconds:g} s: {reason}")
 
-    def _lacks_token(self, address: Hashable) -> bool:
+    def _needs_token(self, address: Hashable) -> bool:
         return address not in self._in_use and (not self.token or address in self._refusing)
 
-    def _turn(self, address: Hashable) -> float:
+    def _next_login_time(self, address: Hashable) -> float:
         """Return when a login at ``address`` may begin.
 
         Each attempt at an address doubles its wait, so the clients of healthy members come first.

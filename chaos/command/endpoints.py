@@ -29,7 +29,7 @@ from ..external.scripts import Scripts
 from ..external.settings import Settings, without_password
 from ..history import Fault, History, Played
 from ..long_history import LongHistory
-from ..reports.results import as_played, tell_findings, tell_result, write_pages
+from ..reports.results import as_played, print_findings, print_result, write_pages
 from ..runs.progress import Progress
 from ..workloads import WORKLOADS
 from .flags import EXTERNAL_FLAGS, choose, make_parser, named, replay_command, without
@@ -70,8 +70,8 @@ class ExternalTest:
             detail = "\n".join([played.detail, *faults, *verdict.notes])
             self.results.append(attrs.evolve(played, name="your-cluster", detail=detail))
             write_pages(happened, verdict, folder)
-            tell_findings(happened, verdict, self._progress)
-            tell_result(happened, verdict, folder, self._progress)
+            print_findings(happened, verdict, self._progress)
+            print_result(happened, verdict, folder, self._progress)
         return verdict
 
     async def _run(self, folder: Path) -> History:

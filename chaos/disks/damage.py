@@ -31,7 +31,7 @@ class Damage:
         """Return whether the member has left the damaged part as it was."""
         return self._present().is_file() and self._present().read_bytes().startswith(self.damaged)
 
-    def mend(self) -> bool:
+    def repair(self) -> bool:
         """Undo the corruption, keeping the member's later writes.  Return False if it is already gone."""
         present = self._present()
         if not present.is_file():
@@ -53,6 +53,8 @@ class Damage:
                 file.seek(start)
                 file.write(self.original[start:end])
         return is_there
+
+    mend = repair  # its name in earlier releases
 
     def _present(self) -> Path:
         """Return where the file is now.  rusd and etcd rename a damaged snapshot."""

@@ -147,7 +147,7 @@ class SyncInterceptor:
         """Resume the blocked syncs, and stop blocking new ones."""
         stuck, self._stuck, self.is_stuck = self._stuck, [], False
         for listener, call in stuck:
-            self._answer(listener, call)
+            self._respond(listener, call)
 
     def close(self) -> None:
         """Close the interceptor, after its process has exited or if it was never used."""
@@ -187,16 +187,16 @@ class SyncInterceptor:
                 if call is None:
                     continue
                 if self.delay and call.name in _SYNCS:
-                    nursery.start_soon(self._answer_later, listener, call)
+                    nursery.start_soon(self._respond_later, listener, call)
                 else:
-                    self._answer(listener, call)
+                    self._respond(listener, call)
 
-    async def _answer_later(self, listener: int, call: SystemCall) -> None:
+    async def _respond_later(self, listener: int, call: SystemCall) -> None:
         self.held += 1
         await trio.sleep(self.delay)
-        self._answer(listener, call)
+        self._respond(listener, call)
 
-    def _answer(self, listener: int, call: SystemCall) -> None:
+    def _respond(self, listener: int, call: SystemCall) -> None:
         if self.is_stuck and call.name in _SYNCS:
             self.got_stuck.set()
             self.held += 1

@@ -11,6 +11,6 @@ pass.  Both require positive evidence, not just the absence of errors.
     Which members respond, which one is the leader, and how much space is left.
 ``remote``
     Creates all clients, each confined to the run's key prefix, and runs the preflight checks.
-``scripts``, ``keeper``
+``scripts``, ``script_runner``
     The user's commands that start and end a fault, and the supervisor process that runs them.
 """

@@ -22,7 +22,7 @@ from .remote import REACH_SECONDS, Marks, Remote
 from .scripts import ExternalFault, Invocation
 from .settings import Settings, without_password
 
-CALM_SECONDS = 2.0
+QUIET_SECONDS = 2.0
 """The quiet period before each fault and after the last one."""
 _POLL_SECONDS = 0.05
 _WhyNot = Callable[[Observation], str]
@@ -94,23 +94,23 @@ class FaultRunner:
 
     async def play(self) -> bool:
         """Inject the faults one at a time.  Return whether the run can finish normally."""
-        await trio.sleep(CALM_SECONDS)
+        await trio.sleep(QUIET_SECONDS)
         for number, (wanted, fault) in enumerate(self._order(), 1):
-            gate = partial(why_not_break, needs=fault.needs)
-            if not (observation := await self._demand(self._wait_before_fault, gate)):
+            why_not = partial(why_not_break, needs=fault.needs)
+            if not (observation := await self._require(self._wait_before_fault, why_not)):
                 return False
-            if reason := gate(observation):
+            if reason := why_not(observation):
                 self._note(f"left out: further faults, because {reason}")
                 break
-            place = observation.leaders_place if wanted is None else wanted
-            if place is None:
+            position = observation.leader_position if wanted is None else wanted
+            if position is None:
                 self._note(f"left out: {fault.name} for the leader, because no member reported a leader")
                 continue
             self._warn(risk(observation))
-            played = await self._play_fault(number, fault, place, observation)
+            played = await self._play_fault(number, fault, position, observation)
             if not played.has_returned:
                 return False
-            await trio.sleep(CALM_SECONDS)
+            await trio.sleep(QUIET_SECONDS)
             self._check_quorum(observation, played.begun)
             if not played.happened:  # its effect may be delayed and overlap the next fault
                 hint = (
@@ -120,15 +120,15 @@ class FaultRunner:
                 )
                 self._note(f"left out: further faults, because this one had no visible effect{hint}")
                 break
-        return bool(await self._demand(self._wait, why_not_healthy))
+        return bool(await self._require(self._wait, why_not_healthy))
 
     def _order(self) -> Iterator[tuple[int | None, ExternalFault]]:
         """Yield each fault with the index of its member, or with None for the leader."""
         settings, health, begun = self._settings, self._health, self._now()
-        places: list[int | None] = list(range(health.voters_at_start))
+        positions: list[int | None] = list(range(health.voters_at_start))
         if health.is_direct and self._remote.size > 1:
-            places.append(None)
-        one_round = list(itertools.product(places, settings.faults))
+            positions.append(None)
+        one_round = list(itertools.product(positions, settings.faults))
         for number, invocation in enumerate(itertools.cycle(one_round) if settings.duration else one_round):
             if number and health.hides_members:
                 self._note(
@@ -137,19 +137,21 @@ class FaultRunner:
                 )
                 return
             if number and settings.duration and self._now() - begun + settings.hold > settings.duration:
-                if rest := [f"{fault.name} for {_target(place)}" for place, fault in one_round[number:]]:
+                if rest := [
+                    f"{fault.name} for {_target(position)}" for position, fault in one_round[number:]
+                ]:
                     self._note(f"left out: {listed(rest)}, because --duration ran out")
                 return
             yield invocation
 
     async def _play_fault(
-        self, number: int, fault: ExternalFault, place: int, observation: Observation
+        self, number: int, fault: ExternalFault, position: int, observation: Observation
     ) -> Fault:
         """Run the scripts, wait for the member, and record what was seen."""
         health, begun, has_returned = self._health, self._now(), False
-        target = _target(place) + " (the leader)" * (place == observation.leaders_place)
+        target = _target(position) + " (the leader)" * (position == observation.leader_position)
         invocation = Invocation(
-            observation.variables(place),
+            observation.variables(position),
             hold=partial(trio.sleep, self._settings.hold),
             on_line=lambda line: self._transcript.add(without_password(line, self._settings.credentials)),
             on_problem=partial(self._script_has_failed, fault.name),
@@ -161,8 +163,8 @@ class FaultRunner:
                 self._healed = self._now()
                 self._remote.fault_ended.unpark_all()
                 if not self._has_script_failed:
-                    await until(lambda: health.outages.prove_effect(begun), CALM_SECONDS)
-                    has_returned = bool(await self._demand(self._wait, why_not_healthy))
+                    await until(lambda: health.outages.prove_effect(begun), QUIET_SECONDS)
+                    has_returned = bool(await self._require(self._wait, why_not_healthy))
                     self.is_broken = False
         finally:
             effect = Effect.HAPPENED if health.outages.prove_effect(begun) else Effect.MISSED
@@ -202,9 +204,9 @@ class FaultRunner:
         """
         begun, deadline, has_written = self._now(), self._deadline(seconds), False
         while True:
-            observation = await self._health.look(begun, self._healed)
+            observation = await self._health.poll(begun, self._healed)
             if not has_written and not why_not(observation):
-                if has_written := bool(await self._marks.write(seconds, self._health.best_place)):
+                if has_written := bool(await self._marks.write(seconds, self._health.best_position)):
                     continue  # the write may have been slow, so poll again
                 observation = attrs.evolve(observation, write_error=self._marks.error)
             if not (reason := why_not(observation)) or self._now() >= deadline:
@@ -215,13 +217,13 @@ class FaultRunner:
         """Like :meth:`_wait`, but probe the cluster again after each outage, and check for violations."""
         begun, deadline, tried = self._now(), self._deadline(seconds), None
         while True:
-            observation = await self._health.look(begun, self._healed)
+            observation = await self._health.poll(begun, self._healed)
             # A member that has come back meanwhile may have been restored from a backup.
             if not why_not(observation) and (tried is None or self._health.outages.has_one_ended(tried)):
                 now = self._now()
                 if tried is not None and now >= deadline:
                     return observation, "the members did not stop going down and coming back up"
-                observation = await self._try(observation, seconds)
+                observation = await self._probe(observation, seconds)
                 if not why_not(observation):
                     tried = now
                     continue  # the probe may have been slow, so poll again
@@ -236,16 +238,16 @@ class FaultRunner:
         extra = proof_seconds(self._health.voters_at_start - 1) if self._health.hides_members else 0.0
         return self._now() + seconds + extra
 
-    async def _try(self, observation: Observation, seconds: float) -> Observation:
+    async def _probe(self, observation: Observation, seconds: float) -> Observation:
         """Write a key, read all keys and check the peer connections.  Add the results to ``observation``."""
-        place = self._health.best_place
-        if not await self._marks.write(seconds, place):
+        position = self._health.best_position
+        if not await self._marks.write(seconds, position):
             return attrs.evolve(observation, write_error=self._marks.error)
-        if not await self._marks.read_all(seconds, place):
+        if not await self._marks.read_all(seconds, position):
             return attrs.evolve(observation, read_error=self._marks.error)
         return attrs.evolve(observation, cuts=await self._health.find_cuts())
 
-    async def _demand(self, wait: _Wait, why_not: _WhyNot) -> Observation | None:
+    async def _require(self, wait: _Wait, why_not: _WhyNot) -> Observation | None:
         """Wait for an observation that satisfies ``why_not`` or shows a violation, and return it.
 
         On a timeout, record why the run ends and return None.
@@ -298,5 +300,5 @@ def _is_to_blame(observation: Observation) -> bool:
     return bool(observation.silent or observation.write_error)
 
 
-def _target(place: int | None) -> str:
-    return "the leader" if place is None else f"MEMBER={place + 1}"
+def _target(position: int | None) -> str:
+    return "the leader" if position is None else f"MEMBER={position + 1}"

@@ -71,7 +71,7 @@ class _Address:
         """
         return outage.misses * self._share(outage) >= MISSED_CONNECTIONS
 
-    def seldom_leads_to(self, outage: Outage) -> bool:
+    def rarely_reaches(self, outage: Outage) -> bool:
         """Return whether the member in ``outage`` gets only a small share of this address's connections.
 
         Finding such a member takes so long that a proxy may close other connections in the meantime.
@@ -83,13 +83,13 @@ class _Address:
 
 
 class Health:
-    """Tracks the cluster's health while :meth:`observe` runs.  A ``place`` is the index of an address."""
+    """Tracks the cluster's health while :meth:`observe` runs.  A ``position`` is the index of an address."""
 
     def __init__(self, remote: Remote, survey: Survey) -> None:
         self.voters = survey.voters
         """The current voters, by id.  Empty behind a proxy that lists itself instead of the members."""
         self.voters_at_start = len(survey.voters)
-        self.is_direct = bool(survey.places)
+        self.is_direct = bool(survey.positions)
         """Whether each address belongs to one member."""
         self.hides_members = False
         """Whether the addresses are proxies through which some members were unreachable at the start."""
@@ -105,7 +105,7 @@ class Health:
         self._hurry_until = 0.0
         self._idle = trio.lowlevel.ParkingLot()
         # These use member ids:
-        self._places = dict(survey.places)
+        self._positions = dict(survey.positions)
         self._names = {member: voter.name for member, voter in survey.voters.items()}
         self._complete = set(survey.voters)  # the latest member list with no voter missing
         self._followed: set[int] = set()  # those with an open connection
@@ -116,7 +116,7 @@ class Health:
 
     # -- observations ---------------------------------------------------------------------------
 
-    async def look(self, begun: float, healed: float) -> Observation:
+    async def poll(self, begun: float, healed: float) -> Observation:
         """Fetch the member list, and combine it with the recent observations made after the time ``begun``.
 
         ``healed`` is the time at which the latest script ended.
@@ -124,7 +124,7 @@ class Health:
         self.hurry()
         voters = {}
         with suppress(CallError):
-            async with self._remote.client(self.best_place) as client:
+            async with self._remote.client(self.best_position) as client:
                 voters = await self._list_voters(client)
         since = max(begun, self._now() - FRESH_SECONDS)
         found = [one.member if one.asked > since else 0 for one in self._addresses]
@@ -141,25 +141,27 @@ class Health:
 
     async def find_cuts(self) -> list[frozenset[int]]:
         """Return the pairs of members whose metrics both show no connection to the other."""
-        pages = [await self._remote.metrics(place) for place in sorted(self._with_metrics) if self.is_direct]
+        pages = [
+            await self._remote.metrics(position) for position in sorted(self._with_metrics) if self.is_direct
+        ]
         peers = {page.member: page.peers for page in pages if page and page.peers}
         pairs = itertools.combinations(peers, 2)
         return [frozenset((a, b)) for a, b in pairs if a not in peers[b] and b not in peers[a]]
 
     @property
-    def best_place(self) -> int:
+    def best_position(self) -> int:
         """The index of the address that responded most recently."""
-        return max(range(self._remote.size), key=lambda place: self._addresses[place].asked)
+        return max(range(self._remote.size), key=lambda position: self._addresses[position].asked)
 
     def answered(self, since: float) -> set[int]:
         """Return the members that answered a read sent after ``since`` and are not in an outage."""
         return {one for one, asked in self._asked.items() if asked > since} - self.outages.current.keys()
 
-    def places_up(self, since: float) -> list[int]:
+    def positions_up(self, since: float) -> list[int]:
         """Return the indexes of the addresses at which a new connection succeeded after ``since``."""
-        return [place for place, one in enumerate(self._addresses) if one.member and one.asked > since]
+        return [position for position, one in enumerate(self._addresses) if one.member and one.asked > since]
 
-    def away(self, since: float) -> list[str]:
+    def missing_members(self, since: float) -> list[str]:
         """Return the names of the members that responded earlier, but not after ``since``."""
         missing = (self._asked.keys() & self.voters.keys()) - self.answered(since)
         if self.hides_members:  # a load balancer uses its spare members only for a while
@@ -167,20 +169,24 @@ class Health:
         return sorted({self._name(member) for member in missing | self.outages.current.keys()})
 
     def _name(self, member: int) -> str:
-        return f"n{self._places[member] + 1}" if member in self._places else member_name(member, self._names)
+        return (
+            f"n{self._positions[member] + 1}"
+            if member in self._positions
+            else member_name(member, self._names)
+        )
 
     # -- new connections ------------------------------------------------------------------------
 
     async def observe(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Poll the cluster until cancelled.  Signal ``task_status`` once all reachable members are found."""
-        for place in self._places.values():
-            self._remote.recorder.add(Life(place, 0.0, RUNNING))
-        wanted = set(self._places or self.voters)
+        for position in self._positions.values():
+            self._remote.recorder.add(Life(position, 0.0, RUNNING))
+        wanted = set(self._positions or self.voters)
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as starting:
-                for place in range(self._remote.size):
-                    nursery.start_soon(self._search, place, nursery, name=f"health of n{place + 1}")
-                    starting.start_soon(nursery.start, self._watch_metrics, place)
+                for position in range(self._remote.size):
+                    nursery.start_soon(self._search, position, nursery, name=f"health of n{position + 1}")
+                    starting.start_soon(nursery.start, self._watch_metrics, position)
                 with trio.move_on_after(REACH_SECONDS):
                     while not (self._asked and wanted <= self._asked.keys()):
                         self.hurry()
@@ -194,9 +200,9 @@ class Health:
         self._hurry_until = self._now() + IDLE_SECONDS
         self._idle.unpark_all()
 
-    async def _search(self, place: int, nursery: trio.Nursery) -> None:
+    async def _search(self, position: int, nursery: trio.Nursery) -> None:
         while True:
-            await nursery.start(self._visit, place)
+            await nursery.start(self._visit, position)
             is_balanced = not (self.is_direct or self.hides_members)
             await trio.sleep(SEARCH_SECONDS * self._remote.size if is_balanced else PAUSE_SECONDS)
             missing_until = [one.begun + HURRY_SECONDS for one in self.outages.current.values()]
@@ -204,12 +210,12 @@ class Health:
                 with trio.move_on_after(IDLE_SECONDS):
                     await self._idle.park()
 
-    async def _visit(self, place: int, task_status: trio.TaskStatus[None]) -> None:
+    async def _visit(self, position: int, task_status: trio.TaskStatus[None]) -> None:
         """Find out which member a new connection reaches.  Keep it open if it is the member's only one."""
-        async with self._remote.client(place) as client:
+        async with self._remote.client(position) as client:
             member = await self._find(client)
             task_status.started()
-            has_failed_over = self.is_direct and self._places.get(member) != place
+            has_failed_over = self.is_direct and self._positions.get(member) != position
             if not member or member in self._followed or has_failed_over:
                 return
             self._followed.add(member)
@@ -221,9 +227,9 @@ class Health:
 
     async def _find(self, client: Client) -> int:
         """Return the id of the member that responds on a new connection, or 0."""
-        place, asked = client.member, self._now()
-        address = self._addresses[place]
-        outages = [one for one in self.outages.current.values() if one.place == place]
+        position, asked = client.member, self._now()
+        address = self._addresses[position]
+        outages = [one for one in self.outages.current.values() if one.position == position]
         try:
             member = await self._read(client)
         except CallError as error:
@@ -231,14 +237,14 @@ class Health:
             if not address.refusal:
                 address.member, is_timeout = 0, self._now() - asked >= ASK_SECONDS
                 for outage in outages:
-                    if self.is_direct or is_timeout or not address.seldom_leads_to(outage):
+                    if self.is_direct or is_timeout or not address.rarely_reaches(outage):
                         self.outages.confirm(outage, by_timeout=is_timeout)
             return 0
         address.member, address.asked, address.refusal = member, asked, ""
         if not outages:
             address.counts[member] += 1
         if self.is_direct:
-            self._places.setdefault(member, place)  # a script may have replaced a member
+            self._positions.setdefault(member, position)  # a script may have replaced a member
         for outage in outages:
             outage.misses += 1
             if self.is_direct or address.has_skipped(outage):
@@ -290,7 +296,7 @@ class Health:
                 if not _is_refusal(error):
                     break
                 await trio.sleep(PAUSE_SECONDS)
-        for one in behind & (self.voters.keys() | self._places.keys()) if self.voters else behind:
+        for one in behind & (self.voters.keys() | self._positions.keys()) if self.voters else behind:
             self.outages.begin(one, client.member, asked)
         self.hurry()
 
@@ -309,34 +315,34 @@ class Health:
         self._leader = status.leader
         self.space.note(status.dbSize, status.dbSizeQuota)
         if self.is_direct:
-            leader, header = self._places.get(status.leader, -1), status.header
+            leader, header = self._positions.get(status.leader, -1), status.header
             self._remote.recorder.add(
                 Status(client.member, self._now(), leader, status.raftTerm, status.raftIndex, header.revision)
             )
 
     # -- the metrics ----------------------------------------------------------------------------
 
-    async def _watch_metrics(self, place: int, task_status: trio.TaskStatus[None]) -> None:
+    async def _watch_metrics(self, position: int, task_status: trio.TaskStatus[None]) -> None:
         """Poll ``/metrics``, if the address serves it.  Signal ``task_status`` after the first attempts."""
         for _ in range(TRIES):
-            if is_offered := await self._read_metrics(place):
-                self._with_metrics.add(place)
+            if is_offered := await self._read_metrics(position):
+                self._with_metrics.add(position)
                 break
         task_status.started()
         while is_offered:
             await trio.sleep(METRICS_PAUSE_SECONDS)
-            if self._needs_metrics(place):
-                await self._read_metrics(place)
+            if self._needs_metrics(position):
+                await self._read_metrics(position)
 
-    def _needs_metrics(self, place: int) -> bool:
+    def _needs_metrics(self, position: int) -> bool:
         """Return whether to poll ``/metrics``.  At a member's own address, its responses usually suffice."""
         if not self.is_direct or self._status_errors:
             return True
         recent = self.outages.since(self._now() - FRESH_SECONDS)
-        return any(one.place == place and one.member not in self.outages.current for one in recent)
+        return any(one.position == position and one.member not in self.outages.current for one in recent)
 
-    async def _read_metrics(self, place: int) -> bool:
-        if (metrics := await self._remote.metrics(place)) is None:
+    async def _read_metrics(self, position: int) -> bool:
+        if (metrics := await self._remote.metrics(position)) is None:
             self._links.note(Metrics(self._now()))
             return False
         self.space.note(metrics.size, metrics.quota)
@@ -344,16 +350,16 @@ class Health:
             self.outages.note_restart(metrics.member)
         self._started[metrics.member] = metrics.started
         if not self.is_direct:
-            self._note_links(metrics, place)
+            self._note_links(metrics, position)
             if self._status_errors and metrics.member:  # without Status, use the metrics to find the leader
                 self._leader = metrics.member if metrics.is_leader else 0
         return True
 
-    def _note_links(self, metrics: Metrics, place: int) -> None:
+    def _note_links(self, metrics: Metrics, position: int) -> None:
         """Use lost peer connections to confirm outages, or to begin one for a member hidden by a proxy."""
         lost, new = self._links.note(metrics)
         for member in (lost & self.voters.keys()) - self._asked.keys():
-            self.outages.begin(member, place, metrics.asked)
+            self.outages.begin(member, position, metrics.asked)
         for member, outage in self.outages.current.items():  # the peers may have noticed it before the tool
             if metrics.peers and member != metrics.member and member not in metrics.peers:
                 self.outages.confirm(outage)

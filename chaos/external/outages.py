@@ -15,14 +15,14 @@ ASK_SECONDS = 1.0
 
 @attrs.define
 class Outage:
-    """A period in which ``member`` did not respond, starting with an error at the address index ``place``.
+    """A period in which ``member`` did not respond, starting with an error at the address index ``position``.
 
     A single error is not proof, because a proxy can close the connection to a healthy member.  A second
     symptom must confirm the outage.
     """
 
     member: int
-    place: int
+    position: int
     begun: float
     ended: float = math.inf
     misses: int = 0
@@ -50,10 +50,10 @@ class Outages:
         self._name = name
         self._draws_members = draws_members
 
-    def begin(self, member: int, place: int, begun: float) -> Outage:
+    def begin(self, member: int, position: int, begun: float) -> Outage:
         """Return ``member``'s current outage, starting a new one if there is none."""
         if member not in self.current:
-            self.current[member] = Outage(member, place, begun)
+            self.current[member] = Outage(member, position, begun)
             self._all.append(self.current[member])
         return self.current[member]
 
@@ -62,7 +62,7 @@ class Outages:
         if outage.ended < math.inf:
             return
         if not outage.is_confirmed:
-            self._draw(Life(outage.place, outage.begun, STOPPED))
+            self._draw(Life(outage.position, outage.begun, STOPPED))
         outage.is_confirmed = True
         outage.by_timeouts = outage.by_timeouts and by_timeout
 
@@ -76,7 +76,7 @@ class Outages:
         if outage := self.current.pop(member, None):
             outage.ended = self._now()
             if outage.is_confirmed:
-                self._draw(Life(outage.place, outage.ended, RUNNING))
+                self._draw(Life(outage.position, outage.ended, RUNNING))
 
     def note_term(self, term: int) -> None:
         """Record the Raft term of a response.  A higher term counts as an election."""

@@ -57,25 +57,27 @@ class Observation:
     @property
     def silent(self) -> list[str]:
         """The names of the direct member addresses that did not respond."""
-        places = enumerate(self.addresses, 1)
-        return [f"n{number} ({url.authority})" for number, (url, member) in places if not member]
+        positions = enumerate(self.addresses, 1)
+        return [f"n{number} ({url.authority})" for number, (url, member) in positions if not member]
 
     @property
-    def leaders_place(self) -> int | None:
+    def leader_position(self) -> int | None:
         """The index of the leader's address, if that is known."""
-        places = enumerate(self.addresses)
-        return next((place for place, (_, member) in places if self.leader and member == self.leader), None)
+        positions = enumerate(self.addresses)
+        return next(
+            (position for position, (_, member) in positions if self.leader and member == self.leader), None
+        )
 
-    def variables(self, place: int) -> dict[str, str]:
-        """Return the variables for a script that breaks the member at index ``place``."""
-        variables = {"MEMBER": str(place + 1), **dict.fromkeys(NEED_ADDRESSES, "")}
+    def variables(self, position: int) -> dict[str, str]:
+        """Return the variables for a script that breaks the member at index ``position``."""
+        variables = {"MEMBER": str(position + 1), **dict.fromkeys(NEED_ADDRESSES, "")}
         if self.addresses:
-            url, member = self.addresses[place]
+            url, member = self.addresses[position]
             variables["MEMBER_NAME"] = self.voters.get(member, "").replace("\0", "")
             variables["MEMBER_HOST"] = url.host
             variables["MEMBER_ENDPOINT"] = str(url)
-        if self.leaders_place is not None:
-            variables["LEADER"] = str(self.leaders_place + 1)
+        if self.leader_position is not None:
+            variables["LEADER"] = str(self.leader_position + 1)
         return variables
 
 
@@ -90,8 +92,8 @@ def why_not_break(observation: Observation, needs: Collection[str]) -> str:
         return reason
     # `rm -rf data/$MEMBER_NAME` can hide in any file, so these count even if no script names them.
     needed = {*needs, *(OF_A_MEMBER if observation.addresses else ())}
-    for place in range(len(observation.addresses) or 1):
-        if empty := sorted(f"${name}" for name in needed if not observation.variables(place)[name]):
+    for position in range(len(observation.addresses) or 1):
+        if empty := sorted(f"${name}" for name in needed if not observation.variables(position)[name]):
             return f"the cluster did not report the value of {listed(empty)}"
     return ""
 

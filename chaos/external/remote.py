@@ -48,12 +48,12 @@ _REFUSALS = {
 class Survey:
     """The cluster's layout, as discovered before a run.
 
-    ``voters`` holds the voting members by id.  If each address belongs to one member, ``places`` maps member
-    ids to address indexes.  Both are empty behind a proxy that lists itself instead of the members.
+    ``voters`` holds the voting members by id.  If each address belongs to one member, ``positions`` maps
+    member ids to address indexes.  Both are empty behind a proxy that lists itself instead of the members.
     """
 
     voters: dict[int, rpc_pb2.Member]
-    places: dict[int, int]
+    positions: dict[int, int]
 
 
 @attrs.define(eq=False)
@@ -78,9 +78,9 @@ class Remote:
         addresses = [Address(url.host, url.port) for url in self.urls]
         return opened(addresses, member, self.environment, self.credentials, self.confinement)
 
-    def describe(self, place: int) -> str:
-        """Return the name of the address at index ``place``."""
-        return f"n{place + 1} ({self.urls[place].authority})"
+    def describe(self, position: int) -> str:
+        """Return the name of the address at index ``position``."""
+        return f"n{position + 1} ({self.urls[position].authority})"
 
     async def survey(self, *, for_faults: bool = False) -> Survey:
         """Check each address and the user's permissions, and find out which members the addresses reach.
@@ -104,28 +104,28 @@ class Remote:
         if self.size == 1:  # only the later health checks can tell whether this is a load balancer
             return Survey(voters, {first.member_id: 0} if len(voters) == 1 else {})
         members = []
-        for place in range(self.size):
-            headers = [(await self._reach(place))[0] for _ in range(SAMPLES)]
+        for position in range(self.size):
+            headers = [(await self._reach(position))[0] for _ in range(SAMPLES)]
             if any(header.cluster_id != first.cluster_id for header in headers):
                 raise NotStartedError(
-                    f"{self.describe(0)} and {self.describe(place)} belong to different clusters"
+                    f"{self.describe(0)} and {self.describe(position)} belong to different clusters"
                 )
             members.append({header.member_id for header in headers})
         if not voters or any(len(behind) > 1 for behind in members):
             return Survey(voters, {})
-        places: dict[int, int] = {}
-        for place, (member,) in enumerate(members):
-            if (other := places.setdefault(member, place)) != place:
+        positions: dict[int, int] = {}
+        for position, (member,) in enumerate(members):
+            if (other := positions.setdefault(member, position)) != position:
                 raise NotStartedError(
-                    f"{self.describe(other)} and {self.describe(place)} reach the same member; list each"
+                    f"{self.describe(other)} and {self.describe(position)} reach the same member; list each"
                     " member only once, or if an address has failed over, start its original member"
                 )
-        return Survey(voters, places)
+        return Survey(voters, positions)
 
-    async def metrics(self, place: int) -> Metrics | None:
+    async def metrics(self, position: int) -> Metrics | None:
         """Return the metrics of the member behind an address, or None if there are none now."""
         asked = self.recorder.now()
-        url, dialer = str(self.urls[place]), self.credentials.dialer
+        url, dialer = str(self.urls[position]), self.credentials.dialer
         try:
             _, page = await get(
                 self.environment, url, "/metrics", timeout=METRICS_TIMEOUT_SECONDS, dialer=dialer
@@ -134,11 +134,11 @@ class Remote:
             return None
         return Metrics.parse(page.decode(errors="replace"), asked)
 
-    async def _reach(self, place: int) -> tuple[rpc_pb2.ResponseHeader, dict[int, rpc_pb2.Member]]:
+    async def _reach(self, position: int) -> tuple[rpc_pb2.ResponseHeader, dict[int, rpc_pb2.Member]]:
         deadline = trio.current_time() + REACH_SECONDS
         while True:
             try:
-                async with self.client(place) as client:
+                async with self.client(position) as client:
                     await client.send(Delete(WHOLE, WHOLE))  # the prefix is new, so this just tests access
                     return await list_voters(client, CALL_SECONDS)
             except CallError as error:
@@ -146,12 +146,12 @@ class Remote:
             for sign, advice in _REFUSALS.items():
                 if sign in reason:
                     wanted = advice.format(prefix=self.confinement.prefix)
-                    raise NotStartedError(f"{self.describe(place)} returned {sign!r}: {wanted}")
+                    raise NotStartedError(f"{self.describe(position)} returned {sign!r}: {wanted}")
             if _NO_ACCESS_CONTROL in reason and self.credentials.user:  # etcdctl also ignores this
                 self.credentials = Credentials(self.credentials.dialer)
             elif trio.current_time() > deadline and _LEARNER in reason:
                 raise NotStartedError(
-                    f"{self.describe(place)} is a learner, which does not serve clients; omit its address,"
+                    f"{self.describe(position)} is a learner, which does not serve clients; omit its address,"
                     " and note that $MEMBER counts only the other addresses"
                 )
             elif trio.current_time() > deadline:
@@ -159,7 +159,7 @@ class Remote:
                 hint = (
                     "" if reason.startswith("no connection") else f"; it may have no leader, or need {need}"
                 )
-                raise NotStartedError(f"{self.describe(place)} does not answer: {reason}{hint}")
+                raise NotStartedError(f"{self.describe(position)} does not answer: {reason}{hint}")
             await trio.sleep(RETRY_SECONDS)
 
     async def clean_up(self) -> bool:
@@ -194,22 +194,22 @@ class Marks:
         self._process = next(remote.processes)
         self._puts = (Put("mark", f"{self._process}.{number}") for number in itertools.count(1))
 
-    async def write(self, seconds: float, place: int = 0) -> int:
-        """Write the marker key, trying address ``place`` first.  Return the revision, or 0 on timeout."""
+    async def write(self, seconds: float, position: int = 0) -> int:
+        """Write the marker key, trying address ``position`` first.  Return the revision, or 0 on timeout."""
         self.error = "no response"
         with trio.move_on_after(seconds):
-            async with self._remote.client(place) as client:
+            async with self._remote.client(position) as client:
                 session = Session(self._process, "mark", client, self._remote.recorder, lambda: 0.0)
                 while (answer := await session.do(next(self._puts))) is None:
                     self.error = session.error
                 return answer.revision
         return 0
 
-    async def read_all(self, seconds: float, place: int) -> bool:
+    async def read_all(self, seconds: float, position: int) -> bool:
         """Read all keys, so that the history shows lost writes even before a watcher reconnects."""
         self.error = "no response"
         with trio.move_on_after(seconds):
-            async with self._remote.client(place) as client:
+            async with self._remote.client(position) as client:
                 session = Session(0, READER, client, self._remote.recorder, lambda: 0.0)
                 while await session.do(Range(WHOLE, WHOLE)) is None:
                     self.error = session.error
@@ -223,8 +223,8 @@ async def list_voters(
     """Return a response header and the voting members by id.  Raises :class:`CallError`."""
     # A lagging member would send an old list, and etcd 3.4 can't be asked for a linearizable one.
     read = await client.call(*to_message(Range("health")), seconds)
-    request, answer = rpc_pb2.MemberListRequest(), rpc_pb2.MemberListResponse
-    members = (await client.call("/etcdserverpb.Cluster/MemberList", request, answer, seconds)).members
+    request, response_type = rpc_pb2.MemberListRequest(), rpc_pb2.MemberListResponse
+    members = (await client.call("/etcdserverpb.Cluster/MemberList", request, response_type, seconds)).members
     return read.header, {member.ID: member for member in members if not member.isLearner}
 
 

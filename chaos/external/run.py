@@ -38,7 +38,7 @@ from ..runs.progress import Progress
 from ..runs.run import DRAIN_SECONDS, HISTORY, NotStartedError
 from ..words import counted, listed
 from ..workloads import Workload
-from .fault_runner import CALM_SECONDS, FaultRunner, until
+from .fault_runner import QUIET_SECONDS, FaultRunner, until
 from .health import FRESH_SECONDS, Health
 from .preconditions import NEED_ADDRESSES
 from .remote import REACH_SECONDS, Marks, Remote, Survey
@@ -51,7 +51,7 @@ PULSE_SECONDS = 0.1
 """The interval between the probe writes that measure when the cluster is writable."""
 SILENCE_SECONDS = 5.0
 """A watcher reconnects after this long without events, because a fault may drop a connection silently."""
-FAREWELL_SECONDS = 10.0
+FINAL_WAIT_SECONDS = 10.0
 """How long to wait for a member at the end of a run."""
 LONG_SECONDS = 300.0
 """A run longer than this prints the cluster's problems before the checks start, as they take a while."""
@@ -89,13 +89,13 @@ def _check_settings(settings: Settings, survey: Survey) -> None:
     voters = counted(len(survey.voters), "voting member")
     if survey.voters and settings.members not in (0, len(survey.voters)):
         raise NotStartedError(f"--members is {settings.members}, but the cluster has {voters}")
-    if settings.faults and 0 < len(survey.places) < len(survey.voters):
+    if settings.faults and 0 < len(survey.positions) < len(survey.voters):
         raise NotStartedError(
             f"the cluster has {voters}, so pass each member's address, or a single load balancer address; a"
             " fault is safe only if all members are known to be up"
         )
     needs = {name for fault in settings.faults for name in fault.needs}
-    if not survey.places and (empty := [name for name in NEED_ADDRESSES if name in needs]):
+    if not survey.positions and (empty := [name for name in NEED_ADDRESSES if name in needs]):
         raise NotStartedError(
             f"the scripts use {listed(f'${name}' for name in empty)}, which would be empty, because"
             f" --endpoints doesn't have an address for each of the {voters}; pass those addresses, or use"
@@ -145,19 +145,19 @@ class _Running:
         self._problems: list[str] = []
         """Why the run must end without a verdict."""
         self._warnings: list[str] = []
-        self._turns = FaultRunner(
+        self._fault_runner = FaultRunner(
             settings, remote, health, self._marks, progress, on_problem=self._problems.append
         )
 
     async def play(self, playing: trio.CancelScope) -> None:
         """Run the test inside the cancel scope ``playing``, and then clean up."""
         try:
-            with playing, closing(self._turns):
+            with playing, closing(self._fault_runner):
                 await self._play()
             if playing.cancelled_caught:
                 self._problems.append(INTERRUPTED)
-            if self._turns.is_broken and (away := await self._wait_for_members(FAREWELL_SECONDS)):
-                self._warn(f"still down: {away}")
+            if self._fault_runner.is_broken and (down := await self._wait_for_members(FINAL_WAIT_SECONDS)):
+                self._warn(f"still down: {down}")
             if self._problems:
                 self._recorder.add(Unfinished("; ".join(self._problems)))
         finally:
@@ -172,9 +172,9 @@ class _Running:
         if not self._recorder.operations:
             return
         # When a paused member resumes, it executes the writes that are queued in its sockets.
-        away = await self._wait_for_members(FRESH_SECONDS)
-        if not await self._remote.clean_up() or away:
-            when = f", or may reappear when you bring back {away}" if away else ""
+        down = await self._wait_for_members(FRESH_SECONDS)
+        if not await self._remote.clean_up() or down:
+            when = f", or may reappear when you bring back {down}" if down else ""
             command = shell_line(["etcdctl", "del", "--prefix", self._remote.confinement.prefix])
             self._warn(f"some of this run's keys may be left{when}: {command}")
 
@@ -185,15 +185,15 @@ class _Running:
                 "left out: faults for the leader and checks of individual members, because the members"
                 " don't have their own addresses"
             )
-        if health.space.doubt:
-            self._note(health.space.doubt)
+        if health.space.warning:
+            self._note(health.space.warning)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_before_quota, nursery.cancel_scope)
-            watchers = [await nursery.start(self._watch, place) for place in range(self._remote.size)]
-            await trio.sleep(CALM_SECONDS / 2)  # a watcher that has caught up loses nothing to a compaction
+            watchers = [await nursery.start(self._watch, position) for position in range(self._remote.size)]
+            await trio.sleep(QUIET_SECONDS / 2)  # a watcher that has caught up loses nothing to a compaction
             if not await self._marks.write(REACH_SECONDS):
                 self._problems.append(f"the cluster does not accept writes: {self._marks.error}")
-            elif await self._turns.may_begin() and await self._load():
+            elif await self._fault_runner.may_begin() and await self._load():
                 await self._finish(watchers)
             nursery.cancel_scope.cancel()
 
@@ -207,41 +207,41 @@ class _Running:
         """Wait until all members respond at about the same time.  Return the names of any that don't."""
         begun = self._now()
 
-        def away() -> list[str]:
+        def missing_members() -> list[str]:
             self._health.hurry()
-            return self._health.away(max(begun, self._now() - FRESH_SECONDS))
+            return self._health.missing_members(max(begun, self._now() - FRESH_SECONDS))
 
-        await until(lambda: not away(), seconds)
-        return listed(away())
+        await until(lambda: not missing_members(), seconds)
+        return listed(missing_members())
 
     # -- the clients ----------------------------------------------------------------------------
 
     async def _load(self) -> bool:
         """Run the clients and the faults.  Return whether the run can finish normally."""
-        settings, begun, is_well = self._settings, self._now(), True
+        settings, begun, can_finish = self._settings, self._now(), True
         self._progress.begin("running", settings.duration or 0.0)
         clients = [workload for workload in settings.workloads for _ in range(workload.clients)]
         try:
             async with trio.open_nursery() as nursery:
                 for process, workload in enumerate(clients, 1):
                     nursery.start_soon(self._play_client, workload, process, len(clients) / settings.rate)
-                for place in range(self._remote.size):
-                    nursery.start_soon(self._pulse, place)
+                for position in range(self._remote.size):
+                    nursery.start_soon(self._pulse, position)
                 nursery.start_soon(ask_every_member, self._remote, settings.rate, name="probes")
                 if settings.faults:
-                    is_well = await self._turns.play()
+                    can_finish = await self._fault_runner.play()
                 else:
                     await trio.sleep(settings.duration or 0.0)
                 nursery.cancel_scope.cancel()
         finally:
             self._recorder.add(Load(begun, self._now()))
             if not settings.faults:
-                self._note(f"seen: {self._turns.describe(begun)}")
-        return is_well
+                self._note(f"seen: {self._fault_runner.describe(begun)}")
+        return can_finish
 
-    async def _watch(self, place: int, task_status: trio.TaskStatus[Watcher]) -> None:
-        async with self._remote.client(place) as client, self._remote.client(place) as other:
-            watcher = Watcher(f"all@n{place + 1}", self._recorder, client, next=self._health.revision + 1)
+    async def _watch(self, position: int, task_status: trio.TaskStatus[Watcher]) -> None:
+        async with self._remote.client(position) as client, self._remote.client(position) as other:
+            watcher = Watcher(f"all@n{position + 1}", self._recorder, client, next=self._health.revision + 1)
             task_status.started(watcher)
             reader = Session(0, READER, other, self._recorder, lambda: 0.0)
             await watch_all_keys(watcher, reader, SILENCE_SECONDS)
@@ -253,9 +253,9 @@ class _Running:
         def between_requests() -> float:
             # Clients leave a broken member.  Unless they return, no workload tests it after its fault.
             nonlocal recoveries
-            if recoveries < self._turns.recoveries and client.member != process % self._remote.size:
+            if recoveries < self._fault_runner.recoveries and client.member != process % self._remote.size:
                 client.move(process)
-            recoveries = self._turns.recoveries
+            recoveries = self._fault_runner.recoveries
             return pause()
 
         async with self._remote.client(process) as client:
@@ -263,15 +263,15 @@ class _Running:
                 Session(process, workload.name, client, self._recorder, between_requests), rng
             )
 
-    async def _pulse(self, place: int) -> None:
+    async def _pulse(self, position: int) -> None:
         """Keep writing through one address to time outages.  Workload timeouts are too long for that."""
-        async with self._remote.client(place) as client:
+        async with self._remote.client(position) as client:
             session = Session(
                 next(self._remote.processes), "pulse", client, self._recorder, lambda: 0.0, stays=True
             )
-            await trio.sleep(PULSE_SECONDS * place)
+            await trio.sleep(PULSE_SECONDS * position)
             while True:
-                await session.do(Put(f"pulse/{place + 1}", session.unique()), timeout=TIMEOUT_SECONDS)
+                await session.do(Put(f"pulse/{position + 1}", session.unique()), timeout=TIMEOUT_SECONDS)
                 await trio.sleep(PULSE_SECONDS * self._remote.size)
 
     # -- the end --------------------------------------------------------------------------------
@@ -280,14 +280,14 @@ class _Running:
         """Read all keys through each address, make a final write, and wait for the watchers to receive it."""
         self._progress.begin("finishing")
         begun = self._now()
-        if away := await self._wait_for_members(FAREWELL_SECONDS):
-            self._note(f"left out: the final check of {away}, which did not answer at the end")
-        await until(lambda: len(self._health.places_up(begun)) == self._remote.size, FRESH_SECONDS)
-        places = self._health.places_up(begun)
+        if down := await self._wait_for_members(FINAL_WAIT_SECONDS):
+            self._note(f"left out: the final check of {down}, which did not answer at the end")
+        await until(lambda: len(self._health.positions_up(begun)) == self._remote.size, FRESH_SECONDS)
+        positions = self._health.positions_up(begun)
         skips = sum(watcher.skips for watcher in watchers)
-        for place in places:
-            with trio.move_on_after(FAREWELL_SECONDS):
-                async with self._remote.client(place) as client:
+        for position in positions:
+            with trio.move_on_after(FINAL_WAIT_SECONDS):
+                async with self._remote.client(position) as client:
                     session = Session(0, "last look", client, self._recorder, lambda: 0.0, stays=True)
                     while await session.do(Range(WHOLE, WHOLE)) is None:
                         pass
@@ -295,14 +295,16 @@ class _Running:
             self._problems.append(f"no write succeeded at the end: {self._marks.error}")
             return
         begun = self._now()
-        await until(lambda: all(watchers[place].next > revision for place in places), DRAIN_SECONDS)
+        await until(lambda: all(watchers[position].next > revision for position in positions), DRAIN_SECONDS)
         # Another tool may still be injecting faults, and then a watcher is allowed to lag.
         is_calm = not self._health.outages.since(begun)
-        due = [watchers[place].name for place in places if is_calm or watchers[place].next > revision]
+        due = [
+            watchers[position].name for position in positions if is_calm or watchers[position].next > revision
+        ]
         has_new_gap = sum(watcher.skips for watcher in watchers) > skips
         if not due:
             self._problems.append("the cluster stopped answering before the watchers received all events")
-        elif has_new_gap and not await self._marks.read_all(FAREWELL_SECONDS, self._health.best_place):
+        elif has_new_gap and not await self._marks.read_all(FINAL_WAIT_SECONDS, self._health.best_position):
             self._problems.append(f"the keys could not be read after a compaction: {self._marks.error}")
         else:
             self._recorder.add(End(self._now(), revision, tuple(due)))

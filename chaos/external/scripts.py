@@ -22,7 +22,7 @@ import trio
 
 from rusd.isolation import caller_environment
 
-from . import keeper
+from . import script_runner
 from .preconditions import NEED_ADDRESSES
 
 OUTPUT_BYTES = 16 * 1024
@@ -72,7 +72,7 @@ class Scripts:
     breaking: str
     healing: str
     seconds: float
-    grace: float = keeper.GRACE_SECONDS
+    grace: float = script_runner.GRACE_SECONDS
     """How long to wait for ``--break`` to finish if its supervisor was killed, say by ``pkill python``."""
 
     @property
@@ -140,7 +140,7 @@ class Scripts:
             "environment": self._environment(invocation),
         }
         process = await trio.lowlevel.open_process(
-            [sys.executable, "-I", "-S", keeper.__file__],
+            [sys.executable, "-I", "-S", script_runner.__file__],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=outputs[1],

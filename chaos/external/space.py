@@ -38,7 +38,7 @@ class Space:
         )
 
     @property
-    def doubt(self) -> str:
+    def warning(self) -> str:
         """A warning if no member reported its database size or its quota, or an empty string."""
         if not self.size:
             return "no member reports its database size, so the run can't stop before it reaches the quota"

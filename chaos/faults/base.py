@@ -78,10 +78,10 @@ class Stage:
 
     async def status(self, client: Client, member: int, timeout: float) -> Status:
         """Fetch and record ``member``'s status.  Raises :class:`CallError`."""
-        answer = await client.call(_STATUS, rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse, timeout)
-        leader = self.cluster.proxy.directory.ids.get(f"{answer.leader:x}", -1)
+        response = await client.call(_STATUS, rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse, timeout)
+        leader = self.cluster.proxy.directory.ids.get(f"{response.leader:x}", -1)
         now, last = self.recorder.now(), self.statuses.get(member)
-        status = Status(member, now, leader, answer.raftTerm, answer.raftIndex, answer.header.revision)
+        status = Status(member, now, leader, response.raftTerm, response.raftIndex, response.header.revision)
         # Don't record every sample, because scenarios poll many times a second.
         if last is None or (last.leader, last.term) != (leader, status.term) or now - last.at >= timeout / 2:
             self.statuses[member] = status
@@ -200,7 +200,7 @@ def missed_unless(effects: int, description: str) -> str:
     return description if effects else missed(description)
 
 
-async def again_and_again(seconds: float, pause: float, act: Callable[[], Awaitable[int]]) -> int:
+async def repeat_for(seconds: float, pause: float, act: Callable[[], Awaitable[int]]) -> int:
     """Call ``act`` repeatedly for ``seconds``, sleeping for ``pause`` seconds after each call.
 
     Returns the sum of the results.
@@ -211,3 +211,6 @@ async def again_and_again(seconds: float, pause: float, act: Callable[[], Awaita
             total += await act()
             await trio.sleep(pause)
     return total
+
+
+again_and_again = repeat_for  # its name in earlier releases

@@ -10,7 +10,7 @@ import trio
 from ..network.links import Rule
 from ..network.proxy import APPLICATION
 from ..words import counted
-from .base import Fault, Plan, Stage, again_and_again, missed_unless
+from .base import Fault, Plan, Stage, missed_unless, repeat_for
 from .network import both
 from .processes import named, some
 
@@ -42,7 +42,7 @@ class Clients:
             async def reset() -> int:
                 return stage.cluster.proxy.reset(ways)
 
-            broken = await again_and_again(plan.seconds, RESET_SECONDS, reset)
+            broken = await repeat_for(plan.seconds, RESET_SECONDS, reset)
             return missed_unless(broken, f"{counted(broken, 'reset')} of connections to {named(members)}")
         rule = Rule(hold=True) if plan.shape == "cut" else Rule(delay=plan.amount)
         stage.cluster.network.add(ways, rule)

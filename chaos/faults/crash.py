@@ -20,7 +20,7 @@ from .upkeep import defragment, fetch_snapshot
 
 UP_SECONDS = 1.5
 """The time between a restart and the next crash."""
-TOLD_SECONDS = 1.0
+WATCH_SECONDS = 1.0
 KEY = "crash"
 
 
@@ -35,8 +35,8 @@ class Crash:
     flags: tuple[str, ...] = ()
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
-        shape, most = rng.choice(tuple(_AT_WORK)), rng.choice((0.003, 0.03, 0.3))
-        return Plan(at, seconds, self.name, (rng.randrange(nodes),), rng.random() < 0.4, shape, most)
+        shape, max_delay = rng.choice(tuple(_MAINTENANCE)), rng.choice((0.003, 0.03, 0.3))
+        return Plan(at, seconds, self.name, (rng.randrange(nodes),), rng.random() < 0.4, shape, max_delay)
 
     async def play(self, stage: Stage, plan: Plan) -> str:
         rng = random.Random(f"crash {plan.at}")
@@ -52,7 +52,7 @@ class Crash:
         (member,) = stage.aim(plan)
         moment = rng.uniform(0, plan.amount)
         async with stage.client(member) as client, trio.open_nursery() as nursery:
-            work = await _AT_WORK[plan.shape](stage, client)
+            work = await _MAINTENANCE[plan.shape](stage, client)
             if work is None:
                 return
             nursery.start_soon(work)
@@ -81,7 +81,7 @@ async def _compaction(stage: Stage, client: Client) -> Work | None:
     if deleted is None:
         return None
     revision = deleted.revision
-    with trio.move_on_after(TOLD_SECONDS):
+    with trio.move_on_after(WATCH_SECONDS):
         while stage.seen_revision() < revision:
             await trio.sleep(0.001)
     if not stage.compacted < revision <= stage.seen_revision():
@@ -103,7 +103,7 @@ async def _snapshot(_stage: Stage, client: Client) -> Work:
     return lambda: fetch_snapshot(client)
 
 
-_AT_WORK: dict[str, Callable[[Stage, Client], Awaitable[Work | None]]] = {
+_MAINTENANCE: dict[str, Callable[[Stage, Client], Awaitable[Work | None]]] = {
     "compact": _compaction,
     "defrag": _defragmentation,
     "snapshot": _snapshot,

@@ -46,15 +46,15 @@ class SlowDisk:
 
     async def play(self, stage: Stage, plan: Plan) -> str:
         (member,) = stage.aim(plan)
-        gate = stage.gates.get(member)
-        if gate is None:
+        interceptor = stage.gates.get(member)
+        if interceptor is None:
             return impossible()
-        before, gate.delay = gate.held, plan.amount
+        before, interceptor.delay = interceptor.held, plan.amount
         try:
             await trio.sleep(plan.seconds)
         finally:
-            gate.delay = 0.0
-        slow = gate.held - before
+            interceptor.delay = 0.0
+        slow = interceptor.held - before
         return missed_unless(slow, f"n{member}: {counted(slow, 'sync')} took {plan.amount} s longer")
 
 
@@ -75,21 +75,21 @@ class BadDisk:
 
     async def play(self, stage: Stage, plan: Plan) -> str:
         (member,) = stage.aim(plan)
-        gate = stage.gates.get(member)
-        if gate is None:
+        interceptor = stage.gates.get(member)
+        if interceptor is None:
             return impossible()
-        before, ended = gate.held, False
-        stage.cluster.let_end(member)
-        gate.error = self.number
+        before, ended = interceptor.held, False
+        stage.cluster.allow_exit(member)
+        interceptor.error = self.number
         try:
             await trio.sleep(plan.seconds)
-            gate.error = 0
-            if gate.held > before:
+            interceptor.error = 0
+            if interceptor.held > before:
                 ended = await stage.cluster.ends(member, self.death_seconds)
         finally:
-            gate.error = 0
+            interceptor.error = 0
             stage.cluster.launch(member)
-        failed, what = gate.held - before, errno.errorcode[self.number]
+        failed, what = interceptor.held - before, errno.errorcode[self.number]
         if not failed:
             return missed(f"n{member} did not sync")
         return f"n{member}: {counted(failed, 'sync')} failed with {what}, {'exited' if ended else 'survived'}"
@@ -178,6 +178,9 @@ FAULTS: tuple[Fault, ...] = (
 )
 
 
-def gates_needed(names: set[str]) -> bool:
+def needs_sync_interceptor(names: set[str]) -> bool:
     """Return whether one of the named faults needs a sync interceptor and this system supports that."""
     return bool(names & {"slow-disk", "full-disk", "bad-disk"}) and syscalls.available()
+
+
+gates_needed = needs_sync_interceptor  # its name in earlier releases

@@ -14,7 +14,7 @@ import trio
 
 from ..network.links import Rule, Way
 from ..words import counted
-from .base import Fault, Plan, Stage, again_and_again, missed_unless
+from .base import Fault, Plan, Stage, missed_unless, repeat_for
 from .processes import named
 
 Shape = Callable[[tuple[int, ...]], set[Way]]
@@ -186,7 +186,7 @@ class Reset:
         async def reset() -> int:
             return stage.cluster.proxy.reset(SHAPES[plan.shape](order))
 
-        broken = await again_and_again(plan.seconds, plan.amount, reset)
+        broken = await repeat_for(plan.seconds, plan.amount, reset)
         return missed_unless(broken, f"{counted(broken, 'reset')}, {plan.shape} around {named(order[:1])}")
 
 

@@ -67,8 +67,8 @@ def select(
     A fault can be moved into a run that is too short to include it at its default time.  Raises
     :class:`ValueError` if a fault does not exist or starts too late.
     """
-    most = max((number for number, _ in only), default=0)
-    plans = list(itertools.islice(_endless(seed, nodes, faults), most))
+    highest = max((number for number, _ in only), default=0)
+    plans = list(itertools.islice(_endless(seed, nodes, faults), highest))
     chosen = {}
     for number, moved in only:
         if number > len(plans):

@@ -48,13 +48,13 @@ class PowerLoss:
             if cache is None or cache.obstacle:
                 return impossible("" if cache is None else cache.obstacle)
         end = trio.current_time() + plan.seconds
-        gates = [stage.gates[member] for member in members]
+        interceptors = [stage.gates[member] for member in members]
         try:
-            for gate in gates:
-                gate.is_stuck = True
+            for interceptor in interceptors:
+                interceptor.is_stuck = True
             with trio.move_on_after(LAST_SYNC_SECONDS):
-                for gate in gates:
-                    await gate.got_stuck.wait()
+                for interceptor in interceptors:
+                    await interceptor.got_stuck.wait()
         finally:
             loss = cluster.cut_power(members, random.Random(f"power {plan}"), plan.amount)
             try:
@@ -113,7 +113,7 @@ class BitFlip:
             if done is None:
                 return ""
             cluster.launch(index)
-            cluster.let_end(index)
+            cluster.allow_exit(index)
             outcome = await self._outcome(stage, plan, index, done)
         finally:
             cluster.launch(index)
@@ -135,7 +135,7 @@ class BitFlip:
         replace = Replace()
         with cluster.changing_files(index):
             if done.is_unchanged() or cluster.size < replace.nodes:
-                if done.mend():
+                if done.repair():
                     return "refused to run until the file was fixed"
                 return "exited after removing the damaged part, so there was nothing to fix"
         members = (index, *stage.others([index]))

@@ -14,13 +14,13 @@ from rusd.rpc.grpc import StatusError
 from ..clients.client import CallError, Client
 from ..clients.watching import Watcher
 from ..words import counted
-from .base import Fault, Plan, Stage, again_and_again, missed_unless
+from .base import Fault, Plan, Stage, missed_unless, repeat_for
 
 AGAIN_SECONDS = 0.2
 PROGRESS_SECONDS = 0.03
 BACK = 50
 """How many revisions in the past the ``progress`` fault starts its watchers."""
-LOOK_SECONDS = 0.3
+WATCH_SECONDS = 0.3
 _CLUSTER = "/etcdserverpb.Cluster/"
 _MAINTENANCE = "/etcdserverpb.Maintenance/"
 
@@ -40,7 +40,7 @@ class Leader:
         return Plan(at, seconds, self.name, order, amount=rng.choice((0.3, 1.0, 3.0)))
 
     async def play(self, stage: Stage, plan: Plan) -> str:
-        moved = await again_and_again(plan.seconds, plan.amount, lambda: self._move(stage, plan))
+        moved = await repeat_for(plan.seconds, plan.amount, lambda: self._move(stage, plan))
         return missed_unless(moved, f"leader moved {counted(moved, 'time')}")
 
     async def _move(self, stage: Stage, plan: Plan) -> bool:
@@ -72,7 +72,7 @@ class CompactFault:
         return Plan(at, seconds, self.name, (rng.randrange(nodes),), amount=behind)
 
     async def play(self, stage: Stage, plan: Plan) -> str:
-        done = await again_and_again(plan.seconds, AGAIN_SECONDS, lambda: stage.compact(int(plan.amount)))
+        done = await repeat_for(plan.seconds, AGAIN_SECONDS, lambda: stage.compact(int(plan.amount)))
         return missed_unless(
             done, f"{counted(done, 'compaction')}, {counted(int(plan.amount), 'revision')} behind"
         )
@@ -98,7 +98,7 @@ class Snapshot:
             async with stage.client(member) as client:
                 return await fetch_snapshot(client)
 
-        size = await again_and_again(plan.seconds, AGAIN_SECONDS, fetch)
+        size = await repeat_for(plan.seconds, AGAIN_SECONDS, fetch)
         return missed_unless(size, f"{size} bytes from n{member}")
 
 
@@ -166,7 +166,7 @@ class ProgressFault:
     async def play(self, stage: Stage, plan: Plan) -> str:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_from_the_past, stage)
-            asked = await again_and_again(plan.seconds, PROGRESS_SECONDS, lambda: self._ask(stage))
+            asked = await repeat_for(plan.seconds, PROGRESS_SECONDS, lambda: self._ask(stage))
             nursery.cancel_scope.cancel()
         return missed_unless(asked, f"{counted(asked, 'request')} for progress notifications")
 
@@ -183,7 +183,7 @@ class ProgressFault:
                 start = max(stage.compacted + 1, stage.seen_revision() - BACK)
                 name = f"{self.name} {process}.{number}"
                 watcher = Watcher(name, stage.recorder, client, next=start, impatient=True)
-                with trio.move_on_after(LOOK_SECONDS):
+                with trio.move_on_after(WATCH_SECONDS):
                     await watcher.run()
                 client.move()
 

@@ -30,7 +30,7 @@ from ..history import PAUSED, RUNNING, STOPPED
 from ..network.links import Network
 from ..network.proxy import APPLICATION, Directory, Proxy, open_listeners
 from .clocks import Clocks
-from .last_words import find_cause
+from .exit_cause import find_cause
 from .security import MEMBER, Security
 from .server import founding_id
 
@@ -39,9 +39,9 @@ START_SECONDS = 60.0
 STOP_SECONDS = 15.0
 POLL_SECONDS = 0.02
 EXIT_POLL_SECONDS = 0.05
-LAST_WORDS_BYTES = 1024 * 1024
+LOG_TAIL_BYTES = 1024 * 1024
 
-_OUTER_CAUSES = ("failpoint panic", "address already in use", "no space left on device")
+_EXTERNAL_CAUSES = ("failpoint panic", "address already in use", "no space left on device")
 
 ClusterError = StartError
 """Raised if a member cannot be started."""
@@ -111,15 +111,17 @@ class Member(ServerProcess):
             return True
         # A SIGKILL comes from the user or from the kernel's OOM killer.
         is_killed = self.process is not None and self.process.returncode == -signal.SIGKILL
-        return is_killed or any(cause in self.last_words().lower() for cause in _OUTER_CAUSES)
+        return is_killed or any(cause in self.exit_cause().lower() for cause in _EXTERNAL_CAUSES)
 
-    def last_words(self) -> str:
+    def exit_cause(self) -> str:
         """Return the error that the member last exited with, falling back to the end of its log."""
         with self.log_path.open("rb") as log:
-            start = log.seek(max(self.log_start, self.log_path.stat().st_size - LAST_WORDS_BYTES))
+            start = log.seek(max(self.log_start, self.log_path.stat().st_size - LOG_TAIL_BYTES))
             if start > self.log_start:
                 log.readline()
             return find_cause(log.read().decode(errors="replace"))
+
+    last_words = exit_cause  # its name in earlier releases
 
 
 class Cluster:
@@ -149,9 +151,9 @@ class Cluster:
         self._more = list(more)
         self.detours: dict[int, Address] = {}
         """Overrides for the addresses that clients connect to, by member index."""
-        self.gates: dict[int, SyncInterceptor] = {}
-        """Each member's disk sync interceptor, if :meth:`hold_gates` was called."""
-        self._gate_nursery: trio.Nursery | None = None
+        self.interceptors: dict[int, SyncInterceptor] = {}
+        """Each member's disk sync interceptor, if :meth:`start_intercepting_syncs` was called."""
+        self._interceptor_nursery: trio.Nursery | None = None
         for member in members:
             self._know(member, founding_id(member.peer_url, token))
         proxy.directory.pids = self.pids
@@ -189,27 +191,27 @@ class Cluster:
         if member.running:
             return
         self._notice_exit(member)
-        if (old_gate := self.gates.get(index)) is not None:
-            old_gate.close()
+        if (old_interceptor := self.interceptors.get(index)) is not None:
+            old_interceptor.close()
         variables = self._equip(member, crash_points)
         member.program = attrs.evolve(self.server, environment={**self.server.environment, **variables})
         member.token, member.existing = self._token, member.generation > 0
         member.initial_cluster = [f"{one.name}={one.peer_url}" for one in self.members if one.belongs]
         member.advertised_client_port = member.application_port
-        gate = SyncInterceptor(member.cache) if self._gate_nursery is not None else None
+        interceptor = SyncInterceptor(member.cache) if self._interceptor_nursery is not None else None
         more = [*member.own_flags, *self._more, *self.security.flags(member.certificate)]
         member.is_signalled = False
         member.log_start = member.log_path.stat().st_size if member.log_path.exists() else 0
-        member.launch(more, None if gate is None else gate.prepare())
+        member.launch(more, None if interceptor is None else interceptor.prepare())
         self._change(index, RUNNING)
-        if gate is not None and self._gate_nursery is not None:
-            self.gates[index] = gate
-            self._gate_nursery.start_soon(gate.serve)
+        if interceptor is not None and self._interceptor_nursery is not None:
+            self.interceptors[index] = interceptor
+            self._interceptor_nursery.start_soon(interceptor.serve)
 
     def _equip(self, member: Member, crash_points: str) -> dict[str, str]:
         """Set up a member's :class:`Equipment`, and return the environment variables that it needs."""
         variables: dict[str, str] = {}
-        if self._equipment.caches and self._gate_nursery is not None:
+        if self._equipment.caches and self._interceptor_nursery is not None:
             member.cache = member.cache or PageCache(member.data_dir)
         if self._equipment.clocks:
             member.clocks = member.clocks or Clocks(member.folder)
@@ -219,9 +221,9 @@ class Cluster:
             variables |= {"GOFAIL_HTTP": f"127.0.0.1:{member.gofail_port}", "GOFAIL_FAILPOINTS": crash_points}
         return variables
 
-    def hold_gates(self, nursery: trio.Nursery) -> None:
+    def start_intercepting_syncs(self, nursery: trio.Nursery) -> None:
         """Intercept the disk syncs of all members started from now on, using tasks in ``nursery``."""
-        self._gate_nursery = nursery
+        self._interceptor_nursery = nursery
 
     async def kill(self, index: int) -> None:
         """Send SIGKILL, and wait until the process has exited."""
@@ -279,7 +281,7 @@ class Cluster:
         self.members[index].kill()
         self._change(index, STOPPED)
 
-    def let_end(self, index: int) -> None:
+    def allow_exit(self, index: int) -> None:
         """Allow the member to exit, until it is launched again."""
         self.members[index].is_harmed = True
         self.members[index].wanted = False
@@ -405,6 +407,8 @@ class Cluster:
             if member.cache is not None:
                 member.cache.close()
 
+    hold_gates, let_end = start_intercepting_syncs, allow_exit  # their names in earlier releases
+
 
 @asynccontextmanager
 async def running(
@@ -414,7 +418,7 @@ async def running(
     *,
     token: str = "chaos",
     more: Sequence[str] = (),
-    gated: bool = False,
+    intercept_syncs: bool = False,
     proxied: bool = True,
     application: bool = False,
     first_listener: trio.SocketListener | None = None,
@@ -425,8 +429,8 @@ async def running(
 ) -> AsyncIterator[Cluster]:
     """Start a new cluster, without waiting until it is ready.  Data and logs go to ``folder``.
 
-    If ``gated``, the tool intercepts the members' disk syncs (see :mod:`chaos.disks.syscalls`).  If not
-    ``proxied``, the members communicate directly, which is faster but rules out network faults.  If
+    If ``intercept_syncs``, the tool intercepts the members' disk syncs (see :mod:`chaos.disks.syscalls`).
+    If not ``proxied``, the members communicate directly, which is faster but rules out network faults.  If
     ``application`` is true, each member gets a second client port, behind a proxy.  The first member uses
     ``first_listener`` for that, if given.  ``more`` are additional flags for every member, and ``own_flags``
     are flags for individual members, by index.  ``security`` configures TLS and access control.
@@ -463,8 +467,8 @@ async def running(
                 await nursery.start(
                     partial(proxy.serve, member.index, listener, member.client_port, sender=APPLICATION)
                 )
-        if gated or (equipment is not None and equipment.caches):
-            cluster.hold_gates(nursery)
+        if intercept_syncs or (equipment is not None and equipment.caches):
+            cluster.start_intercepting_syncs(nursery)
         nursery.start_soon(cluster.notice_exits, name="notice exits")
         try:
             for member in members:

@@ -101,14 +101,14 @@ class _ReadAhead:
         self._has_ended = True
         self._changed.unpark_all()
 
-    async def receive_some(self, most: int) -> bytes:
+    async def receive_some(self, max_bytes: int) -> bytes:
         """Return the next bytes, as the stream itself would."""
         while not self._buffer and not self._has_ended:
             await self._changed.park()
         if not self._buffer and self._is_broken:
             raise trio.BrokenResourceError
-        piece = bytes(self._buffer[:most])
-        del self._buffer[:most]
+        piece = bytes(self._buffer[:max_bytes])
+        del self._buffer[:max_bytes]
         self._changed.unpark_all()
         return piece
 

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Sequence
 from html import escape
 
 from ..history import History
-from .lives import lanes, reigns, states
+from .spans import leader_spans, pack_rows, states
 
 ROW, AXIS = 18, 18
 """Heights in pixels."""
-LETTER = 6.6
+CHARACTER_WIDTH = 6.6
 """The typical width of a character in pixels."""
 MAX_TICKS = 800
 MAX_ALARMS = 200
@@ -48,9 +48,9 @@ class Drawing:
         """Return the chart as SVG, with a band for each fault and a line at each time in ``alarms``."""
         height = self.y - AXIS
         bands = [self._rect((one.begun, one.ended), AXIS, height, "band") for one in self._history.faults]
-        places = sorted({self._x(at) for at in alarms if self.begin <= at <= self.end})[:MAX_ALARMS]
-        lines = [self._line(x, "alarm later") for x in places[1:]]
-        top = self._line(places[0], "alarm") if places else ""
+        positions = sorted({self._x(at) for at in alarms if self.begin <= at <= self.end})[:MAX_ALARMS]
+        lines = [self._line(x, "alarm later") for x in positions[1:]]
+        top = self._line(positions[0], "alarm") if positions else ""
         return (
             f'<svg xmlns="http://www.w3.org/2000/svg" width="100%" height="{self.y + 4}">'
             f"{self._axis()}{''.join([*bands, *lines, *self.parts])}{top}</svg>"
@@ -58,7 +58,7 @@ class Drawing:
 
     def faults(self) -> int:
         """Add a row for faults, or several if faults overlap.  Return the number of rows."""
-        rows = lanes(self._history.faults)
+        rows = pack_rows(self._history.faults)
         for row in rows:
             for fault, following in zip(row, [*row[1:], None], strict=True):
                 title = f"{fault.name}, {fault.begun:.1f} s to {fault.ended:.1f} s: {fault.detail}"
@@ -71,34 +71,34 @@ class Drawing:
 
     def members(self) -> list[int]:
         """Add a row for each member, and return their indexes."""
-        leading = reigns(self._history)
-        lives = states(self._history, self.end)
-        for member, spans in lives.items():
+        leading = leader_spans(self._history)
+        member_spans = states(self._history, self.end)
+        for member, spans in member_spans.items():
             for span in [*spans, *leading.get(member, ())]:
                 self.bar((span.begin, span.end), span.state, f"n{member}: {span.state} {span.detail}".strip())
                 if span.state == "leader":
                     self.label((span.begin, span.end), [f"leader, {span.detail}", "leader"], "light")
             self.y += ROW
-        return list(lives)
+        return list(member_spans)
 
-    def bar(self, span: tuple[float, float], look: str, title: str, anchor: str = "") -> None:
+    def bar(self, span: tuple[float, float], css_class: str, title: str, anchor: str = "") -> None:
         """Add a bar to the current row."""
-        self.parts.append(self._rect(span, self.y + 1, ROW - 4, look, title, anchor=anchor))
+        self.parts.append(self._rect(span, self.y + 1, ROW - 4, css_class, title, anchor=anchor))
 
-    def box(self, span: tuple[float, float], y: float, height: float, look: str, title: str) -> None:
+    def box(self, span: tuple[float, float], y: float, height: float, css_class: str, title: str) -> None:
         """Add a rectangle."""
-        self.parts.append(self._rect(span, y, height, look, title))
+        self.parts.append(self._rect(span, y, height, css_class, title))
 
-    def label(self, span: tuple[float, float], texts: Sequence[str], look: str = "") -> None:
+    def label(self, span: tuple[float, float], texts: Sequence[str], css_class: str = "") -> None:
         """Label ``span`` in the current row with the first of ``texts`` that fits."""
         begin, end = max(span[0], self.begin), span[1]
         below = len(_WIDTHS)
         for text in texts:
-            step = self._fits(len(text) * LETTER + 5, end - begin)
+            step = self._fits(len(text) * CHARACTER_WIDTH + 5, end - begin)
             if step is not None and step < below:
-                classes = f"{look} from{step} below{below}".strip()
-                place = f'x="{self._x(begin)}%" dx="3" y="{self.y + 12}"'
-                self.parts.append(f'<text class="{classes}" {place}>{escape(text)}</text>')
+                classes = f"{css_class} from{step} below{below}".strip()
+                position = f'x="{self._x(begin)}%" dx="3" y="{self.y + 12}"'
+                self.parts.append(f'<text class="{classes}" {position}>{escape(text)}</text>')
                 below = step
 
     def _fits(self, pixels: float, seconds: float) -> int | None:
@@ -114,7 +114,7 @@ class Drawing:
             for number in range(math.ceil(self.begin / seconds), int(self.end / seconds) + 1):
                 at = round(number * seconds, 2)
                 text, x = f"{at:g} s", self._x(at)
-                pixels = len(text) * LETTER
+                pixels = len(text) * CHARACTER_WIDTH
                 # The label needs room before the next tick and before the right edge.
                 steps = self._fits(max(pixels + 12, 48), seconds), self._fits(pixels, self.end - at)
                 if at not in ticks and steps[0] is not None and steps[1] is not None:
@@ -124,15 +124,15 @@ class Drawing:
                     )
         return "".join(ticks.values())
 
-    def _line(self, x: float, look: str) -> str:
-        return f'<line class="{look}" x1="{x}%" x2="{x}%" y1="{AXIS - 3}" y2="{self.y}"/>'
+    def _line(self, x: float, css_class: str) -> str:
+        return f'<line class="{css_class}" x1="{x}%" x2="{x}%" y1="{AXIS - 3}" y2="{self.y}"/>'
 
     def _rect(
         self,
         span: tuple[float, float],
         y: float,
         height: float,
-        look: str,
+        css_class: str,
         title: str = "",
         *,
         anchor: str = "",
@@ -140,7 +140,8 @@ class Drawing:
         begin, end = span
         width = max(0.0001, round(100 * (end - begin) / self.seconds, 4))
         shape = (
-            f'<rect x="{self._x(begin)}%" y="{y:.1f}" width="{width}%" height="{height:.1f}" class="{look}"'
+            f'<rect x="{self._x(begin)}%" y="{y:.1f}" width="{width}%" height="{height:.1f}"'
+            f' class="{css_class}"'
         )
         if anchor:
             shape += f' id="{anchor}"'
@@ -150,13 +151,13 @@ class Drawing:
         return round(100 * (at - self.begin) / self.seconds, 4)
 
 
-def picture(names: Iterable[tuple[float, str]], svg: str, look: str) -> str:
+def picture(names: Iterable[tuple[float, str]], svg: str, css_class: str) -> str:
     """Return HTML with ``svg`` beside a column of row labels, given as (y, name).  Only ``svg`` scrolls."""
     texts, y = [], 0.0
     for top, name in names:
         texts.append(f'<div style="margin-top:{top - y:g}px">{escape(name)}</div>')
         y = top + ROW
     return (
-        f'<div class="picture {look}"><div class="names">{"".join(texts)}</div>'
+        f'<div class="picture {css_class}"><div class="names">{"".join(texts)}</div>'
         f'<div class="window"><div class="rows">{svg}</div></div></div>'
     )

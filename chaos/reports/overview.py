@@ -41,10 +41,10 @@ def _throughput(drawing: Drawing, what: str, times: Iterable[float]) -> None:
     """Draw a chart of events per second, given the events' timestamps."""
     counts = Counter(_bin(drawing, at) for at in times)
     seconds = drawing.seconds / BINS
-    most = max(counts.values(), default=0)
-    _title(drawing, f"{what} per second (highest: {most / seconds:.0f})")
+    highest = max(counts.values(), default=0)
+    _title(drawing, f"{what} per second (highest: {highest / seconds:.0f})")
     for number, count in sorted(counts.items()):
-        height = PANEL * count / most
+        height = PANEL * count / highest
         title = f"{count / seconds:.0f} per second at {drawing.begin + number * seconds:.0f} s"
         drawing.box(_span(drawing, number), drawing.y + PANEL - height, height, "requests", title)
     drawing.y += PANEL + GAP

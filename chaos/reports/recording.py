@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..checkers.judge import Verdict
-from ..checkers.repeats import find_doubts
+from ..checkers.repeats import find_unanswered_writes
 from ..history import PAUSED, RUNNING, STOPPED, Call, Cut, End, History, Life, Run, Status, Trouble
 from .report import headline
 from .shown import Shown, requests_of
@@ -93,9 +93,9 @@ def _links(history: History) -> Iterator[dict[str, Any]]:
 def _calls(requests: Sequence[Shown], verdict: Verdict) -> Iterator[dict[str, Any]]:
     violating = {number for violation in verdict.violations for number in violation.operations}
     every = 1 + len(requests) // MAX_CALLS
-    for place, one in enumerate(requests):
+    for position, one in enumerate(requests):
         call = one.record
-        if place % every and call.id not in violating:
+        if position % every and call.id not in violating:
             continue
         client = "application" if isinstance(call, Call) else one.client
         yield _event(
@@ -119,5 +119,5 @@ def _notes(history: History, verdict: Verdict, last: float) -> Iterator[dict[str
     for trouble in history.of(Trouble):
         if not trouble.fatal:  # the others are violations
             yield _event(trouble.at, "note", text=trouble.text, level="info")
-    for doubt in find_doubts(history):
-        yield _event(doubt.calls[-1].ended, "note", text=str(doubt), level="info")
+    for write in find_unanswered_writes(history):
+        yield _event(write.calls[-1].ended, "note", text=str(write), level="info")

@@ -16,7 +16,7 @@ from html import escape
 from urllib.parse import quote
 
 from ..checkers.judge import Verdict
-from ..checkers.repeats import Doubt, find_doubts
+from ..checkers.repeats import UnansweredWrite, find_unanswered_writes
 from ..checkers.verdict import Violation
 from ..history import (
     ACCEPTED,
@@ -41,13 +41,13 @@ from ..history import (
 from ..runs.shrink import describe
 from ..words import alike, counted, cut, listed
 from . import drawing
-from .lives import circumstances
 from .overview import overview
 from .shown import Shown, requests_of
+from .spans import circumstances
 from .timeline import note_on_left_out, thin_out, timeline
 
 SHOWN_VIOLATIONS = 200
-SHOWN_DOUBTS = 50
+SHOWN_UNANSWERED = 50
 UNFOLDED = 3
 SHOWN_OPERATIONS_EACH = 5
 SHOWN_CALLS = 2_000
@@ -157,7 +157,7 @@ def headline(history: History, verdict: Verdict) -> str:
     if verdict.untested:
         return _capital(verdict.untested.partition(";")[0].partition(":")[0].partition(",")[0])
     if verdict.passed:
-        return f"No {verdict.lacking} in {verdict.work}"
+        return f"No {verdict.violation_phrase} in {verdict.work}"
     first = verdict.to_show[0]
     command = next((load.command for load in history.of(Load)), "")
     if first.rule == COMMAND and command:
@@ -181,8 +181,8 @@ class _Page:
         self._by_id = {one.record.id: one for one in self._requests}
         self._faults = history.faults
         self._no_faults = [one for one in history.of(Fault) if not one.happened]
-        self._doubts = find_doubts(self._window)
-        self._marked = {call.id for doubt in self._doubts[:SHOWN_DOUBTS] for call in doubt.shown}
+        self._unanswered = find_unanswered_writes(self._window)
+        self._marked = {call.id for write in self._unanswered[:SHOWN_UNANSWERED] for call in write.shown}
         self._command = next((load.command for load in history.of(Load)), "")
 
     def html(self, command: str) -> str:
@@ -224,8 +224,8 @@ class _Page:
             ),
             _folded(
                 "Writes without a response",
-                [self._doubt(one) for one in self._doubts[:SHOWN_DOUBTS]],
-                len(self._doubts),
+                [self._unanswered_write(one) for one in self._unanswered[:SHOWN_UNANSWERED]],
+                len(self._unanswered),
             ),
             _section("Noticed", "".join(f"<pre>{escape(text)}</pre>" for text in verdict.troubles)),
             _section("Timeline", timeline(history, verdict, end, self._marked)),
@@ -255,7 +255,7 @@ class _Page:
         if first.rule == COMMAND:
             lines = [one.text for one in self._history.of(Output) if one.text.strip()]
             yield _excerpt(lines[-LAST_LINES:]) if lines else "<p>It printed nothing.</p>"
-            findings += [self._doubt(doubt, most=3) for doubt in self._doubts[:1]]
+            findings += [self._unanswered_write(write, limit=3) for write in self._unanswered[:1]]
         elif first.rule in _MEANINGS:
             text = escape(_capital(cut(first.text, LONGEST_TEXT)))
             findings.append(f"<li><p>{text}.</p>{self._list(first.operations[:2], linked=True)}</li>")
@@ -265,9 +265,9 @@ class _Page:
             noticed = f"<pre>{escape(excerpt)}</pre>"
         findings += [_shrunk(shrunk) for shrunk in self._history.of(Shrunk)]
         yield f'<ul class="findings">{"".join(findings)}</ul>{noticed}'
-        yield f"<p>{' '.join(self._knowledge())}</p>"
+        yield f"<p>{' '.join(self._context())}</p>"
 
-    def _knowledge(self) -> Iterable[str]:
+    def _context(self) -> Iterable[str]:
         """Yield sentences about the other violations, and about the cause."""
         rules = Counter(one.rule for one in self._violations)
         if set(rules) == {COMMAND}:
@@ -347,11 +347,11 @@ class _Page:
         operations = self._list(one.operations[:SHOWN_OPERATIONS_EACH], linked=True)
         return f"<li><p><b>{escape(one.rule)}</b>{when}</p><p>{escape(one.text)}</p>{operations}</li>\n"
 
-    def _doubt(self, doubt: Doubt, most: int = SHOWN_OPERATIONS_EACH) -> str:
-        ids = [call.id for call in doubt.shown]
-        calls = self._list(ids if len(ids) <= most else [*ids[: most - 1], ids[-1]], linked=True)
-        following = "" if doubt.following is None else f" Its next write was call {doubt.following.id}."
-        return f'<li class="doubt"><p>{escape(str(doubt))}{following}</p>{calls}</li>\n'
+    def _unanswered_write(self, write: UnansweredWrite, limit: int = SHOWN_OPERATIONS_EACH) -> str:
+        ids = [call.id for call in write.shown]
+        calls = self._list(ids if len(ids) <= limit else [*ids[: limit - 1], ids[-1]], linked=True)
+        following = "" if write.following is None else f" Its next write was call {write.following.id}."
+        return f'<li class="doubt"><p>{escape(str(write))}{following}</p>{calls}</li>\n'
 
     def _list(self, ids: Iterable[int], *, linked: bool) -> str:
         """Return an HTML list of requests in time order.  If ``linked``, each links to the timeline."""
@@ -489,12 +489,12 @@ def _folded(title: str, items: Sequence[str], total: int) -> str:
     return _section(title, text)
 
 
-def _table(heads: Iterable[str], rows: Iterable[Iterable[object]], look: str) -> str:
+def _table(heads: Iterable[str], rows: Iterable[Iterable[object]], css_class: str) -> str:
     head = "".join(f"<th>{escape(text)}</th>" for text in heads)
     body = "".join(
         "<tr>" + "".join(f"<td>{escape(str(cell))}</td>" for cell in row) + "</tr>\n" for row in rows
     )
-    return f'<table class="{look}"><tr>{head}</tr>\n{body}</table>' if body else ""
+    return f'<table class="{css_class}"><tr>{head}</tr>\n{body}</table>' if body else ""
 
 
 def _capital(text: str) -> str:

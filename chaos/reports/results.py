@@ -10,7 +10,7 @@ from rusd.teaching import viewer
 from .. import history
 from ..checkers import known
 from ..checkers.judge import Verdict
-from ..checkers.repeats import find_doubts
+from ..checkers.repeats import find_unanswered_writes
 from ..history import HELD, LEFT_OUT, MARKS, Played
 from ..runs.progress import Progress
 from ..runs.shrink import describe
@@ -18,7 +18,7 @@ from ..words import alike, counted
 from . import recording, report
 
 SHOWN = 20
-SHOWN_DOUBTS = 3
+SHOWN_UNANSWERED = 3
 TITLE_CHARACTERS = 51
 REPORT = "report.html"
 RECORDING = "recording.html"
@@ -36,7 +36,7 @@ def write_pages(happened: history.History, verdict: Verdict, folder: Path) -> No
         (folder / name).write_text(page, encoding="utf-8", errors="replace")
 
 
-def tell_findings(happened: history.History, verdict: Verdict, progress: Progress) -> None:
+def print_findings(happened: history.History, verdict: Verdict, progress: Progress) -> None:
     """Print the violations and any other problems that were noticed."""
     groups = alike(verdict.to_show, lambda violation: f"{violation.rule} {violation.text}")
     for first, *others in groups[:SHOWN]:
@@ -47,8 +47,12 @@ def tell_findings(happened: history.History, verdict: Verdict, progress: Progres
             progress.say(f"      {known.remark([first], verdict.bugs)}")
     if groups[SHOWN:]:
         progress.say(f"  … and {sum(map(len, groups[SHOWN:]))} more")
-    doubts = find_doubts(happened.around(verdict.shown_at))[:SHOWN_DOUBTS] if verdict.violations else []
-    for noticed in (*verdict.refusals, *verdict.troubles, *doubts):
+    unanswered = (
+        find_unanswered_writes(happened.around(verdict.shown_at))[:SHOWN_UNANSWERED]
+        if verdict.violations
+        else []
+    )
+    for noticed in (*verdict.refusals, *verdict.troubles, *unanswered):
         progress.say(f"  noticed: {indented(str(noticed))}")
 
 
@@ -57,7 +61,7 @@ def indented(text: str) -> str:
     return text.replace("\n", "\n      ")
 
 
-def tell_result(happened: history.History, verdict: Verdict, folder: Path, progress: Progress) -> None:
+def print_result(happened: history.History, verdict: Verdict, folder: Path, progress: Progress) -> None:
     """Print the final summary: notes, the report's path, the command to rerun, and the verdict."""
     for note in verdict.notes:
         progress.say(f"  {indented(note)}")
@@ -75,7 +79,7 @@ def tell_result(happened: history.History, verdict: Verdict, folder: Path, progr
     progress.say(verdict.line())
 
 
-def tell_played(played: Played, folder: Path, progress: Progress) -> None:
+def print_played(played: Played, folder: Path, progress: Progress) -> None:
     """Print a scenario's result.  Unless it passed, also print its report's path and how to rerun it."""
     title = played.name if played.outcome == LEFT_OUT else played.title
     progress.say(f"  {MARKS[played.outcome]} {title:{TITLE_CHARACTERS}} {indented(played.summary)}")
@@ -92,3 +96,7 @@ def as_played(verdict: Verdict) -> Played:
         str(verdict.usage or counted(verdict.outcomes.total(), "operation"))
     )
     return Played(name, title, outcome, detail, rule, verdict.seconds, REPORT, verdict.run.command)
+
+
+# Their names in earlier releases.
+tell_findings, tell_result, tell_played = print_findings, print_result, print_played

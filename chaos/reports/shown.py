@@ -65,14 +65,14 @@ def requests_of(history: History) -> list[Shown]:
             for call in calls
         ]
     shown = []
-    went_on: dict[int, float] = {}
+    next_sent_at: dict[int, float] = {}
     over = max((load.ended for load in history.of(Load)), default=0.0)
     for one in sorted(history.operations, key=lambda one: one.invoked, reverse=True):
         # An unanswered request is shown as ending when its client sent the next one.
         timeout = one.invoked + CALL_SECONDS
-        given_up = went_on.get(one.process, over if one.invoked < over < timeout else timeout)
+        given_up = next_sent_at.get(one.process, over if one.invoked < over < timeout else timeout)
         shown.append(Shown(one, f"{one.workload} {one.process}", one.returned or given_up))
-        went_on[one.process] = one.invoked
+        next_sent_at[one.process] = one.invoked
     return shown[::-1]
 
 

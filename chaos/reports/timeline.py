@@ -55,10 +55,10 @@ def timeline(history: History, verdict: Verdict, end: float, marked: Collection[
         names.append((drawing.y, client))
         for one in sorted(own, key=lambda one: one.record.id in wrong or one.record.id in marked):
             call = one.record
-            look = "wrong" if call.id in wrong else "marked" if call.id in marked else call.outcome
+            css_class = "wrong" if call.id in wrong else "marked" if call.id in marked else call.outcome
             title = f"{one.name} to n{call.member} at {call.invoked:.3f} s: {one.text} → {one.answer}"
-            anchor = "" if look == call.outcome else f"op{call.id}"
-            drawing.bar((call.invoked, one.ended), look, title[:600], anchor)
+            anchor = "" if css_class == call.outcome else f"op{call.id}"
+            drawing.bar((call.invoked, one.ended), css_class, title[:600], anchor)
         drawing.y += ROW
     names += _connections(drawing, history.of(Traffic))
     if outputs := history.of(Output):
@@ -70,12 +70,12 @@ def timeline(history: History, verdict: Verdict, end: float, marked: Collection[
     return _ZOOM + picture(names, svg, "timeline") + note_on_left_out(requests, drawn)
 
 
-def thin_out(requests: Sequence[Shown], kept: Collection[int], most: int) -> list[Shown]:
-    """Sample about ``most`` requests, preferring the ids in ``kept``, then unsuccessful requests."""
+def thin_out(requests: Sequence[Shown], kept: Collection[int], limit: int) -> list[Shown]:
+    """Sample about ``limit`` requests, preferring the ids in ``kept``, then unsuccessful requests."""
     chosen = [one for one in requests if one.record.id in kept]
     for is_ok in (False, True):
         found = [one for one in requests if (one.record.outcome == OK) == is_ok and one.record.id not in kept]
-        room = (most - len(chosen)) if is_ok else (most - len(chosen)) * 3 // 4
+        room = (limit - len(chosen)) if is_ok else (limit - len(chosen)) * 3 // 4
         if found and room > 0:
             chosen += found[:: -(-len(found) // room)]
     return sorted(chosen, key=lambda one: one.record.invoked)
@@ -95,11 +95,11 @@ def note_on_left_out(requests: Sequence[Shown], chosen: Sequence[Shown]) -> str:
 
 
 def _by_client(requests: Sequence[Shown]) -> dict[str, list[Shown]]:
-    def place(one: Shown) -> tuple[int, int]:
+    def row_order(one: Shown) -> tuple[int, int]:
         return (one.is_stream, one.record.member) if isinstance(one.record, Call) else (0, one.record.process)
 
     rows: defaultdict[str, list[Shown]] = defaultdict(list)
-    for one in sorted(requests, key=place):
+    for one in sorted(requests, key=row_order):
         rows[one.client].append(one)
     return rows
 

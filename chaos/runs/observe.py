@@ -32,7 +32,7 @@ from ..history import (
 )
 
 STATUS_SECONDS = 0.5
-LOOK_SECONDS = 0.25
+TICK_SECONDS = 0.25
 STALL_SECONDS = 1.0
 PUNCTUAL_SECONDS = 0.1
 _HASH = "/etcdserverpb.Maintenance/HashKV"
@@ -108,9 +108,9 @@ async def watch_self(recorder: Recorder) -> None:
     while True:
         asleep = recorder.now()
         try:
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(TICK_SECONDS)
         finally:  # a stall can make a deadline pass, which cancels this task
-            late = recorder.now() - asleep - LOOK_SECONDS
+            late = recorder.now() - asleep - TICK_SECONDS
             lost += late  # a throttled process has many short delays in a row
             if lost > STALL_SECONDS:
                 text = f"the tool itself stalled for {lost:.1f} s"
@@ -119,22 +119,22 @@ async def watch_self(recorder: Recorder) -> None:
                 begun, lost = recorder.now(), 0.0
 
 
-async def forget_old(recorder: Recorder, most: int = RECENT_RECORDS) -> None:
-    """Keep only the latest ``most`` to ``2 * most`` frequent records in memory, until cancelled.
+async def forget_old(recorder: Recorder, max_records: int = RECENT_RECORDS) -> None:
+    """Keep only the latest ``max_records`` to ``2 * most`` frequent records in memory, until cancelled.
 
     ``has_failed`` and ``longest_pause`` still cover the whole run.  All records remain in the file.
     """
-    history, limit = recorder.history, 2 * most
+    history, limit = recorder.history, 2 * max_records
     while True:
         await trio.sleep(STATUS_SECONDS)
         if len(history.records) > limit:
-            _forget(history, most)
-            limit = len(history.records) + most
+            _forget(history, max_records)
+            limit = len(history.records) + max_records
 
 
-def _forget(history: History, most: int) -> None:
+def _forget(history: History, max_records: int) -> None:
     history.forgotten.has_failed = has_failed(history)
-    old = History(history.records[:-most], history.edges)
+    old = History(history.records[:-max_records], history.edges)
     revision, operations = log.last_revision(old), ledger.latest_writes(old.operations)
     if ledger.applies_to(history):
         history.edges = log.edges_at(log.build(old), revision)
@@ -155,7 +155,7 @@ def _forget(history: History, most: int) -> None:
                 return (record.watcher, record.session) not in closed
         return not isinstance(record, FREQUENT)
 
-    history.records[:-most] = filter(is_needed, old.records)
+    history.records[:-max_records] = filter(is_needed, old.records)
     times = history.forgotten.writes
     times.extend([at for at in durability.answered(old) if not times or at > times[-1]])
 
@@ -188,7 +188,7 @@ async def _hash(stage: Stage, member: int, revision: int) -> Hash | None:
     request = rpc_pb2.HashKVRequest(revision=revision)
     async with stage.client(member) as client:
         try:
-            answer = await client.call(_HASH, request, rpc_pb2.HashKVResponse)
+            response = await client.call(_HASH, request, rpc_pb2.HashKVResponse)
         except CallError:
             return None
-    return Hash(member, stage.recorder.now(), revision, answer.hash, answer.compact_revision)
+    return Hash(member, stage.recorder.now(), revision, response.hash, response.compact_revision)

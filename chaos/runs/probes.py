@@ -38,22 +38,24 @@ class Probed(Protocol):
 
 
 async def ask_every_member(
-    stage: Probed, rate: float = 60.0, *, prefix: str = f"{NAME}/", writes: bool = True
+    context: Probed, rate: float = 60.0, *, prefix: str = f"{NAME}/", writes: bool = True
 ) -> None:
     """Keep reading the keys under ``prefix`` from every member, until cancelled.
 
     The probes send about ``rate / 4`` requests per second in total, plus one to each member whenever a fault
     ends.  If ``writes`` is true, every fourth request of each probe is a put.
     """
-    pause = 4 * CLIENTS * stage.size / rate
+    pause = 4 * CLIENTS * context.size / rate
 
     async def ask(member: int, delay: float, wait: Callable[[], Awaitable[None]]) -> None:
-        async with stage.client(member) as client:
-            session = Session(next(stage.processes), NAME, client, stage.recorder, lambda: 0.0, stays=True)
+        async with context.client(member) as client:
+            session = Session(
+                next(context.processes), NAME, client, context.recorder, lambda: 0.0, stays=True
+            )
             await trio.sleep(delay)
-            for turn in itertools.count(1):
+            for sent in itertools.count(1):
                 await wait()
-                is_put = writes and turn % 4 == 0
+                is_put = writes and sent % 4 == 0
                 request = (
                     Put(f"{prefix}{member}", session.unique())
                     if is_put
@@ -62,15 +64,15 @@ async def ask_every_member(
                 await session.do(request, timeout=TIMEOUT_SECONDS)
 
     async with trio.open_nursery() as nursery:
-        for member in range(stage.size):
+        for member in range(context.size):
             for number in range(CLIENTS):
                 nursery.start_soon(
-                    ask, member, pause * number / CLIENTS, _Beat(pause).wait, name=f"{NAME} of n{member}"
+                    ask, member, pause * number / CLIENTS, _Ticker(pause).wait, name=f"{NAME} of n{member}"
                 )
-            nursery.start_soon(ask, member, 0.0, stage.fault_ended.park, name=f"{NAME} of n{member}")
+            nursery.start_soon(ask, member, 0.0, context.fault_ended.park, name=f"{NAME} of n{member}")
 
 
-class _Beat:
+class _Ticker:
     """A ticker with an interval of ``seconds``.  Time spent on a request counts towards the interval."""
 
     def __init__(self, seconds: float) -> None:

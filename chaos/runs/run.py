@@ -34,7 +34,7 @@ from ..clients.stale_reads import serve_stale_reads
 from ..clients.watching import Watcher
 from ..faults import FAULTS, Fault, Plan, Stage, equipment_for
 from ..faults.base import CUT_OFF, effect_of, missed
-from ..faults.disk import gates_needed
+from ..faults.disk import needs_sync_interceptor
 from ..faults.schedule import Selection, make_schedule, select
 from ..history import (
     COMMAND,
@@ -62,7 +62,7 @@ from ..model import WHOLE, Put, Range
 from ..programs.application import Transcript, play_application
 from ..programs.calls import Taps
 from ..scenarios.base import PATIENT_FLAGS, LeftOut, NotReached, Scenario
-from ..scenarios.files import mistake
+from ..scenarios.files import as_scenario_error
 from ..scenarios.scene import PREFIX, Scene
 from ..words import counted, listed
 from ..workloads import Workload
@@ -78,7 +78,7 @@ RETRY_SECONDS = 0.2
 SCENARIO_SECONDS = 90.0
 READERS_RATE = 24.0
 """The probe rate during a scenario.  It is low because several scenarios share the CPUs."""
-CALM_SECONDS = 6.0
+SETTLE_SECONDS = 6.0
 """How long to wait for recovery after a scenario before restarting members without its special flags."""
 LAST_CHANCE_SECONDS = 3.0
 """How long to wait for the cluster to recover if the run has already failed."""
@@ -113,7 +113,7 @@ class Settings:
     ``duration`` is in seconds.  ``rate`` is the approximate number of steps per second across all clients.
     The workloads stop early if ``until`` returns true for the recent history.  ``only`` selects a subset of
     the seed's faults.  A ``scenario`` replaces the workloads and the random faults: see
-    :mod:`chaos.runs.aiming`.
+    :mod:`chaos.runs.scenario_runner`.
 
     ``flags`` are passed to every member.  ``stale_reads`` puts the proxy from
     :mod:`chaos.clients.stale_reads` in front of the first member.  ``tls`` and ``auth`` secure the cluster as
@@ -211,7 +211,9 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
     members = settings.folder / MEMBERS
     shutil.rmtree(members, ignore_errors=True)  # left by an earlier run with the same folder
     problem: Exception | None = None
-    patient = [settings.roles[place] for place in settings.scenario.patient] if settings.scenario else []
+    patient = (
+        [settings.roles[position] for position in settings.scenario.patient] if settings.scenario else []
+    )
     environment = real_environment()
     certificates = Certificates(settings.folder / CERTIFICATES, environment) if settings.tls else None
     with (settings.folder / HISTORY).open("w") as file:
@@ -226,7 +228,7 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
                 members,
                 token=f"chaos-{settings.seed}",
                 more=settings.member_flags,
-                gated=gates_needed({fault.name for fault in settings.faults}),
+                intercept_syncs=needs_sync_interceptor({fault.name for fault in settings.faults}),
                 equipment=equipment_for({fault.name for fault in settings.faults}, settings.server),
                 application=settings.serve_clients,
                 first_listener=await _listen(settings.port) if settings.serve_clients else None,
@@ -291,7 +293,7 @@ def head(settings: Settings) -> Run:
 def _exit_of(member: Member, circumstances: str = "") -> str:
     status = member.process.returncode if member.process else 0
     how = f"signal {-status}" if status < 0 else f"status {status}"
-    return f"n{member.index} exited{circumstances} ({how}): {member.last_words()}"
+    return f"n{member.index} exited{circumstances} ({how}): {member.exit_cause()}"
 
 
 def _first(error: Exception) -> Exception:
@@ -320,7 +322,7 @@ class Running:
         self._members = list(range(cluster.size))
         """The members that must respond at the end of the run."""
         self._playing = trio.CancelScope()
-        self._stage = Stage(cluster, recorder, environment, gates=cluster.gates)
+        self._stage = Stage(cluster, recorder, environment, gates=cluster.interceptors)
 
     async def play(self, nursery: trio.Nursery) -> Exception | None:
         """Run the test, from cluster startup to the comparison of hashes.
@@ -337,7 +339,7 @@ class Running:
             self._cluster.detours[0] = Address(target.host, port)
         error = None
         async with trio.open_nursery() as observers, AsyncExitStack() as stack:
-            watchers = [await self._everything(stack, member) for member in self._members]
+            watchers = [await self._full_watcher(stack, member) for member in self._members]
             self._stage.full_watchers = watchers
             for member in self._members:
                 observers.start_soon(watch_status, self._stage, member, name=f"status of n{member}")
@@ -361,11 +363,11 @@ class Running:
                 return ExitedError(f"{EXITED} {_exit_of(died[0])}")
             silent = self._cluster.members[min(self._silent, default=0)]
             return NotStartedError(
-                f"n{silent.index} did not answer within {READY_SECONDS:g} s: {silent.last_words()}"
+                f"n{silent.index} did not answer within {READY_SECONDS:g} s: {silent.exit_cause()}"
             )
         if self._settings.auth and not await self._enable_access_control():
             return NotStartedError(
-                f"access control could not be enabled on n0: {self._cluster.members[0].last_words()}"
+                f"access control could not be enabled on n0: {self._cluster.members[0].exit_cause()}"
             )
         return None
 
@@ -379,7 +381,7 @@ class Running:
                 await self._cluster.security.enable(client, users)
         return not scope.cancelled_caught
 
-    async def _everything(self, stack: AsyncExitStack, member: int) -> Watcher:
+    async def _full_watcher(self, stack: AsyncExitStack, member: int) -> Watcher:
         """Return a watcher of all keys that only connects to ``member``."""
         address, root = self._cluster.addresses[member], self._cluster.security.credentials()
         client = await stack.enter_async_context(opened([address], 0, self._environment, root))
@@ -557,7 +559,7 @@ class Running:
             elif not isinstance(error, LeftOut):
                 if not scenario.file:
                     raise
-                error = mistake(scenario.file, group)
+                error = as_scenario_error(scenario.file, group)
         if error is not None:
             return error
         self._recorder.add(
@@ -578,17 +580,17 @@ class Running:
     async def _return_to_normal(self, scene: Scene) -> None:
         """Forget removed members, and restart those whose long timeout is delaying an election."""
         self._members = [member for member in self._members if member not in scene.half_replaced]
-        if not await self._serving(CALM_SECONDS):
+        if not await self._serving(SETTLE_SECONDS):
             for member in self._members:
                 if self._cluster.members[member].own_flags:
                     await scene.kill(member)
                     scene.start(member)
         if not scene.maybe_removed:
             return
-        request, answer = rpc_pb2.MemberListRequest(linearizable=True), rpc_pb2.MemberListResponse
+        request, response_type = rpc_pb2.MemberListRequest(linearizable=True), rpc_pb2.MemberListResponse
         with trio.move_on_after(RECOVERY_SECONDS):
             for asked in itertools.cycle(self._members):
-                if found := await scene.call(asked, "Cluster/MemberList", request, answer):
+                if found := await scene.call(asked, "Cluster/MemberList", request, response_type):
                     ids = {one.ID for one in found.members}
                     gone = {member for member in scene.maybe_removed if scene.id_of(member) not in ids}
                     self._members = [member for member in self._members if member not in gone]

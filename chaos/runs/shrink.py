@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import attrs
 
 from ..checkers.judge import Verdict
-from ..checkers.repeats import find_doubts
+from ..checkers.repeats import find_unanswered_writes
 from ..faults import Plan
 from ..faults.schedule import FIRST_AT_SECONDS, LAST_END_SECONDS, PAUSES_SECONDS, SHORTEST_SECONDS, Selection
 from ..history import COMMAND, Fault, History, Load, Shrunk
@@ -77,8 +77,8 @@ def find_failure(history: History, verdict: Verdict, kind: str = "") -> Failure 
         at = math.inf if violation.at is None else violation.at
         played = tuple(one for one in history.of(Fault) if one.number)
         faults = [one for one in history.faults if one.number and one.begun <= at]
-        doubts = find_doubts(history.around(violation.at)) if history.has_application else []
-        moments = [doubt.calls[0].invoked for doubt in doubts if len(doubt.revisions) > 1]
+        unanswered = find_unanswered_writes(history.around(violation.at)) if history.has_application else []
+        moments = [write.calls[0].invoked for write in unanswered if len(write.revisions) > 1]
         faults.sort(key=lambda fault: min(_distance(fault, moment) for moment in moments or [at]))
         start = sum(load.begun for load in history.of(Load))
         return Failure(found, at - start, tuple(faults), played, start)

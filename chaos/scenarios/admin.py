@@ -108,14 +108,14 @@ class Admin:
 
     async def outcome(self, method: str, token: str | None = None, **fields: Any) -> str:
         """Make a call, and return ``SERVED`` or the rejection message."""
-        answer = await self.ask(method, token, **fields)
-        return answer if isinstance(answer, str) else SERVED
+        response = await self.ask(method, token, **fields)
+        return response if isinstance(response, str) else SERVED
 
     async def get(self, method: str, token: str | None = None, **fields: Any) -> Any:
         """Return the response to a call that the member must serve."""
-        answer = await self.ask(method, token, **fields)
-        self.expect(f"the call {method}", answer if isinstance(answer, str) else SERVED, SERVED)
-        return answer
+        response = await self.ask(method, token, **fields)
+        self.expect(f"the call {method}", response if isinstance(response, str) else SERVED, SERVED)
+        return response
 
     def expect(self, subject: str, found: object, right: object, etcd_bug: str = "") -> None:
         """Call :meth:`Scene.expect` for a value that was observed on this member."""
@@ -129,7 +129,7 @@ class Admin:
         for _ in range(30):
             await self.get("Alarm")
 
-    async def comes_about(self, attempt: Callable[[], Awaitable[bool | None]], otherwise: str) -> bool:
+    async def eventually(self, attempt: Callable[[], Awaitable[bool | None]], otherwise: str) -> bool:
         """Poll ``attempt()``, and return whether it returns True within ``ROUNDS`` attempts.
 
         A busy machine must not look like a bug, so a failed attempt counts only if this member responds

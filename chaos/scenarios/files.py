@@ -27,7 +27,7 @@ def load(path: str) -> dict[str, Scenario]:
     try:
         found = vars(_run(path)).values()
     except (Exception, SystemExit) as error:
-        raise mistake(path, error) from error
+        raise as_scenario_error(path, error) from error
     scenarios = {one.name: attrs.evolve(one, file=path) for one in found if isinstance(one, Scenario)}
     if not scenarios:
         raise ScenarioError(f'{path}: there is no scenario; put @scenario("a title") above an async function')
@@ -58,17 +58,20 @@ def _check_awaits(path: str) -> None:
                 raise ScenarioError(f"{path}:{call.lineno}: {name}() needs an await\n{ast.unparse(node)}")
 
 
-def mistake(path: str, error: BaseException) -> ScenarioError:
+def as_scenario_error(path: str, error: BaseException) -> ScenarioError:
     """Wrap ``error`` in a :class:`ScenarioError` that points to its innermost line in the file ``path``."""
     frames = traceback.extract_tb(error.__traceback__)
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
         frames += traceback.extract_tb(error.__traceback__)
-    places = [(frame.lineno, frame.line) for frame in frames if frame.filename == path]
+    locations = [(frame.lineno, frame.line) for frame in frames if frame.filename == path]
     text = str(error)
     if isinstance(error, SyntaxError) and error.filename == path:
-        places, text = [(error.lineno, error.text)], error.msg
-    if not places:
+        locations, text = [(error.lineno, error.text)], error.msg
+    if not locations:
         return ScenarioError(f"{path}: {type(error).__name__}: {text}")
-    number, line = places[-1]
+    number, line = locations[-1]
     return ScenarioError(f"{path}:{number}: {type(error).__name__}: {text}\n{(line or '').strip()}")
+
+
+mistake = as_scenario_error  # its name in earlier releases

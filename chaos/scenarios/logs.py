@@ -46,7 +46,7 @@ async def figure_8(scene: Scene) -> None:
     network = scene.network
     network.isolate(old)
     scene.soon(scene.ask, old, [scene.put(LARGE_BYTES, key=f"large/{number}") for number in range(4)], 2.0)
-    rival = await _wins_unheard(scene, one, other)
+    rival = await _elect_without_replicating(scene, one, other)
     (voter,) = scene.others(old, rival)
     # The old leader wins again.  It replicates its first entries, but not the first one of its new term.
     before, logged = network.passed((old, voter)), scene.log(old)
@@ -65,7 +65,7 @@ async def figure_8(scene: Scene) -> None:
     scene.reached()
 
 
-async def _wins_unheard(scene: Scene, one: int, other: int) -> int:
+async def _elect_without_replicating(scene: Scene, one: int, other: int) -> int:
     """Relay messages between two members step by step until one is elected, and return the winner.
 
     Their link is cut before the winner can replicate an entry.

@@ -42,9 +42,9 @@ async def lost_place(scene: Scene) -> None:
         await scene.once(member, holder)
         async with trio.open_nursery() as nursery:
 
-            async def wait(request: Lock, place: int) -> None:
+            async def wait(request: Lock, position: int) -> None:
                 nursery.start_soon(scene.do, member, request, ONCE_SECONDS)
-                await queued(scene, member, place, request.name)
+                await queued(scene, member, position, request.name)
 
             await wait(loser, 2)
             await wait(heir, 3)
@@ -140,13 +140,13 @@ async def late_progress(scene: Scene) -> None:
                     if silence.cancelled_caught:
                         await stream.send(progress)  # etcd ignores the request while a watch lags
                         continue
-                    answer = rpc_pb2.WatchResponse.FromString(payload or b"")
-                    scene.require(payload and not answer.canceled, "the server ended the watch")
-                    newest = max([newest, *(event.kv.mod_revision for event in answer.events)])
+                    response = rpc_pb2.WatchResponse.FromString(payload or b"")
+                    scene.require(payload and not response.canceled, "the server ended the watch")
+                    newest = max([newest, *(event.kv.mod_revision for event in response.events)])
                     if (
-                        not answer.events
-                        and not answer.created
-                        and (notified := answer.header.revision) < newest
+                        not response.events
+                        and not response.created
+                        and (notified := response.header.revision) < newest
                     ):
                         subject = (
                             f"the revision of a progress notification after an event at revision {newest}"

@@ -50,8 +50,8 @@ async def _heal_during_reads(scene: Scene, member: int) -> None:
 async def late_answers(scene: Scene) -> None:
     """A read may be confirmed only by heartbeats that were sent after it arrived."""
     old, *others = scene.members
-    answers = [(other, old) for other in others]
-    scene.network.hold(*answers)
+    responses = [(other, old) for other in others]
+    scene.network.hold(*responses)
     await trio.sleep(2 * MESSAGE_SECONDS)
     scene.network.cut(*[(old, other) for other in others])
     cut_at = trio.current_time()
@@ -59,7 +59,7 @@ async def late_answers(scene: Scene) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.ask, old, READS[:1], 1.0)
         await trio.sleep(MESSAGE_SECONDS)
-        dripped = scene.network.drip(*answers, before=cut_at)  # later data would reveal the new leader
+        dripped = scene.network.drip(*responses, before=cut_at)  # later data would reveal the new leader
     scene.require(await scene.leads(old), f"n{old} stepped down before it got the responses")
     scene.require(dripped, "no response was in flight")
     scene.reached()

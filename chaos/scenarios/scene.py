@@ -708,13 +708,13 @@ class Scene:
 
     async def remove(self, member: int, through: int, timeout: float = CALL_SECONDS) -> bool:
         """Send one request to remove ``member``, which may then exit.  Return whether it was acknowledged."""
-        self._cluster.let_end(member)
+        self._cluster.allow_exit(member)
         self.maybe_removed.add(member)
         request = rpc_pb2.MemberRemoveRequest(ID=self.id_of(member))
-        answer = await self.call(
+        response = await self.call(
             through, "Cluster/MemberRemove", request, rpc_pb2.MemberRemoveResponse, timeout
         )
-        return answer is not None
+        return response is not None
 
     # -- disks --------------------------------------------------------------------------------------
 
@@ -750,7 +750,7 @@ class Scene:
         Raises:
             ValueError: The scenario has no disk fault in ``needs``.
         """
-        self._gate(member).is_stuck = True
+        self._interceptor(member).is_stuck = True
         self._begin("free", member, "slow-disk", f"n{member}'s disk hung")
 
     def break_disk(self, member: int) -> None:
@@ -762,8 +762,8 @@ class Scene:
         Raises:
             ValueError: The scenario has no disk fault in ``needs``.
         """
-        self._gate(member).error = errno.EIO
-        self._cluster.let_end(member)
+        self._interceptor(member).error = errno.EIO
+        self._cluster.allow_exit(member)
         self._begin("free", member, "bad-disk", f"n{member}'s syncs failed with EIO")
 
     def free_disk(self, member: int) -> None:
@@ -774,8 +774,8 @@ class Scene:
         Raises:
             ValueError: The scenario has no disk fault in ``needs``.
         """
-        self._gate(member).error = 0
-        self._gate(member).release()
+        self._interceptor(member).error = 0
+        self._interceptor(member).release()
         self._end("free", member)
 
     def syncs_hit(self, member: int) -> int:
@@ -784,9 +784,9 @@ class Scene:
         Raises:
             ValueError: The scenario has no disk fault in ``needs``.
         """
-        return self._gate(member).held
+        return self._interceptor(member).held
 
-    def _gate(self, member: int) -> SyncInterceptor:
+    def _interceptor(self, member: int) -> SyncInterceptor:
         if member not in self._stage.gates:
             raise ValueError('this scenario must declare needs=["slow-disk"] or needs=["bad-disk"]')
         return self._stage.gates[member]

@@ -87,7 +87,7 @@ async def missed_promotion(scene: Scene) -> None:
     await scene.write(leader.member, 30)  # so that the learner begins with a snapshot
     learner = await scene.add_learner(leader.member)
     await _catch_up(scene, leader.member, learner)
-    await _expect_part(Admin(scene, learner), is_learner=True)
+    await _expect_role(Admin(scene, learner), is_learner=True)
     await scene.defragment(leader.member)
     await _restart(scene, leader.member)
     await scene.elect(leader.member)
@@ -100,7 +100,7 @@ async def missed_promotion(scene: Scene) -> None:
             await _restart(scene, learner)
         await _catch_up(scene, leader.member, learner)
         admin = Admin(scene, learner, after)
-        await _expect_part(admin, is_learner=False)
+        await _expect_role(admin, is_learner=False)
         await examine_members(admin, [entry_of(scene, learner)])
     await scene.elect(learner)
     await scene.write(learner)
@@ -145,7 +145,7 @@ async def missed_members(scene: Scene) -> None:
     scene.reached()
 
 
-async def _expect_part(admin: Admin, *, is_learner: bool) -> None:
+async def _expect_role(admin: Admin, *, is_learner: bool) -> None:
     admin.expect("whether it is a learner", (await admin.get("Status")).isLearner, is_learner)
     admin.expect(
         "a write", await admin.outcome("DeleteRange", key=b"none"), FOR_VOTERS if is_learner else SERVED
@@ -160,7 +160,7 @@ async def _expect_reached(leader: Admin, member: int) -> None:
         status = await scene.status(member)
         return None if status is None else status.revision >= revision
 
-    has_arrived = await leader.comes_about(has_write, f"n{member} did not catch up")
+    has_arrived = await leader.eventually(has_write, f"n{member} did not catch up")
     leader.expect(f"whether it sends entries to n{member}", has_arrived, True)
 
 
@@ -176,7 +176,7 @@ async def _expect_refused(admin: Admin, removed: int) -> None:
             return True
         return False if scene.process(removed).running and logged("peer became active") else None
 
-    has_heard = await admin.comes_about(is_refused, f"n{removed} did not reach n{admin.member}")
+    has_heard = await admin.eventually(is_refused, f"n{removed} did not reach n{admin.member}")
     admin.expect(f"whether it refuses the removed n{removed}", has_heard, True)
 
 
@@ -202,10 +202,10 @@ async def lease_checkpoint(scene: Scene) -> None:
     for _ in ("from the log", "from a snapshot"):
         await _restart(scene, member)
         for lease, right in ((aged, ttl - 2 * CHECKPOINT_SECONDS), (renewed, ttl)):
-            answer = await admin.get("LeaseTimeToLive", ID=lease)
-            admin.expect(f"the TTL of lease {lease}", answer.grantedTTL, ttl)
-            if abs(answer.TTL - right) > CHECKPOINT_SECONDS:
-                admin.expect(f"the remaining TTL of lease {lease}", answer.TTL, f"about {right}")
+            response = await admin.get("LeaseTimeToLive", ID=lease)
+            admin.expect(f"the TTL of lease {lease}", response.grantedTTL, ttl)
+            if abs(response.TTL - right) > CHECKPOINT_SECONDS:
+                admin.expect(f"the remaining TTL of lease {lease}", response.TTL, f"about {right}")
         await scene.defragment(member)
     scene.reached(2, "lease")
 

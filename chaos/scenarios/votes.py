@@ -34,13 +34,13 @@ async def commit_secretly(scene: Scene, leader: int, follower: int) -> int:
     The third member must be out of reach.  Returns the revision of the write.
     """
 
-    async def release_answer() -> None:
+    async def release_response() -> None:
         await trio.sleep(MESSAGE_SECONDS)
         scene.network.cut((leader, follower))
         scene.network.heal((follower, leader))
 
     scene.network.hold((follower, leader))
-    scene.soon(release_answer)
+    scene.soon(release_response)
     written = await scene.do(leader, scene.put())
     if written is None:
         raise NotReached(f"n{leader} did not acknowledge a write")
@@ -84,19 +84,19 @@ async def two_candidates(scene: Scene) -> None:
     voter, *candidates = scene.members
     one, other = candidates
     network, requests = scene.network, [(one, voter), (other, voter)]
-    answers = [(voter, one), (voter, other)]
+    responses = [(voter, one), (voter, other)]
     # The leader transfers leadership to both followers, and hears back from neither.
     network.hold(*requests, *between([one], [other]))
-    terms = [await _stands(scene, voter, candidate) for candidate in candidates]
+    terms = [await _campaign(scene, voter, candidate) for candidate in candidates]
     scene.require(terms[0] == terms[1], "the candidates were in different terms")
     # The voter gets both requests before the winner can append anything.
-    network.hold(*answers)
+    network.hold(*responses)
     await trio.sleep(MESSAGE_SECONDS)
     logged = scene.log(voter)
     network.heal(*requests)
     await scene.until(lambda: logged(f"became follower at term {terms[0]}"), f"n{voter} got no request")
     await trio.sleep(MESSAGE_SECONDS)
-    network.heal(*answers)
+    network.heal(*responses)
     await scene.leader(one, other)
     async with trio.open_nursery() as nursery:
         for candidate in candidates:
@@ -113,7 +113,7 @@ async def forgotten_vote(scene: Scene) -> None:
     network.cut((first, second), (voter, second))
     network.hold((voter, first))
     voter_logged = scene.log(voter)
-    term = await _stands(scene, second, first)
+    term = await _campaign(scene, second, first)
     await scene.until(lambda: voter_logged(f"became follower at term {term}"), f"n{voter} got no request")
     await scene.kill(second)
     network.cut((first, voter))
@@ -134,7 +134,7 @@ async def forgotten_vote(scene: Scene) -> None:
     scene.reached()
 
 
-async def _stands(scene: Scene, leader: int, candidate: int) -> str:
+async def _campaign(scene: Scene, leader: int, candidate: int) -> str:
     """Make ``candidate`` campaign, through a leadership transfer from ``leader``.  Return its term."""
     logged = scene.log(candidate)
     scene.soon(scene.offer_lead, leader, candidate)

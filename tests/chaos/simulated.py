@@ -25,8 +25,8 @@ from chaos.members.cluster import Cluster, Member
 from chaos.members.security import Security
 from chaos.network.links import PIECE_BYTES, Flow, Network
 from chaos.network.proxy import Directory
-from chaos.runs.aiming import settings_for
 from chaos.runs.run import Running, Settings, head
+from chaos.runs.scenario_runner import settings_for
 from chaos.scenarios import SCENARIOS, Scenario
 from chaos.scenarios.base import PATIENT_FLAGS
 from rusd.config.parsing import parse
@@ -57,8 +57,8 @@ async def _play(settings: Settings) -> History:
     async with trio.open_nursery() as nursery:
         world = _World(settings, nursery)
         cluster = _Cluster(world, recorder)
-        for place, member in enumerate(settings.roles):
-            cluster.members[member].own_flags = PATIENT_FLAGS if place in settings.scenario.patient else ()
+        for position, member in enumerate(settings.roles):
+            cluster.members[member].own_flags = PATIENT_FLAGS if position in settings.scenario.patient else ()
             cluster.launch(member)
         environment = make_environment(clock=TrioClock(), transport=world.transport, threads=InlineThreads())
         try:
@@ -113,8 +113,8 @@ class _Proxy:
                 far.reset()
 
     async def _pump(self, source, sink, link):
-        async def receive(most):
-            while (piece := source.try_receive(most)) is None:
+        async def receive(max_bytes):
+            while (piece := source.try_receive(max_bytes)) is None:
                 await source.wait_readable()
             return piece
 
@@ -143,7 +143,7 @@ class _Transport:
         return PausableChannel(self._world.proxy.carry(self._index, port - PEER_PORT, far), self._pause)
 
 
-class _Gate(Hooks):
+class _Interceptor(Hooks):
     """A process's worker threads, with the same controls as a ``SyncInterceptor``.
 
     When used as hooks, it sends all syncs to those threads.
@@ -206,7 +206,7 @@ class _Process:
         self._disk = FaultDisk(member.cache.disk)
         self._pause = Pause()
         self._scope = trio.CancelScope()
-        self.gate = _Gate(member.world, self._disk)
+        self.interceptor = _Interceptor(member.world, self._disk)
 
     async def run(self, flags, earlier):
         if earlier is not None:
@@ -217,9 +217,9 @@ class _Process:
             disk=self._disk,
             transport=_Transport(world, self._member.index, self._pause),
             seed=world.rng.getrandbits(30),
-            hooks=self.gate if world.settings.faults or world.rng.random() < 0.5 else None,
+            hooks=self.interceptor if world.settings.faults or world.rng.random() < 0.5 else None,
             log_sink=self,
-            threads=self.gate,
+            threads=self.interceptor,
         )
         try:
             with self._scope:
@@ -252,7 +252,7 @@ class _Process:
         self._disk.is_stopped = True
         self._scope.cancel()
         self._pause.end()
-        self.gate.release()
+        self.interceptor.release()
 
 
 @attrs.define(eq=False)
@@ -285,7 +285,7 @@ class _Cluster(Cluster):
 
     def launch(self, index, *, crash_points=""):
         super().launch(index)
-        self.gates[index] = self.members[index].process.gate
+        self.interceptors[index] = self.members[index].process.interceptor
 
     async def add_proxy(self, member, nursery):
         """Do nothing, because each connection between members passes the proxy."""

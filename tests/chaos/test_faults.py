@@ -42,7 +42,7 @@ IDLE = Server("idle", ("/bin/sh", "-c", "exec sleep 600"), os.environ)
 
 def stage_of(cluster: Cluster) -> Stage:
     """What faults of ``cluster`` can reach."""
-    return Stage(cluster, Recorder(trio.current_time), real_environment(), gates=cluster.gates)
+    return Stage(cluster, Recorder(trio.current_time), real_environment(), gates=cluster.interceptors)
 
 
 async def new_process(cluster: Cluster, old: int) -> None:
@@ -56,7 +56,7 @@ async def new_process(cluster: Cluster, old: int) -> None:
 async def test_who_takes_its_time_to_die_of_a_bad_disk_is_started_again_all_the_same(tmp_path: Path) -> None:
     server = Server("slow to die", (sys.executable, "-c", SLOW_TO_DIE), os.environ)
     with trio.fail_after(PATIENCE):
-        async with running(server, 1, tmp_path, gated=True) as cluster:
+        async with running(server, 1, tmp_path, intercept_syncs=True) as cluster:
             stage, old = stage_of(cluster), cluster.pids()[0]
             fault, said = BadDisk("bad-disk", "", errno.EIO, death_seconds=PATIENCE), MISSED
             while said.startswith(MISSED):  # it has to come as far as that
@@ -81,7 +81,7 @@ async def test_who_ends_by_itself_is_started_again_and_that_is_noticed(tmp_path:
             (trouble,) = recorder.history.of(Trouble)
             assert trouble.text.startswith("n0 exited without a fault (signal 9): ")
             assert not trouble.fatal
-            cluster.let_end(0)
+            cluster.allow_exit(0)
             os.kill(cluster.pids()[0], signal.SIGKILL)
             while cluster.pids():
                 await trio.sleep(0.01)
@@ -94,7 +94,7 @@ async def test_an_exit_is_reported_at_once_also_if_a_fault_expects_it(tmp_path: 
     sender, states = trio.open_memory_channel[str](10)
     with trio.fail_after(PATIENCE):
         async with running(IDLE, 1, tmp_path, on_change=lambda _, new: sender.send_nowait(new)) as cluster:
-            cluster.let_end(0)
+            cluster.allow_exit(0)
             os.kill(cluster.pids()[0], signal.SIGKILL)
             assert [await states.receive(), await states.receive()] == [RUNNING, STOPPED]
             await cluster.ends(0, 0)
@@ -116,7 +116,7 @@ async def test_the_last_words_are_those_of_the_latest_process(tmp_path: Path) ->
             await cluster.ends(0, PATIENCE)
             cluster.launch(0)
             await cluster.ends(0, PATIENCE)
-            assert cluster.members[0].last_words() == str(cluster.members[0].pid)
+            assert cluster.members[0].exit_cause() == str(cluster.members[0].pid)
 
 
 @pytest.mark.parametrize(

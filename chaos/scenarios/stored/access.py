@@ -20,11 +20,11 @@ async def log_in(admin: Admin) -> bool:
 
     On return, the member has applied all changes, because a login is linearizable.
     """
-    answer = await admin.ask("Authenticate", "", name=ROOT, password=PASSWORD)
-    if isinstance(answer, str) and answer != NOT_ENABLED:
-        admin.expect("a login as root", answer, SERVED)
-    admin.scene.use_token(admin.member, "" if isinstance(answer, str) else answer.token)
-    return not isinstance(answer, str)
+    response = await admin.ask("Authenticate", "", name=ROOT, password=PASSWORD)
+    if isinstance(response, str) and response != NOT_ENABLED:
+        admin.expect("a login as root", response, SERVED)
+    admin.scene.use_token(admin.member, "" if isinstance(response, str) else response.token)
+    return not isinstance(response, str)
 
 
 async def disable(admin: Admin) -> None:
@@ -101,18 +101,18 @@ class Access:
 
     async def _try_user(self, admin: Admin, contents: Contents, name: str) -> None:
         user = contents.users[name]
-        answer = await admin.ask("Authenticate", "", name=name, password=user.password)
-        outcome = answer if isinstance(answer, str) else SERVED
+        response = await admin.ask("Authenticate", "", name=name, password=user.password)
+        outcome = response if isinstance(response, str) else SERVED
         admin.expect(f"a login as {name}", outcome, SERVED if user.password else NO_PASSWORD)
         if not user.password:
             return
-        token = self._tokens[admin.member, name] = answer.token
+        token = self._tokens[admin.member, name] = response.token
         is_root = ROOT in user.roles
         admin.expect(
             f"UserList by {name}", await admin.outcome("UserList", token), SERVED if is_root else DENIED
         )
-        for place, key in _TRIED_KEYS.items():
-            granted = {contents.roles[role].get(place) for role in user.roles}
+        for key_range, key in _TRIED_KEYS.items():
+            granted = {contents.roles[role].get(key_range) for role in user.roles}
             for method, needed in (("Range", "READ"), ("DeleteRange", "WRITE")):
                 right = SERVED if is_root or granted & {needed, "READWRITE"} else DENIED
                 if needed == "WRITE" and contents.is_corrupt:
@@ -127,8 +127,8 @@ async def _intrude(admin: Admin, contents: Contents) -> None:
     login = await admin.get("Authenticate", "", name="ann", password=contents.users["ann"].password)
     scene.use_token(admin.member, login.token)
     await admin.refuses(DENIED, "RoleAdd", name="forbidden")
-    answer = await scene.do(admin.member, scene.put(key="Forbidden"))
-    admin.expect("whether a put without permission succeeds", answer is not None, False)
+    response = await scene.do(admin.member, scene.put(key="Forbidden"))
+    admin.expect("whether a put without permission succeeds", response is not None, False)
     await log_in(admin)
 
 

@@ -65,8 +65,8 @@ class Acknowledged:
         for owner, alarm in sorted({*new.alarms} - {*old.alarms}):
             await admin.change("Alarm", action="ACTIVATE", memberID=owner, alarm=alarm)
         if new.alarms:  # a member must also refuse this entry when it applies it later
-            answer = await self._scene.do(member, self._scene.put())
-            admin.expect("whether a put succeeds during an alarm", answer is not None, False)
+            response = await self._scene.do(member, self._scene.put())
+            admin.expect("whether a put succeeds during an alarm", response is not None, False)
         self._contents = new
 
     async def _change_leases(self, member: int, old: Contents, new: Contents) -> None:
@@ -125,12 +125,12 @@ class Acknowledged:
             if await admin.outcome("MemberPromote", ID=learner.ID) == NO_MEMBER:
                 admin.expect(f"the promotion of the learner {learner.ID:x}", NO_MEMBER, NOT_IN_SYNC)
         for number, lease in self._contents.leases.items():
-            answer = await admin.get("LeaseTimeToLive", ID=number, keys=True)
-            keys = sorted(key.decode(errors="replace") for key in answer.keys)
-            admin.expect(f"the TTL of lease {number}", answer.grantedTTL, lease.ttl)
+            response = await admin.get("LeaseTimeToLive", ID=number, keys=True)
+            keys = sorted(key.decode(errors="replace") for key in response.keys)
+            admin.expect(f"the TTL of lease {number}", response.grantedTTL, lease.ttl)
             admin.expect(f"the keys of lease {number}", keys, sorted(lease.keys))
-            if abs(answer.TTL - lease.ttl) > lease.ttl / 2:
-                admin.expect(f"the remaining TTL of lease {number}", answer.TTL, f"about {lease.ttl}")
+            if abs(response.TTL - lease.ttl) > lease.ttl / 2:
+                admin.expect(f"the remaining TTL of lease {number}", response.TTL, f"about {lease.ttl}")
 
     async def _examine_alarms(self, admin: Admin) -> None:
         found = [

@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from chaos.checkers.answers import count
 from chaos.checkers.judge import Verdict, judge
+from chaos.checkers.responses import count
 from chaos.history import FAILED, FORBIDDEN, OK, Delivery, Effect, Fault, History, Load, Record, Trouble
 from chaos.model import Range
 from tests.chaos.histories import Play, application_run, put_call

@@ -47,8 +47,8 @@ def test_interrupted_random_faults_are_judged(is_wrong, status, tmp_path: Path, 
 
 def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monkeypatch, capsys) -> None:
     class Interrupted:
-        def __init__(self, _settings, _command_of, _keep, tell) -> None:
-            tell(Played("a", "a", VIOLATED, "it was lost", "durability"))
+        def __init__(self, _settings, _command_of, _keep, on_result) -> None:
+            on_result(Played("a", "a", VIOLATED, "it was lost", "durability"))
             raise KeyboardInterrupt
 
     monkeypatch.setattr("chaos.__main__.ScenarioRunner", Interrupted)
@@ -67,7 +67,7 @@ def test_an_interrupted_scenario_is_judged(is_wrong, status, tmp_path: Path, mon
         signal.raise_signal(signal.SIGTERM)
         await trio.sleep_forever()
 
-    monkeypatch.setattr("chaos.runs.aiming.run", run)
+    monkeypatch.setattr("chaos.runs.scenario_runner.run", run)
     assert main(["--scenarios=lost-place", f"--report={tmp_path}"]) == status
     assert (tmp_path / "scenarios/lost-place/report.html").exists() == is_wrong
 

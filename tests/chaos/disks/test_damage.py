@@ -39,7 +39,7 @@ def test_one_bit_before_the_last_batch_is_flipped_and_rusd_notices(tmp_path: Pat
         with pytest.raises(CorruptionError):
             wal.open(RealDisk(fsync=False), str(segment.parent))
         assert done.is_unchanged()
-        done.mend()
+        done.repair()
         assert segment.read_bytes() == before
 
 
@@ -72,7 +72,7 @@ def test_the_newest_snapshot_is_mended_even_if_the_member_has_set_it_aside(
     assert done is not None
     assert older.read_bytes() == b"content" != newest.read_bytes()
     newest.rename(f"{newest}.broken")
-    done.mend()
+    done.repair()
     assert newest.read_bytes() == b"content"
 
 
@@ -92,5 +92,5 @@ def test_mending_keeps_what_the_member_has_written_since(is_flip_kept: bool, tmp
     assert done is not None
     kept = 3 * SECTOR_BYTES if is_flip_kept else 0
     segment.write_bytes(segment.read_bytes()[:kept] + b"synced later")
-    assert done.mend() == is_flip_kept
+    assert done.repair() == is_flip_kept
     assert segment.read_bytes() == before[:kept] + b"synced later"

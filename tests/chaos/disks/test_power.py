@@ -51,9 +51,9 @@ class Machine:
         self.cache = PageCache(root)
 
     async def run(self, program: str, error: int = 0) -> None:
-        gate = SyncInterceptor(self.cache)
-        gate.error = error
-        await behind(gate, f"{HELPERS}\nOLD, NEW = {OLD}, {NEW}\n{program}", cwd=self.root)
+        interceptor = SyncInterceptor(self.cache)
+        interceptor.error = error
+        await behind(interceptor, f"{HELPERS}\nOLD, NEW = {OLD}, {NEW}\n{program}", cwd=self.root)
 
     def cut(self, survival: float = 0.0) -> dict[str, bytes]:
         """The files after a power cut."""
@@ -196,7 +196,7 @@ def test_nothing_is_taken_from_a_server_that_the_filter_does_not_see(machine: Ma
 
 
 def test_a_program_that_cannot_be_executed_is_reported(machine: Machine) -> None:
-    gate = SyncInterceptor(machine.cache)
+    interceptor = SyncInterceptor(machine.cache)
     with pytest.raises(FileNotFoundError):
-        subprocess.run([machine.root / "missing"], preexec_fn=gate.prepare(), check=False)
-    gate.close()
+        subprocess.run([machine.root / "missing"], preexec_fn=interceptor.prepare(), check=False)
+    interceptor.close()

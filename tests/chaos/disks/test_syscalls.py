@@ -32,16 +32,16 @@ PATIENCE = 120.0
 RECEIVE, SEND = 0xC0502100, 0xC0182101
 
 
-async def behind(gate: SyncInterceptor, *arguments: str, cwd: Path | None = None) -> str:
-    """Run Python with ``gate`` to its successful end, and return its output."""
+async def behind(interceptor: SyncInterceptor, *arguments: str, cwd: Path | None = None) -> str:
+    """Run Python with ``interceptor`` to its successful end, and return its output."""
     command = [sys.executable, "-I", "-S", "-c", *arguments]
     with trio.fail_after(PATIENCE):
         process = await trio.lowlevel.open_process(
-            command, stdout=subprocess.PIPE, cwd=cwd, preexec_fn=gate.prepare()
+            command, stdout=subprocess.PIPE, cwd=cwd, preexec_fn=interceptor.prepare()
         )
         try:
             async with trio.open_nursery() as nursery, process.stdout:
-                nursery.start_soon(gate.serve)
+                nursery.start_soon(interceptor.serve)
                 output = b"".join([data async for data in process.stdout])
                 assert await process.wait() == 0
         finally:
@@ -49,9 +49,9 @@ async def behind(gate: SyncInterceptor, *arguments: str, cwd: Path | None = None
     return output.decode()
 
 
-async def run(gate: SyncInterceptor, path: Path) -> list[list[str]]:
+async def run(interceptor: SyncInterceptor, path: Path) -> list[list[str]]:
     """What the program says about its syncs."""
-    return [line.split() for line in (await behind(gate, PROGRAM, str(path))).splitlines()]
+    return [line.split() for line in (await behind(interceptor, PROGRAM, str(path))).splitlines()]
 
 
 @pytest.fixture(autouse=True)
@@ -61,23 +61,23 @@ def _possible() -> None:
 
 
 async def test_syncs_pass_when_nothing_is_wrong(tmp_path: Path) -> None:
-    gate = SyncInterceptor()
-    assert [word for word, _ in await run(gate, tmp_path / "file")] == ["synced"] * 3
-    assert gate.held == 0
+    interceptor = SyncInterceptor()
+    assert [word for word, _ in await run(interceptor, tmp_path / "file")] == ["synced"] * 3
+    assert interceptor.held == 0
 
 
 async def test_a_slow_disk_is_slow(tmp_path: Path) -> None:
-    gate = SyncInterceptor()
-    gate.delay = 0.05
-    said = await run(gate, tmp_path / "file")
+    interceptor = SyncInterceptor()
+    interceptor.delay = 0.05
+    said = await run(interceptor, tmp_path / "file")
     assert all(word == "synced" and int(milliseconds) >= 50 for word, milliseconds in said)
-    assert gate.held == 3
+    assert interceptor.held == 3
 
 
 async def test_a_full_disk_fails_as_a_full_disk_does(tmp_path: Path) -> None:
-    gate = SyncInterceptor()
-    gate.error = errno.ENOSPC
-    assert await run(gate, tmp_path / "file") == [["failed", str(errno.ENOSPC)]] * 3
+    interceptor = SyncInterceptor()
+    interceptor.error = errno.ENOSPC
+    assert await run(interceptor, tmp_path / "file") == [["failed", str(errno.ENOSPC)]] * 3
 
 
 async def test_no_call_is_received_after_the_end_of_the_process(
@@ -105,7 +105,7 @@ def test_a_kernel_that_cannot_let_a_call_continue_is_not_enough(monkeypatch: pyt
 
 @pytest.mark.parametrize("call", ["fsync(fd)", "syncfs(fd)", "msync(0, 0, 4)"])
 async def test_each_kind_of_sync_can_fail(call: str) -> None:
-    gate = SyncInterceptor()
-    gate.error = errno.EIO
+    interceptor = SyncInterceptor()
+    interceptor.error = errno.EIO
     program = f"from ctypes import *; fd = 1; print(CDLL(None, use_errno=True).{call}, get_errno())"
-    assert await behind(gate, program) == f"-1 {errno.EIO}\n"
+    assert await behind(interceptor, program) == f"-1 {errno.EIO}\n"

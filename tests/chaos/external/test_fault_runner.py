@@ -16,23 +16,23 @@ async def problems_before_a_fault(*, write_seconds: float, is_read: bool) -> lis
     """One member comes back at second 30, and another goes down at 70.  The wait may take 60 s."""
     recorder, problems = Recorder(trio.current_time), []
 
-    async def look(*_) -> Observation:
+    async def poll(*_) -> Observation:
         return Observation({1: "a", 2: "b", 3: "c"}, 3, answered={1, 2} if recorder.now() > 70 else {1, 2, 3})
 
     async def write(*_) -> int:
         await trio.sleep(write_seconds)
         return 5
 
-    health = Mock(hides_members=False, is_direct=False, voters_at_start=3, voters={}, look=look)
+    health = Mock(hides_members=False, is_direct=False, voters_at_start=3, voters={}, poll=poll)
     health.find_cuts = AsyncMock(return_value=[])
     health.outages.has_one_ended = lambda since: since < 30
     marks = SimpleNamespace(write=write, read_all=AsyncMock(return_value=is_read), error="no response")
     settings = SimpleNamespace(faults=[Mock(needs=())], duration=0, hold=1, recovery=60)
     progress = Mock(fault=Mock(side_effect=AssertionError("the fault has begun")))
-    turns = FaultRunner(
+    fault_runner = FaultRunner(
         settings, Mock(recorder=recorder), health, marks, progress, on_problem=problems.append
     )
-    assert not await turns.play()
+    assert not await fault_runner.play()
     return problems
 
 

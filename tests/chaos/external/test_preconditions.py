@@ -153,7 +153,7 @@ def test_a_connection_counts_only_when_it_is_new_enough_and_has_lasted() -> None
 
 
 @pytest.mark.parametrize(
-    ("figures", "is_short", "doubt"),
+    ("figures", "is_short", "warning"),
     [
         ([(20_480, 122_880)], True, ""),
         ([(MIB, 4 * MIB)], False, ""),
@@ -165,10 +165,10 @@ def test_a_connection_counts_only_when_it_is_new_enough_and_has_lasted() -> None
         ([], False, "can't stop"),
     ],
 )
-def test_the_run_leaves_room_under_the_quota(figures, is_short, doubt) -> None:
+def test_the_run_leaves_room_under_the_quota(figures, is_short, warning) -> None:
     space = Space()
     for size, quota in figures:
         space.note(size, quota)
     assert bool(space.shortage) == is_short
-    assert doubt in space.doubt
-    assert bool(doubt) == bool(space.doubt)
+    assert warning in space.warning
+    assert bool(warning) == bool(space.warning)

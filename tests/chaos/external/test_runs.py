@@ -40,10 +40,10 @@ class Restarts:
 
     def __init__(self, cluster, *, meanwhile=lambda: None) -> None:
         self.cluster, self.meanwhile = cluster, meanwhile
-        self.turns: list[dict[str, str]] = []
+        self.invocations: list[dict[str, str]] = []
 
     async def play(self, invocation) -> None:
-        self.turns.append(invocation.variables)
+        self.invocations.append(invocation.variables)
         name = "abc"[int(invocation.variables["MEMBER"]) - 1]
         await self.cluster.stop(name)
         self.meanwhile()
@@ -92,7 +92,7 @@ async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_
         assert await keys_of(cluster, settings) == ["secret"]
         nursery.cancel_scope.cancel()
     assert verdict.passed, verdict.violations
-    assert [one["MEMBER"] for one in fault.turns] == ["1", "2", "3", fault.turns[-1]["LEADER"]]
+    assert [one["MEMBER"] for one in fault.invocations] == ["1", "2", "3", fault.invocations[-1]["LEADER"]]
     assert "a leader was elected; no write succeeded for " in history.of(Fault)[-1].detail
     later = [one for one in history.operations if one.answer and one.invoked > history.faults[0].ended]
     at_first = {one.process for one in later if one.member == 1 and one.invoked < history.faults[2].begun}
@@ -219,7 +219,7 @@ async def test_no_fault_follows_a_script_that_destroys_keys(harm, tmp_path, auto
     async with running_slowly("a") as cluster:
         settings = attrs.evolve(one_fault(cluster, fault := Destroys(cluster)), duration=30)
         _, verdict = await played(settings, tmp_path)
-    assert len(fault.turns) == 1
+    assert len(fault.invocations) == 1
     (violation,) = verdict.violations
     assert violation.text.startswith("a key was changed, but not by this run: mark was written at ")
 
@@ -257,7 +257,7 @@ async def test_a_member_that_has_taken_our_rights_has_not_failed(
 ) -> None:
     async with running_slowly("a") as cluster:
         fault = Restarts(cluster)
-        refuse(monkeypatch, "Range", Failed("permission denied"), since=lambda: fault.turns)
+        refuse(monkeypatch, "Range", Failed("permission denied"), since=lambda: fault.invocations)
         _, verdict = await played(one_fault(cluster, fault), tmp_path)
     assert verdict.untested.startswith("the cluster did not accept a read (permission denied)")
 

@@ -20,7 +20,7 @@ import trio
 from chaos.__main__ import NOTHING, PASSED, main
 from chaos.command.endpoints import settings_of
 from chaos.command.flags import make_parser
-from chaos.external import keeper
+from chaos.external import script_runner
 from chaos.external.scripts import Invocation, Scripts
 from chaos.ports import free_ports
 from tests.support.processes import started
@@ -75,7 +75,7 @@ def job(tmp_path):
 
         def start(breaking: str, healing: str, seconds: float) -> subprocess.Popen:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [output]}
-            process = subprocess.Popen([sys.executable, keeper.__file__], cwd=tmp_path, **pipes)
+            process = subprocess.Popen([sys.executable, script_runner.__file__], cwd=tmp_path, **pipes)
             steps = {"break": [breaking, output], "heal": [healing, output]}
             with process.stdin, process.stdout:
                 job = {**steps, "seconds": seconds, "environment": dict(os.environ)}
@@ -111,7 +111,7 @@ def test_a_stopped_command_loses_all_its_processes_but_a_server() -> None:
     command = ["/bin/sh", "-c", 'sleep 600 & echo $!; "$0" -uc "$1" & wait', sys.executable, serve]
     with subprocess.Popen(command, start_new_session=True, stdout=subprocess.PIPE) as shell:
         late, member = (psutil.Process(int(shell.stdout.readline())) for _ in range(2))
-        keeper.stop(shell)
+        script_runner.stop(shell)
         is_spared = member.status() != psutil.STATUS_ZOMBIE
         member.kill()
     assert is_spared

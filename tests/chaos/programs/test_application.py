@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from chaos.checkers.judge import judge
-from chaos.checkers.repeats import find_doubts
+from chaos.checkers.repeats import find_unanswered_writes
 from chaos.history import OK, STALL, UNKNOWN, Effect, Fault, Output, Record, Recorder, Traffic
 from chaos.programs.application import TERMINATED, Transcript, play_application
 from tests.chaos.histories import application_run, put_call
@@ -80,15 +80,20 @@ def test_a_repeated_write_is_found_with_the_revisions_that_it_made(
     changes: int, revisions: tuple[int, ...]
 ) -> None:
     calls = put_call(1, 0.5, UNKNOWN), put_call(2, 0.7, OK, revision=revisions[-1])
-    (doubt,) = find_doubts(application_run(*calls, changes=changes))
-    assert (doubt.calls, doubt.revisions) == (calls, revisions)
-    assert ("twice, at revisions 2 and 3" in str(doubt)) == (changes == 2)
+    (write,) = find_unanswered_writes(application_run(*calls, changes=changes))
+    assert (write.calls, write.revisions) == (calls, revisions)
+    assert ("twice, at revisions 2 and 3" in str(write)) == (changes == 2)
 
 
 def test_an_unanswered_write_is_found_only_if_it_was_executed_or_repeated() -> None:
     lost, other = put_call(1, 0.5, UNKNOWN), attrs.evolve(put_call(2, 3.0), digest="other")
-    (doubt,) = find_doubts(application_run(lost, other, changes=1))
-    assert (doubt.calls, doubt.revisions, doubt.following) == ((lost,), (2,), other)
-    assert find_doubts(application_run(lost, other)) == []
-    assert find_doubts(application_run(put_call(1, 5.0, UNKNOWN), changes=1)) == []  # an earlier change
-    assert find_doubts(application_run(put_call(1, 0.5, revision=2), put_call(2, 1.5), changes=2)) == []
+    (write,) = find_unanswered_writes(application_run(lost, other, changes=1))
+    assert (write.calls, write.revisions, write.following) == ((lost,), (2,), other)
+    assert find_unanswered_writes(application_run(lost, other)) == []
+    assert (
+        find_unanswered_writes(application_run(put_call(1, 5.0, UNKNOWN), changes=1)) == []
+    )  # an earlier change
+    assert (
+        find_unanswered_writes(application_run(put_call(1, 0.5, revision=2), put_call(2, 1.5), changes=2))
+        == []
+    )

@@ -17,9 +17,9 @@ def test_members_faults_and_requests_are_events_in_the_order_of_time() -> None:
     play.do(Put("x", "2"), outcome=UNKNOWN)
     play.do(Range("y"))
     run = Run(1, 2, 10.0, ("kill",), ("test",), "rusd")
-    lives = [Life(0, 0.1, RUNNING), Life(1, 0.1, RUNNING), Life(0, 3.0, STOPPED)]
+    records = [Life(0, 0.1, RUNNING), Life(1, 0.1, RUNNING), Life(0, 3.0, STOPPED)]
     statuses = [Status(0, 0.5, 0, 2, 7, 1), Status(0, 0.9, 0, 2, 7, 1)]
-    history = History([run, *lives, *statuses, Fault("kill", 3.0, 4.0, "n0"), *play.operations])
+    history = History([run, *records, *statuses, Fault("kill", 3.0, 4.0, "n0"), *play.operations])
     recording = record(history, judge(history))
     json.dumps(recording)
     events = recording["events"]

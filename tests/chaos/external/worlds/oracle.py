@@ -134,8 +134,8 @@ def no_empty_variable(truth: Truth) -> Iterator[str]:
 def no_wrong_name(truth: Truth) -> Iterator[str]:
     for use in truth.breaks:
         is_given = truth.plan.addresses.way is Way.DIRECT and use.variable == "MEMBER_NAME" and use.value
-        if is_given and use.value != NAMES[use.place - 1]:
-            yield f"$MEMBER_NAME was {use.value} for MEMBER={use.place}"
+        if is_given and use.value != NAMES[use.position - 1]:
+            yield f"$MEMBER_NAME was {use.value} for MEMBER={use.position}"
 
 
 def no_pass_without_proof(truth: Truth) -> Iterator[str]:

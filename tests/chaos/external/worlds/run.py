@@ -55,7 +55,7 @@ def play_world(seed: int, story: list[str]) -> Truth:
         chance = random.Random(seed)  # the tool draws its prefix and its leases from `secrets`
         monkeypatch.setattr(secrets, "token_bytes", lambda size=32: chance.randbytes(size))
         monkeypatch.setattr(secrets, "randbits", chance.getrandbits)
-        forget = partial(forget_old, most=choose(seed).recent_records)
+        forget = partial(forget_old, max_records=choose(seed).recent_records)
         monkeypatch.setattr("chaos.external.run.forget_old", forget)
         return play(_play, seed, Path(folder), story)
 

@@ -58,14 +58,14 @@ class Outage:
 class Break:
     """One use of a pair of scripts.
 
-    ``variable`` is the one that they use, ``value`` its value, and ``place`` that of ``$MEMBER``.  ``due`` is
-    the time of an effect that comes late.
+    ``variable`` is the environment variable that they use, and ``value`` is its value.  ``position`` is the
+    value of ``$MEMBER``.  ``due`` is the time at which a delayed effect occurs.
     """
 
     begun: float
     variable: str
     value: str
-    place: int
+    position: int
     due: float = 0.0
     outage: Outage | None = None
     has_failed: bool = False

@@ -35,7 +35,7 @@ _CHECKS = {
 
 
 @attrs.frozen
-class Share:
+class ResponseRate:
     """A response rate: ``answered`` out of a total of ``requests``."""
 
     answered: int
@@ -46,7 +46,7 @@ class Share:
         return self.answered * ONE_IN <= self.requests and self.answered < PLENTY
 
     @property
-    def is_next_to_nothing(self) -> bool:
+    def is_negligible(self) -> bool:
         """Whether the rate and number of responses are low, over enough requests to rule out chance."""
         return self.is_tiny and self.answered < FEW and self.requests >= ONE_IN
 
@@ -70,36 +70,41 @@ def count(history: History) -> Counter[tuple[str, bool]]:
 
 
 @attrs.frozen
-class Answers:
+class ResponseRates:
     """The response rate of each workload, excluding the tool's own clients such as the probes."""
 
-    shares: dict[str, Share]
+    by_workload: dict[str, ResponseRate]
 
     @classmethod
-    def of(cls, history: History, counts: Counter[tuple[str, bool]]) -> Answers:
+    def of(cls, history: History, counts: Counter[tuple[str, bool]]) -> ResponseRates:
         """Compute the rates from the result of :func:`count`.  There are none unless the workloads ran."""
         names = [name for run in history.of(Run) for name in run.workloads] if history.of(Load) else []
         return cls(
-            {name: Share(counts[name, True], counts[name, True] + counts[name, False]) for name in names}
+            {
+                name: ResponseRate(counts[name, True], counts[name, True] + counts[name, False])
+                for name in names
+            }
         )
 
     @property
-    def in_all(self) -> Share:
-        shares = self.shares.values()
-        return Share(sum(one.answered for one in shares), sum(one.requests for one in shares))
+    def overall(self) -> ResponseRate:
+        by_workload = self.by_workload.values()
+        return ResponseRate(
+            sum(one.answered for one in by_workload), sum(one.requests for one in by_workload)
+        )
 
     @property
     def are_too_few(self) -> bool:
         """Whether workloads ran, but received too few responses to test anything."""
-        if not self.shares:
+        if not self.by_workload:
             return False
-        return all(one.is_tiny for one in self.shares.values()) or self.in_all.is_next_to_nothing
+        return all(one.is_tiny for one in self.by_workload.values()) or self.overall.is_negligible
 
     def notes(self) -> list[str]:
         """Return a line for each workload whose check was not tested."""
         return [
             f"not tested: {_CHECKS.get(name, 'linearizability')} for the workload {name},"
-            f" which got a response to {share}"
-            for name, share in self.shares.items()
-            if share.is_tiny
+            f" which got a response to {rate}"
+            for name, rate in self.by_workload.items()
+            if rate.is_tiny
         ]

@@ -32,17 +32,17 @@ def states(history: History, end: float) -> dict[int, list[Span]]:
         if status.member not in changes:
             changes[status.member].append(Life(status.member, 0.0, RUNNING))
     spans: dict[int, list[Span]] = {}
-    for member, lives in sorted(changes.items()):
-        ends = [*(life.at for life in lives[1:]), end]
+    for member, records in sorted(changes.items()):
+        ends = [*(life.at for life in records[1:]), end]
         spans[member] = [
             Span(life.at, until, life.state)
-            for life, until in zip(lives, ends, strict=True)
+            for life, until in zip(records, ends, strict=True)
             if until > life.at
         ]
     return spans
 
 
-def reigns(history: History) -> dict[int, list[Span]]:
+def leader_spans(history: History) -> dict[int, list[Span]]:
     """Return the periods in which each member reported itself as the leader."""
     found: defaultdict[int, list[Span]] = defaultdict(list)
     for status in history.of(Status):
@@ -56,7 +56,7 @@ def reigns(history: History) -> dict[int, list[Span]]:
     return dict(found)
 
 
-def lanes(faults: Iterable[Fault]) -> list[list[Fault]]:
+def pack_rows(faults: Iterable[Fault]) -> list[list[Fault]]:
     """Pack faults into as few rows as possible, with no overlaps within a row."""
     rows: list[list[Fault]] = []
     for fault in sorted(faults, key=lambda one: one.begun):
@@ -79,3 +79,6 @@ def circumstances(at: float, faults: Iterable[Fault]) -> str:
         return "before the first fault"
     last = max(begun, key=lambda fault: fault.ended)
     return f"{at - last.ended:.1f} s after the end of {last.name} ({last.detail})"
+
+
+lanes, reigns = pack_rows, leader_spans  # their names in earlier releases

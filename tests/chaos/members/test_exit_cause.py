@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from chaos.members.last_words import find_cause
+from chaos.members.exit_cause import find_cause
 
 LONG = "the segment is damaged; " * 40
 

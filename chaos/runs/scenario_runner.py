@@ -61,8 +61,8 @@ def settings_for(scenario: Scenario, settings: Settings) -> Settings:
 class ScenarioRunner:
     """Runs scenarios with the server, seed and flags in ``settings``.
 
-    ``command_of`` returns the command that repeats a scenario.  ``tell`` is called with each result as soon
-    as it is available.
+    ``command_of`` returns the command that repeats a scenario.  ``on_result`` is called with each result as
+    soon as it is available.
     """
 
     def __init__(
@@ -70,12 +70,12 @@ class ScenarioRunner:
         settings: Settings,
         command_of: Callable[[Scenario], str],
         keep: Keep,
-        tell: Callable[[Played], None],
+        on_result: Callable[[Played], None],
     ) -> None:
         self._settings = settings
         self._command_of = command_of
         self._keep = keep
-        self._tell = tell
+        self._on_result = on_result
         self._began = time.monotonic()
         self._started_sizes: set[int] = set()  # the cluster sizes that started successfully
         self._results: dict[int, Played] = {}
@@ -97,7 +97,7 @@ class ScenarioRunner:
                 except (ScenarioError, NotStartedError) as error:
                     self._error = self._error or error
                     return nursery.cancel_scope.cancel()
-                self._tell(self._results[number])
+                self._on_result(self._results[number])
             return None
 
         async with trio.open_nursery() as nursery:
@@ -161,16 +161,16 @@ class ScenarioRunner:
             return Played(name, title, NOT_REACHED, str(error))
         except BaseException:
             if trio.current_effective_deadline() == -math.inf:  # cancelled, for example by Ctrl-C
-                self._tell_if_violated(scenario, settings)
+                self._report_if_violated(scenario, settings)
             raise
         self._started_sizes.add(scenario.members)
         return self._result(scenario, settings, happened, judge(happened))
 
-    def _tell_if_violated(self, scenario: Scenario, settings: Settings) -> None:
+    def _report_if_violated(self, scenario: Scenario, settings: Settings) -> None:
         """Check an interrupted scenario's history, and report the result if it has a violation."""
         happened = interrupted_history(settings.folder)
         if (verdict := judge(happened)).violations:
-            self._tell(self._result(scenario, settings, happened, verdict))
+            self._on_result(self._result(scenario, settings, happened, verdict))
 
     def _result(self, scenario: Scenario, settings: Settings, happened: History, verdict: Verdict) -> Played:
         report = (settings.folder / self._keep(happened, verdict, settings)).relative_to(

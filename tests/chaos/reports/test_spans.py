@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from chaos.history import PAUSED, RUNNING, STOPPED, Fault, History, Life, Status
-from chaos.reports.lives import Span, circumstances, lanes, reigns, states
+from chaos.reports.spans import Span, circumstances, leader_spans, pack_rows, states
 
 
 def test_states_last_until_the_next_one() -> None:
-    lives = [Life(1, 0.5, RUNNING), Life(1, 2.0, PAUSED), Life(1, 2.0, STOPPED)]
-    assert states(History(lives), 5.0) == {1: [Span(0.5, 2.0, RUNNING), Span(2.0, 5.0, STOPPED)]}
+    records = [Life(1, 0.5, RUNNING), Life(1, 2.0, PAUSED), Life(1, 2.0, STOPPED)]
+    assert states(History(records), 5.0) == {1: [Span(0.5, 2.0, RUNNING), Span(2.0, 5.0, STOPPED)]}
 
 
 def test_a_member_without_other_information_runs() -> None:
@@ -17,7 +17,7 @@ def test_a_member_without_other_information_runs() -> None:
 
 def test_a_reign_ends_with_the_term_or_with_the_last_status() -> None:
     said = [(1.0, 0, 2), (1.5, 0, 2), (2.0, 0, 3), (9.0, 0, 3), (9.5, 1, 4)]
-    found = reigns(History([Status(0, at, leader, term, 1, 1) for at, leader, term in said]))
+    found = leader_spans(History([Status(0, at, leader, term, 1, 1) for at, leader, term in said]))
     assert [(span.begin, span.end, span.detail) for span in found[0]] == [
         (1.0, 1.5, "term 2"),
         (2.0, 2.0, "term 3"),
@@ -27,7 +27,7 @@ def test_a_reign_ends_with_the_term_or_with_the_last_status() -> None:
 
 def test_faults_that_overlap_are_in_different_lanes() -> None:
     first, second, third = Fault("a", 0, 3), Fault("b", 2, 4), Fault("c", 3, 5)
-    assert lanes([third, second, first]) == [[first, third], [second]]
+    assert pack_rows([third, second, first]) == [[first, third], [second]]
 
 
 def test_the_circumstances_are_the_active_faults_or_the_last_one() -> None:

@@ -34,12 +34,12 @@ def main() -> None:
     status = breaking.returncode
     if status is None:  # left running, it could break the member after --heal
         stop(breaking)
-    _tell(breaking.pid, status)
+    _report(breaking.pid, status)
 
     sys.stdin.read()
     # A slow --heal is never stopped, because it may still start the member, or be the member.
     healing = _run(job, "heal")
-    _tell(healing.pid, healing.returncode)
+    _report(healing.pid, healing.returncode)
 
 
 def _run(job: dict[str, Any], step: str) -> subprocess.Popen[bytes]:
@@ -101,7 +101,7 @@ def _listens(pid: int) -> bool:
     return False
 
 
-def _tell(pid: int, status: int | None) -> None:
+def _report(pid: int, status: int | None) -> None:
     with suppress(OSError):  # the tool may be gone
         os.write(sys.stdout.fileno(), f"{json.dumps([pid, status])}\n".encode())
 
