@@ -17,7 +17,7 @@ import attrs
 from rusd.explore.rules.failure import Advice
 
 
-class Answer(Enum):
+class CallEffect(Enum):
     """What happens to the call that a fault hits."""
 
     USUAL = auto()
@@ -69,7 +69,7 @@ class FaultKind:
     """The fault's label in the results table for services."""
     untried: str
     """The reason shown to the user if the fault had nothing to hit."""
-    answer: Answer
+    call_effect: CallEffect
     leases: Leases
     ends_watches: bool = attrs.field(kw_only=True)
     """Whether a service may have to reopen its watches.  If not, a missing watch is only a warning."""
@@ -100,13 +100,13 @@ class FaultKind:
 
     A simpler schedule can usually hit the same startup calls.
     """
-    upsets_recovery: bool = False
+    disrupts_recovery: bool = False
     """Whether this fault is tried early as the second fault during a fragile recovery."""
 
     # -- how the fault is reported
     family: str = ""
     """Faults in the same family usually make a check fail on the same bug, which is reported once."""
-    shows_as: tuple[str, ...] = ()
+    symptoms: tuple[str, ...] = ()
     """The symptoms that a service sees, each of which needs its own error handling.  The default is the
     fault's family or name.
     """
@@ -124,7 +124,7 @@ class FaultKind:
     @property
     def times_out(self) -> bool:
         """Whether the fault just fails a single call, with a timeout or one of its :attr:`other_errors`."""
-        return self.answer in (Answer.LOST, Answer.APPLIED, Answer.LATE)
+        return self.call_effect in (CallEffect.LOST, CallEffect.APPLIED, CallEffect.LATE)
 
     def form(self, name: str) -> FaultKind:
         """Return the traits of this fault's form ``name``, such as "refused" for ``outage``."""
@@ -141,7 +141,7 @@ class FaultKind:
         """Return whether this fault should be tried early on calls to ``method``."""
         return method in self.promising
 
-    def threatens_renewals(self, *, is_at_rest: bool) -> bool:
+    def threatens_renewals(self, *, is_idle: bool) -> bool:
         """Return whether the run must wait for each lease's next renewal after this fault."""
         return self.leases is not Leases.KEPT
 
@@ -171,12 +171,12 @@ class TokenKind(FaultKind):
         """
         return True
 
-    def threatens_renewals(self, *, is_at_rest: bool) -> bool:
+    def threatens_renewals(self, *, is_idle: bool) -> bool:
         """Return True only for an idle service.
 
         If a call is hit, the service logs in again before it renews.
         """
-        return is_at_rest
+        return is_idle
 
 
 class BadMemberKind(FaultKind):
@@ -189,82 +189,84 @@ class BadMemberKind(FaultKind):
 
 _TIMES_OUT = "a call times out"
 _NO_KEY = "no watched key existed (see --setup)"
-_OF_SERVICES = "a service's calls other than renewals and logins, and to all idle services at once"
+_SERVICE_OUTAGE_SCOPE = "a service's calls other than renewals and logins, and to all idle services at once"
 
 # fmt: off
 _ROWS = (
     FaultKind("lost", _TIMES_OUT, "it only watches",
-              Answer.LOST, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
-              family="error", upsets_recovery=True,
+              CallEffect.LOST, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
+              family="error", disrupts_recovery=True,
               other_errors=("leader-changed", "no-leader", "overloaded", "deadline", "stopped"),
               scope="calls with a single response"),
     FaultKind("applied", _TIMES_OUT, "it writes nothing",
-              Answer.APPLIED, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
+              CallEffect.APPLIED, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               family="error", promising=("txn",),
               other_errors=("leader-failed", "connection-lost", "stopped"),
               scope="writes and lease grants"),
     FaultKind("late", _TIMES_OUT, "it writes nothing",
-              Answer.LATE, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False, family="error",
+              CallEffect.LATE, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False, family="error",
               scope="writes, except those that wait for a lock"),
     # This tends to find bugs at a write by a former leader, or at a write that uses the expired lease.
     FaultKind("expire", "its lease expires", "it has no lease",
-              Answer.HELD, Leases.EXPIRED, ends_watches=False, is_slow=False, hits_all=False,
+              CallEffect.HELD, Leases.EXPIRED, ends_watches=False, is_slow=False, hits_all=False,
               pauses=True, promising=("put", "txn"), has_fragile_recovery=True,
               scope="a program that holds a lease", no_effect="the lease was not used again"),
     FaultKind("break-watch", "its watch breaks", "it watches nothing",
-              Answer.ERROR, Leases.KEPT, ends_watches=True, is_slow=False, hits_all=False,
-              pauses=True, has_fragile_recovery=True, shows_as=("stream",),
+              CallEffect.ERROR, Leases.KEPT, ends_watches=True, is_slow=False, hits_all=False,
+              pauses=True, has_fragile_recovery=True, symptoms=("stream",),
               scope="watches"),
     FaultKind("compact", "its history is compacted", "it watches nothing",
-              Answer.ERROR, Leases.KEPT, ends_watches=True, is_slow=False, hits_all=False,
+              CallEffect.ERROR, Leases.KEPT, ends_watches=True, is_slow=False, hits_all=False,
               has_fragile_recovery=True, is_named_in_baseline=True, advice=Advice.COMPACTED,
               scope="open watches, and calls that specify a revision",
               variants={"missed": {"needs_watched_key": True, "no_effect": _NO_KEY,
                                    "scope": "an idle service with a watch, in a search without a check"}}),
     FaultKind("stale", "a read is out of date", "it makes no serializable reads of changed keys",
-              Answer.ERROR, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
+              CallEffect.ERROR, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               scope="serializable reads", no_effect="the keys had not changed"),
     FaultKind("crash", "it is killed", "a thread can't be killed (see processes=True)",
-              Answer.ERROR, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
+              CallEffect.ERROR, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               pauses=True, restarts=True, family="error",
               scope="processes, but not at a renewal or a login"),
     OutageKind("outage", "etcd is down for a while", "it makes no call",
-              Answer.ERROR, Leases.AT_RISK, ends_watches=True, is_slow=True, hits_all=True,
-              family="error", shows_as=("stream", "error"),
+              CallEffect.ERROR, Leases.AT_RISK, ends_watches=True, is_slow=True, hits_all=True,
+              family="error", symptoms=("stream", "error"),
               scope="calls other than renewals and logins, and to all idle services at once",
-              variants={"refused": {"scope": _OF_SERVICES}, "silent": {"scope": _OF_SERVICES},
-                        "long": {"shows_as": ("stream", "error", "expire"),
+              variants={"refused": {"scope": _SERVICE_OUTAGE_SCOPE},
+                        "silent": {"scope": _SERVICE_OUTAGE_SCOPE},
+                        "long": {"symptoms": ("stream", "error", "expire"),
                                  "scope": "an idle service that holds a lease"}}),
     FaultKind("break-renewals", "its renewals fail", "it renews no lease",
-              Answer.USUAL, Leases.UNRENEWED, ends_watches=False, is_slow=True, hits_all=False,
-              shows_as=("stream", "error"),
+              CallEffect.USUAL, Leases.UNRENEWED, ends_watches=False, is_slow=True, hits_all=False,
+              symptoms=("stream", "error"),
               scope="a program that holds a lease, at a call with a single response or while it is idle",
               no_effect="no renewal followed"),
     TokenKind("token", "its login expires", "it doesn't log in (see --auth)",
-              Answer.USUAL, Leases.UNRENEWED, ends_watches=True, is_slow=False, hits_all=False,
-              upsets_recovery=True, is_named_in_baseline=True, advice=Advice.LOGIN,
+              CallEffect.USUAL, Leases.UNRENEWED, ends_watches=True, is_slow=False, hits_all=False,
+              disrupts_recovery=True, is_named_in_baseline=True, advice=Advice.LOGIN,
               scope="a program that has logged in (see --auth), at a call or while it holds a lease"),
     BadMemberKind("bad-member", "its member keeps failing", "it has one address (see --endpoints)",
-              Answer.ERROR, Leases.UNRENEWED, ends_watches=True, is_slow=True, hits_all=False,
-              shows_as=("stream", "error"), advice=Advice.MEMBER,
+              CallEffect.ERROR, Leases.UNRENEWED, ends_watches=True, is_slow=True, hits_all=False,
+              symptoms=("stream", "error"), advice=Advice.MEMBER,
               scope="a program with several addresses (see --endpoints), at a request or while it is idle",
               variants={"stuck": {"leases": Leases.AT_RISK,
                                   "scope": "writes and linearizable reads, with several addresses",
                                   "promising": ("put", "txn", "range", "rangestream")}}),
     # A rewrite tends to find bugs between a read and a watch, or between two pages of a list.
     FaultKind("bystander", "another client writes", "it makes no call",
-              Answer.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
+              CallEffect.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               by_default=When.WITHOUT_CHECK,
               scope="a program's first call, and the start of a watch", no_effect="all keys were watched",
-              variants={"rewrite": {"upsets_recovery": True, "needs_watched_key": True, "no_effect": _NO_KEY,
+              variants={"rewrite": {"disrupts_recovery": True, "needs_watched_key": True,
+                                    "no_effect": _NO_KEY,
                                     "scope": "watches, and a read that follows a read of other keys",
                                     "promising": ("watch", "range", "rangestream")}}),
     FaultKind("delete", "another client deletes a key", "it watches no key that exists (see --setup)",
-              Answer.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
+              CallEffect.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               by_default=When.NEVER,
               scope="the start of a watch, and an idle service with a watch", no_effect=_NO_KEY),
     FaultKind("restore", "etcd is restored from a backup", "it never becomes idle",
-              Answer.ERROR, Leases.AT_RISK, ends_watches=True, is_slow=True, hits_all=True,
+              CallEffect.ERROR, Leases.AT_RISK, ends_watches=True, is_slow=True, hits_all=True,
               by_default=When.NEVER, is_named_in_baseline=True,
               scope="idle services, all at once"),
 )
@@ -291,7 +293,7 @@ FORMER_NAMES = {"bad-member.partitioned": "bad-member"}
 """Maps fault names in replay tokens from earlier releases to their current names."""
 
 _NO_FAULT = FaultKind(
-    "", "", "", Answer.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False
+    "", "", "", CallEffect.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False
 )
 
 

@@ -76,7 +76,7 @@ class Call(Record):
     """Whether this is a late write: its client already got an error, and it is only now being applied."""
     is_background: bool = False
     """Whether the call was let through immediately instead of being held for the scheduler."""
-    met: Obstacle | None = None
+    obstacle: Obstacle | None = None
     """The obstacle that made the call fail, if any."""
     pause: float = math.inf
     """How long the program paused between its previous response and this call, in seconds, if known."""
@@ -88,7 +88,7 @@ class Call(Record):
         return self.entry.call
 
     @property
-    def is_of_keys(self) -> bool:
+    def is_kv_call(self) -> bool:
         """Whether this is a read or write through etcd's KV service, and not a watch, lock or election."""
         return self.call.startswith("KV/")
 
@@ -112,7 +112,7 @@ class FaultBegan(Record):
 
     fault: str
     victims: tuple[str, ...]
-    is_at_rest: bool = False
+    hits_idle_service: bool = False
 
     @property
     def kind(self) -> FaultKind:
@@ -146,15 +146,15 @@ class Start(Record):
 class End(Record):
     """Records that an actor exited.
 
-    For a failure, ``summary`` is a one-line description, ``details`` contains additional lines, and ``place``
-    distinguishes it from other failures.  ``bug`` describes the programming error that crashed the actor, if
-    any.  If the actor is a test suite, ``tests`` names the failed tests.
+    For a failure, ``summary`` is a one-line description, ``details`` contains additional lines, and
+    ``location`` distinguishes it from other failures.  ``bug`` describes the programming error that crashed
+    the actor, if any.  If the actor is a test suite, ``tests`` names the failed tests.
     """
 
     how: Literal["returned", "failed", "asserted", "killed"]
     summary: str = ""
     details: tuple[str, ...] = ()
-    place: str = ""
+    location: str = ""
     bug: str = ""
     is_restarted: bool = False
     tests: tuple[str, ...] = ()
@@ -236,7 +236,7 @@ class History:
         """Return all of an actor's calls, including those from before a restart."""
         return [call for call in self.of(Call) if call.actor == actor]
 
-    def frozen(self, entry: Entry) -> Entry:
+    def snapshot(self, entry: Entry) -> Entry:
         """Return a snapshot of ``entry``, because the entry of a late or queued call changes again later."""
         copy = attrs.evolve(entry, source=None, gave_up=entry.gave_up, settled=None)
         self._bytes_left -= entry.size

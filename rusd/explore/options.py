@@ -40,9 +40,9 @@ class ProgramError(ExploreError):
         return "\n".join(filter(None, [self.headline, *(f"  {line}" for line in self.output), self.advice]))
 
 
-def output_lines(name: str, lines: Sequence[str], most: int = 20) -> list[str]:
+def output_lines(name: str, lines: Sequence[str], max_lines: int = 20) -> list[str]:
     """Return a program's last lines of output, formatted for a trace."""
-    return [f"{name}  | {printable(line.expandtabs(4))}" for line in lines[-most:]]
+    return [f"{name}  | {printable(line.expandtabs(4))}" for line in lines[-max_lines:]]
 
 
 class ExploreWarning(UserWarning):

@@ -96,15 +96,15 @@ LONGEST_RESTART_SECONDS = 1.0
 
 # -- The explorer's own polling intervals.  If one of these is too short, it wastes CPU time.
 
-QUICK_LOOK_SECONDS = 0.001
+QUICK_SAMPLE_SECONDS = 0.001
 """The interval between samples of the programs right after a move.  A new call cuts any interval short."""
-LOOK_SECONDS = 0.02
+SAMPLE_SECONDS = 0.02
 """The normal interval between samples."""
-LAZY_LOOK_SECONDS = 0.1
+LAZY_SAMPLE_SECONDS = 0.1
 """The interval during a long wait.  It is longer because each sample reads two files per thread."""
-LAZIEST_LOOK_SECONDS = 0.3
-"""The upper limit for ``LAZY_LOOK_SECONDS``, which grows during a long run."""
-CALM_SECONDS = 0.3
+MAX_LAZY_SAMPLE_SECONDS = 0.3
+"""The upper limit for ``LAZY_SAMPLE_SECONDS``, which grows during a long run."""
+SPARE_CAPACITY_SECONDS = 0.3
 """How long the machine must have spare capacity before another parallel run starts."""
 REVIEW_SECONDS = 1e-4
 """The interval between rule evaluations, per history record, because the rules read the whole history."""

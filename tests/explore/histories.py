@@ -58,8 +58,8 @@ class Play:
         entry.payload = None if response is None else response.SerializeToString()
         return self.add(Call, actor, entry, entry.revision, **named)
 
-    def strike(self, actor, fault, *, is_at_rest=False):
-        self.add(FaultBegan, actor, fault, (actor,), is_at_rest)
+    def strike(self, actor, fault, *, hits_idle_service=False):
+        self.add(FaultBegan, actor, fault, (actor,), hits_idle_service)
 
     def change(self, actor, key, *, is_deletion=False, lease=0):
         self.revision += 1

@@ -27,19 +27,19 @@ def post(address, path, token="", /, **request):
         connection.request(
             "POST", f"/v3/{path}", json.dumps(request), {"Authorization": token} if token else {}
         )
-        answer = json.load(connection.getresponse())
+        response = json.load(connection.getresponse())
     finally:
         connection.close()
-    if "code" in answer:
-        raise EtcdError(answer["message"])
-    return answer
+    if "code" in response:
+        raise EtcdError(response["message"])
+    return response
 
 
 def read(address, key, **options):
     """Return a key's value (or None), and the response's revision."""
-    answer = post(address, "kv/range", key=encode(key), **options)
-    value = b64decode(answer["kvs"][0].get("value", "")).decode() if "kvs" in answer else None
-    return value, int(answer["header"]["revision"])
+    response = post(address, "kv/range", key=encode(key), **options)
+    value = b64decode(response["kvs"][0].get("value", "")).decode() if "kvs" in response else None
+    return value, int(response["header"]["revision"])
 
 
 def get(address, key, **options):
@@ -73,10 +73,10 @@ def grant(address, ttl=5):
 
 def renew(address, lease):
     """Renew a lease, and return whether it still exists."""
-    answer = post(address, "lease/keepalive", ID=lease)
-    if "error" in answer:
-        raise EtcdError(answer["error"]["message"])
-    return "TTL" in answer["result"]
+    response = post(address, "lease/keepalive", ID=lease)
+    if "error" in response:
+        raise EtcdError(response["error"]["message"])
+    return "TTL" in response["result"]
 
 
 def keep_alive(address, lease, seconds=1.5):

@@ -57,8 +57,8 @@ def purpose(mode):
         mode.observes and f"control run of {mode.observes:.0f} s",
         mode.confirms and f"confirms {mode.confirms}",
         mode.has_trace and not mode.confirms and "with trace",
-        mode.turns and f"in the order {''.join(mode.turns)}",
-        mode.leases_by_clock and "leases by clock",
+        mode.serial_order and f"in the order {''.join(mode.serial_order)}",
+        mode.real_time_leases and "leases by clock",
         mode.on_etcd and "on etcd",
     )
     return ", ".join(filter(None, words))
@@ -140,16 +140,18 @@ class World:
         pass
 
     def _begin(self, verb, plan, mode):
-        name = attrs.evolve(plan, places=()).token + (f" ({purpose(mode)})" if purpose(mode) else "")
+        name = attrs.evolve(plan, injection_points=()).token + (
+            f" ({purpose(mode)})" if purpose(mode) else ""
+        )
         self.say(f"{verb} {name}")
         self._background = [each for each in self._background if each.end > self.now]
         asked = Asked(plan, mode, self._repetitions[name], len(self._background), self._services)
         self._repetitions[name] += 1
         try:
-            answer = self._outcome(asked)
+            result = self._outcome(asked)
         except ExploreError as error:
-            answer = error
-        self._background.append(running := _Running(self, name, answer))
+            result = error
+        self._background.append(running := _Running(self, name, result))
         return running
 
     # -- the program
@@ -187,7 +189,7 @@ class World:
             lines=trace if mode.has_trace else (),
             timers={},
             has_deviated=not scheduler.left,
-            is_disturbed=False,
+            has_induced_timeout=False,
             overrun="",
             services=tuple(self._services),
             has_check=False,
@@ -223,7 +225,7 @@ class World:
         """Add the wait for an unconfirmed failure to a run's duration, up to its deadline."""
         wait = mode.waits(self._options.patience, has_check=False).usual if outcome.is_unconfirmed else 0.0
         seconds, left = outcome.seconds + wait + outcome.longest_wait, max(mode.deadline - self.now, 0.1)
-        if seconds <= left or (mode.settles and outcome.failure):
+        if seconds <= left or (mode.outlasts_deadline and outcome.failure):
             return attrs.evolve(outcome, seconds=seconds)
         return attrs.evolve(
             outcome,
@@ -276,9 +278,9 @@ class World:
 
 
 class _Running:
-    def __init__(self, world, name, answer):
-        self._world, self._name, self._answer = world, name, answer
-        self.end = round(world.now + max(0.1, getattr(answer, "seconds", 0.0)), 1)
+    def __init__(self, world, name, result):
+        self._world, self._name, self._result = world, name, result
+        self.end = round(world.now + max(0.1, getattr(result, "seconds", 0.0)), 1)
 
     def wait(self, seconds):
         self._world.sleep(max(0.0, min(seconds, self.end - self._world.now)))
@@ -286,11 +288,11 @@ class _Running:
 
     def outcome(self):
         self.wait(self.end)
-        if isinstance(self._answer, ExploreError):
-            raise self._answer
-        return self._answer
+        if isinstance(self._result, ExploreError):
+            raise self._result
+        return self._result
 
     def cancel(self):
         if self._world.now < self.end:
             self._world.say(f"cancel {self._name}")
-            self.end, self._answer = self._world.now, ExploreError("the run was cancelled")
+            self.end, self._result = self._world.now, ExploreError("the run was cancelled")

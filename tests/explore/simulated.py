@@ -24,7 +24,7 @@ from rusd.environment.memory_network import MemoryTransport
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.memory import Memory
 from rusd.explore.frontends.progress import Progress
-from rusd.explore.frontends.script import conduct, player
+from rusd.explore.frontends.script import player, run_exploration
 from rusd.explore.programs.actors import Actor, print_to
 from rusd.explore.programs.functions import Ending
 from rusd.explore.programs.host import Host
@@ -94,7 +94,7 @@ def explore(test, *, replay=None, memory=None, command=str, call_seconds=0.002, 
         host=host,
         **options,
     )
-    return conduct(exploration, player(exploration, test, {}, None), None)
+    return run_exploration(exploration, player(exploration, test, {}, None), None)
 
 
 def run_test(test, **options):
@@ -148,7 +148,7 @@ class SimulatedHost(Host):
     def sleep(self, seconds):
         self.loop.run(trio.sleep, seconds)
 
-    def look_at_threads(self):
+    def sample_threads(self):
         return ()
 
     def thread(self, name, function):
@@ -212,8 +212,8 @@ class _Actor(Actor):
         self.output.begin_incarnation()
         self._host.loop.nursery.start_soon(live, self._incarnation)
 
-    def look(self):
-        return () if self._incarnation is None or self.ending is not None else self._incarnation.look()
+    def sample(self):
+        return () if self._incarnation is None or self.ending is not None else self._incarnation.sample()
 
     def timed_sleep(self):
         return self._incarnation and self._incarnation.sleep_number
@@ -232,7 +232,7 @@ class _Incarnation:
 
     def __init__(self, host, output):
         self.host, self.output, self.scope = host, output, trio.CancelScope()
-        self.channels, self.turns, self.sleep_number = [], 0, None
+        self.channels, self.wakeups, self.sleep_number = [], 0, None
         self._computing, self._nursery = 0, None
 
     async def run(self, main):
@@ -251,8 +251,8 @@ class _Incarnation:
     async def spawn(self, function):
         self._nursery.start_soon(_Thread(self).run, function)
 
-    def look(self):
-        return None if self._computing or self._nursery is None else self.turns
+    def sample(self):
+        return None if self._computing or self._nursery is None else self.wakeups
 
     async def compute(self, seconds):
         self._computing += 1
@@ -262,7 +262,7 @@ class _Incarnation:
             self._computing -= 1
 
     async def sleep(self, seconds):
-        self.sleep_number = self.turns
+        self.sleep_number = self.wakeups
         await trio.sleep(seconds)
         self.sleep_number = None
 
@@ -272,7 +272,7 @@ class _Thread:
 
     def __init__(self, incarnation):
         self.incarnation = incarnation
-        self._requests, self._answers = queue.SimpleQueue(), queue.SimpleQueue()
+        self._requests, self._results = queue.SimpleQueue(), queue.SimpleQueue()
         self._planned = []
         self._is_killed = False
         self._result = self._error = None
@@ -283,18 +283,18 @@ class _Thread:
         thread.start()
         try:
             while request := self._requests.get():
-                self._answers.put(await self._serve(request))
+                self._results.put(await self._serve(request))
             await self._serve(self._planned)
         finally:
             self._is_killed = True
-            self._answers.put((None, SystemExit()))
+            self._results.put((None, SystemExit()))
             thread.join()
         if self._error is not None:  # in a spawned thread, so the test's program has a bug
             raise self._error
         return self._result
 
     async def _serve(self, calls):
-        self.incarnation.turns += 1
+        self.incarnation.wakeups += 1
         result = None
         try:
             for function, *arguments in calls:
@@ -313,7 +313,7 @@ class _Thread:
             sys.exit()
         calls, self._planned = [*self._planned, (function, *arguments)], []
         self._requests.put(calls)
-        result, error = self._answers.get()
+        result, error = self._results.get()
         if error is not None:
             raise error
         return result
@@ -351,12 +351,12 @@ class _Socket:
         while data := data[self._channel.try_send(data) :]:
             await self._channel.wait_writable()
 
-    def receive(self, most):
-        return self._thread.call(self._receive, most)
+    def receive(self, max_bytes):
+        return self._thread.call(self._receive, max_bytes)
 
-    async def _receive(self, most):
+    async def _receive(self, max_bytes):
         with trio.move_on_after(self._timeout):
-            while (data := self._channel.try_receive(most)) is None:
+            while (data := self._channel.try_receive(max_bytes)) is None:
                 await self._channel.wait_readable()
             return data
         raise TimeoutError("timed out")

@@ -47,17 +47,17 @@ def test_a_watch_from_the_last_page_needs_the_revision_of_the_first(start, advic
 
 
 @pytest.mark.parametrize(
-    ("error", "met", "advice"),
+    ("error", "obstacle", "advice"),
     [
         (errors.TIMEOUT, Obstacle.STUCK_MEMBER, Advice.MEMBER),
         (errors.COMPACTED, None, Advice.COMPACTED),
         (errors.LEASE_NOT_FOUND, None, Advice.LEASE),
     ],
 )
-def test_an_endless_retry_gets_the_advice_for_its_error(error, met, advice):
+def test_an_endless_retry_gets_the_advice_for_its_error(error, obstacle, advice):
     play = Play()
     for _ in range(3):
-        play.get("a", "k", error=error(), met=met)
+        play.get("a", "k", error=error(), obstacle=obstacle)
     assert [each.failure.advice for each in endless_retries(play.history, play.now)] == [advice]
 
 

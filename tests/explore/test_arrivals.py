@@ -33,19 +33,19 @@ def test_a_service_without_calls_beside_one_with_calls_is_not_waited_for():
 
 
 def test_an_actor_that_only_sends_requests_may_get_the_error_of_a_fault():
-    answers = queue.Queue()
+    results = queue.Queue()
 
     def serve(address):
         try:
-            answers.put(put(address, "k", 1))
+            results.put(put(address, "k", 1))
         except EtcdError as error:
-            answers.put(error)
+            results.put(error)
         rest()
 
     def ask(_):
-        while answers.empty():
+        while results.empty():
             pause(0.1)
-        if error := answers.get():
+        if error := results.get():
             raise error
 
     result = result_of(ask, services=[serve], faults="lost")

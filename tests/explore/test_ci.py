@@ -102,8 +102,10 @@ def test_an_accepted_check_hides_no_other_message_with_the_same_cause(tmp_path):
 def test_an_entry_has_nothing_that_differs_between_searches():
     def entries(number, name):
         return (
-            entry_of(Failure("no-recovery", "", place=f"a keeps v1/127.0.0.1:4{number}123"), ()),
-            entry_of(Failure("check", f"/tmp/rusd-{name}/n has {number}", place=f"t.py:{number}"), ["order"]),
+            entry_of(Failure("no-recovery", "", location=f"a keeps v1/127.0.0.1:4{number}123"), ()),
+            entry_of(
+                Failure("check", f"/tmp/rusd-{name}/n has {number}", location=f"t.py:{number}"), ["order"]
+            ),
         )
 
     assert entries(1, "abcd_efg") == entries(2, "hijk3lmn")

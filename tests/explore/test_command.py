@@ -28,39 +28,39 @@ IS_TWO = ["--check", 'n=$(etcdctl get n --print-value-only); echo "n is $n"; tes
 
 
 @pytest.fixture
-def place(tmp_path):
+def sandbox(tmp_path):
     """Arguments for ``subprocess`` that run a command in its own folder, with etcdctl on the path."""
     folder = etcd_binary().parent
     variables = {"PATH": f"{folder}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), "TERM": "xterm"}
     return {"cwd": tmp_path, "env": os.environ | PATIENT_LOGIN | variables, "text": True}
 
 
-def explore(place, *arguments):
+def explore(sandbox, *arguments):
     command = [*RUSD, "explore", *arguments]
-    return subprocess.run(command, **place, capture_output=True, timeout=SECONDS, check=False)
+    return subprocess.run(command, **sandbox, capture_output=True, timeout=SECONDS, check=False)
 
 
 @pytest.mark.full
-def test_a_finding_has_status_1_and_a_command_that_replays_it(place):
-    done = explore(place, *COUNTER, *IS_TWO, "--jobs", "2", "--report", "page.html", "--first")
+def test_a_finding_has_status_1_and_a_command_that_replays_it(sandbox):
+    done = explore(sandbox, *COUNTER, *IS_TWO, "--jobs", "2", "--report", "page.html", "--first")
     assert done.returncode == 1
     assert done.stderr.startswith("The first run took ")
     assert done.stdout.startswith("n is 1 (run 3 of the search; no fault)\n")
     assert "b  | OK" in done.stdout
-    assert "n is 1" in (place["cwd"] / "page.html").read_text()
+    assert "n is 1" in (sandbox["cwd"] / "page.html").read_text()
     command = shlex.split(done.stdout.rpartition("Repeat it:  rusd explore")[2].splitlines()[0])
-    assert explore(place, *command).stdout.startswith("n is 1 (replayed; no fault)\n")
+    assert explore(sandbox, *command).stdout.startswith("n is 1 (replayed; no fault)\n")
 
 
 @pytest.mark.full
-def test_the_check_learns_who_gave_up_and_a_terminal_shows_progress(place):
+def test_the_check_learns_who_gave_up_and_a_terminal_shows_progress(sandbox):
     check = 'test -d "$RUSD_RUN_DIR" && echo "[$RUSD_GAVE_UP]" >> seen'
     arguments = ["--actor", "etcdctl put $RUSD_ACTOR 1"] * 2 + ["--check", check, "--faults", "crash"]
     screen, terminal = pty.openpty()
     with open(screen, "rb", buffering=0) as shown, open(terminal) as stderr:
         done = subprocess.run(
             [*RUSD, "explore", *arguments, "--no-skip"],
-            **place,
+            **sandbox,
             stdout=subprocess.PIPE,
             stderr=stderr,
             check=False,
@@ -68,14 +68,14 @@ def test_the_check_learns_who_gave_up_and_a_terminal_shows_progress(place):
         assert b"exploring: " in shown.read(4096)
     assert done.returncode == 0
     assert done.stdout.startswith("Nothing was found: ")
-    assert set((place["cwd"] / "seen").read_text().splitlines()) == {"[]", "[a]", "[b]", "[a b]"}
+    assert set((sandbox["cwd"] / "seen").read_text().splitlines()) == {"[]", "[a]", "[b]", "[a b]"}
 
 
 @pytest.mark.full
-def test_a_service_is_started_again_after_a_crash(place):
+def test_a_service_is_started_again_after_a_crash(sandbox):
     service = "etcdctl put up yes && exec sleep 1000"
     done = explore(
-        place, "--service", service, "--check", "etcdctl get up | grep yes", "--faults=crash", "--depth=1"
+        sandbox, "--service", service, "--check", "etcdctl get up | grep yes", "--faults=crash", "--depth=1"
     )
     assert (done.returncode, done.stdout) == (
         0,
@@ -84,15 +84,15 @@ def test_a_service_is_started_again_after_a_crash(place):
 
 
 @pytest.mark.full
-def test_an_actor_that_fails_before_the_others_have_started_is_a_finding(place):
-    done = explore(place, "--actor", "exit 3", "--actor", "etcdctl put k 1")
+def test_an_actor_that_fails_before_the_others_have_started_is_a_finding(sandbox):
+    done = explore(sandbox, "--actor", "exit 3", "--actor", "etcdctl put k 1")
     assert done.stdout.startswith("a fails without any fault: exit status 3")
 
 
 @pytest.mark.full
-def test_a_command_that_fails_an_assertion_after_a_fault_is_a_finding(place):
+def test_a_command_that_fails_an_assertion_after_a_fault_is_a_finding(sandbox):
     actor = "etcdctl put k 1 || { echo 'assertion failed: not saved'; exit 1; }"
-    assert explore(place, "--actor", actor, "--faults", "lost").stdout.startswith(
+    assert explore(sandbox, "--actor", actor, "--faults", "lost").stdout.startswith(
         "assertion failed: not saved"
     )
 
@@ -110,8 +110,8 @@ def test_a_command_that_fails_an_assertion_after_a_fault_is_a_finding(place):
         (["--actor", "etcdctl put k 1", "--check", "./missing"], "--check could not be started"),
     ],
 )
-def test_status_2_means_that_nothing_was_explored(place, arguments, message):
-    done = explore(place, *arguments)
+def test_status_2_means_that_nothing_was_explored(sandbox, arguments, message):
+    done = explore(sandbox, *arguments)
     assert (done.returncode, done.stdout) == (2, "")
     assert message in done.stderr
 
@@ -147,14 +147,14 @@ def test_wrong_flags_are_refused(arguments, message, capsys):
         "env -i setpriv --reuid 65534 setsid sleep 600",
     ],
 )
-def test_a_child_with_a_group_or_a_session_of_its_own_ends_with_its_run(place, start):
+def test_a_child_with_a_group_or_a_session_of_its_own_ends_with_its_run(sandbox, start):
     if "setpriv" in start and os.geteuid():
         pytest.skip("only root can become another user")
-    os.mkfifo(place["cwd"] / "alive")
-    alive = os.open(place["cwd"] / "alive", os.O_RDONLY | os.O_NONBLOCK)
+    os.mkfifo(sandbox["cwd"] / "alive")
+    alive = os.open(sandbox["cwd"] / "alive", os.O_RDONLY | os.O_NONBLOCK)
     with open(alive, "rb") as pipe:
         assert not explore(
-            place, "--actor", f"etcdctl put k 1; ({start} > alive &); etcdctl put k 2", "--depth=0"
+            sandbox, "--actor", f"etcdctl put k 1; ({start} > alive &); etcdctl put k 2", "--depth=0"
         ).returncode
         hangup = select.poll()
         hangup.register(pipe, select.POLLHUP)
@@ -215,8 +215,8 @@ def test_a_signal_at_a_bad_moment_ends_a_worker_quietly(code):
 
 @pytest.mark.full
 @pytest.mark.parametrize(("number", "jobs"), [(signal.SIGINT, 1), (signal.SIGTERM, 2)])
-def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
-    os.mkfifo(place["cwd"] / "alive")
+def test_a_signal_leaves_no_process_and_no_folder(sandbox, number, jobs):
+    os.mkfifo(sandbox["cwd"] / "alive")
     # From the second run on, the actor and its child keep the pipe open for as long as they live.
     stay = 'exec 3> alive; echo "$RUSD_RUN_DIR" >&3; sleep 1000 & wait'
     command = [
@@ -226,8 +226,8 @@ def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
         f"mkdir first || {{ {stay}; }}; etcdctl put k 1",
         f"--jobs={jobs}",
     ]
-    with started(command, **place, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        with open(os.open(place["cwd"] / "alive", os.O_RDONLY | os.O_NONBLOCK)) as alive:
+    with started(command, **sandbox, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        with open(os.open(sandbox["cwd"] / "alive", os.O_RDONLY | os.O_NONBLOCK)) as alive:
             ready, _, _ = select.select([alive, process.stdout], [], [], SECONDS)
             assert ready == [alive], process.communicate(timeout=10)[1]
             os.set_blocking(alive.fileno(), True)
@@ -244,21 +244,21 @@ def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
     assert not os.path.exists(folder)
 
 
-def test_a_test_that_fails_after_a_fault_is_listed_and_is_no_bug(place):
+def test_a_test_that_fails_after_a_fault_is_listed_and_is_no_bug(sandbox):
     suite = "etcdctl put k 1 || { echo '--- FAIL: TestPut (0s)'; echo '  AssertionError: want 1'; exit 1; }"
     done = explore(
-        place, "--actor", suite, "--faults", "lost,late", "--report=page.html", "--junit=junit.xml"
+        sandbox, "--actor", suite, "--faults", "lost,late", "--report=page.html", "--junit=junit.xml"
     )
     assert (done.returncode, done.stdout.count("  a  | --- FAIL")) == (0, 1)
-    for text in (done.stdout, *((place["cwd"] / name).read_text() for name in ("page.html", "junit.xml"))):
+    for text in (done.stdout, *((sandbox["cwd"] / name).read_text() for name in ("page.html", "junit.xml"))):
         assert "TestPut fails after [lost]" in text and "want 1" in text
-    done = explore(place, "--actor", suite.replace("||", "&&"))
+    done = explore(sandbox, "--actor", suite.replace("||", "&&"))
     assert done.stdout.startswith("a fails without any fault: the test TestPut has failed")
 
 
-def test_each_way_in_which_a_test_fails_is_listed(place):
+def test_each_way_in_which_a_test_fails_is_listed(sandbox):
     suite = "etcdctl put k 1 || { echo '--- FAIL: TestPut (0s)'; echo got $(etcdctl get k | wc -l); exit 1; }"
-    output = explore(place, "--actor", suite, "--faults=lost,applied", "--depth=1").stdout
+    output = explore(sandbox, "--actor", suite, "--faults=lost,applied", "--depth=1").stdout
     assert "| got 0" in output and "| got 2" in output
 
 
@@ -266,27 +266,27 @@ def test_each_way_in_which_a_test_fails_is_listed(place):
 @pytest.mark.parametrize(
     ("second", "is_sender"), [("while sleep 0.1; do :; done", True), ("sleep 8; etcdctl watch j", False)]
 )
-def test_a_service_that_is_slow_to_start_is_no_source_of_requests(place, second, is_sender):
-    done = explore(place, "--service", "etcdctl watch k", "--service", second, "--depth=0", "--patience=1")
+def test_a_service_that_is_slow_to_start_is_no_source_of_requests(sandbox, second, is_sender):
+    done = explore(sandbox, "--service", "etcdctl watch k", "--service", second, "--depth=0", "--patience=1")
     assert (done.returncode, "b makes no call" in done.stdout) == (0, is_sender)
 
 
-def test_a_written_baseline_makes_the_same_search_pass(place):
+def test_a_written_baseline_makes_the_same_search_pass(sandbox):
     search = [*COUNTER, *IS_TWO, "--faults=none", "--depth=1"]
-    done = explore(place, *search, "--write-baseline", "known")
+    done = explore(sandbox, *search, "--write-baseline", "known")
     assert (done.returncode, done.stderr.splitlines()[-1]) == (0, "Added 1 bug to known.")
     assert "--depth=1 --replay " in done.stdout
-    done = explore(place, *search, "--baseline", "known")
+    done = explore(sandbox, *search, "--baseline", "known")
     assert (done.returncode, done.stdout.splitlines()[0]) == (0, "Accepted by known:4: n is 1")
 
 
-def test_all_commands_get_the_certificates(place):
+def test_all_commands_get_the_certificates(sandbox):
     actor = 'etcdctl put k 2 && test -s "$ETCDCTL_KEY" && echo "$ETCDCTL_ENDPOINTS" | grep https://'
     commands = ["--setup", "etcdctl put k 1", "--actor", actor, "--check", "etcdctl get k | grep 2"]
-    assert explore(place, *commands, "--tls", "--auth", "--faults=none").returncode == 0
+    assert explore(sandbox, *commands, "--tls", "--auth", "--faults=none").returncode == 0
 
 
-def test_the_output_of_a_service_that_cannot_start_comes_first_and_once(place):
-    done = explore(place, "--service", "echo no config; exit 3", "--patience=1")
+def test_the_output_of_a_service_that_cannot_start_comes_first_and_once(sandbox):
+    done = explore(sandbox, "--service", "echo no config; exit 3", "--patience=1")
     assert (done.returncode, done.stderr.count("no config")) == (2, 1)
     assert done.stderr.startswith("a  | no config\na exited with exit status 3 before its first call")

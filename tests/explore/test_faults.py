@@ -132,8 +132,8 @@ def test_expire_strikes_before_a_renewal():
     def renew(address):
         lease = grant(address)
         put(address, "mine", "", lease)
-        answer = post(address, "lease/keepalive", ID=lease)
-        assert "TTL" in answer["result"], "the lease is gone"
+        response = post(address, "lease/keepalive", ID=lease)
+        assert "TTL" in response["result"], "the lease is gone"
 
     finding = finding_of(lambda etcd: etcd.explore(renew, faults="expire"))
     assert (finding.kind, finding.headline) == ("assertion", "the lease is gone")

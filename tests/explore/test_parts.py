@@ -27,7 +27,7 @@ from tests.explore.histories import move
 
 
 @pytest.mark.parametrize(
-    ("stays", "has_failed", "has_connected", "faults", "restarts"),
+    ("keeps_running", "has_failed", "has_connected", "faults", "restarts"),
     [
         (True, True, True, 0, False),
         (True, True, False, 0, True),
@@ -37,22 +37,22 @@ from tests.explore.histories import move
     ],
 )
 def test_a_service_is_started_again_after_a_fault_or_before_its_first_call(
-    stays, has_failed, has_connected, faults, restarts
+    keeps_running, has_failed, has_connected, faults, restarts
 ):
-    supervisor = Supervisor(stays=stays)
+    supervisor = Supervisor(keeps_running=keeps_running)
     assert (
         supervisor.note_end(0, has_failed=has_failed, has_connected=has_connected, faults=faults) == restarts
     )
-    assert supervisor.take_start(0, has_former_leases=True) == restarts
+    assert supervisor.take_start(0, has_old_leases=True) == restarts
 
 
 def test_further_starts_come_after_a_pause_and_after_the_former_leases():
-    supervisor = Supervisor(stays=True)
+    supervisor = Supervisor(keeps_running=True)
     for _ in range(50):
         assert supervisor.note_end(0, has_failed=True, has_connected=True, faults=1)
-    assert not supervisor.take_start(0.9, has_former_leases=False)
-    assert not supervisor.take_start(99, has_former_leases=True)
-    assert supervisor.take_start(1, has_former_leases=False)
+    assert not supervisor.take_start(0.9, has_old_leases=False)
+    assert not supervisor.take_start(99, has_old_leases=True)
+    assert supervisor.take_start(1, has_old_leases=False)
     assert not supervisor.is_pending
 
 
@@ -151,19 +151,19 @@ def test_two_copies_may_run_at_once_only_without_a_port_and_a_shared_file(tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("passed", "is_fleeting", "expected"),
+    ("passed", "is_transient", "expected"),
     [
         (1, True, ("✓", "injected at 1 point, 1 run without a verdict")),
         (0, True, ("?", "why")),
         (1, False, ("?", "why")),
     ],
 )
-def test_only_a_suspicion_that_has_lasted_hides_the_places_that_passed(passed, is_fleeting, expected):
+def test_only_a_suspicion_that_has_lasted_hides_the_places_that_passed(passed, is_transient, expected):
     result, plan = Result(), Plan.from_token("a.idle.1=expire")
     result.allowed_faults = ["expire"]
     for is_decided in [False] + [True] * passed:
         result.count_run(plan, [FaultWindow(("expire",))], has_failed=False, is_decided=is_decided)
-    result.note_unconfirmed(plan, "why", is_fleeting=is_fleeting)
+    result.note_unconfirmed(plan, "why", is_transient=is_transient)
     assert [(row.sign, row.text) for row in result.rows()] == [expected]
 
 
@@ -180,7 +180,11 @@ def test_a_fault_that_had_nothing_to_hit_says_so_although_the_search_was_cut():
     [({}, True), ({"has_check": True}, False), ({"services": []}, False), ({"failure": "exits"}, False)],
 )
 def test_services_that_bear_a_timeout_of_a_held_call_have_passed(changes, has_verdict):
-    fields = {"is_disturbed": True, "services": ["a"], "execution": Execution(("a",), (), ())} | changes
+    fields = {
+        "has_induced_timeout": True,
+        "services": ["a"],
+        "execution": Execution(("a",), (), ()),
+    } | changes
     outcome = Outcome(**dict.fromkeys(attrs.fields_dict(Outcome), ()) | fields)
     assert (not outcome.doubt) == has_verdict
 
@@ -268,7 +272,7 @@ def test_a_fault_whose_call_has_not_come_again_is_next_tried_at_the_start():
     survey, tokens = begun_survey(max_windows=1), []
     while plans := next_plans(survey):
         # After the first runs, the service no longer makes the calls of its recovery.
-        recovers = all(each.is_at_rest for each in plans[0].deviations)
+        recovers = all(each.hits_idle_service for each in plans[0].deviations)
         for own, execution in survey.split(plans[0], run_service(plans[0], recovers=recovers)):
             survey.record(own, execution)
             tokens.append(own.token)

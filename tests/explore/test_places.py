@@ -6,7 +6,7 @@ import pytest
 
 from rusd.explore import Finding
 from rusd.explore.programs import remarks
-from rusd.explore.runs.injection_points import InjectionPoints
+from rusd.explore.runs.injection_points import InjectionPointTracker
 from rusd.explore.schedules.schedule import Kind, Plan
 from tests.explore.histories import move
 from tests.explore.programs import EtcdError, get, watch
@@ -19,15 +19,15 @@ FIRST = f"a.idle.1=break-watch,{READ}=lost"
 
 
 def test_a_token_names_the_last_move_before_a_fault_that_does_not_come_by_the_clock():
-    places, plan = (
-        InjectionPoints((), [move("a.put.1").name.series]),
+    injection_points, plan = (
+        InjectionPointTracker((), [move("a.put.1").name.series]),
         Plan.from_token(f"{FIRST},a.after1.idle.1=outage"),
     )
-    places.note_move(move("a.idle.1", Kind.IDLE), "break-watch", 0)
-    places.note_move(move(READ), "lost", 0)
-    places.note_move(move("a.after1.put.1"), "", 0)
-    places.note_move(move("a.after1.idle.1", Kind.IDLE), "outage", 0)
-    token = Plan(plan.deviations, places=tuple(places.found)).token
+    injection_points.note_move(move("a.idle.1", Kind.IDLE), "break-watch", 0)
+    injection_points.note_move(move(READ), "lost", 0)
+    injection_points.note_move(move("a.after1.put.1"), "", 0)
+    injection_points.note_move(move("a.after1.idle.1", Kind.IDLE), "outage", 0)
+    token = Plan(plan.deviations, injection_points=tuple(injection_points.found)).token
     assert token == f"{plan.token}:after:{READ}" == Plan.from_token(token).token
 
 
@@ -54,11 +54,11 @@ def replay(token, seconds, *, is_fragile=False):
 
 
 @pytest.mark.parametrize(
-    ("place", "seconds", "reads"), [(READ, 0, 1), (READ, 0.2, 1), (RETRY, 1.3, 2), (RETRY, 9, 2)]
+    ("point", "seconds", "reads"), [(READ, 0, 1), (READ, 0.2, 1), (RETRY, 1.3, 2), (RETRY, 9, 2)]
 )
-def test_a_second_fault_comes_before_or_after_a_retry_as_in_the_story(place, seconds, reads):
+def test_a_second_fault_comes_before_or_after_a_retry_as_in_the_story(point, seconds, reads):
     with pytest.raises(Finding) as found:
-        replay(f"{FIRST},a.after1.idle.1=break-watch:after:{place}", seconds, is_fragile=True)
+        replay(f"{FIRST},a.after1.idle.1=break-watch:after:{point}", seconds, is_fragile=True)
     lines = found.value.lines
     last_fault = max(index for index, line in enumerate(lines) if line.fault)
     assert sum(line.text == "get k" for line in lines[:last_fault]) == reads
@@ -66,6 +66,6 @@ def test_a_second_fault_comes_before_or_after_a_retry_as_in_the_story(place, sec
 
 def test_a_replay_in_another_order_says_so_and_tries_again():
     heard = []
-    with remarks.told_to(heard.append):
+    with remarks.redirected_to(heard.append):
         coverage = replay(f"{FIRST}:after:a.after1.put.75d.1", 0)
     assert coverage.runs == 3 and "a different order" in str(coverage) and "Trying again" in heard[0]

@@ -39,8 +39,8 @@ def reading(address, method, **options):
 
 def read(address, method, **options):
     """Return the values under k/, and the response's revision."""
-    with reading(address, method, **options) as answer:
-        chunks = list(answer)
+    with reading(address, method, **options) as response:
+        chunks = list(response)
     return [kv.value for chunk in chunks for kv in chunk.kvs], chunks[-1].header.revision
 
 

@@ -12,7 +12,7 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.explore import Finding
-from rusd.explore.envtest.flaky import meets_write
+from rusd.explore.envtest.flaky import lost_write_race
 from rusd.explore.envtest.history import KubeHistory, KubeStep
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.rules import panics, stale_writes
@@ -83,7 +83,7 @@ def hangs():
 
 
 def retries():
-    for error, met in [
+    for error, obstacle in [
         (errors.TIMEOUT, Obstacle.STUCK_MEMBER),
         (errors.LEASE_NOT_FOUND, None),
         (errors.INVALID_TOKEN, None),
@@ -91,7 +91,7 @@ def retries():
     ]:
         play = Play(pace=0.002)
         for _ in range(50):
-            play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=error(), met=met)
+            play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=error(), obstacle=obstacle)
         yield from failures(endless_retries(play.history, play.now))
         yield from missing_backoff(play.history)
 
@@ -189,7 +189,7 @@ def operator_bugs():
         *map(verdict, ["timestamp/lag.echo", "surplus/lag", "orphan/lag", "half-done/timeout.lost"]),
         *stale_writes(history(first, KubeStep(0, "hold", "apps"), update(["a"], ["b"])), [history(first)]),
         *panics(history(panic="nil map"), []),
-        meets_write(history(first, conflict, has_failed=True, message=["the object has been modified"])),
+        lost_write_race(history(first, conflict, has_failed=True, message=["the object has been modified"])),
     ]
     return [each.failure for each in found]
 

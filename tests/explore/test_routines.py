@@ -8,7 +8,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.explore.findings.shrinking import shrink
 from rusd.explore.history import Incident, Obstacle, Start
-from rusd.explore.rules.claims import is_borne_out
+from rusd.explore.rules.claims import is_supported
 from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
 from rusd.explore.rules.mistakes import find_mistakes, missed_events, reread_pause, unproven_mistakes
 from rusd.explore.rules.recovery import missing_steady_states
@@ -83,7 +83,7 @@ def test_the_time_to_recover_begins_at_the_first_timeout_of_a_member():
     play.strike("a", "bad-member")
     for second in (6, 9):
         play.now = second
-        play.get("a", "k", error=errors.TIMEOUT(), met=Obstacle.LEADERLESS_MEMBER)
+        play.get("a", "k", error=errors.TIMEOUT(), obstacle=Obstacle.LEADERLESS_MEMBER)
     assert disturbed_at(play.history) == 6
 
 
@@ -178,7 +178,7 @@ def test_a_longer_control_run_must_still_have_the_activity_with_short_pauses(lat
     play = Play("a")
     play.get("a", "k", fault="lost", error=errors.TIMEOUT())
     (failure,) = suspected(play, control(12, poller(2)))
-    assert is_borne_out(failure, control(66, later)) == holds
+    assert is_supported(failure, control(66, later)) == holds
 
 
 def test_a_gap_is_harmless_if_the_service_reads_all_keys_again_by_the_clock():
@@ -188,7 +188,7 @@ def test_a_gap_is_harmless_if_the_service_reads_all_keys_again_by_the_clock():
     play.watch("a", "k")
     short, long = control(12, poller(60)), control(66, poller(60))
     (unconfirmed,) = missed_events(find_mistakes(play.history), short)
-    assert not is_borne_out(unconfirmed.failure, long)
+    assert not is_supported(unconfirmed.failure, long)
     assert not list(missed_events(find_mistakes(play.history), long))
 
 
@@ -209,7 +209,7 @@ def test_a_mere_wait_does_not_hide_an_open_suspicion():
     play.grant("a", 7)
     play.hold("b", "leader")
     play.expire("a", 7, "leader")
-    assert judge.review(play.now, is_at_rest=True)
+    assert judge.review(play.now, is_idle=True)
     assert judge.suspected.brief == "never writes leader again"
 
 
@@ -290,11 +290,11 @@ def test_a_second_watch_leaks_only_in_the_episode_that_has_added_it():
     assert not leaks(play, steady_states)
 
 
-@pytest.mark.parametrize(("most", "warns"), [(100, True), (10, False)])
-def test_watches_can_pile_up_without_a_fault(most, warns):
+@pytest.mark.parametrize(("limit", "warns"), [(100, True), (10, False)])
+def test_watches_can_pile_up_without_a_fault(limit, warns):
     play = Play("a", pace=1)
     for number in range(60):
-        play.hold("a", *["k"] * min(number, most))
+        play.hold("a", *["k"] * min(number, limit))
     assert len(list(leaks_without_faults(play.history, play.now))) == warns
 
 

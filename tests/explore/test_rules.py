@@ -55,7 +55,7 @@ def test_giving_up_is_no_programming_error(lines):
 
 
 @pytest.mark.parametrize(
-    ("struck", "bug", "expected"),
+    ("faulted", "bug", "expected"),
     [
         ("", "", ("error", False)),
         ("a", "", None),
@@ -64,10 +64,10 @@ def test_giving_up_is_no_programming_error(lines):
         ("b", "", ("bad-error-path", True)),
     ],
 )
-def test_an_actor_that_fails_is_judged_by_the_faults_that_it_has_met(struck, bug, expected):
+def test_an_actor_that_fails_is_judged_by_the_faults_that_it_has_met(faulted, bug, expected):
     play = Play()
-    if struck:
-        play.strike(struck, "lost")
+    if faulted:
+        play.strike(faulted, "lost")
     failure = judge_end(play.history, play.end("a", "failed", summary="exit status 1", bug=bug))
     assert (failure and (failure.kind, failure.is_warning)) == expected
 
@@ -165,8 +165,8 @@ def test_a_retry_counts_only_up_to_its_last_repetition():
     judge = Judge(play.history, Reference(), Waits(usual=45, fast=12, warning=12, gap=45))
     for _ in range(3):
         play.renew("a", 7, ttl=0)
-    assert judge.review(play.now + 29, is_at_rest=False)
-    assert not judge.review(play.now + 32, is_at_rest=False)
+    assert judge.review(play.now + 29, is_idle=False)
+    assert not judge.review(play.now + 32, is_idle=False)
     assert judge.failure is None
 
 
@@ -184,7 +184,9 @@ def test_writes_with_a_lost_lease_are_excused_until_its_next_renewal():
 def test_only_calls_without_a_pause_lack_a_backoff(pause, warns):
     play = Play(pace=pause)
     for _ in range(50):
-        play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.NO_LEADER(), met=Obstacle.OUTAGE)
+        play.call(
+            "a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.NO_LEADER(), obstacle=Obstacle.OUTAGE
+        )
     assert [each.brief for each in missing_backoff(play.history)] == ["500 calls per second"] * warns
 
 
@@ -257,7 +259,7 @@ def test_a_fault_for_renewals_waits_for_the_first_one(fault, waits):
     play = Play("a")
     play.grant("a", 7)
     play.hold("a", leader=7)
-    play.strike("a", fault, is_at_rest=True)
+    play.strike("a", fault, hits_idle_service=True)
     play.get("a", "k")
     assert len(list(missing_steady_states(play.history, {"a": LEADER}))) == waits
     play.renew("a", 7)
@@ -412,11 +414,11 @@ def test_the_judge_waits_for_a_recovery_and_no_longer(recovers):
     play = Play("a")
     judge = Judge(play.history, Reference({"a": WATCHER}), Waits(usual=45, fast=12, warning=12, gap=45))
     play.strike("a", "break-watch")
-    assert not judge.review(play.now, is_at_rest=False)
-    assert judge.review(play.now + 44, is_at_rest=True)
+    assert not judge.review(play.now, is_idle=False)
+    assert judge.review(play.now + 44, is_idle=True)
     if recovers:
         play.hold("a", "jobs/*")
-    assert not judge.review(play.now + 46, is_at_rest=True)
+    assert not judge.review(play.now + 46, is_idle=True)
     assert (judge.failure is None, round(judge.longest_wait)) == (recovers, 46)
 
 
@@ -560,7 +562,7 @@ def calls_of_the_rules(size):
 
     sys.setprofile(count)
     try:
-        Judge(play.history, Reference(steady_states), Waits(1, 1, 1, 1)).review(play.now, is_at_rest=True)
+        Judge(play.history, Reference(steady_states), Waits(1, 1, 1, 1)).review(play.now, is_idle=True)
         endless_retries(play.history, play.now)
     finally:
         sys.setprofile(None)

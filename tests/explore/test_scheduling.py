@@ -490,7 +490,7 @@ def an_actor_that_only_seems_to_hang(run):
 @scenario("", **ACTORS)
 @scenario("", **ACTORS, replay="default")
 def a_program_that_needs_its_leases_to_run_out(run):
-    return {"has_leases": True} | ({} if run.mode.leases_by_clock else failure("assertion"))
+    return {"has_leases": True} | ({} if run.mode.real_time_leases else failure("assertion"))
 
 
 @scenario("assertion", **ACTORS)
@@ -580,7 +580,7 @@ def an_actor_that_never_ends(run):
 
 @scenario("stops", **ACTORS)
 def clients_that_always_time_out(run):
-    return {"is_disturbed": True}
+    return {"has_induced_timeout": True}
 
 
 @scenario("", **ACTORS, time=2)

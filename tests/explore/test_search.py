@@ -31,21 +31,21 @@ class Model:
         self.code = dict(zip("abc", program, strict=False))
         self.faults = faults
         self.keys = {}
-        self.places = dict.fromkeys(self.code, 0)
+        self.positions = dict.fromkeys(self.code, 0)
         self.seen = {actor: [0] for actor in self.code}
         self.waits = {}
 
     def moves(self):
         return tuple(
-            Move(MoveName(actor, Label("call"), place), faults=self.faults)
-            for actor, place in self.places.items()
-            if place < len(self.code[actor]) and actor not in self.waits
+            Move(MoveName(actor, Label("call"), position), faults=self.faults)
+            for actor, position in self.positions.items()
+            if position < len(self.code[actor]) and actor not in self.waits
         )
 
     def make(self, move, fault):
         actor = move.actor
-        operation, key = self.code[actor][self.places[actor]]
-        self.places[actor] += 1
+        operation, key = self.code[actor][self.positions[actor]]
+        self.positions[actor] += 1
         seen, before, reads = self.seen[actor], dict(self.keys), {one_key(key)}
         if fault == "lost":
             reads = set()
@@ -60,7 +60,7 @@ class Model:
             self.waits[actor] = key
         else:
             seen.append(self.keys.get(key, 0))
-            self.places[actor] += operation == "skip if set" and key in self.keys
+            self.positions[actor] += operation == "skip if set" and key in self.keys
         if fault:
             seen.append(-7)
         writes = {one_key(key)} if before != self.keys else set()

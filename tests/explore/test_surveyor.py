@@ -19,9 +19,9 @@ from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends import command, jobs
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import player
-from rusd.explore.programs.remarks import told_to
+from rusd.explore.programs.remarks import redirected_to
 from rusd.explore.schedules.coverage import Stop
-from rusd.explore.waits import LAZY_LOOK_SECONDS
+from rusd.explore.waits import LAZY_SAMPLE_SECONDS
 from tests.explore.programs import EtcdError, follower, get, put, rest
 from tests.explore.simulated import (
     SimulatedHost,
@@ -36,7 +36,7 @@ class Search:
 
     def __init__(self, *services, baseline=None, before=lambda mode: None, in_background=False, **options):
         self.runs, self.started, self.screen = [], [], io.StringIO()
-        progress = Progress(self.screen, writes_lines=True, tells_traces=True)
+        progress = Progress(self.screen, writes_lines=True, prints_traces=True)
         exploration = Exploration(
             Memory(None, ""), "replay {}".format, progress, baseline=baseline, host=SimulatedHost()
         )
@@ -54,7 +54,7 @@ class Search:
             self.started.append(mode)
             waits = [not (mode.observes or mode.confirms)]
             return SimpleNamespace(
-                wait=lambda seconds: waits.append(seconds == LAZY_LOOK_SECONDS) or any(waits),
+                wait=lambda seconds: waits.append(seconds == LAZY_SAMPLE_SECONDS) or any(waits),
                 outcome=cache(lambda: play(plan, mode)),
                 cancel=lambda: None,
             )
@@ -108,7 +108,7 @@ def test_on_an_overloaded_machine_one_clash_does_not_stop_the_workers(failures, 
         if errors and mode.observes:
             raise errors.pop()
 
-    with told_to(remarks.append):
+    with redirected_to(remarks.append):
         search = Search(follower("sleep"), faults="break-watch", before=refuse, in_background=True)
     assert verdicts(search.result) == [("no-recovery", False)]
     assert any(mode.confirms for mode in search.started) != stays_alone
@@ -193,12 +193,12 @@ def test_copies_differ_only_in_their_names(one, other, keys, expected):
 
 
 def test_a_search_whose_time_ends_before_the_first_fault_says_so(monkeypatch, capsys):
-    def conduct(exploration, *_):
+    def run_exploration(exploration, *_):
         result = exploration.result
         result.steady_states, result.offered_faults = {"a": "watches k"}, {"lost"}
         result.coverage.runs, result.coverage.stopped_by = 1, Stop.TIME
 
-    monkeypatch.setattr(command, "conduct", conduct)
+    monkeypatch.setattr(command, "run_exploration", run_exploration)
     monkeypatch.setattr(command, "interrupt_once", lambda: None)
     assert command.main(["--service", "true", "--no-remember"]) == 2
     out, errors = capsys.readouterr()

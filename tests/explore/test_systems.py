@@ -31,7 +31,7 @@ def told(monkeypatch):
     """The remarks that the explorer prints during the test."""
     monkeypatch.setenv("PUT", PUT)
     heard = []
-    with remarks.told_to(heard.append):
+    with remarks.redirected_to(heard.append):
         yield heard
 
 

@@ -171,10 +171,10 @@ def test_a_login_can_time_out():
     def serve(address):
         while True:
             try:
-                answer = post(address, "auth/authenticate", name=address.user, password=address.password)
+                response = post(address, "auth/authenticate", name=address.user, password=address.password)
             except EtcdError as error:
                 raise NameError("log2") from error
-            post(address, "kv/range", answer["token"], key="aw==")
+            post(address, "kv/range", response["token"], key="aw==")
             pause(0.5)
 
     result = result_of(services=[serve], faults="lost", auth=True, first=True)

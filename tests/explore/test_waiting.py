@@ -14,7 +14,7 @@ LIMITS = Limits(patience=12, idle=0, without_progress=60, is_patient=True)
 REPLAY = attrs.evolve(LIMITS, idle=12)
 CHATTY = attrs.evolve(LIMITS, chatter=12)
 CALL, POLL, SPIN = move("a.put.1"), move("a.range.1"), move("a.range.9", Kind.SPIN)
-HURRIES = PlanFacts(hurries=True, periodic=[POLL.name.series])
+HURRIES = PlanFacts(shortens_waits=True, periodic=[POLL.name.series])
 
 
 def actor(name="a", **facts):
@@ -31,7 +31,7 @@ def asleep(seconds, **facts):
 
 
 def awake(seconds):
-    return ThreadFacts(is_still=False, elapsed=seconds, since_progress=seconds)
+    return ThreadFacts(is_quiescent=False, elapsed=seconds, since_progress=seconds)
 
 
 def run(clients, threads, *moves, limits=LIMITS, **facts):
@@ -40,7 +40,7 @@ def run(clients, threads, *moves, limits=LIMITS, **facts):
 
 AFTER_FAULT = MoveCounts(has_had_fault=True)
 IMPATIENT = LearnedTimings(has_short_timeouts=True)
-IN_VAIN = LearnedTimings(waits_elsewhere={("a", "put")})
+IN_VAIN = LearnedTimings(futile_waits={("a", "put")})
 
 SETTLING = {
     "it has made a call": (run([actor(held_calls=1)], asleep(0)), Settling.DONE),
@@ -68,7 +68,7 @@ SETTLING = {
     "a service has some calls": (run([service(held_calls=7)], awake(0)), Settling.WORKING),
     "a service has many calls": (run([service(held_calls=8)], awake(0)), Settling.NEEDLESS),
     "the server still works": (
-        run([service(held_calls=8)], asleep(0, is_still=False, is_served=False)),
+        run([service(held_calls=8)], asleep(0, is_quiescent=False, is_served=False)),
         Settling.WORKING,
     ),
     "it was killed": (run([actor(was_crashed=True)], asleep(59)), Settling.WORKING),
@@ -90,13 +90,13 @@ SETTLING = {
 }
 
 ENDED = actor("b", is_live=False, has_orphans=True)
-LACKS = PlanFacts(lacks_move=True)
+LACKS = PlanFacts(is_move_missing=True)
 
 STATES = {
     "it has a call": (run([actor()], asleep(0), CALL), State.READY),
     "it waits": (run([actor()], asleep(11)), State.BLOCKED),
     "it waits for too long": (run([actor()], asleep(12)), State.STUCK),
-    "it sleeps once": (run([actor()], asleep(12, sleeps_on=True)), State.BLOCKED),
+    "it sleeps once": (run([actor()], asleep(12, is_in_same_sleep=True)), State.BLOCKED),
     "it counts down": (run([actor(is_in_sleep=True)], asleep(12)), State.BLOCKED),
     "it polls for too long": (run([actor(held_calls=1)], asleep(12), SPIN), State.STUCK),
     "it polls without sleeping": (
@@ -108,30 +108,30 @@ STATES = {
     "it never ends": (run([actor()], asleep(0), CALL, counts=MoveCounts(steps=2000)), State.TOO_LONG),
     "it waits for a lease": (run([actor(awaits_event=True), ENDED], asleep(0)), State.ORPHANED),
     "it may only pause": (run([actor(), ENDED], asleep(0.5)), State.BLOCKED),
-    "no actor needs the lease": (run([service(), ENDED], asleep(0)), State.AT_REST),
+    "no actor needs the lease": (run([service(), ENDED], asleep(0)), State.IDLE),
     "a planned move may come": (run([actor()], asleep(0.5), CALL, plan=LACKS), State.EXPECTING),
     "a planned move is missing": (run([actor()], asleep(1), CALL, plan=LACKS), State.READY),
     "the fault comes first": (
         run([service()], asleep(0), CALL, plan=PlanFacts(has_call_after_fault=True)),
-        State.AT_REST,
+        State.IDLE,
     ),
     "a replay ends": (run([service()], asleep(1), limits=REPLAY, plan=HURRIES), State.BLOCKED),
     "a replay has a fault left": (
         run([service()], asleep(1), limits=REPLAY, plan=attrs.evolve(HURRIES, has_deviations_left=True)),
-        State.AT_REST,
+        State.IDLE,
     ),
-    "watchers rest sooner": (run([service(awaits_event=True)], asleep(3), limits=REPLAY), State.AT_REST),
+    "watchers rest sooner": (run([service(awaits_event=True)], asleep(3), limits=REPLAY), State.IDLE),
     "a service repeats a call": (
         run([service()], asleep(0), POLL, counts=MoveCounts(steady_steps=7)),
         State.READY,
     ),
     "it only repeats itself": (
         run([service()], asleep(0), POLL, counts=MoveCounts(steady_steps=8)),
-        State.AT_REST,
+        State.IDLE,
     ),
     "the run hurries": (
         run([service()], asleep(0), POLL, plan=HURRIES, counts=MoveCounts(steady_steps=2)),
-        State.AT_REST,
+        State.IDLE,
     ),
     "a poll has found work": (
         run([service()], asleep(0), CALL, plan=HURRIES, counts=MoveCounts(steady_steps=2)),
@@ -146,7 +146,7 @@ STATES = {
             now=12,
             counts=MoveCounts(alone_since=0, alone_steps=9),
         ),
-        State.AT_REST,
+        State.IDLE,
     ),
     "it may still be starting": (
         run(
@@ -184,7 +184,7 @@ def test_a_run_does_not_linger_after_the_renewal_that_ends_a_recovery():
 
 @pytest.mark.parametrize(
     ("client", "steps", "state"),
-    [(actor(), 2000, State.TOO_LONG), (service(is_steady=True), 8, State.AT_REST)],
+    [(actor(), 2000, State.TOO_LONG), (service(is_steady=True), 8, State.IDLE)],
 )
 def test_calls_do_not_go_on_for_ever(client, steps, state):
     facts = run([client], asleep(0), CALL)
@@ -198,5 +198,5 @@ def test_calls_do_not_go_on_for_ever(client, steps, state):
 @pytest.mark.parametrize("case", STATES)
 def test_an_excuse_postpones_only_the_states_that_lead_to_a_verdict(case, excuse):
     facts, usual = STATES[case]
-    expected = State.EXCUSED if usual in (State.AT_REST, State.STUCK, State.STALLED) else usual
+    expected = State.EXCUSED if usual in (State.IDLE, State.STUCK, State.STALLED) else usual
     assert decide(attrs.evolve(facts, **{excuse: True})) is expected

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 from rusd.explore.envtest.output import without_number
 
-_FLAG_OF_RUNNER = re.compile(r"--?(test|ginkgo)\.")
+_RUNNER_FLAG = re.compile(r"--?(test|ginkgo)\.")
 _CHOOSES_TESTS = re.compile(r"--?(test\.(run|skip|short)|ginkgo\.(focus|skip|label-filter))\b")
 _LONGEST_FOCUS = 100_000  # Linux refuses an argument above 128 KiB
 _LABELS = re.compile(r" \[[^]]*\]$")
@@ -17,11 +17,11 @@ def kept_flags(arguments: Sequence[str]) -> list[str]:
     """Return a test program's arguments, minus the flags for reports, profiles, limits and parallelism."""
     joined: list[str] = []
     for each in arguments:
-        if joined and _FLAG_OF_RUNNER.match(joined[-1]) and "=" not in joined[-1] and each[:1] != "-":
+        if joined and _RUNNER_FLAG.match(joined[-1]) and "=" not in joined[-1] and each[:1] != "-":
             joined[-1] += f"={each}"
         else:
             joined.append(each)
-    return [each for each in joined if _CHOOSES_TESTS.match(each) or not _FLAG_OF_RUNNER.match(each)]
+    return [each for each in joined if _CHOOSES_TESTS.match(each) or not _RUNNER_FLAG.match(each)]
 
 
 def focused(arguments: Sequence[str], tests: Collection[str]) -> list[str]:

@@ -53,7 +53,7 @@ class Authors:
             return True
         if self._looks_like_timer(write):
             return False
-        return self._windows.is_controller_at_rest or self._begins_like_earlier_test(write)
+        return self._windows.is_controller_idle or self._begins_like_earlier_test(write)
 
     def _is_next_input(self, write: KubeStep) -> bool:
         """Return whether the controller is idle and ``write`` matches the test's next expected write.
@@ -62,9 +62,7 @@ class Authors:
         because the test stands in for the kubelet.
         """
         number = self._test.phase.number
-        return (
-            self._windows.is_controller_at_rest and write.signature in self._usual_inputs[number : number + 1]
-        )
+        return self._windows.is_controller_idle and write.signature in self._usual_inputs[number : number + 1]
 
     def _looks_like_timer(self, write: KubeStep) -> bool:
         """Return whether a write may come from an idle controller that was woken by a timer.

@@ -31,10 +31,10 @@ class Cause:
     advice: Advice | None = None
 
 
-def cause_of(harm: Difference, history: KubeHistory, plain: KubeHistory) -> Cause:
-    """Return the likely reason why the objects differ from those in the fault-free run ``plain``."""
+def cause_of(harm: Difference, history: KubeHistory, fault_free: KubeHistory) -> Cause:
+    """Return the likely reason why the objects differ from those in the fault-free run ``fault_free``."""
     steps = history.phases[harm.phase]
-    usual = plain.phases[harm.phase] if harm.phase < len(plain.phases) else []
+    usual = fault_free.phases[harm.phase] if harm.phase < len(fault_free.phases) else []
     return (
         _unrepeatable_create(history, steps, usual)
         or _early_finalizer(harm, history, steps)
@@ -97,7 +97,7 @@ def _failed_write(harm: Difference, history: KubeHistory, steps: Sequence[KubeSt
     Example: it annotates a ConfigMap only in the reconcile pass that updated it.  That breaks after a
     timeout, and also after a conflict caused by a stale cache.
     """
-    same_harm = "failed write", harm.place
+    same_harm = "failed write", harm.location
     given_up = _never_repeated(steps)
     for write in (each for each in given_up if each.fault):
         text = f'the controller never retries its failed "{write.signature.verb} {write.name}"'
@@ -117,7 +117,7 @@ def _explains(refusal: KubeStep, harm: Difference) -> bool:
     Example: the controller tries to create a Deployment that is missing from its cache, and so never updates
     the real one.  A refused create can't explain a leftover object, though.
     """
-    is_about_field = harm.place != harm.kind
+    is_about_field = harm.location != harm.kind
     return refusal.error == "Conflict" or (refusal.error == "AlreadyExists" and is_about_field)
 
 

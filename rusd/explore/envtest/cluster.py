@@ -13,7 +13,7 @@ from rusd.control.kubernetes import Object, name_of
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer
 from rusd.explore.envtest.signature import Verb, owner_of
 
-_FINALIZERS_OF_KUBERNETES = (
+_KUBERNETES_FINALIZERS = (
     "orphan",
     "foregroundDeletion",
     "kubernetes.io/",
@@ -23,7 +23,7 @@ _FINALIZERS_OF_KUBERNETES = (
 )
 
 
-def is_about_to_go(content: Object | None) -> bool:
+def is_being_deleted(content: Object | None) -> bool:
     """Return whether an object is halfway through deletion.  The API server deletes a Pod in two writes.
 
     If the request fails between them, the Pod remains until a kubelet or the garbage collector removes it.
@@ -32,12 +32,12 @@ def is_about_to_go(content: Object | None) -> bool:
     return metadata.get("deletionGracePeriodSeconds") == 0 and not metadata.get("finalizers")
 
 
-def awaited(history: KubeHistory, plain: KubeHistory, phase: int) -> str:
+def awaited(history: KubeHistory, fault_free: KubeHistory, phase: int) -> str:
     """Describe the cluster action that the controller may be waiting for after ``phase``, or return "".
 
-    Waits that also occur in the fault-free run ``plain`` are ignored.
+    Waits that also occur in the fault-free run ``fault_free`` are ignored.
     """
-    writes, usual = list(history.writes(phase)), list(plain.writes(phase))
+    writes, usual = list(history.writes(phase)), list(fault_free.writes(phase))
     if content := _first_extra(_terminating(writes), _terminating(usual)):
         return f"{name_of(content)} is terminating, and only a real cluster would remove it"
     if content := _first_extra(_changed_after_status(writes), _changed_after_status(usual)):
@@ -45,14 +45,14 @@ def awaited(history: KubeHistory, plain: KubeHistory, phase: int) -> str:
     return ""
 
 
-def kinds_finalized(plain: Iterable[KubeHistory]) -> set[str]:
+def kinds_finalized(fault_free: Iterable[KubeHistory]) -> set[str]:
     """Return the kinds of objects that a controller deletes while their owner is terminating.
 
     The controller does not rely on the garbage collector for these, so one that outlives its owner is
     unfinished work.
     """
     kinds, terminating = set(), set()
-    for write in (write for history in plain for write in history.writes()):
+    for write in (write for history in fault_free for write in history.writes()):
         if write.verb is not Verb.DELETE:
             continue
         if write.writer is not Writer.TEST and owner_of(write.content).get("uid", "") in terminating:
@@ -70,9 +70,7 @@ def _terminating(writes: Iterable[KubeStep]) -> list[Object]:
         content
         for content in {write.key: write.new for write in writes}.values()
         if content and "deletionTimestamp" in content["metadata"]
-        if all(
-            name.startswith(_FINALIZERS_OF_KUBERNETES) for name in content["metadata"].get("finalizers", ())
-        )
+        if all(name.startswith(_KUBERNETES_FINALIZERS) for name in content["metadata"].get("finalizers", ()))
     ]
 
 

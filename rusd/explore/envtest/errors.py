@@ -12,7 +12,7 @@ GET_API_SERVER = (
     "envtest needs kube-apiserver in the $KUBEBUILDER_ASSETS folder. To get it, run "
     "`export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)`, or install kubernetes-server from conda-forge."
 )
-OF_API_SERVER = re.compile(r'(?:"command failed" err="|^Error: )(.*?)"?$', re.MULTILINE)
+API_SERVER_ERROR = re.compile(r'(?:"command failed" err="|^Error: )(.*?)"?$', re.MULTILINE)
 """Matches the error that kube-apiserver prints before it exits."""
 
 _ERRORS = (
@@ -53,7 +53,7 @@ def failure(headline: str, lines: Sequence[str], api_server_log: Sequence[str] =
     Advice is included only if the cause was verified.
     """
     output = output_lines("tests", lines)
-    if found := OF_API_SERVER.search("\n".join(api_server_log)):
+    if found := API_SERVER_ERROR.search("\n".join(api_server_log)):
         return ProgramError(quoting(headline, found[1].replace('\\"', '"'), "kube-apiserver"), output)
     last = next((line for line in reversed(lines) if not _SUMMARY.match(line.strip())), "")
     program = _NOT_STARTED.search("\n".join(lines))

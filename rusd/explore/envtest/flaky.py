@@ -16,15 +16,15 @@ _CONFLICT = "the object has been modified"
 _AT_ONCE_SECONDS = 0.3  # the output is read every 0.06 s, and the machine may be busy
 
 
-def flaky(history: KubeHistory, plain: KubeHistory, fault: KubeFault) -> KubeFailure | None:
+def flaky(history: KubeHistory, fault_free: KubeHistory, fault: KubeFault) -> KubeFailure | None:
     """Return the race condition that made a test fail, or None.
 
     A test that timed out while polling is not flaky, because it only needed more time.
     """
-    return _meets_lag(history, plain) if fault is KubeFault.LAG else meets_write(history)
+    return _failed_on_stale_cache(history, fault_free) if fault is KubeFault.LAG else lost_write_race(history)
 
 
-def meets_write(history: KubeHistory) -> KubeFailure | None:
+def lost_write_race(history: KubeHistory) -> KubeFailure | None:
     """Detect a test that failed because it didn't retry an update that conflicted with the controller's."""
     report, latest = history.report, dict[str, KubeStep]()
     if not _has_failed_itself(report):
@@ -54,15 +54,15 @@ def _has_failed_itself(report: Report) -> bool:
     return report.has_failed and not (report.is_checked_later or report.has_crashed)
 
 
-def _meets_lag(history: KubeHistory, plain: KubeHistory) -> KubeFailure | None:
+def _failed_on_stale_cache(history: KubeHistory, fault_free: KubeHistory) -> KubeFailure | None:
     """Detect a test that checked its result only once, and failed because a cache was stale."""
     report, message = history.report, history.report.text
-    phase, lacks = history.moment(report.failed_at)
-    if not (_has_failed_itself(report) and lacks and history.follows(plain, phase)):
+    phase, undelivered = history.moment(report.failed_at)
+    if not (_has_failed_itself(report) and undelivered and history.follows(fault_free, phase)):
         return None
-    if _GAVE_UP.search(message) or not _is_first_look(history, plain, phase):
+    if _GAVE_UP.search(message) or not _is_first_check(history, fault_free, phase):
         return None
-    for write in lacks:
+    for write in undelivered:
         is_named = f'"{write.content["metadata"]["name"]}"' in message
         is_missed = write.verb is Verb.CREATE and "not found" in message
         if is_named and (is_missed or _CONFLICT in message):
@@ -70,21 +70,21 @@ def _meets_lag(history: KubeHistory, plain: KubeHistory) -> KubeFailure | None:
             return _unconfirmed(history, phase, text, Advice.READ_DIRECTLY)
     if breaks_consistently(history):
         return None
-    write = lacks[-1]
+    write = undelivered[-1]
     text = (
         f'it checks only once, while the cache is still missing {_whose(write)} "{write.verb} {write.name}"'
     )
     return _unconfirmed(history, phase, text, None)
 
 
-def _is_first_look(history: KubeHistory, plain: KubeHistory, phase: int) -> bool:
+def _is_first_check(history: KubeHistory, fault_free: KubeHistory, phase: int) -> bool:
     """Return whether the test failed on its first check: right after its write, or after a fixed sleep.
 
     In the fault-free run, the controller finishes before the test continues, so any delay there must be a
     sleep.
     """
     waited = history.report.failed_at - history.resumed_at(phase)
-    sleep = plain.ended_at(phase) - plain.resumed_at(phase)
+    sleep = fault_free.ended_at(phase) - fault_free.resumed_at(phase)
     return 0 <= waited <= _AT_ONCE_SECONDS or abs(waited - sleep) <= _AT_ONCE_SECONDS
 
 
@@ -97,4 +97,4 @@ def _whose(write: KubeStep) -> str:
 
 
 def _unconfirmed(history: KubeHistory, phase: int, text: str, advice: Advice | None) -> KubeFailure:
-    return KubeFailure(Failure("flaky", text, place=history.name, is_warning=True, advice=advice), phase)
+    return KubeFailure(Failure("flaky", text, location=history.name, is_warning=True, advice=advice), phase)

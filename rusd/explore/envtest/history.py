@@ -122,28 +122,32 @@ class KubeHistory:
 
     def with_late_writes(self, until: float = math.inf) -> Iterator[tuple[int, KubeStep, Sequence[KubeStep]]]:
         """Yield (phase, step, writes not yet in the caches) for each step up to the time ``until``."""
-        yield from ((number, step, before) for number, step, before, _ in self._lacks() if step.time <= until)
+        yield from (
+            (number, step, before)
+            for number, step, before, _ in self._with_undelivered()
+            if step.time <= until
+        )
 
     def moment(self, time: float) -> tuple[int, Sequence[KubeStep]]:
         """Return the phase at ``time``, and the writes that had not reached the caches by then."""
-        so_far = [(number, after) for number, step, _, after in self._lacks() if step.time <= time]
+        so_far = [(number, after) for number, step, _, after in self._with_undelivered() if step.time <= time]
         return so_far[-1] if so_far else (0, ())
 
-    def _lacks(self) -> Iterator[tuple[int, KubeStep, Sequence[KubeStep], Sequence[KubeStep]]]:
-        lacks: list[KubeStep] = []
+    def _with_undelivered(self) -> Iterator[tuple[int, KubeStep, Sequence[KubeStep], Sequence[KubeStep]]]:
+        undelivered: list[KubeStep] = []
         latest: dict[str, KubeStep] = {}
         for number, phase in enumerate(self.phases):
             for step in phase:
-                before, own = lacks, [each for each in lacks if each.resource == step.resource]
+                before, own = undelivered, [each for each in undelivered if each.resource == step.resource]
                 if step.is_write:
                     latest[step.resource] = step
-                    lacks = [*lacks, step] if own else lacks
+                    undelivered = [*undelivered, step] if own else undelivered
                 elif step.verb is Verb.HOLD and step.resource in latest:  # recorded after the first write
-                    lacks = [*lacks, latest[step.resource]]
+                    undelivered = [*undelivered, latest[step.resource]]
                 elif step.verb in (Verb.ADVANCE, Verb.DELIVER):
                     delivered = own if step.verb is Verb.DELIVER else own[: step.events]
-                    lacks = [each for each in lacks if each not in delivered]
-                yield number, step, before, lacks
+                    undelivered = [each for each in undelivered if each not in delivered]
+                yield number, step, before, undelivered
 
     def resumed_at(self, phase: int) -> float:
         """Return the time at which the test was unblocked in ``phase``, or infinity if it never was."""
@@ -185,7 +189,7 @@ class KubeHistory:
                 unseen.setdefault(step.resource, set()).add(step.key)
         return False
 
-    def calm_seconds(self, phase: int) -> float:
+    def stalled_seconds(self, phase: int) -> float:
         """Return how long the controller was stalled with up-to-date caches at the end of ``phase``."""
         since = self.phases[phase][0].time
         behind, closed = set[str](), dict[str, float]()

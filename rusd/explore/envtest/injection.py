@@ -10,7 +10,7 @@ import trio
 
 from rusd.control import find_error
 from rusd.control.holds import HeldCall
-from rusd.explore.envtest.cluster import is_about_to_go
+from rusd.explore.envtest.cluster import is_being_deleted
 from rusd.explore.envtest.history import KubeStep, Writer, leaves, reordered
 from rusd.explore.envtest.lags import Lags
 from rusd.explore.envtest.phases import CurrentTest, Phase
@@ -81,7 +81,7 @@ class FailedWrites:
 
         Only a kubelet would then remove the Pod, and envtest has none.
         """
-        return is_about_to_go(write.new if self._plan.fault is KubeFault.APPLIED else write.old)
+        return is_being_deleted(write.new if self._plan.fault is KubeFault.APPLIED else write.old)
 
     def _has_room_for(self, write: KubeStep) -> bool:
         """Return whether this phase can afford another failure, given that each one doubles the backoff.
@@ -119,8 +119,8 @@ class LateEvents:
             self._test.note(Verb.HOLD, write.resource, self._plan.fault)
             self._lags.begin(write.resource, seconds, nursery)
         if write.resource in self._lags.resources:
-            may_look = write.writer is Writer.TEST and not self._test.waits_for_late_events
-            self._lags.add(write, self._windows.latest.has_looked if may_look else None)
+            may_read_cache = write.writer is Writer.TEST and not self._test.waits_for_late_events
+            self._lags.add(write, self._windows.latest.has_read_cache if may_read_cache else None)
 
     def _lag_for(self, write: KubeStep) -> float:
         """Return how many seconds to delay the event for ``write``, or 0 for no delay.
@@ -128,18 +128,18 @@ class LateEvents:
         Long lags slow the search down, so they are reserved for new kinds of writes, loops, and each test's
         first write.
         """
-        fault, sort = self._plan.fault, _sort_of(write)
+        fault, group = self._plan.fault, _group_of(write)
         if fault is KubeFault.RELIST:
             return _SHORT_LAG_SECONDS if self._is_first_of_its_verb(write) else 0
-        if sort in self._shown_loops or (fault is KubeFault.ECHO and not _may_cause_echo(write)):
+        if group in self._shown_loops or (fault is KubeFault.ECHO and not _may_cause_echo(write)):
             return 0
         phase = self._test.phase
-        self._tried[sort] += 1
+        self._tried[group] += 1
         self._rounds[phase, write.key] += 1
         if phase.repeats_itself(write) and self._rounds[phase, write.key] > _LOOP_ROUNDS:
-            self._shown_loops.add(sort)
+            self._shown_loops.add(group)
         is_first_in_test, self._last_test = self._last_test != self._test.name, self._test.name
-        is_new = self._tried[sort] <= _LONG_LAGS
+        is_new = self._tried[group] <= _LONG_LAGS
         if fault is KubeFault.ECHO:
             return next(self._long_lags) if is_new or phase.repeats_itself(write) else 0
         return next(self._long_lags) if is_new or is_first_in_test else _SHORT_LAG_SECONDS
@@ -150,9 +150,9 @@ class LateEvents:
         A watch loses only one create, one update and one delete, because each relist takes longer than the
         previous one.
         """
-        sort = write.resource, Verb.DELETE if write.verb is Verb.REMOVE else write.verb
-        self._tried[sort] += 1
-        return self._tried[sort] == 1
+        group = write.resource, Verb.DELETE if write.verb is Verb.REMOVE else write.verb
+        self._tried[group] += 1
+        return self._tried[group] == 1
 
 
 def _may_cause_echo(write: KubeStep) -> bool:
@@ -163,7 +163,7 @@ def _may_cause_echo(write: KubeStep) -> bool:
     return write.writer is Writer.CONTROLLER and not reordered(write.old, write.new)
 
 
-def _sort_of(write: KubeStep) -> tuple[object, ...]:
+def _group_of(write: KubeStep) -> tuple[object, ...]:
     """Return a grouping key for writes that probably trigger the same controller code."""
     reasons = [value for path, value in leaves(write.new) if path[-1] in ("reason", "phase")]
     return write.signature, *write.fields, *reasons
@@ -211,4 +211,4 @@ def _lists_in(write: KubeStep) -> set[tuple[str, ...]]:
 def race_seconds(plan: SuitePlan, test: CurrentTest, write: KubeStep) -> float:
     """Return how long to hold a controller's write so that it races with the test's update, or 0."""
     race = Race(test.name, test.phase.number, write.signature, test.phase.updates[write.signature])
-    return plan.races.get(race, 0) if test.meets_fault else 0
+    return plan.races.get(race, 0) if test.gets_fault else 0

@@ -25,13 +25,13 @@ from rusd.explore.envtest.plan import KubeFault, SuitePlan
 from rusd.explore.envtest.races import Races
 from rusd.explore.envtest.signature import Verb
 from rusd.explore.envtest.stored import IGNORED, StoredObjects
-from rusd.explore.envtest.windows import READS_EVERY_SECONDS, RestDetector, Windows
+from rusd.explore.envtest.windows import READS_EVERY_SECONDS, IdleDetector, Windows
 
 
 class WriteInterceptor:
     """Intercepts the API server's writes, and injects the faults in ``plan``.
 
-    See :class:`CurrentTest`, :class:`RestDetector` and :class:`Windows` for the other arguments.
+    See :class:`CurrentTest`, :class:`IdleDetector` and :class:`Windows` for the other arguments.
     """
 
     def __init__(
@@ -48,14 +48,14 @@ class WriteInterceptor:
         self._faults, self._plan = control.faults, plan
         test = self._test = CurrentTest(plan, running_test, record, clock)
         stored = self._stored = StoredObjects(control)
-        rest = RestDetector(clock, is_awake)
+        idle_detector = IdleDetector(clock, is_awake)
 
         def note_delivery(verb: Verb, resource: str, events: int) -> None:
             test.note(verb, resource, plan.fault, events)
-            rest.expect_reaction()
+            idle_detector.expect_reaction()
 
         lags = self._lags = Lags(control.faults, plan.fault, note_delivery, stored.revision)
-        windows = self._windows = Windows(plan, test, rest, lags, dump_goroutines)
+        windows = self._windows = Windows(plan, test, idle_detector, lags, dump_goroutines)
         self._authors = Authors(plan, test, windows)
         self._failed_writes = FailedWrites(plan, test, stored)
         self._late_events = LateEvents(plan, test, windows, lags)
@@ -108,7 +108,7 @@ class WriteInterceptor:
             elif is_background(write.key, write.content):
                 await self._stored.apply(held, write)
             else:
-                await self._carry_out(held, self._with_writer(write), nursery)
+                await self._apply_or_reject(held, self._with_writer(write), nursery)
 
     def _with_writer(self, write: KubeStep) -> KubeStep:
         return attrs.evolve(write, writer=self._authors.writer_of(write))
@@ -117,14 +117,14 @@ class WriteInterceptor:
         write = self._stored.change_by(held, self._test.now())
         return write and attrs.evolve(write, is_stale=bool(self._lags.resources))
 
-    async def _carry_out(self, held: HeldCall, write: KubeStep, nursery: trio.Nursery) -> None:
+    async def _apply_or_reject(self, held: HeldCall, write: KubeStep, nursery: trio.Nursery) -> None:
         """Apply or reject a write, once its author has been determined."""
-        answer = None
+        may_respond = None
         if write.writer is Writer.TEST:
             self._test.begin_phase(write)
-            answer = self._windows.open(write).answer
-        meets_fault = self._test.meets_fault
-        if meets_fault and self._failed_writes.choose(write):
+            may_respond = self._windows.open(write).may_respond
+        gets_fault = self._test.gets_fault
+        if gets_fault and self._failed_writes.choose(write):
             assert write.writer is not Writer.TEST, "the test's own writes never fail"
             write = attrs.evolve(write, fault=self._plan.fault)
         if write.fault in (KubeFault.LOST, KubeFault.CONFLICT):
@@ -132,26 +132,26 @@ class WriteInterceptor:
         else:
             write = self._test.count(write)
             self._authors.note(write)
-            if meets_fault:
+            if gets_fault:
                 self._late_events.hold_event(write, nursery, may_begin_lag=not self._extra_passes.have_begun)
-            await self._stored.apply(held, write, answer)
+            await self._stored.apply(held, write, may_respond)
         self._windows.note_write(write)
         if write.fault:
             self._windows.note_retry_within(self._failed_writes.retry_seconds)
-        if answer is not None:
+        if may_respond is not None:
             nursery.start_soon(self._keep_window)
 
     async def _keep_window(self) -> None:
         async with self._windows.closing():
             await self._windows.wait_for_reaction()
-            if self._plan.fault is KubeFault.ECHO and self._test.meets_fault:
+            if self._plan.fault is KubeFault.ECHO and self._test.gets_fault:
                 await self._extra_passes.start()
 
     async def _land_late(self, held: HeldCall, write: KubeStep, seconds: float) -> None:
         """Delay a controller's update until just before the test updates the same object."""
         self._test.phase.updates[write.signature] += 1
-        test_goes_on = self._windows.latest.answer
-        async with self._races.just_before_rival(write.key, test_goes_on, seconds), self._stored.one_write:
+        test_resumed = self._windows.latest.may_respond
+        async with self._races.just_before_rival(write.key, test_resumed, seconds), self._stored.one_write:
             if self._change_by(held) is None:  # an earlier write to the object was still being applied
                 held.release()
                 return

@@ -29,13 +29,13 @@ _RELIST_SECONDS = 15.0  # an informer waits about 1 s before it relists, and dou
 class _LateEvent:
     """The delayed watch event for ``write``.
 
-    ``position`` is the number of watch responses ahead of it.  If ``has_looked`` is given, delivery also
+    ``position`` is the number of watch responses ahead of it.  If ``has_read_cache`` is given, delivery also
     waits until the test has had time to read its cache.
     """
 
     write: KubeStep
     position: int
-    has_looked: trio.Event | None
+    has_read_cache: trio.Event | None
 
 
 @attrs.define
@@ -72,10 +72,10 @@ class Lags:
         self._lags[resource] = _Lag(self._faults.hold_events(prefix=f"{ROOT}{resource}/"))
         nursery.start_soon(self._deliver, resource, seconds)
 
-    def add(self, write: KubeStep, has_looked: trio.Event | None = None) -> None:
+    def add(self, write: KubeStep, has_read_cache: trio.Event | None = None) -> None:
         """Record a write to a lagging resource.  Call this before the write is applied."""
         lag = self._lags[write.resource]
-        lag.writes.append(_LateEvent(write, lag.delivered + lag.events.pending, has_looked))
+        lag.writes.append(_LateEvent(write, lag.delivered + lag.events.pending, has_read_cache))
 
     async def _deliver(self, resource: str, seconds: float) -> None:
         lag = self._lags[resource]
@@ -84,7 +84,7 @@ class Lags:
             await self._relist(lag.events, resource)
         else:
             await self._show_half_done_work(lag)
-            await self._let_test_look(lag)
+            await self._let_test_read_cache(lag)
         lag.events.release()
         del self._lags[resource]
         self._note(Verb.DELIVER, resource, len(lag.writes))
@@ -103,13 +103,13 @@ class Lags:
                     await trio.sleep(_PASS_SECONDS)
                     break
 
-    async def _let_test_look(self, lag: _Lag) -> None:
+    async def _let_test_read_cache(self, lag: _Lag) -> None:
         """Hold back the event for the test's latest write until the test has had time to read the cache."""
         for number, late in enumerate(lag.writes):
-            if late.has_looked is not None and not late.has_looked.is_set():
+            if late.has_read_cache is not None and not late.has_read_cache.is_set():
                 self._advance(lag, number)
                 with trio.move_on_after(_READER_SECONDS):
-                    await late.has_looked.wait()
+                    await late.has_read_cache.wait()
                 return
 
     def _advance(self, lag: _Lag, writes: int) -> None:

@@ -39,9 +39,9 @@ _FRAME = re.compile(r"^(\S.*)\n\t(?:.*/)?(\S+\.go:\d+)", re.MULTILINE)
 _IDLE_OR_CALLING = re.compile(r"(workqueue|priorityqueue)\.|^net/http\.", re.MULTILINE)
 _SENDS_REQUEST = "rest.(*Request)."
 _READS_OR_REPORTS = re.compile(r"\)\.(Get|List)\(|client-go/tools/(cache|record|events|leaderelection)\.")
-_OF_CONTROLLER = re.compile(r"\.processNext|controller-runtime/pkg/manager\.")
-_OF_TEST = re.compile(r"testing\.tRunner|onsi/ginkgo")
-_OF_GO = ("runtime.", "sync.", "time.", "internal/")
+_CONTROLLER_FRAME = re.compile(r"\.processNext|controller-runtime/pkg/manager\.")
+_TEST_FRAME = re.compile(r"testing\.tRunner|onsi/ginkgo")
+_GO_RUNTIME_PREFIXES = ("runtime.", "sync.", "time.", "internal/")
 
 
 @attrs.define
@@ -59,7 +59,7 @@ class Report:
     """Whether the failure comes from a later, read-only test that checks this test's objects."""
     panic: str = ""
     """The reason for a controller's panic, or ""."""
-    has_upset_mock: bool = False
+    has_mock_failure: bool = False
     """Whether a mock rejected a call, which can terminate the controller's goroutine."""
     blocked_at: str | None = None
     """The source line where a controller's worker was blocked, "" if none was, or None if there is no
@@ -116,7 +116,7 @@ class GoOutputParser:
         if found := _PANIC.search(line):
             report.panic = found[1]
         self.skipped += _SKIPPED_IN_ORDER in line
-        report.has_upset_mock |= bool(_MOCK.search(line))
+        report.has_mock_failure |= bool(_MOCK.search(line))
         if found := _GO_BEGINS.search(line):
             if not (self._is_in_ginkgo and found[1] == self._function):
                 self._is_in_ginkgo = self._is_in_message = False
@@ -133,12 +133,12 @@ class GoOutputParser:
         elif indented.startswith("panic: "):
             report.message = [line[:_LINE_LENGTH]]
         elif self._is_in_ginkgo:
-            self._read_failure_of_spec(indented, report, time)
+            self._read_spec_failure(indented, report, time)
             self._read_heading(line)
         else:
-            self._read_message_of_go(indented, report, time)
+            self._read_go_message(indented, report, time)
 
-    def _read_message_of_go(self, line: str, report: Report, time: float) -> None:
+    def _read_go_message(self, line: str, report: Report, time: float) -> None:
         """Collect a Go test's failure message.
 
         Prefer the first message from an assertion library, falling back to the last few messages.
@@ -154,7 +154,7 @@ class GoOutputParser:
         if self._is_in_message:
             _add_line(report, line)
 
-    def _read_failure_of_spec(self, indented: str, report: Report, time: float) -> None:
+    def _read_spec_failure(self, indented: str, report: Report, time: float) -> None:
         """Parse a failed Ginkgo spec: a bullet, its name, a blank line, the message, and a separator."""
         line = indented.strip()
         if _ASSERTION_FAILS.match(line):
@@ -167,7 +167,7 @@ class GoOutputParser:
             report.message.clear()
         elif not line:
             self._is_in_message |= report.has_failed and not report.message
-        elif self._is_in_message and not (_LOG.match(line) or _is_dump_of_error(indented, report)):
+        elif self._is_in_message and not (_LOG.match(line) or _is_error_dump(indented, report)):
             _add_line(report, indented)
 
     def _read_heading(self, line: str) -> None:
@@ -208,7 +208,7 @@ def _add_line(report: Report, line: str) -> None:
         report.message.append(line if len(line) <= _LINE_LENGTH else f"{line[:_LINE_LENGTH]}…")
 
 
-def _is_dump_of_error(line: str, report: Report) -> bool:
+def _is_error_dump(line: str, report: Report) -> bool:
     """Return whether ``line`` is one of the thirty or so field lines that Gomega prints for an API error."""
     errors = [each for each in report.message if "errors.StatusError" in each]
     return bool(errors) and (_indent(line) > _indent(errors[-1]) or line.strip() in ("{", "}"))
@@ -226,7 +226,10 @@ def _blocked_worker(dump: str) -> str:
     """
     for stack in dump.split("\n\n"):
         if ".processNext" in stack and not _IDLE_OR_CALLING.search(stack):
-            return next((line for name, line in _FRAME.findall(stack) if not name.startswith(_OF_GO)), "")
+            return next(
+                (line for name, line in _FRAME.findall(stack) if not name.startswith(_GO_RUNTIME_PREFIXES)),
+                "",
+            )
     return ""
 
 
@@ -238,7 +241,7 @@ def _is_controller_writing(dump: str) -> bool | None:
     """
     stacks = [each for each in dump.split("\n\n") if _SENDS_REQUEST in each]
     writers = [each for each in stacks if not _READS_OR_REPORTS.search(each)]
-    others = [each for each in writers if not _OF_CONTROLLER.search(each)]
+    others = [each for each in writers if not _CONTROLLER_FRAME.search(each)]
     if writers and not others:
         return True
-    return False if any(map(_OF_TEST.search, others)) else None
+    return False if any(map(_TEST_FRAME.search, others)) else None

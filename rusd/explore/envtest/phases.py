@@ -69,7 +69,7 @@ class CurrentTest:
         return self.name in self._plan.tests
 
     @property
-    def meets_fault(self) -> bool:
+    def gets_fault(self) -> bool:
         return self.is_in_plan and not self.has_ended
 
     @property

@@ -37,8 +37,8 @@ class KubeFault(enum.StrEnum):
     ``outcome``.  ``--faults`` uses the part of the name before the dot.  ``outcome`` is the text that a trace
     shows for an affected write, or "" for a fault that delays events.
 
-    ``upsets_tests`` is true if the fault can fail a test of a correct controller, even when the test is made
-    to wait.  ``fails_writes`` is true for every other fault that has an outcome.
+    ``can_fail_correct_tests`` is true if the fault can fail a test of a correct controller, even when the
+    test is made to wait.  ``fails_writes`` is true for every other fault that has an outcome.
     """
 
     NONE = ""
@@ -58,11 +58,21 @@ class KubeFault(enum.StrEnum):
         return member
 
     def __init__(
-        self, name: str, heading: str = "", hits: str = "", outcome: str = "", upsets_tests: bool = False
+        self,
+        name: str,
+        heading: str = "",
+        hits: str = "",
+        outcome: str = "",
+        can_fail_correct_tests: bool = False,
     ) -> None:
-        self.heading, self.hits, self.outcome, self.upsets_tests = heading, hits, outcome, upsets_tests
+        self.heading, self.hits, self.outcome, self.can_fail_correct_tests = (
+            heading,
+            hits,
+            outcome,
+            can_fail_correct_tests,
+        )
         self.flag = name.partition(".")[0]
-        self.fails_writes = bool(outcome) and not upsets_tests
+        self.fails_writes = bool(outcome) and not can_fail_correct_tests
 
 
 FLAGS = {fault.flag: fault for fault in KubeFault if fault}
@@ -119,7 +129,7 @@ class SuitePlan:
     """The writes that each test made in the fault-free run, in order."""
     timers: Mapping[tuple[str, int], float] = attrs.Factory(dict)
     """For each test and phase, how many seconds a controller's timer kept causing writes."""
-    answered: frozenset[WriteSignature] = frozenset()
+    reacted_to: frozenset[WriteSignature] = frozenset()
     """The tests' writes that a controller reacted to."""
     reactions: frozenset[WriteSignature] = frozenset()
     """The writes that a controller made in the fault-free run."""

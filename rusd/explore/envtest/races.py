@@ -27,13 +27,13 @@ class Races:
 
     @asynccontextmanager
     async def just_before_rival(
-        self, key: str, test_goes_on: trio.Event, seconds: float
+        self, key: str, test_resumed: trio.Event, seconds: float
     ) -> AsyncIterator[None]:
         """Enter the block when another write to ``key`` arrives, or ``seconds`` after the test resumes."""
         slow = self._slow[key] = _SlowWrite()
 
         async def give_up() -> None:
-            await test_goes_on.wait()
+            await test_resumed.wait()
             await trio.sleep(seconds)
             slow.may_land.set()
 

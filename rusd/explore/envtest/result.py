@@ -108,8 +108,8 @@ class SuiteResult(Result):
 
     def add_finding(self, finding: Finding, found: KubeFailure) -> None:
         """Add ``finding``, which is the report for the rule violation ``found``."""
-        if found.earlier_place:
-            earlier = attrs.evolve(found.failure, place=found.earlier_place)
+        if found.legacy_location:
+            earlier = attrs.evolve(found.failure, location=found.legacy_location)
             self._earlier_entries[entry_of(found.failure, ())] = entry_of(earlier, ())
         self.add(finding, [found.failure], schedule.Plan(), frozenset(), found.cause)
 
@@ -225,18 +225,18 @@ class SuiteResult(Result):
             return ""
         return f"Not finished, with {len(rows)} of {count(self.coverage.rows, 'fault')} still to try"
 
-    def how_to_go_on(self) -> list[str]:
+    def how_to_continue(self) -> list[str]:
         if not (rows := self._unfinished()):
             return []
         flags = ",".join(dict.fromkeys(each.flag for each in rows))
         return [
             "Time ran out before these faults were fully tried:",
-            *(f"  {self._describe_rest(each)}" for each in rows),
+            *(f"  {self._describe_remainder(each)}" for each in rows),
             *self._how_to_speed_up,
             f"Continue with:  {self._command_for(flags)}",
         ]
 
-    def _describe_rest(self, state: RowState) -> str:
+    def _describe_remainder(self, state: RowState) -> str:
         total = self.coverage.tests
         return f"{state.title}, in {total - state.tests} of {total} tests" if state.tests else state.title
 
@@ -281,11 +281,11 @@ class SuiteResult(Result):
 
     def _same_bug(self, finding: Finding, state: RowState) -> str:
         """Return a suffix such as "; probably the same bug" if ``finding`` shares another's trace, or ""."""
-        if not (told := self.told_instead_of(finding)):
+        if not (shown := self.shown_instead_of(finding)):
             return ""
-        if told in state.findings:
+        if shown in state.findings:
             return "; probably the same bug"
-        title = next(each.title for each in self.row_states.values() if told in each.findings)
+        title = next(each.title for each in self.row_states.values() if shown in each.findings)
         return f'; probably the same bug as for "{title}"'
 
     def _doubts(self, state: RowState) -> list[Doubt]:

@@ -12,14 +12,14 @@ import attrs
 import trio
 
 from rusd.explore.envtest.cluster import awaited
-from rusd.explore.envtest.flaky import breaks_consistently, flaky, meets_write
+from rusd.explore.envtest.flaky import breaks_consistently, flaky, lost_write_race
 from rusd.explore.envtest.history import KubeHistory
 from rusd.explore.envtest.plan import NEVER, PAUSE_SECONDS, KubeFault, Replay, Settings, SuitePlan
 from rusd.explore.envtest.result import Doubt, RowState, SuiteResult, quoted
 from rusd.explore.envtest.rules import KubeFailure, judge
 from rusd.explore.envtest.runner import SuiteRunner
 from rusd.explore.envtest.suite_under_test import SuiteUnderTest
-from rusd.explore.envtest.trace import message_lines, tell
+from rusd.explore.envtest.trace import message_lines, trace_lines
 from rusd.explore.findings.failed_tests import Listing
 from rusd.explore.findings.trace import Finding, trace_rows
 from rusd.explore.rules.failure import Evidence, Failure
@@ -37,7 +37,7 @@ _SCOPE_OF_FINDING = (
 class Experiment:
     """A fault plan, the tests to run it on, and the table row that receives the verdict."""
 
-    subject: SuiteUnderTest
+    suite: SuiteUnderTest
     plan: SuitePlan
     row_state: RowState
 
@@ -52,7 +52,7 @@ class RunReviewer:
         self, runner: SuiteRunner, settings: Settings, result: SuiteResult, scope: trio.CancelScope
     ) -> None:
         self._runner, self._settings, self._result, self._scope = runner, settings, result, scope
-        self._told: dict[Hashable, Finding] = {}
+        self._findings: dict[Hashable, Finding] = {}
 
     # -- rules for controller bugs
 
@@ -60,16 +60,16 @@ class RunReviewer:
         """Apply the rules to a run and confirm any failures.  Return the tests that now have a verdict."""
         alike: dict[Hashable, list[tuple[KubeHistory, KubeFailure]]] = {}
         for name, test in tests.items():
-            if found := judge(test, [experiment.subject.tests[name]], experiment.plan.fault):
+            if found := judge(test, [experiment.suite.tests[name]], experiment.plan.fault):
                 alike.setdefault(_trace_key(found.failure), []).append((test, found))
         settled: set[str] = set()
 
         async def follow_up(key: Hashable, cases: Sequence[tuple[KubeHistory, KubeFailure]]) -> None:
             for test, found in cases[:_MAX_CONFIRMATIONS]:
                 own = self._in_row_of(found, experiment)
-                is_known = self._told.get(key) in own.row_state.findings
+                is_known = self._findings.get(key) in own.row_state.findings
                 has_verdict = is_known or await self._confirm(own, test, found)
-                is_known = self._told.get(key) in own.row_state.findings
+                is_known = self._findings.get(key) in own.row_state.findings
                 if has_verdict and not found.failure.is_warning:  # a warning does not explain a failed test
                     settled.update([each.name for each, _ in cases] if is_known else [test.name])
                 if is_known:
@@ -98,22 +98,22 @@ class RunReviewer:
         That is the case if, for example, the failure recurs, or disappears when the controller gets more
         time.
         """
-        subject, plan, name = experiment.subject, experiment.plan, test.name
+        suite, plan, name = experiment.suite, experiment.plan, test.name
         pause: tuple[int, float] = 0, 0
         if first.step and plan.fault is not KubeFault.ECHO:
             # A timer may have caused the write, so give the fault-free run the same amount of time.
             pause = first.phase, min(math.ceil(first.step.time - next(test.writes()).time) + 1, PAUSE_SECONDS)
-        control = await self._runner.control(subject, name, *pause)
+        control = await self._runner.control(suite, name, *pause)
         if control.history.report.has_failed:
             if any(pause):  # the pause may just have exceeded the test's deadline
                 self._doubt(
                     experiment, test, f"also fails without a fault if it is blocked for {pause[1]:.0f} s"
                 )
             else:
-                self._result.set_aside(subject.key_of(name), control.history.report)
+                self._result.set_aside(suite.key_of(name), control.history.report)
             return True
-        plain = [subject.tests[name], control.history]
-        if (found := judge(test, plain, plan.fault)) is None:  # it happens without a fault too
+        fault_free = [suite.tests[name], control.history]
+        if (found := judge(test, fault_free, plan.fault)) is None:  # it happens without a fault too
             return False
         plan = attrs.evolve(plan, tests={name: plan.tests[name]})
         # A controller may try again after 30 s, so the test is held for that long.
@@ -121,18 +121,18 @@ class RunReviewer:
             tests = {name: min(plan.tests[name], found.phase)}
             plan = attrs.evolve(plan, tests=tests, pause_after=found.phase, pause_seconds=PAUSE_SECONDS)
         for _ in range(1 if pauses else _ATTEMPTS):
-            if (second := (await self._runner.play(subject, plan, control.focus)).get(name)) is None:
+            if (second := (await self._runner.play(suite, plan, control.focus)).get(name)) is None:
                 continue
-            again = judge(second, plain, plan.fault)
+            again = judge(second, fault_free, plan.fault)
             if again and again.failure.kind == found.failure.kind and not again.needs_pause:
-                if pauses and (excuse := await self._excuse_for_standstill(subject, plan, control.focus)):
+                if pauses and (excuse := await self._excuse_for_standstill(suite, plan, control.focus)):
                     self._doubt(experiment, test, excuse)
                 else:
                     finding = self._report(experiment, second, again)
-                    self._told.setdefault(_trace_key(first.failure), finding)
+                    self._findings.setdefault(_trace_key(first.failure), finding)
                 return True
             if pauses and not again and not second.report.has_failed:  # the controller was only slow
-                experiment.row_state.impatient.add(subject.key_of(name))
+                experiment.row_state.impatient.add(suite.key_of(name))
                 self._result.count_hits(plan, second)
                 return True
         if found.step or not pauses:  # otherwise the search treats it as an ordinary failed test
@@ -140,7 +140,7 @@ class RunReviewer:
         return False
 
     async def _excuse_for_standstill(
-        self, subject: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]
+        self, suite: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]
     ) -> str:
         """Return why blocking the test may also have blocked the controller, or "" if a dump rules that out.
 
@@ -149,7 +149,7 @@ class RunReviewer:
         """
         plan = attrs.evolve(plan, pause_seconds=_DUMP_SECONDS, dumps_goroutines=True)
         for _ in range(_ATTEMPTS):
-            for test in (await self._runner.play(subject, plan, focus)).values():
+            for test in (await self._runner.play(suite, plan, focus)).values():
                 if plan.pauses_before_next_write(test.name) and test.report.is_controller_writing:
                     return "can't be blocked after a write by a polling controller"
                 if (line := test.report.blocked_at) is not None:
@@ -160,44 +160,44 @@ class RunReviewer:
 
     async def find_flaky(self, experiment: Experiment, failed: Iterable[KubeHistory]) -> None:
         """Rerun the ``failed`` tests that lost a race, and report them as flaky if they lose it again."""
-        subject, plan, again = experiment.subject, experiment.plan, {}
-        for test in (test for test in failed if subject.key_of(test.name) not in self._result.flaky):
-            if flaky(test, subject.tests[test.name], plan.fault):
+        suite, plan, again = experiment.suite, experiment.plan, {}
+        for test in (test for test in failed if suite.key_of(test.name) not in self._result.flaky):
+            if flaky(test, suite.tests[test.name], plan.fault):
                 again[test.name] = plan.tests[test.name]
             elif plan.fault is KubeFault.LAG and breaks_consistently(test):
                 self._doubt(experiment, test, "sees a state that it does not allow, but only for a while")
         if again:
-            tests = await self._runner.play(subject, attrs.evolve(plan, tests=again), subject.focus)
+            tests = await self._runner.play(suite, attrs.evolve(plan, tests=again), suite.focus)
             for name, test in tests.items():
-                if found := flaky(test, subject.tests[name], plan.fault):
-                    self._report_flaky(subject, _token(experiment, test), test, found)
+                if found := flaky(test, suite.tests[name], plan.fault):
+                    self._report_flaky(suite, _token(experiment, test), test, found)
 
-    async def sort_out_failing(self, subject: SuiteUnderTest) -> None:
+    async def classify_failing_tests(self, suite: SuiteUnderTest) -> None:
         """Report each test that failed without a fault, either as flaky or as excluded from the search.
 
         While a test is blocked, the controller wins every race.  So a test that updates the object returned
         by its Create call fails here.  It counts as flaky only if it passes when the controller's cache lags.
         """
-        losers = {test.name: found for test in subject.failing if (found := meets_write(test))}
+        losers = {test.name: found for test in suite.failing if (found := lost_write_race(test))}
         winners: Mapping[str, KubeHistory] = {}
         if losers:
             plan = SuitePlan(
-                KubeFault.LAG, frozenset(subject.plain.watched), tests=dict.fromkeys(losers, NEVER)
+                KubeFault.LAG, frozenset(suite.fault_free.watched), tests=dict.fromkeys(losers, NEVER)
             )
-            winners = await self._runner.play(subject, plan, subject.with_needs(losers))
-        for test in subject.failing:
+            winners = await self._runner.play(suite, plan, suite.with_needs(losers))
+        for test in suite.failing:
             if test.name in winners and not winners[test.name].report.has_failed:
-                token = str(Replay(KubeFault.RACE, "", subject.package.name, test.name))
-                self._report_flaky(subject, token, test, losers[test.name])
+                token = str(Replay(KubeFault.RACE, "", suite.package.name, test.name))
+                self._report_flaky(suite, token, test, losers[test.name])
             else:
-                self._result.set_aside(subject.key_of(test.name), test.report)
+                self._result.set_aside(suite.key_of(test.name), test.report)
 
-    async def ask(self, experiment: Experiment, test: KubeHistory) -> None:
+    async def mark_inconclusive(self, experiment: Experiment, test: KubeHistory) -> None:
         """Mark the row as inconclusive because ``test`` failed, unless it also fails without a fault."""
         if not experiment.row_state.doubts:  # otherwise the row is already inconclusive
-            control = await self._runner.control(experiment.subject, test.name)
+            control = await self._runner.control(experiment.suite, test.name)
             if control.history.report.has_failed:
-                self._result.set_aside(experiment.subject.key_of(test.name), control.history.report)
+                self._result.set_aside(experiment.suite.key_of(test.name), control.history.report)
                 return
         if not any(step.fault for step in test.steps):
             self._doubt(
@@ -205,7 +205,7 @@ class RunReviewer:
             )
             return
         phase, _ = test.moment(test.report.failed_at)
-        reason = awaited(test, experiment.subject.tests[test.name], phase)
+        reason = awaited(test, experiment.suite.tests[test.name], phase)
         self._doubt(
             experiment, test, f"fails while {reason}" if reason else "fails, but no rule detects a bug"
         )
@@ -217,7 +217,7 @@ class RunReviewer:
     ) -> None:
         """Mark the row as inconclusive, and attach the test's trace.  ``text`` follows the test's name."""
         text, verbose = f"{quoted(test.name)} {text}", self._settings.verbose
-        rows = trace_rows(list(tell(test, found, experiment.subject, values=verbose)), verbose=verbose)
+        rows = trace_rows(list(trace_lines(test, found, experiment.suite, values=verbose)), verbose=verbose)
         trace = Listing(
             f"When {experiment.row_state.title}, {text}",
             quoted(test.name),
@@ -226,20 +226,18 @@ class RunReviewer:
             self._settings.repeat_command(_token(experiment, test)),
             [experiment.row_state.flag],
         )
-        experiment.row_state.doubts.setdefault(experiment.subject.key_of(test.name), Doubt(text, trace))
+        experiment.row_state.doubts.setdefault(experiment.suite.key_of(test.name), Doubt(text, trace))
 
-    def _report_flaky(
-        self, subject: SuiteUnderTest, token: str, test: KubeHistory, found: KubeFailure
-    ) -> None:
-        if (key := subject.key_of(test.name)) not in self._result.flaky:
-            self._result.add_flaky(key, self._finding(subject, token, test, found))
+    def _report_flaky(self, suite: SuiteUnderTest, token: str, test: KubeHistory, found: KubeFailure) -> None:
+        if (key := suite.key_of(test.name)) not in self._result.flaky:
+            self._result.add_flaky(key, self._finding(suite, token, test, found))
             self._stop_if_first()
 
     def _report(self, experiment: Experiment, test: KubeHistory, found: KubeFailure) -> Finding:
-        if (finding := self._told.get(key := _trace_key(found.failure))) is None:
+        if (finding := self._findings.get(key := _trace_key(found.failure))) is None:
             token = _token(experiment, test)
-            finding = self._told[key] = self._finding(
-                experiment.subject, token, test, found, _SCOPE_OF_FINDING
+            finding = self._findings[key] = self._finding(
+                experiment.suite, token, test, found, _SCOPE_OF_FINDING
             )
         if finding not in experiment.row_state.findings:
             experiment.row_state.findings.append(finding)
@@ -247,7 +245,7 @@ class RunReviewer:
         return finding
 
     def _finding(
-        self, subject: SuiteUnderTest, token: str, test: KubeHistory, found: KubeFailure, *notes: str
+        self, suite: SuiteUnderTest, token: str, test: KubeHistory, found: KubeFailure, *notes: str
     ) -> Finding:
         settings, failure = self._settings, found.failure
         is_warning = failure.kind in settings.allow or (
@@ -256,7 +254,7 @@ class RunReviewer:
         command = settings.repeat_command(token)
         if is_warning and failure.kind not in settings.allow:
             command += f" --strict {failure.kind}"  # so that the command fails until the bug is fixed
-        lines = list(tell(test, found, subject, values=settings.verbose))
+        lines = list(trace_lines(test, found, suite, values=settings.verbose))
         details = () if found.step else tuple(message_lines(test.report))
         finding = Finding(
             attrs.evolve(failure, is_warning=is_warning, details=details),
@@ -279,7 +277,7 @@ class RunReviewer:
 
 
 def _token(experiment: Experiment, test: KubeHistory) -> str:
-    where = experiment.row_state.resource, experiment.subject.package.name, test.name
+    where = experiment.row_state.resource, experiment.suite.package.name, test.name
     return str(Replay(experiment.plan.fault, *where, needs_others=test.report.is_checked_later))
 
 

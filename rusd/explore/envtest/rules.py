@@ -1,6 +1,6 @@
 """The rules that detect controller bugs in one test's history.  Sans-IO.
 
-They compare the history with ``plain``, the histories of the same test in fault-free runs.
+They compare the history with ``fault_free``, the histories of the same test in fault-free runs.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Advice, Failure
 
 AFTER_ERROR, AFTER_LAG = " [error]", " [lag]"
-"""Suffixes for the ``place`` of unfinished work.  The same symptom may need a different fix per fault."""
+"""Suffixes for the ``location`` of unfinished work.  The same symptom may need a different fix per fault."""
 
 _ECHOES, _ROUNDS = 4, 6  # a loop needs _ECHOES echoes in its last _ROUNDS iterations
 _ECHO_SHARE = 1 / 8
@@ -33,7 +33,7 @@ since the previous write.  That is rarely true of timer-driven writes.
 
 _SLOW_ECHO_SHARE = 1 / 3  # if the loop gets faster without the lag, which no timer does
 _FAST_ROUND_SECONDS = 0.5
-_AT_REST_SECONDS = 0.1
+_IDLE_SECONDS = 0.1
 _REORDERINGS = 3  # reordering can be legitimate, but rarely this often for the same input
 _IDENTIFIER = re.compile(r"(?!.*TIME)(?=.*\d)(?=.*[A-Za-z])\S+")
 
@@ -49,22 +49,22 @@ class KubeFailure:
     """Whether the controller might still correct the problem if it had more time."""
     cause: frozenset[Hashable] = frozenset()
     """Keys for the root cause.  Two findings that share a key count as one bug."""
-    earlier_place: str = ""
-    """The ``place`` that this failure may have in a baseline from an earlier release."""
+    legacy_location: str = ""
+    """The ``location`` that this failure may have in a baseline from an earlier release."""
 
 
-def judge(history: KubeHistory, plain: Sequence[KubeHistory], fault: KubeFault) -> KubeFailure | None:
+def judge(history: KubeHistory, fault_free: Sequence[KubeHistory], fault: KubeFault) -> KubeFailure | None:
     """Return the first rule violation in a test's ``history``, or None.
 
     The order matters, because later rules often detect mere consequences of what earlier rules detect.
     """
     if fault is KubeFault.ECHO:
-        loops = [*random_orders(history), *endless_writes(history), *replaced_ids(history, plain)]
+        loops = [*random_orders(history), *endless_writes(history), *replaced_ids(history, fault_free)]
         return min(loops, key=lambda each: each.failure.is_warning, default=None)
-    if fault.upsets_tests or not any(step.fault for step in history.steps):
+    if fault.can_fail_correct_tests or not any(step.fault for step in history.steps):
         return None
     rules = (panics, surplus, wrong_deletes, stale_writes, unfinished_work, replaced_ids)
-    return next((found for rule in rules for found in rule(history, plain)), None)
+    return next((found for rule in rules for found in rule(history, fault_free)), None)
 
 
 def endless_writes(history: KubeHistory) -> Iterator[KubeFailure]:
@@ -73,14 +73,16 @@ def endless_writes(history: KubeHistory) -> Iterator[KubeFailure]:
         phase = list(itertools.takewhile(lambda step: step.verb is not Verb.TOUCH, whole))
         writes = [step for step in phase if step.is_write]
         for each in (rounds[-_ROUNDS:] for rounds in _rounds_of_loops(phase, writes)):
-            most = _SLOW_ECHO_SHARE if _speeds_up(writes, each[0][1], each[-1][1], len(each)) else _ECHO_SHARE
-            echoes = [step for share, step in each if share < most]
+            limit = (
+                _SLOW_ECHO_SHARE if _speeds_up(writes, each[0][1], each[-1][1], len(each)) else _ECHO_SHARE
+            )
+            echoes = [step for share, step in each if share < limit]
             if len(echoes) >= _ECHOES:
                 last = echoes[-1]
                 field = min((path for step in echoes[1:] for path in step.fields), default="")
                 what = f"causes a write to {field}" if field else "makes the controller delete or create it"
-                place = f"{last.kind} {field.partition('[')[0]}"
-                failure = Failure("endless-writes", f"each event for {last.name} {what}", place=place)
+                location = f"{last.kind} {field.partition('[')[0]}"
+                failure = Failure("endless-writes", f"each event for {last.name} {what}", location=location)
                 yield KubeFailure(failure, number, last)
 
 
@@ -101,7 +103,7 @@ def random_orders(history: KubeHistory) -> Iterator[KubeFailure]:
                 failure = Failure(
                     "endless-writes",
                     f"reconciles keep changing the order of {field} in {step.name}",
-                    place=f"{step.kind} {field.partition('[')[0]}",
+                    location=f"{step.kind} {field.partition('[')[0]}",
                     is_warning=is_status,
                     advice=Advice.SORT,
                 )
@@ -120,32 +122,32 @@ def _rounds_of_loops(phase: list[KubeStep], writes: list[KubeStep]) -> Iterable[
     tried: dict[str, float] = {}
     rounds: defaultdict[str, list[tuple[float, KubeStep]]] = defaultdict(list)
     for step in phase:
-        sort = step.key, step.signature
+        group = step.key, step.signature
         if step.verb is Verb.DELETE and step.writer is Writer.UNKNOWN:
             break  # the test cleans up, which a busy loop makes hard to recognize
         if step.verb is Verb.DELIVER:
             delivered[step.resource] = step.time
-        elif step.is_write and not (step.is_idle or idle[sort] > 1 or total[sort] >= LOOP_WRITES):
+        elif step.is_write and not (step.is_idle or idle[group] > 1 or total[group] >= LOOP_WRITES):
             rounds.clear()  # this is progress
         elif step.is_write and tried.get(step.key, step.time) < delivered.get(step.resource, 0):
             share = (step.time - delivered[step.resource]) / (step.time - tried[step.key])
             rounds[step.key].append((share if step.writer is Writer.CONTROLLER else 1, step))
-        if step.is_write or not 0 <= step.time - delivered.get(step.resource, 0) < _AT_REST_SECONDS:
+        if step.is_write or not 0 <= step.time - delivered.get(step.resource, 0) < _IDLE_SECONDS:
             tried[step.key] = step.time  # but not for the loser of a race after an event
     return rounds.values()
 
 
-def panics(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+def panics(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a controller that panics under a fault, but not in the fault-free runs."""
-    if (why := history.report.panic) and not any(each.report.panic for each in plain):
-        failure = Failure("bad-error-path", f"the controller panics: {why}", place=why, actor="controller")
+    if (why := history.report.panic) and not any(each.report.panic for each in fault_free):
+        failure = Failure("bad-error-path", f"the controller panics: {why}", location=why, actor="controller")
         yield KubeFailure(failure, len(history.inputs))
 
 
-def surplus(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+def surplus(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a controller that creates more objects than in fault-free runs, both overall and per owner."""
-    usual_names = {step.name for each in plain for step in each.writes()}
-    sizes = dict(_family_sizes(history.writes()))
+    usual_names = {step.name for each in fault_free for step in each.writes()}
+    sizes = dict(_sibling_counts(history.writes()))
     for number, phase in enumerate(history.phases):
         made = [step for step in phase if step.verb is Verb.CREATE and step.writer is not Writer.TEST]
         # An object that also exists without a fault was just created earlier.
@@ -153,32 +155,38 @@ def surplus(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator[Kube
         for step in sorted(extra, key=lambda each: -sizes[each]):
             # If the test continued undetected, it may have asked for more objects, so compare with its whole
             # run.
-            usual = [list(run.writes(number if _is_in_step(history, run, number) else None)) for run in plain]
-            most = _largest_family(usual, step)
+            usual = [
+                list(run.writes(number if _is_in_step(history, run, number) else None)) for run in fault_free
+            ]
+            limit = _max_siblings(usual, step)
             # The same total with a higher peak only means that objects were replaced in a different order.
             creations = _count(history.writes(number), Verb.CREATE, step)
             has_made_more = all(creations > _count(run, Verb.CREATE, step) for run in usual)
-            if not (has_made_more and 0 < most < sizes[step]):
+            if not (has_made_more and 0 < limit < sizes[step]):
                 continue
             # Counting objects in a stale cache is always a bug.  After an error, though, even a ReplicaSet
             # creates one Pod too many, so that is a bug only if the extra object remains.
-            at_end = [sizes[each] for each in phase if each in sizes and _family(each) == _family(step)][-1]
+            at_end = [
+                sizes[each]
+                for each in phase
+                if each in sizes and _sibling_group(each) == _sibling_group(step)
+            ][-1]
             is_after_error = number > 0 and any(each.fault for each in phase)
-            if step.is_stale or (is_after_error and at_end > most):
+            if step.is_stale or (is_after_error and at_end > limit):
                 needs_pause = not step.is_stale and not _had_time(history, number)
-                yield KubeFailure(_surplus_failure(step, sizes[step], most), number, step, needs_pause)
+                yield KubeFailure(_surplus_failure(step, sizes[step], limit), number, step, needs_pause)
 
 
-def wrong_deletes(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+def wrong_deletes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a controller that deletes more objects of some kind than in fault-free runs, and ends up with
     fewer of them.
     """
     so_far: list[KubeStep] = []
     for number, phase in enumerate(history.phases):
-        usual = [list(each.writes(number)) for each in plain if _is_in_step(history, each, number)]
+        usual = [list(each.writes(number)) for each in fault_free if _is_in_step(history, each, number)]
         for index, step in enumerate(phase):
             so_far.append(step)
-            if step.verb is not Verb.DELETE or not usual or not _is_by_controller(step, history, plain):
+            if step.verb is not Verb.DELETE or not usual or not _is_by_controller(step, history, fault_free):
                 continue
             # After an error, a controller may delete an object that it just created, or one of its replicas.
             is_new = any(each.verb is Verb.CREATE and each.key == step.key for each in phase[1:index])
@@ -190,33 +198,33 @@ def wrong_deletes(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterato
             if all(deleted > gone and made - deleted < created - gone for created, gone in counts):
                 kinds = plural(step.kind)
                 text = f"the controller deletes {step.name}, but deletes fewer {kinds} without a fault"
-                yield KubeFailure(Failure("wrong-delete", text, place=step.kind), number, step)
+                yield KubeFailure(Failure("wrong-delete", text, location=step.kind), number, step)
 
 
-def stale_writes(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+def stale_writes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect an update based on a stale cache that erases a change preserved in fault-free runs."""
     for number, step, unseen in _blind_updates(history):
         if step.writer is not Writer.CONTROLLER:
             continue
         added = _words(unseen[-1].new) - _words(unseen[-1].old)
         lost = added - _words(step.new) - _last_words(history, number, step)  # a later write may fix it
-        for each in plain:
+        for each in fault_free:
             lost &= _last_words(each, number, step) if _is_in_step(history, each, number) else set()
         if lost:
             field = printable(min(lost)[0])
             text = f"the controller erases a change to {field} of {step.name}, which is not in its cache yet"
-            failure = Failure("stale-write", text, place=f"{step.kind} {field}")
+            failure = Failure("stale-write", text, location=f"{step.kind} {field}")
             yield KubeFailure(failure, number, step, not _had_time(history, number))
 
 
-def replaced_ids(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+def replaced_ids(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a controller that overwrites an id it just set, because the id is not in its cache yet.
 
     It has probably provisioned something twice, such as a cloud volume.  The explorer can't observe that, so
     this is only a warning.  A field that also changes without a fault, such as a hash, is not treated as an
     id.
     """
-    usual = [step for each in plain for step in each.writes() if step.writer is not Writer.TEST]
+    usual = [step for each in fault_free for step in each.writes() if step.writer is not Writer.TEST]
     set_once = {(step.kind, path) for step in usual for path in _new_ids(step)}
     set_once -= {(step.kind, path) for step in usual for path in _replaced_ids(step)}
     for number, step, unseen in _blind_updates(history):
@@ -227,9 +235,11 @@ def replaced_ids(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator
                 text = (
                     f"the controller replaces its own {field} of {step.name}, which is not in its cache yet"
                 )
-                place, advice = f"{step.kind} {field}", Advice.ORDER_ONCE
+                location, advice = f"{step.kind} {field}", Advice.ORDER_ONCE
                 yield KubeFailure(
-                    Failure("stale-write", text, place=place, is_warning=True, advice=advice), number, step
+                    Failure("stale-write", text, location=location, is_warning=True, advice=advice),
+                    number,
+                    step,
                 )
 
 
@@ -238,8 +248,8 @@ def _blind_updates(history: KubeHistory) -> Iterator[tuple[int, KubeStep, list[K
 
     The test's own updates are skipped.
     """
-    for number, step, lacks in history.with_late_writes():
-        unseen = [each for each in lacks if each.key == step.key and each.verb is Verb.UPDATE]
+    for number, step, undelivered in history.with_late_writes():
+        unseen = [each for each in undelivered if each.key == step.key and each.verb is Verb.UPDATE]
         if unseen and step.verb is Verb.UPDATE and step.writer is not Writer.TEST:
             yield number, step, unseen
 
@@ -259,39 +269,41 @@ def _replaced_ids(write: KubeStep) -> list[Path]:
     return [path for path, text in _ids(write.new).items() if old.get(path, text) != text]
 
 
-def unfinished_work(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+def unfinished_work(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a failed test whose controller went idle with objects that differ from the fault-free runs."""
-    if not history.report.has_failed or history.report.has_upset_mock:
+    if not history.report.has_failed or history.report.has_mock_failure:
         return
-    differences = UsualStates(plain).differences(history)
+    differences = UsualStates(fault_free).differences(history)
     # The test most likely failed in the phase where it waited longest, or else just before its clean-up.
-    last = last_phase(history, plain[0])
+    last = last_phase(history, fault_free[0])
     for harm in sorted(
-        differences, key=lambda each: (-int(history.calm_seconds(each.phase)), abs(each.phase - last))
+        differences, key=lambda each: (-int(history.stalled_seconds(each.phase)), abs(each.phase - last))
     ):
-        seconds = history.calm_seconds(harm.phase)
-        if seconds < _AT_REST_SECONDS or awaited(history, plain[0], harm.phase):
+        seconds = history.stalled_seconds(harm.phase)
+        if seconds < _IDLE_SECONDS or awaited(history, fault_free[0], harm.phase):
             continue
         cause, fault = (
-            cause_of(harm, history, plain[0]),
+            cause_of(harm, history, fault_free[0]),
             AFTER_ERROR if history.has_failed_write else AFTER_LAG,
         )
         text = f"{cause.text}, so {harm.text}" if cause.text else harm.text
         headline = f"{text}, even after {seconds:.0f} s"
         yield KubeFailure(
-            Failure("unfinished", headline, place=harm.place + fault, advice=cause.advice),
+            Failure("unfinished", headline, location=harm.location + fault, advice=cause.advice),
             harm.phase,
             needs_pause=not _had_time(history, harm.phase),
             cause=cause.marks,
-            earlier_place=harm.earlier_place + fault,
+            legacy_location=harm.legacy_location + fault,
         )
 
 
-def last_phase(history: KubeHistory, plain: KubeHistory) -> int:
+def last_phase(history: KubeHistory, fault_free: KubeHistory) -> int:
     """Return a failed test's last phase that is definitely not part of its clean-up."""
     phases = enumerate(history.phases[1:], 1)
     usual = [
-        n for n, steps in phases if steps[0].verb in (Verb.CREATE, Verb.UPDATE) and history.follows(plain, n)
+        n
+        for n, steps in phases
+        if steps[0].verb in (Verb.CREATE, Verb.UPDATE) and history.follows(fault_free, n)
     ]
     return max(usual, default=0)
 
@@ -310,30 +322,32 @@ def _speeds_up(writes: Sequence[KubeStep], first: KubeStep, last: KubeStep, roun
     return times[rounds - 1] == last.time and len(later) >= _ECHOES
 
 
-def _is_in_step(history: KubeHistory, plain: KubeHistory, phase: int) -> bool:
+def _is_in_step(history: KubeHistory, fault_free: KubeHistory, phase: int) -> bool:
     """Return whether two runs can be compared up to ``phase``.
 
     They can't if the test made different writes, or if one of its writes was mistaken for the controller's.
     """
-    own = {*plain.inputs} - {step.signature for step in plain.writes() if step.writer is not Writer.TEST}
-    return history.follows(plain, phase) and not any(
+    own = {*fault_free.inputs} - {
+        step.signature for step in fault_free.writes() if step.writer is not Writer.TEST
+    }
+    return history.follows(fault_free, phase) and not any(
         step.signature in own and step.writer is not Writer.TEST and step.verb is not Verb.DELETE
         for step in history.writes(phase)
     )
 
 
 def _had_time(history: KubeHistory, phase: int) -> bool:
-    return history.calm_seconds(phase) >= PAUSE_SECONDS * 2 / 3
+    return history.stalled_seconds(phase) >= PAUSE_SECONDS * 2 / 3
 
 
-def _is_by_controller(deletion: KubeStep, history: KubeHistory, plain: Sequence[KubeHistory]) -> bool:
+def _is_by_controller(deletion: KubeStep, history: KubeHistory, fault_free: Sequence[KubeHistory]) -> bool:
     """Return whether a deletion can safely be attributed to the controller.
 
     Outside a window, the test may have made it.  A failed test may also clean up more than usual.
     """
     if deletion.writer is not Writer.UNKNOWN:
         return deletion.writer is Writer.CONTROLLER
-    usual = [step for each in plain for step in each.writes() if step.signature == deletion.signature]
+    usual = [step for each in fault_free for step in each.writes() if step.signature == deletion.signature]
     return not any(history.report.has_failed or step.writer is not Writer.CONTROLLER for step in usual)
 
 
@@ -358,38 +372,41 @@ def _count(steps: Iterable[KubeStep], verb: Verb, like: KubeStep) -> int:
     return sum(step.verb is verb and step.resource == like.resource for step in steps)
 
 
-def _family(step: KubeStep) -> tuple[str, str, str]:
+def _sibling_group(step: KubeStep) -> tuple[str, str, str]:
     """Return the key that groups sibling objects: their kind, and their owner's kind and UID."""
     owner = owner_of(step.content)
     return step.kind, owner.get("kind", ""), owner.get("uid", "")
 
 
-def _largest_family(runs: Iterable[Sequence[KubeStep]], like: KubeStep) -> int:
+def _max_siblings(runs: Iterable[Sequence[KubeStep]], like: KubeStep) -> int:
     """Return the peak number of objects per owner in ``runs``, counting only the same kind as ``like``.
 
     Owners are matched by kind only, because UIDs are random.
     """
-    kinds = _family(like)[:2]
-    return max((n for run in runs for step, n in _family_sizes(run) if _family(step)[:2] == kinds), default=0)
+    kinds = _sibling_group(like)[:2]
+    return max(
+        (n for run in runs for step, n in _sibling_counts(run) if _sibling_group(step)[:2] == kinds),
+        default=0,
+    )
 
 
-def _surplus_failure(creation: KubeStep, size: int, most: int) -> Failure:
+def _surplus_failure(creation: KubeStep, size: int, limit: int) -> Failure:
     owner = owner_of(creation.content)
     metadata = creation.content["metadata"] | {"name": owner.get("name")}
     who = f"{name_of({'kind': owner['kind'], 'metadata': metadata})} owns" if owner else "there are"
-    text = f"{who} {size} {plural(creation.kind)}, but never more than {most} without a fault"
-    return Failure("surplus", text, place=" ".join(_family(creation)[:2]).strip())
+    text = f"{who} {size} {plural(creation.kind)}, but never more than {limit} without a fault"
+    return Failure("surplus", text, location=" ".join(_sibling_group(creation)[:2]).strip())
 
 
-def _family_sizes(writes: Iterable[KubeStep]) -> Iterator[tuple[KubeStep, int]]:
+def _sibling_counts(writes: Iterable[KubeStep]) -> Iterator[tuple[KubeStep, int]]:
     """Yield each creation and deletion, with the resulting count of new objects for that kind and owner."""
-    families: dict[str, tuple[str, str, str]] = {}
+    groups: dict[str, tuple[str, str, str]] = {}
     sizes: Counter[tuple[str, str, str]] = Counter()
     for step in writes:
         if step.verb is Verb.CREATE:
-            family = families[step.key] = _family(step)
-            sizes[family] += 1
-            yield step, sizes[family]
-        elif step.verb is Verb.DELETE and step.key in families:
-            sizes[family := families.pop(step.key)] -= 1
-            yield step, sizes[family]
+            group = groups[step.key] = _sibling_group(step)
+            sizes[group] += 1
+            yield step, sizes[group]
+        elif step.verb is Verb.DELETE and step.key in groups:
+            sizes[group := groups.pop(step.key)] -= 1
+            yield step, sizes[group]

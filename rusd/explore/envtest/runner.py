@@ -10,11 +10,11 @@ import attrs
 import trio
 
 from rusd.explore.envtest.arguments import without
-from rusd.explore.envtest.flaky import meets_write
+from rusd.explore.envtest.flaky import lost_write_race
 from rusd.explore.envtest.history import KubeHistory
 from rusd.explore.envtest.plan import Replay, SuitePlan, WritePosition
 from rusd.explore.envtest.polling import MAX_DUMPS, doubtful_inputs, first_of_each_signature
-from rusd.explore.envtest.suite import Package, Suite, SuiteRun
+from rusd.explore.envtest.suite import Package, SuiteCommand, SuiteRun
 from rusd.explore.envtest.suite_under_test import SuiteUnderTest, is_alike
 from rusd.explore.schedules.coverage import Coverage
 
@@ -32,60 +32,66 @@ class ControlRun:
 
 
 class SuiteRunner:
-    """Runs the tests in ``suite``, with up to ``jobs`` concurrent runs, and counts them in ``coverage``."""
+    """Runs the tests of ``command``, with up to ``jobs`` concurrent runs, and counts them in ``coverage``."""
 
-    def __init__(self, suite: Suite, jobs: int, coverage: Coverage) -> None:
-        self._suite, self._coverage = suite, coverage
+    def __init__(self, command: SuiteCommand, jobs: int, coverage: Coverage) -> None:
+        self._command, self._coverage = command, coverage
         self._jobs = trio.CapacityLimiter(jobs)
         self._fixed_ports = trio.Lock()
         self._controls: dict[object, ControlRun] = {}
         self._authors: dict[tuple[str, WritePosition], bool | None] = {}  # by package name and position
         self._asking: defaultdict[object, trio.Lock] = defaultdict(trio.Lock)  # avoids duplicate runs
-        self._plain_plans: defaultdict[str, SuitePlan] = defaultdict(SuitePlan)
+        self._fault_free_plans: defaultdict[str, SuitePlan] = defaultdict(SuitePlan)
 
     async def learn(self, package: Package, replay: Replay | None) -> SuiteUnderTest:
         """Run a package's tests without faults, to learn their normal behaviour.
 
         For a ``replay``, only its test is run, unless that depends on the others.
         """
-        subject = await self._run_plainly(package, replay)
-        doubtful = first_of_each_signature(doubtful_inputs(subject.tests.values(), subject.cached))
-        polled = [each for each in doubtful[:MAX_DUMPS] if await self.is_by_controller(subject, each)]
+        suite = await self._run_fault_free(package, replay)
+        doubtful = first_of_each_signature(doubtful_inputs(suite.tests.values(), suite.cached))
+        polled = [each for each in doubtful[:MAX_DUMPS] if await self.is_by_controller(suite, each)]
         if not polled:
-            return subject
-        self._plain_plans[package.name] = SuitePlan(reactions=frozenset(each.signature for each in polled))
-        return await self._run_plainly(package, replay)
+            return suite
+        self._fault_free_plans[package.name] = SuitePlan(
+            reactions=frozenset(each.signature for each in polled)
+        )
+        return await self._run_fault_free(package, replay)
 
-    async def _run_plainly(self, package: Package, replay: Replay | None) -> SuiteUnderTest:
-        plan = self._plain_plans[package.name]
+    async def _run_fault_free(self, package: Package, replay: Replay | None) -> SuiteUnderTest:
+        plan = self._fault_free_plans[package.name]
         chosen = [replay.test] if replay else None
         if chosen and not (replay and replay.needs_others):
             alone = SuiteUnderTest(package, await self._run(package, plan, chosen), chosen, chosen)
-            if alone.tests or any(map(meets_write, alone.failing)):
+            if alone.tests or any(map(lost_write_race, alone.failing)):
                 return alone
         crashed: dict[str, KubeHistory] = {}
-        plain = await self._run(package, plan, ())
+        fault_free = await self._run(package, plan, ())
         for _ in range(_MAX_CRASHES):
-            if test := next((each for each in plain.tests.values() if each.report.has_crashed), None):
+            if test := next((each for each in fault_free.tests.values() if each.report.has_crashed), None):
                 crashed[test.name] = test
                 package = attrs.evolve(package, arguments=without(package.arguments, test.name))
-                plain = await self._run(package, plan, ())
-        is_cut_short = any(each.report.has_crashed for each in plain.tests.values())
-        plain = attrs.evolve(plain, tests={**plain.tests, **crashed}, is_cut_short=is_cut_short)
-        return SuiteUnderTest(package, plain, (), chosen)
+                fault_free = await self._run(package, plan, ())
+        is_cut_short = any(each.report.has_crashed for each in fault_free.tests.values())
+        fault_free = attrs.evolve(
+            fault_free, tests={**fault_free.tests, **crashed}, is_cut_short=is_cut_short
+        )
+        return SuiteUnderTest(package, fault_free, (), chosen)
 
-    async def narrow(self, subject: SuiteUnderTest, names: Collection[str]) -> SuiteUnderTest:
+    async def narrow(self, suite: SuiteUnderTest, names: Collection[str]) -> SuiteUnderTest:
         """Run only the tests in ``names``, without faults, and keep those that behave as before."""
-        focus = subject.with_needs(names)
-        plain = await self._run_again(subject, self._plain_plans[subject.package.name], focus)
+        focus = suite.with_needs(names)
+        fault_free = await self._run_again(suite, self._fault_free_plans[suite.package.name], focus)
         alike = [
-            name for name in names if name in plain.tests and is_alike(plain.tests[name], subject.tests[name])
+            name
+            for name in names
+            if name in fault_free.tests and is_alike(fault_free.tests[name], suite.tests[name])
         ]
-        plain = attrs.evolve(plain, fixed_ports=subject.plain.fixed_ports)
-        return SuiteUnderTest(subject.package, plain, focus, alike)
+        fault_free = attrs.evolve(fault_free, fixed_ports=suite.fault_free.fixed_ports)
+        return SuiteUnderTest(suite.package, fault_free, focus, alike)
 
     async def control(
-        self, subject: SuiteUnderTest, name: str, pause_after: int = 0, pause_seconds: float = 0.0
+        self, suite: SuiteUnderTest, name: str, pause_after: int = 0, pause_seconds: float = 0.0
     ) -> ControlRun:
         """Run one test again without a fault.  See :class:`SuitePlan` for the pause.
 
@@ -93,40 +99,38 @@ class SuiteRunner:
         with them.
         """
         plan = attrs.evolve(
-            subject.without_fault, tests={name: 0}, pause_after=pause_after, pause_seconds=pause_seconds
+            suite.without_fault, tests={name: 0}, pause_after=pause_after, pause_seconds=pause_seconds
         )
-        key = subject, name, pause_after, pause_seconds
+        key = suite, name, pause_after, pause_seconds
         async with self._asking[key]:
             if key not in self._controls:
-                focus: Sequence[str] = subject.with_needs([name])
-                history = (await self.play(subject, plan, focus)).get(name)
-                if not (history and is_alike(history, subject.tests[name])):
-                    focus = subject.focus
-                    history = (await self.play(subject, plan, focus)).get(name)
+                focus: Sequence[str] = suite.with_needs([name])
+                history = (await self.play(suite, plan, focus)).get(name)
+                if not (history and is_alike(history, suite.tests[name])):
+                    focus = suite.focus
+                    history = (await self.play(suite, plan, focus)).get(name)
                 self._controls[key] = ControlRun(history or KubeHistory.not_run(name), focus)
         return self._controls[key]
 
-    async def is_by_controller(self, subject: SuiteUnderTest, position: WritePosition) -> bool | None:
+    async def is_by_controller(self, suite: SuiteUnderTest, position: WritePosition) -> bool | None:
         """Use a goroutine dump to find out whether a controller sends this write.  None means unknown."""
-        key = subject.package.name, position
+        key = suite.package.name, position
         async with self._asking[key]:
             if key not in self._authors:
-                plan = attrs.evolve(subject.without_fault, tests={position.test: 0}, dumps_at=position)
-                test = (await self.play(subject, plan, subject.with_needs([position.test]))).get(
-                    position.test
-                )
+                plan = attrs.evolve(suite.without_fault, tests={position.test: 0}, dumps_at=position)
+                test = (await self.play(suite, plan, suite.with_needs([position.test]))).get(position.test)
                 self._authors[key] = test.report.is_controller_writing if test else None
         return self._authors[key]
 
     async def play(
-        self, subject: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]
+        self, suite: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]
     ) -> Mapping[str, KubeHistory]:
         """Execute ``plan``, and return a history for each planned test that actually ran."""
-        run = await self._run_again(subject, plan, focus)
+        run = await self._run_again(suite, plan, focus)
         # A read-only test checks the results of the previous test, so attribute its failure to that test.
         writer = None
         for name, test in run.tests.items():
-            usual = subject.plain.tests.get(name)
+            usual = suite.fault_free.tests.get(name)
             if usual is None or usual.inputs:
                 writer = test.report
             elif writer and test.report.has_failed and not (usual.report.has_failed or writer.has_failed):
@@ -134,9 +138,9 @@ class SuiteRunner:
                 writer.message, writer.failed_at = test.report.message, test.report.failed_at
         return {name: test for name, test in run.tests.items() if name in plan.tests}
 
-    async def _run_again(self, subject: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]) -> SuiteRun:
-        async with self._fixed_ports if subject.plain.fixed_ports else contextlib.nullcontext():
-            return await self._run(subject.package, plan, focus, 600 + 20 * subject.seconds)
+    async def _run_again(self, suite: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]) -> SuiteRun:
+        async with self._fixed_ports if suite.fault_free.fixed_ports else contextlib.nullcontext():
+            return await self._run(suite.package, plan, focus, 600 + 20 * suite.seconds)
 
     async def _run(
         self, package: Package, plan: SuitePlan, focus: Sequence[str], seconds: float = _FIRST_RUN_SECONDS
@@ -144,7 +148,7 @@ class SuiteRunner:
         async with self._jobs:
             for _ in range(_ATTEMPTS):
                 began = trio.current_time()
-                run = await self._suite.run(package, plan, focus, seconds)
+                run = await self._command.run(package, plan, focus, seconds)
                 self._coverage.runs += 1
                 if run.tests or run.has_started:
                     break

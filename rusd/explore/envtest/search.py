@@ -11,7 +11,7 @@ includes all tests.
 The test and the controller share a process, so their requests look the same.  To tell them apart, the
 interceptor applies the test's write, but withholds the response until the controller is idle.  The test is
 blocked during this *window*, so any write in it is the controller's.  Each write by the test also starts a
-new *phase*.  The search begins with a fault-free run (``plain`` in the code), and the rules compare later
+new *phase*.  The search begins with a fault-free run, and the rules compare later
 runs with it phase by phase.
 
 Within a plan, each test starts out *open*, which means that it is listed in ``SuitePlan.tests``.  After each
@@ -27,8 +27,8 @@ run, an open test is in one of these states:
   The table shows ``?``.
 * *Set aside.*  The test also fails without a fault, so its failures are ignored.
 
-Some faults (``upsets_tests``) can fail the tests of a correct controller even with these waits.  With them,
-a failure that violates no rule neither keeps the test open nor makes it inconclusive.
+Some faults can fail a correct controller's tests even with these waits (``can_fail_correct_tests``).  With
+them, a failure that violates no rule neither keeps the test open nor makes it inconclusive.
 
 When no test is open, follow-up plans cover the writes that have not been failed yet, either because a phase
 allows only a few failures, or because their author was unknown (see :mod:`.polling`).
@@ -63,7 +63,7 @@ import attrs
 import trio
 
 from rusd.explore.envtest.errors import failure, known_error, quoting
-from rusd.explore.envtest.flaky import flaky, meets_write
+from rusd.explore.envtest.flaky import flaky, lost_write_race
 from rusd.explore.envtest.history import KubeHistory, Writer
 from rusd.explore.envtest.plan import FLAGS, NEVER, KubeFault, Replay, Settings, SuitePlan, WritePosition
 from rusd.explore.envtest.polling import MAX_DUMPS, failed_positions, first_of_each_signature, unknown_writes
@@ -73,7 +73,7 @@ from rusd.explore.envtest.rules import last_phase, plural
 from rusd.explore.envtest.runner import SuiteRunner
 from rusd.explore.envtest.signature import WriteSignature
 from rusd.explore.envtest.sources import START_A_MANAGER, how_to_turn_off_metrics
-from rusd.explore.envtest.suite import Suite
+from rusd.explore.envtest.suite import SuiteCommand
 from rusd.explore.envtest.suite_under_test import SuiteUnderTest
 from rusd.explore.envtest.trace import message_lines
 from rusd.explore.options import ExploreError, ProgramError
@@ -83,29 +83,29 @@ _SHOWN_FAILURES = 3
 
 
 class SuiteSearch:
-    """Searches ``suite``, and stores the verdicts in ``result``, which prints them as they arrive."""
+    """Searches the tests of ``command``.  The verdicts go to ``result``, which prints them as they arrive."""
 
-    def __init__(self, suite: Suite, settings: Settings, result: SuiteResult) -> None:
-        self._suite, self._settings, self._result = suite, settings, result
+    def __init__(self, command: SuiteCommand, settings: Settings, result: SuiteResult) -> None:
+        self._command, self._settings, self._result = command, settings, result
         self._scope = trio.CancelScope()
-        self._runner = SuiteRunner(suite, settings.jobs, result.coverage)
+        self._runner = SuiteRunner(command, settings.jobs, result.coverage)
         self._reviewer = RunReviewer(self._runner, settings, result, self._scope)
         self._deadline = math.inf
-        self._turn = trio.StrictFIFOLock()
+        self._fixed_port_lock = trio.StrictFIFOLock()
 
     async def run(self) -> None:
         """Run the search.  Raises :class:`ExploreError`, possibly in a group, if no test is usable."""
         began = trio.current_time()
-        subjects = await self._learn()
+        suites = await self._learn()
         try:
             with self._scope:
-                for subject in subjects:
-                    await self._reviewer.sort_out_failing(subject)
-                if cached := [each for each in subjects if each.cached]:
+                for suite in suites:
+                    await self._reviewer.classify_failing_tests(suite)
+                if cached := [each for each in suites if each.cached]:
                     self._make_table(cached)
                     await self._play_rounds(cached)
                 elif not self._result.flaky:
-                    raise _why_no_test(subjects, self._settings.replay)
+                    raise _why_no_test(suites, self._settings.replay)
         finally:
             self._result.seconds = trio.current_time() - began
             self._result.end_table()
@@ -114,94 +114,94 @@ class SuiteSearch:
 
     async def _learn(self) -> list[SuiteUnderTest]:
         replay = self._settings.replay
-        packages = await self._suite.find_packages(replay.package if replay else None)
-        subjects = [await self._runner.learn(package, replay) for package in packages]
-        if not any(each.cached or any(map(meets_write, each.failing)) for each in subjects):
-            raise _why_no_test(subjects, replay)
-        writes = (step for each in subjects for test in each.plain.tests.values() for step in test.writes())
+        packages = await self._command.find_packages(replay.package if replay else None)
+        suites = [await self._runner.learn(package, replay) for package in packages]
+        if not any(each.cached or any(map(lost_write_race, each.failing)) for each in suites):
+            raise _why_no_test(suites, replay)
+        writes = (
+            step for each in suites for test in each.fault_free.tests.values() for step in test.writes()
+        )
         kinds = count(len({step.resource for step in writes}), "kind")
-        took = "" if replay else f", and take {sum(each.plain.seconds for each in subjects):.0f} s"
+        took = "" if replay else f", and take {sum(each.fault_free.seconds for each in suites):.0f} s"
         lines = {"Your tests": f"write {kinds} of object{took}"}
-        if status := self._suite.status:
+        if status := self._command.status:
             lines["The command"] = f"exited with status {status}, so it may not have reached every package"
-        for each in subjects:
-            lines |= _limits_of(each, f" in {each.package.name}" if subjects[1:] else "")
-        slowed = [each.package for each in subjects if each.cached and each.plain.serves_metrics]
+        for each in suites:
+            lines |= _limits_of(each, f" in {each.package.name}" if suites[1:] else "")
+        slowed = [each.package for each in suites if each.cached and each.fault_free.serves_metrics]
         self._result.begin_table(
             lines, how_to_turn_off_metrics(slowed[0].has_metrics_options) if slowed else []
         )
-        return subjects
+        return suites
 
-    def _make_table(self, subjects: Sequence[SuiteUnderTest]) -> None:
+    def _make_table(self, suites: Sequence[SuiteUnderTest]) -> None:
         result, replay = self._result, self._settings.replay
         result.allowed_faults = [replay.fault.flag] if replay else self._settings.faults
         for flag in result.allowed_faults:
             if flag != KubeFault.LAG:
                 result.row_states[flag] = RowState(flag, FLAGS[flag].heading)
                 continue
-            for subject in subjects:
-                for resource in subject.cached:
+            for suite in suites:
+                for resource in suite.cached:
                     if replay is None or replay.resource == resource:
-                        title = f"the cache of {plural(subject.kinds[resource])} lags"
+                        title = f"the cache of {plural(suite.kinds[resource])} lags"
                         result.row_states[resource] = RowState(flag, title, resource)
         if replay and not result.row_states:
             raise ExploreError(
                 f"--replay names {replay.resource}, but {quoted(replay.test)} no longer writes any"
             )
         result.coverage.rows = len(result.row_states)
-        result.coverage.tests = sum(len(each.tests) for each in subjects)
+        result.coverage.tests = sum(len(each.tests) for each in suites)
 
     # -- rounds
 
-    async def _play_rounds(self, subjects: Sequence[SuiteUnderTest]) -> None:
+    async def _play_rounds(self, suites: Sequence[SuiteUnderTest]) -> None:
         self._deadline = trio.current_time() + self._settings.seconds
         early = (
-            ()
-            if self._settings.replay
-            else itertools.zip_longest(*map(SuiteUnderTest.early_rounds, subjects))
+            () if self._settings.replay else itertools.zip_longest(*map(SuiteUnderTest.early_rounds, suites))
         )
         for choices in early:
             if self._is_time_up():
                 return
             began = trio.current_time()
-            pairs = zip(subjects, choices, strict=True)
-            parts = [await self._runner.narrow(subject, names) for subject, names in pairs if names]
+            pairs = zip(suites, choices, strict=True)
+            parts = [await self._runner.narrow(suite, names) for suite, names in pairs if names]
             self._deadline += trio.current_time() - began  # --duration counts only runs with faults
             await self._play_round(parts)
         if not self._is_time_up():
-            await self._play_round(subjects)
+            await self._play_round(suites)
 
     def _is_time_up(self) -> bool:
         if trio.current_time() >= self._deadline:
             self._result.coverage.stopped_by = Stop.TIME
         return self._result.coverage.stopped_by is Stop.TIME
 
-    async def _play_round(self, subjects: Sequence[SuiteUnderTest]) -> None:
+    async def _play_round(self, suites: Sequence[SuiteUnderTest]) -> None:
         experiments = [
-            Experiment(subject, plan, self._result.row_states_of(plan)[0])
-            for subject in subjects
-            for plan in subject.plans()
+            Experiment(suite, plan, self._result.row_states_of(plan)[0])
+            for suite in suites
+            for plan in suite.plans()
             if self._is_wanted(plan)
         ]
-        tests = sum(len(each.tests) for each in subjects)
+        tests = sum(len(each.tests) for each in suites)
         self._result.begin_round(tests, [each.plan for each in experiments])
         async with trio.open_nursery() as nursery:
-            for experiment in self._each_row_in_turn(experiments):
+            for experiment in self._round_robin_by_row(experiments):
                 await nursery.start(self._try, experiment)
 
     def _is_wanted(self, plan: SuitePlan) -> bool:
         replay = self._settings.replay
         return (replay is None or plan.fault is replay.fault) and bool(self._result.row_states_of(plan))
 
-    def _each_row_in_turn(self, experiments: Sequence[Experiment]) -> list[Experiment]:
+    def _round_robin_by_row(self, experiments: Sequence[Experiment]) -> list[Experiment]:
         """Order the experiments round-robin by table row, because time may run out at any moment."""
         plans_so_far: Counter[RowState] = Counter()
-        turns: list[int] = []
+        ranks: list[int] = []
         for experiment in experiments:
             rows = self._result.row_states_of(experiment.plan)
-            turns.append(min(plans_so_far[row] for row in rows))
+            ranks.append(min(plans_so_far[row] for row in rows))
             plans_so_far.update(rows)
-        return [each for _, each in sorted(zip(turns, experiments, strict=True), key=operator.itemgetter(0))]
+        return [each for _, each in sorted(zip(ranks, experiments, strict=True), key=operator.itemgetter(0))]
 
     # -- one plan
 
@@ -222,7 +222,7 @@ class SuiteSearch:
             await self._reviewer.find_flaky(first, failed)
         elif first.plan.fault is KubeFault.LAG:  # failing even with more time may indicate a bug
             impatient = [
-                each for each in failed if first.subject.key_of(each.name) in first.row_state.impatient
+                each for each in failed if first.suite.key_of(each.name) in first.row_state.impatient
             ]
             await self._reviewer.find_flaky(first, impatient)
         self._result.end_plan(first.plan)
@@ -238,12 +238,14 @@ class SuiteSearch:
         runs: list[Mapping[str, KubeHistory]] = []
         while experiment.plan.tests:
             # With a fixed port, confirmation runs go before the runs of other plans.
-            async with self._turn if experiment.subject.plain.fixed_ports else contextlib.nullcontext():
+            async with (
+                self._fixed_port_lock if experiment.suite.fault_free.fixed_ports else contextlib.nullcontext()
+            ):
                 with trio.fail_at(self._deadline):
                     if runs or not is_first:
                         experiment = await self._narrowed(experiment)
-                    subject = experiment.subject
-                    runs.append(await self._runner.play(subject, experiment.plan, subject.focus))
+                    suite = experiment.suite
+                    runs.append(await self._runner.play(suite, experiment.plan, suite.focus))
                 self._count_passes(experiment, runs[-1], runs[0])
                 untried.note(runs[-1])
                 experiment = attrs.evolve(experiment, plan=await self._next_plan(experiment, runs[-1]))
@@ -256,7 +258,7 @@ class SuiteSearch:
             self._result.count_hits(experiment.plan, test)
             has_failed_before = test.name in first_run and first_run[test.name].report.has_failed
             if has_failed_before and not experiment.plan.fault.fails_writes:
-                experiment.row_state.impatient.add(experiment.subject.key_of(test.name))
+                experiment.row_state.impatient.add(experiment.suite.key_of(test.name))
 
     # -- controllers that poll
 
@@ -270,17 +272,17 @@ class SuiteSearch:
             first_of_each_signature(unknown), key=lambda each: each.signature not in untried
         )
         by_controller: set[WritePosition] = set()
-        of_tests: set[WriteSignature] = set()
+        by_tests: set[WriteSignature] = set()
         for position in untried_first[:MAX_DUMPS]:
             with trio.fail_at(self._deadline):
-                match await self._runner.is_by_controller(first.subject, position):
+                match await self._runner.is_by_controller(first.suite, position):
                     case True:
                         by_controller.add(position)
                     case False:
-                        of_tests.add(position.signature)
+                        by_tests.add(position.signature)
         await self._fail_each(by_controller, first, untried)
         first.row_state.unknown_writes |= {
-            each for each in unknown if each.signature in untried and each.signature not in of_tests
+            each for each in unknown if each.signature in untried and each.signature not in by_tests
         }
 
     async def _fail_each(
@@ -303,11 +305,11 @@ class SuiteSearch:
 
     async def _narrowed(self, experiment: Experiment) -> Experiment:
         """Return an experiment that skips the tests that already have a verdict, if that saves time."""
-        subject, plan = experiment.subject, experiment.plan
-        is_most = 2 * len(subject.with_needs(plan.tests)) > len(subject.plain.tests)
-        if subject.is_short or is_most:
+        suite, plan = experiment.suite, experiment.plan
+        needs_most_tests = 2 * len(suite.with_needs(plan.tests)) > len(suite.fault_free.tests)
+        if suite.is_short or needs_most_tests:
             return experiment
-        narrow = await self._runner.narrow(subject, plan.tests)
+        narrow = await self._runner.narrow(suite, plan.tests)
         if narrow.tests.keys() != plan.tests.keys():
             return experiment
         return Experiment(
@@ -329,28 +331,28 @@ class SuiteSearch:
         self, experiment: Experiment, tests: Mapping[str, KubeHistory], settled: Collection[str]
     ) -> dict[str, int]:
         """Return the tests to rerun, each with the first phase in which it must wait for delayed events."""
-        result, subject, fault, again = self._result, experiment.subject, experiment.plan.fault, {}
+        result, suite, fault, again = self._result, experiment.suite, experiment.plan.fault, {}
         for name, waits_from in experiment.plan.tests.items():
             test = tests.get(name)
-            if name in settled or subject.key_of(name) in result.aside:
+            if name in settled or suite.key_of(name) in result.aside:
                 continue
             if test is None and tests:  # an earlier failure kept it from running
                 again[name] = 0
             elif test is None:
                 for row_state in result.row_states_of(experiment.plan):
-                    row_state.doubts[subject.key_of(name)] = Doubt(f"{quoted(name)} did not run")
-            elif not test.report.has_failed or fault.upsets_tests:
+                    row_state.doubts[suite.key_of(name)] = Doubt(f"{quoted(name)} did not run")
+            elif not test.report.has_failed or fault.can_fail_correct_tests:
                 pass
             elif waits_from:
-                again[name] = last_phase(test, subject.tests[name]) if waits_from == NEVER else 0
+                again[name] = last_phase(test, suite.tests[name]) if waits_from == NEVER else 0
             else:
-                await self._reviewer.ask(experiment, test)
+                await self._reviewer.mark_inconclusive(experiment, test)
         if all(result.has_bug(row_state) for row_state in result.row_states_of(experiment.plan)):
             # The row has its verdict, so only a flaky test is still worth a run.
             return {
                 name: 0
                 for name in again.keys() & tests.keys()
-                if flaky(tests[name], subject.tests[name], fault)
+                if flaky(tests[name], suite.tests[name], fault)
             }
         return again
 
@@ -389,60 +391,58 @@ def _unknown_targets(first: Experiment, tests: Mapping[str, KubeHistory]) -> lis
     The author must also be unknown in the fault-free run.  Otherwise the write was just late because the
     machine was busy.
     """
-    usual = set(unknown_writes(first.subject.tests.values()))
+    usual = set(unknown_writes(first.suite.tests.values()))
     passed = [test for test in tests.values() if not test.report.has_failed]
     return [each for each in unknown_writes(passed) if each in usual and each.signature in first.plan.failing]
 
 
-def _limits_of(subject: SuiteUnderTest, where: str) -> dict[str, str]:
+def _limits_of(suite: SuiteUnderTest, where: str) -> dict[str, str]:
     """Return notes on what limits the search in a package, as a map from sentence subject to predicate."""
-    plain, lines = subject.plain, {}
-    if subject.unreadable:
-        lines[f"{count(len(subject.unreadable), 'test')}{where}"] = _set_aside_unread(subject)
-    if plain.skipped:
-        lines[f"{count(plain.skipped, 'spec')}{where}"] = (
+    fault_free, lines = suite.fault_free, {}
+    if suite.unreadable:
+        lines[f"{count(len(suite.unreadable), 'test')}{where}"] = _set_aside_unread(suite)
+    if fault_free.skipped:
+        lines[f"{count(fault_free.skipped, 'spec')}{where}"] = (
             "can't be judged, because an earlier spec in the Ordered container fails"
         )
-    if plain.is_cut_short:
+    if fault_free.is_cut_short:
         lines[f"The last tests{where}"] = "can't be judged, because several earlier ones crash the program"
     they = f"The tests{where}" if where or lines else "They"
-    if not subject.tests:
+    if not suite.tests:
         lines[they] = "get no faults, because none of them writes an object and passes"
-    elif not subject.cached:
+    elif not suite.cached:
         lines[they] = "get no faults, because they have no controller with a cache"
-    elif plain.fixed_ports:
-        ports = " and ".join(map(str, sorted(plain.fixed_ports)))
-        noun = "ports" if len(plain.fixed_ports) > 1 else "port"
+    elif fault_free.fixed_ports:
+        ports = " and ".join(map(str, sorted(fault_free.fixed_ports)))
+        noun = "ports" if len(fault_free.fixed_ports) > 1 else "port"
         lines[they] = f"use the fixed {noun} {ports}, so runs can't overlap"
     return lines
 
 
-def _set_aside_unread(subject: SuiteUnderTest) -> str:
-    resources = ", ".join(sorted({resource for test in subject.unreadable for resource in test.unreadable}))
+def _set_aside_unread(suite: SuiteUnderTest) -> str:
+    resources = ", ".join(sorted({resource for test in suite.unreadable for resource in test.unreadable}))
     return f"can't be judged, because the API server stores {resources} in an unknown format, such as CBOR"
 
 
-def _why_no_test(subjects: Sequence[SuiteUnderTest], replay: Replay | None) -> ExploreError:
+def _why_no_test(suites: Sequence[SuiteUnderTest], replay: Replay | None) -> ExploreError:
     """Return an error explaining why no test is usable.  A usable test passes and writes a cached object."""
-    plain, failing = subjects[0].plain, [test for each in subjects for test in each.failing]
-    if any(each.tests for each in subjects):
+    fault_free, failing = suites[0].fault_free, [test for each in suites for test in each.failing]
+    if any(each.tests for each in suites):
         return ExploreError(f"no controller watches the objects that the tests write. {START_A_MANAGER}")
-    for subject in (each for each in subjects if each.unreadable):
-        return ExploreError(
-            f"the tests {_set_aside_unread(subject)}. Make it store JSON, without encryption."
-        )
+    for suite in (each for each in suites if each.unreadable):
+        return ExploreError(f"the tests {_set_aside_unread(suite)}. Make it store JSON, without encryption.")
     if failing:
         shown = failing[:_SHOWN_FAILURES]
         lines = [line for test in shown for line in (quoted(test.name), *message_lines(test.report))]
         headline = f"{count(len(failing), 'test')} failed without a fault"
         error = known_error(shown[0].report.message) or shown[0].report.text
         return ProgramError(quoting(headline, error, quoted(shown[0].name)), lines)
-    if not plain.tests:
-        return failure("no test started", plain.last_lines, plain.api_server_log)
-    if replay and replay.test not in plain.tests:
+    if not fault_free.tests:
+        return failure("no test started", fault_free.last_lines, fault_free.api_server_log)
+    if replay and replay.test not in fault_free.tests:
         close = "".join(
             f"; did you mean {quoted(name)}?"
-            for name in difflib.get_close_matches(replay.test, plain.tests, 1)
+            for name in difflib.get_close_matches(replay.test, fault_free.tests, 1)
         )
         return ExploreError(
             f"--replay names {quoted(replay.test)}, but {replay.package} has no such test{close}"

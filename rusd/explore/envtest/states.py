@@ -26,38 +26,38 @@ State = Counter[tuple[Path, str]]
 class Difference:
     """A difference from the fault-free runs at the end of ``phase``.
 
-    ``kind`` is the object's kind, ``place`` identifies what differs, and ``text`` describes it for the user.
-    Up to rusd 0.5.0, ``place`` could come from a later phase's state.  ``earlier_place`` is that value, which
-    baselines may still contain.
+    ``kind`` is the object's kind, ``location`` identifies what differs, and ``text`` describes it for the
+    user.  Up to rusd 0.5.0, ``location`` could come from a later phase's state.  ``legacy_location`` is that
+    value, which baselines may still contain.
     """
 
     phase: int
     kind: str
-    place: str
+    location: str
     text: str
-    earlier_place: str
+    legacy_location: str
 
 
 class UsualStates:
-    """The expected object states for one test, learned from the fault-free runs ``plain``."""
+    """The expected object states for one test, learned from the fault-free runs ``fault_free``."""
 
-    def __init__(self, plain: Sequence[KubeHistory]) -> None:
-        self._plain = plain
-        self._finalized = kinds_finalized(plain)
+    def __init__(self, fault_free: Sequence[KubeHistory]) -> None:
+        self._plain = fault_free
+        self._finalized = kinds_finalized(fault_free)
         self._random_values: Collection[Path] = ()
         self._random_keys: Collection[Path] = ()
-        runs: list[defaultdict[Path, set[str]]] = [defaultdict(set) for _ in plain]
-        for history, values in zip(plain, runs, strict=True):
+        runs: list[defaultdict[Path, set[str]]] = [defaultdict(set) for _ in fault_free]
+        for history, values in zip(fault_free, runs, strict=True):
             for path, value in {fact for state, _ in self._states(history) for fact in state}:
                 values[path].add(value)
         paths = {path for values in runs for path in values}
         self._random_keys = {path[:-1] for path in paths if any(path not in values for values in runs)}
         self._random_values = {path for path in paths if any(each[path] != runs[0][path] for each in runs)}
-        self._usual = [[state for state, _ in self._states(history)] for history in plain]
+        self._usual = [[state for state, _ in self._states(history)] for history in fault_free]
 
     def differences(self, history: KubeHistory) -> Iterator[Difference]:
         """Yield a difference for each phase that ends in an unusual state."""
-        duties = {
+        controller_fields = {
             (write.kind, *path)
             for each in (history, *self._plain)
             for write in each.writes()
@@ -70,15 +70,15 @@ class UsualStates:
             later = [each for states in self._usual for each in states[phase:]]
             if not phase or state in later or not any(history.follows(each, phase) for each in self._plain):
                 continue
-            nearest = min(later[:2], key=partial(_distance, state, duties=duties))
+            nearest = min(later[:2], key=partial(_distance, state, controller_fields=controller_fields))
             usual = later[0] if self._has_yet_to_delete(history, phase) else nearest
-            extra, missing = _compare(state, usual, duties)
+            extra, missing = _compare(state, usual, controller_fields)
             if _is_only_status(extra) and (not missing or history.has_overtaken(phase)):
                 continue  # a controller may record errors, and need not act on a version that it never saw
-            kind, place, text = _describe(extra, missing, objects)
-            as_before = _compare(state, nearest, duties)
-            earlier_place = _describe(*as_before, objects)[1] if any(as_before) else place
-            yield Difference(phase, kind, place, text, earlier_place)
+            kind, location, text = _describe(extra, missing, objects)
+            as_before = _compare(state, nearest, controller_fields)
+            legacy_location = _describe(*as_before, objects)[1] if any(as_before) else location
+            yield Difference(phase, kind, location, text, legacy_location)
 
     def _has_yet_to_delete(self, history: KubeHistory, phase: int) -> bool:
         """Return whether the test's next write is a deletion that did not happen in ``phase``.
@@ -121,23 +121,24 @@ class UsualStates:
             yield state, [content for content in now.values() if content]
 
 
-def _distance(one: State, other: State, duties: Collection[Path]) -> tuple[int, int]:
+def _distance(one: State, other: State, controller_fields: Collection[Path]) -> tuple[int, int]:
     """Return the number of differences in fields that no controller writes, and the total number.
 
     Without the first number, a missing child would look like the state after the test's clean-up, where it is
     also absent.
     """
     paths = [path for path, _ in (one - other) + (other - one)]
-    return sum(path not in duties for path in paths), len(paths)
+    return sum(path not in controller_fields for path in paths), len(paths)
 
 
-def _compare(state: State, usual: State, duties: Collection[Path]) -> tuple[State, State]:
+def _compare(state: State, usual: State, controller_fields: Collection[Path]) -> tuple[State, State]:
     """Return the extra and the missing field values in ``state``, compared with ``usual``.
 
-    Only the fields in ``duties`` count.  The others are written by the test or by a webhook.
+    Only the fields in ``controller_fields`` count.  The others are written by the test or by a webhook.
     """
     extra, missing = (
-        Counter(fact for fact in facts if fact[0] in duties) for facts in (state - usual, usual - state)
+        Counter(fact for fact in facts if fact[0] in controller_fields)
+        for facts in (state - usual, usual - state)
     )
     return extra, missing
 

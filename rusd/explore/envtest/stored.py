@@ -57,10 +57,10 @@ class StoredObjects:
             return None
         return KubeStep(time, verb_of(old, new), resource_of(key), key, old, new)
 
-    async def apply(self, held: HeldCall, write: KubeStep, answer: trio.Event | None = None) -> None:
-        """Release the held call so that ``write`` is applied.  Its response waits until ``answer`` is set."""
+    async def apply(self, held: HeldCall, write: KubeStep, may_respond: trio.Event | None = None) -> None:
+        """Release the held call so that ``write`` is applied.  Its response waits for ``may_respond``."""
         error = find_error(TIMED_OUT) if write.fault is KubeFault.APPLIED else None
-        held.release(error=error, applied=bool(error), answer_after=answer)
+        held.release(error=error, applied=bool(error), answer_after=may_respond)
         await held.wait_settled()
         if not write.new:
             del self._stored[write.key]

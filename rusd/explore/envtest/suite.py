@@ -32,7 +32,7 @@ import trio
 
 from rusd.control.kubernetes import ROOT, resources_for
 from rusd.explore.envtest.arguments import focused, kept_flags
-from rusd.explore.envtest.errors import GET_API_SERVER, OF_API_SERVER, failure
+from rusd.explore.envtest.errors import API_SERVER_ERROR, GET_API_SERVER, failure
 from rusd.explore.envtest.history import KubeHistory, KubeStep
 from rusd.explore.envtest.output import GoOutputParser, plain_text
 from rusd.explore.envtest.plan import SuitePlan
@@ -42,8 +42,8 @@ from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.isolation import FOR_PROJECT, caller_environment, own_environment
 from rusd.testing.commands import ProcessTree
 
-_USE_ROOT = "rusd needs tests that are not skipped, and an API server without --etcd-prefix."
-_LET_US_IN = (
+_NEEDS_DEFAULT_PREFIX = "rusd needs tests that are not skipped, and an API server without --etcd-prefix."
+_HOW_TO_USE_OUR_ETCD = (
     "The tests must use envtest, and must not set TEST_ASSET_ETCD or the path of etcd. "
     f"If they let envtest download its binaries, set {USE_OUR_ETCD}."
 )
@@ -60,7 +60,7 @@ rules:
 _CACHED = re.compile(rb"^ok\s+\S+\s+\(cached\)", re.MULTILINE)
 _FIRST_RANDOM_PORT = 32768
 _DEFAULT_METRICS_ADDRESSES = (("::", METRICS_PORT), ("0.0.0.0", METRICS_PORT))  # noqa: S104 - only compared
-_LOOK_SECONDS = 0.25
+_POLL_SECONDS = 0.25
 _NOT_READY = "timeout waiting for process kube-apiserver"  # envtest also says this if the process has exited
 _RERUN_SECONDS = 120.0
 _SEARCHED_BYTES = 1 << 20
@@ -105,7 +105,7 @@ class SuiteRun:
     """The end of the API server's log, if it failed to start."""
 
 
-class Suite:
+class SuiteCommand:
     """Discovers and runs the tests behind the shell ``command``.  Temporary files go in ``folder``."""
 
     def __init__(self, command: str, folder: Path) -> None:
@@ -135,7 +135,7 @@ class Suite:
             return [_package(only, notes[only])]
         if has_etcd and not notes and not status:
             headline = f"the command succeeded, but no API server wrote to {ROOT}"
-            raise ProgramError(headline, output, _USE_ROOT + _advice_on_assets(variables))
+            raise ProgramError(headline, output, _NEEDS_DEFAULT_PREFIX + _advice_on_assets(variables))
         if has_etcd and not notes:
             log = await self._api_server_log(variables) if any(_NOT_READY in line for line in lines) else ()
             raise failure(f"the command exited with status {status} before an API server was up", lines, log)
@@ -146,7 +146,7 @@ class Suite:
         if _CACHED.search((folder / "output").read_bytes()):
             raise ExploreError("Go used its cached test results; pass -count=1 to go test")
         if not notes:
-            advice = _LET_US_IN + _advice_on_assets(variables)
+            advice = _HOW_TO_USE_OUR_ETCD + _advice_on_assets(variables)
             raise ProgramError("the command did not start rusd's etcd", output, advice)
         if only is not None:
             raise ExploreError(f"--replay names the package {only}, but the command runs {', '.join(notes)}")
@@ -159,7 +159,7 @@ class Suite:
         variables = {**variables, "KUBEBUILDER_ATTACH_CONTROL_PLANE_OUTPUT": "true"}
 
         def has_error(_: int) -> bool:
-            return any(map(OF_API_SERVER.search, _last_lines(folder)))
+            return any(map(API_SERVER_ERROR.search, _last_lines(folder)))
 
         with trio.move_on_after(_RERUN_SECONDS):
             await _execute(["sh", "-c", self._command], ".", variables, folder, has_error)
@@ -185,7 +185,7 @@ class Suite:
             if trio.lowlevel.current_task() in self._starting.statistics().borrowers:
                 self._starting.release()
 
-        def look(pid: int) -> bool:
+        def poll(pid: int) -> bool:
             if _has(folder, "*.up"):
                 end_start()
             if not plan.tests:
@@ -195,7 +195,7 @@ class Suite:
         await self._starting.acquire()
         try:
             deadline = trio.current_time() + seconds
-            await _execute(focused(package.arguments, focus), package.folder, variables, folder, look)
+            await _execute(focused(package.arguments, focus), package.folder, variables, folder, poll)
             if _has(folder, "*.up") and not _has(folder, "*.audit"):
                 raise ExploreError(
                     f"the tests in {package.name} set the path of kube-apiserver themselves, so its flags "
@@ -240,29 +240,29 @@ async def _execute(
         *(f"export {name}={shlex.quote(value)}" for name, value in own.items()),
         f'exec {start} "$@" 2>>{shlex.quote(str(folder / "errors"))}',
     )
-    family, process = ProcessTree(), None
+    process_tree, process = ProcessTree(), None
     try:
-        family.guard()
+        process_tree.guard()
         with (folder / "output").open("ab") as output:
             process = await trio.lowlevel.open_process(
                 arguments,
                 cwd=cwd,
-                env={**variables, **family.variables, "TEST_ASSET_ETCD": etcd, "TMPDIR": str(folder)},
+                env={**variables, **process_tree.variables, "TEST_ASSET_ETCD": etcd, "TMPDIR": str(folder)},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
                 start_new_session=True,
             )
-        family.adopt(process.pid)
+        process_tree.adopt(process.pid)
         while process.poll() is None and not is_done(process.pid):
-            with trio.move_on_after(_LOOK_SECONDS):
+            with trio.move_on_after(_POLL_SECONDS):
                 await process.wait()
         if any("Traceback" in line for line in _last_lines(folder, "errors")):
             raise ProgramError("rusd's etcd failed", output_lines("etcd", _last_lines(folder, "errors")))
         return process.returncode
     finally:
-        family.kill()
-        family.close()
+        process_tree.kill()
+        process_tree.close()
         if process is not None:
             process.poll()
 

@@ -26,17 +26,21 @@ _SPARE_SECONDS = 0.4
 
 
 class SuiteUnderTest:
-    """The tests to explore in a ``package``, and their behaviour in the fault-free run ``plain``.
+    """The tests to explore in a ``package``, and their behaviour in the fault-free run ``fault_free``.
 
     ``focus`` lists the tests in that run, or is empty for all tests.  Every test that passes and writes an
     object is explored, unless ``chosen`` narrows the selection.
     """
 
     def __init__(
-        self, package: Package, plain: SuiteRun, focus: Sequence[str], chosen: Collection[str] | None = None
+        self,
+        package: Package,
+        fault_free: SuiteRun,
+        focus: Sequence[str],
+        chosen: Collection[str] | None = None,
     ) -> None:
-        self.package, self.plain, self.focus = package, plain, focus
-        wanted = {name: test for name, test in plain.tests.items() if chosen is None or name in chosen}
+        self.package, self.fault_free, self.focus = package, fault_free, focus
+        wanted = {name: test for name, test in fault_free.tests.items() if chosen is None or name in chosen}
         self.failing = [test for test in wanted.values() if test.report.has_failed]
         self.unreadable = [test for test in wanted.values() if test.unreadable and not test.report.has_failed]
         """The tests with undecodable writes, which make every write's author uncertain."""
@@ -44,17 +48,17 @@ class SuiteUnderTest:
         self.tests = {name: test for name, test in wanted.items() if test.inputs and test not in left_out}
         self.writes = [step for test in self.tests.values() for step in test.writes()]
         self.kinds = {step.resource: step.kind for step in self.writes}
-        self.cached = [resource for resource in self.kinds if resource in plain.watched]
+        self.cached = [resource for resource in self.kinds if resource in fault_free.watched]
         self._made = {
             name: {step.key for step in test.writes() if step.verb is Verb.CREATE}
-            for name, test in plain.tests.items()
+            for name, test in fault_free.tests.items()
         }
-        self._seconds = _durations(plain.tests)
+        self._seconds = _durations(fault_free.tests)
         self.seconds = sum(self._seconds.values())
         """How long a run takes, excluding envtest's startup."""
         self.without_fault = SuitePlan(
-            inputs={name: test.inputs for name, test in plain.tests.items()},
-            answered=frozenset(
+            inputs={name: test.inputs for name, test in fault_free.tests.items()},
+            reacted_to=frozenset(
                 phase[0].signature
                 for test in self.tests.values()
                 for phase in test.phases[1:]
@@ -78,7 +82,7 @@ class SuiteUnderTest:
 
     @property
     def _share(self) -> float:
-        return _SHARE_WITH_FIXED_PORT if self.plain.fixed_ports else 1
+        return _SHARE_WITH_FIXED_PORT if self.fault_free.fixed_ports else 1
 
     def key_of(self, test: str) -> TestKey:
         """Return a key for ``test`` that is unique across packages."""
@@ -139,7 +143,7 @@ class SuiteUnderTest:
         A test depends on the test that created its objects or their namespace.  A read-only test that follows
         is included too, because it may check the results.
         """
-        tests, needed, keys = self.plain.tests, set(names), set[str]()
+        tests, needed, keys = self.fault_free.tests, set(names), set[str]()
         for name in reversed(list(tests)):
             if name in needed or not self._made[name].isdisjoint(keys):
                 needed.add(name)

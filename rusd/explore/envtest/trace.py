@@ -20,29 +20,30 @@ from rusd.explore.rules.failure import Evidence
 from rusd.explore.schedules.coverage import count
 
 
-def tell(
-    history: KubeHistory, found: KubeFailure | None, subject: SuiteUnderTest, *, values: bool
+def trace_lines(
+    history: KubeHistory, found: KubeFailure | None, suite: SuiteUnderTest, *, values: bool
 ) -> Iterator[Line]:
     """Yield the trace's lines up to the violation ``found``, or up to the test's failure if it is None."""
     evidence, blamed = found and found.failure.rule.evidence, found and found.step
     is_standstill = evidence is Evidence.STANDSTILL
     until = math.inf if blamed or is_standstill or not history.report.has_failed else history.report.failed_at
-    kinds = subject.kinds | {step.resource: step.kind for step in history.writes()}
-    for number, step, lacks in history.with_late_writes(until):
+    kinds = suite.kinds | {step.resource: step.kind for step in history.writes()}
+    for number, step, undelivered in history.with_late_writes(until):
         if found and number > found.phase:
             break
         kind = kinds.get(step.resource, step.resource)
         if step.verb is Verb.HOLD:
             yield Line("cache", f"of {plural(kind)} falls behind", fault=step.fault.flag)
         elif step.verb in (Verb.ADVANCE, Verb.DELIVER):
-            yield Line("cache", f"of {plural(kind)} {_delivery(step, lacks)}")
+            yield Line("cache", f"of {plural(kind)} {_delivery(step, undelivered)}")
         elif step.error:
             name = step.key.removeprefix(f"{ROOT}{step.resource}/")
             if evidence is not Evidence.ECHOES:  # they would hide the loop
                 yield Line("API server", printable(f"refuses to {step.request} {kind} {name}: {step.error}"))
         elif step.content:
             may_be_test = (
-                step.writer is Writer.UNKNOWN and step.signature in subject.plain.tests[history.name].inputs
+                step.writer is Writer.UNKNOWN
+                and step.signature in suite.fault_free.tests[history.name].inputs
             )
             yield Line(
                 "test"
@@ -53,7 +54,7 @@ def tell(
                 _write(step, values),
                 step.fault.outcome,
                 step.fault.flag,
-                "" if step.writer is Writer.TEST else _cache_note(lacks),
+                "" if step.writer is Writer.TEST else _cache_note(undelivered),
                 found.failure.headline if found and step is blamed else "",
             )
         elif step.verb is Verb.TOUCH:
@@ -61,7 +62,7 @@ def tell(
         if step is blamed:
             return
     if found and is_standstill:
-        seconds = history.calm_seconds(found.phase)
+        seconds = history.stalled_seconds(found.phase)
         yield Line("controller", f"makes no progress in {seconds:.0f} s, with up-to-date caches")
     if history.report.has_failed:
         yield Line("test", "fails")
@@ -73,8 +74,8 @@ def message_lines(report: Report) -> list[str]:
     return output_lines("test", textwrap.dedent("\n".join(message)).splitlines())
 
 
-def _delivery(step: KubeStep, lacks: Sequence[KubeStep]) -> str:
-    late = sum(each.resource == step.resource for each in lacks)
+def _delivery(step: KubeStep, undelivered: Sequence[KubeStep]) -> str:
+    late = sum(each.resource == step.resource for each in undelivered)
     if step.fault is KubeFault.RELIST:
         return f"lists again, and never gets {count(late, 'event')}"
     if step.verb is Verb.ADVANCE:
@@ -90,6 +91,6 @@ def _write(step: KubeStep, values: bool) -> str:
     return f"update {step.name}: {fields or 'no field'}"
 
 
-def _cache_note(lacks: Sequence[KubeStep]) -> str:
-    more = f", and {count(len(lacks) - 1, 'later write')}" if lacks[1:] else ""
-    return f'the cache is missing "{_write(lacks[0], values=False)}"{more}' if lacks else ""
+def _cache_note(undelivered: Sequence[KubeStep]) -> str:
+    more = f", and {count(len(undelivered) - 1, 'later write')}" if undelivered[1:] else ""
+    return f'the cache is missing "{_write(undelivered[0], values=False)}"{more}' if undelivered else ""

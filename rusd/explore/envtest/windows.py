@@ -28,10 +28,10 @@ _SET_UP_WRITES = 6  # a write counts as setup after this many like it got no rea
 _READING_SECONDS = 1.0  # reads count as controller activity for this long after a write
 _COMPUTING_SECONDS = 2.0  # the same for running threads
 _WINDOW_SECONDS = 15.0
-_LOOK_SECONDS = 0.15  # the time that a test needs to read its cache after a window, unless it sleeps
+_CACHE_READ_SECONDS = 0.15  # the time that a test needs to read its cache after a window, unless it sleeps
 
 
-class RestDetector:
+class IdleDetector:
     """Detects when the controller is idle.
 
     ``is_awake`` returns whether the test program or its API server is running or waiting for a CPU.
@@ -42,7 +42,7 @@ class RestDetector:
         self._changed_at = self._busy_until = 0.0
 
     @property
-    def is_at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         return self._now() >= self._busy_until
 
     def expect_reaction(self, seconds: float = QUIET_SECONDS) -> None:
@@ -58,7 +58,7 @@ class RestDetector:
         if self._changed_at + _BRIEF_SECONDS < self._now() < self._changed_at + _READING_SECONDS:
             self._busy_until = max(self._busy_until, self._now() + QUIET_SECONDS - READS_EVERY_SECONDS)
 
-    def look_at_threads(self) -> None:
+    def sample_threads(self) -> None:
         """Count running threads shortly after a change as controller activity.
 
         Example: a reconcile pass generates an RSA key.
@@ -72,12 +72,12 @@ class RestDetector:
 class Window:
     """A period during which the test is blocked, waiting for the response to its write.
 
-    Setting ``answer`` releases the response.  ``has_looked`` is set shortly afterwards, once the test has had
-    time to read its cache.
+    Setting ``may_respond`` releases the response.  ``has_read_cache`` is set shortly afterwards, once the
+    test has had time to read its cache.
     """
 
-    answer: trio.Event = attrs.Factory(trio.Event)
-    has_looked: trio.Event = attrs.Factory(trio.Event)
+    may_respond: trio.Event = attrs.Factory(trio.Event)
+    has_read_cache: trio.Event = attrs.Factory(trio.Event)
 
 
 class Windows:
@@ -90,21 +90,21 @@ class Windows:
         self,
         plan: SuitePlan,
         test: CurrentTest,
-        rest: RestDetector,
+        idle_detector: IdleDetector,
         lags: Lags,
         dump_goroutines: Callable[[], None],
     ) -> None:
-        self._plan, self._test, self._rest, self._lags = plan, test, rest, lags
+        self._plan, self._test, self._idle_detector, self._lags = plan, test, idle_detector, lags
         self._dump_goroutines = dump_goroutines
         self.latest = Window()
         self.is_open = False
         self._closed_at = 0.0
         self._opened_by: Counter[WriteSignature] = Counter()
-        self._answered: set[WriteSignature | None] = set(plan.answered)
+        self._reacted_to: set[WriteSignature | None] = set(plan.reacted_to)
 
     @property
-    def is_controller_at_rest(self) -> bool:
-        return self._rest.is_at_rest
+    def is_controller_idle(self) -> bool:
+        return self._idle_detector.is_idle
 
     @property
     def has_closed_long_ago(self) -> bool:
@@ -129,24 +129,24 @@ class Windows:
             await self._dump()
         self.is_open, self._closed_at = False, self._test.now()
         self._test.note(Verb.RESUME)
-        window.answer.set()
-        await trio.sleep(_LOOK_SECONDS)
-        window.has_looked.set()
+        window.may_respond.set()
+        await trio.sleep(_CACHE_READ_SECONDS)
+        window.has_read_cache.set()
 
     async def wait_for_reaction(self) -> None:
         """Wait out any planned pause and the controller's known timers, and then wait until it is idle."""
         timer = self._plan.timers.get((self._test.name, self._test.phase.number), 0)
-        await self._wait_for_rest(self._test.now() + max(self._pause_seconds(), timer))
+        await self._wait_until_idle(self._test.now() + max(self._pause_seconds(), timer))
 
     async def wait_for_pass(self, seconds: float) -> None:
         """Wait for the controller to react to another client's write.  It has ``seconds`` to start."""
-        self._rest.expect_reaction(seconds)
-        await self._wait_for_rest()
+        self._idle_detector.expect_reaction(seconds)
+        await self._wait_until_idle()
 
     def _pause_seconds(self) -> float:
         """Return the length of the pause in this window."""
-        comes_later = self._plan.pauses_before_next_write(self._test.name)
-        return self._plan.pause_seconds if self._is_in_phase_of_pause() and not comes_later else 0
+        is_deferred = self._plan.pauses_before_next_write(self._test.name)
+        return self._plan.pause_seconds if self._is_in_phase_of_pause() and not is_deferred else 0
 
     def _is_in_phase_of_pause(self) -> bool:
         return self._test.is_in_plan and self._test.phase.number == self._plan.pause_after
@@ -155,41 +155,41 @@ class Windows:
         self._dump_goroutines()
         await trio.sleep(QUIET_SECONDS)  # so that no goroutine moves on before the dump
 
-    async def _wait_for_rest(self, earliest: float = 0.0) -> None:
+    async def _wait_until_idle(self, earliest: float = 0.0) -> None:
         while self._test.now() < earliest or self._is_busy(with_late_events=self._test.waits_for_late_events):
             if self._test.has_ended:  # so the window's first write was not the test's
                 break
             await trio.sleep(_TICK_SECONDS)
-            self._rest.look_at_threads()
+            self._idle_detector.sample_threads()
 
     def _is_busy(self, *, with_late_events: bool) -> bool:
-        return not self._rest.is_at_rest or (with_late_events and bool(self._lags.resources))
+        return not self._idle_detector.is_idle or (with_late_events and bool(self._lags.resources))
 
     # -- what keeps a window open
 
     def note_write(self, write: KubeStep) -> None:
         """Allow time for the controller to react to ``write``, unless it is only setup or part of a loop."""
         if write.writer is not Writer.TEST and not write.is_stale:
-            self._answered.add(self._test.phase.cause)
+            self._reacted_to.add(self._test.phase.cause)
         if write.fault:
             return
         if write.writer is Writer.TEST and self._is_set_up(write.signature):
-            self._rest.expect_reaction(_BRIEF_SECONDS)
+            self._idle_detector.expect_reaction(_BRIEF_SECONDS)
         elif self._test.is_work_for_test(write):
-            self._rest.expect_reaction()
+            self._idle_detector.expect_reaction()
 
     def _is_set_up(self, signature: WriteSignature) -> bool:
         """Return whether controllers ignore this kind of write.  Example: a test creates twenty Nodes."""
-        return self._opened_by[signature] > _SET_UP_WRITES and signature not in self._answered
+        return self._opened_by[signature] > _SET_UP_WRITES and signature not in self._reacted_to
 
     def note_retry_within(self, seconds: float) -> None:
         """Allow the controller an extra ``seconds`` to retry a failed write."""
-        self._rest.expect_reaction(QUIET_SECONDS + seconds)
+        self._idle_detector.expect_reaction(QUIET_SECONDS + seconds)
 
     def note_reads(self, resources: Collection[str]) -> None:
         """Record which ``resources`` were read since the last call."""
         if self.is_open and resources:
-            self._rest.note_read()
+            self._idle_detector.note_read()
 
     # -- waits before a write
 
@@ -229,6 +229,6 @@ class Windows:
         a reconcile pass that hides the bug.
         """
         inputs = self._plan.inputs.get(self._test.running_test(), ())
-        is_of_test = write.signature in inputs and write.signature not in self._plan.reactions
+        is_by_test = write.signature in inputs and write.signature not in self._plan.reactions
         is_other_behind = any(resource != write.resource for resource in self._lags.resources)
-        return self._plan.fault is KubeFault.RELIST and is_of_test and is_other_behind
+        return self._plan.fault is KubeFault.RELIST and is_by_test and is_other_behind

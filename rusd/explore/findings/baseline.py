@@ -99,24 +99,27 @@ def _general(text: str, numbers: re.Pattern[str] = _NUMBER) -> str:
     return " ".join(printable(numbers.sub("N", without_ids(_TEMPORARY.sub("DIR", text)))).split())
 
 
-def subject_of(failure: Failure) -> str:
+def identity_of(failure: Failure) -> str:
     """Return the text that distinguishes a failure from others of the same rule, stable across searches.
 
     For a check or an assertion this is the message, because line numbers change.
     """
-    if failure.rule.has_own_words or not failure.place:
+    if failure.rule.has_many_causes or not failure.location:
         return _general(failure.baseline_text or failure.headline)
     if failure.rule.is_per_actor:
-        return _general(f"{failure.actor} {failure.place}", _LONG_NUMBER)
-    return _general(failure.place, _LONG_NUMBER)
+        return _general(f"{failure.actor} {failure.location}", _LONG_NUMBER)
+    return _general(failure.location, _LONG_NUMBER)
 
 
 def entry_of(failure: Failure, cause: Collection[str], errors: Collection[str] = ()) -> str:
     """Return a failure's baseline line.  A check can fail for several reasons, so its line includes
     ``cause``.
     """
-    if not failure.rule.has_own_words:
+    if not failure.rule.has_many_causes:
         named = {name for name, row in KINDS.items() if row.is_named_in_baseline}
-        cause = named & {*errors} if failure.says_never else ()
+        cause = named & {*errors} if failure.is_missing_activity else ()
     why = f" [{', '.join(sorted(cause))}]" if cause else ""
-    return f"{failure.kind}: {subject_of(failure) or 'it fails'}{why}"
+    return f"{failure.kind}: {identity_of(failure) or 'it fails'}{why}"
+
+
+subject_of = identity_of  # its name in earlier releases

@@ -35,7 +35,7 @@ class _Verdict:
     outcome: Outcome
     has_failed: bool = False
     doubt: str = ""
-    is_fleeting: bool = False
+    is_transient: bool = False
     """Whether it is inconclusive only because a failure did not recur with the same faults."""
     is_unsettled: bool = False
     """Whether it is inconclusive because there was no usable control run to compare with."""
@@ -124,7 +124,7 @@ class FailureChecker:
     def _adds_row(self, case: Case) -> bool:
         """Return whether the run's failure is still missing from its fault's row in the result table."""
         plan, outcome = case
-        return outcome.failure is not None and outcome.fails and self.result.lacks_mark(outcome.failure, plan)
+        return outcome.failure is not None and outcome.fails and self.result.needs_mark(outcome.failure, plan)
 
     def abandon(self, case: Case) -> None:
         """Record that the search ended before this run got a verdict."""
@@ -136,14 +136,14 @@ class FailureChecker:
         plan, outcome = case
         failure, result = outcome.failure, self.result
         if failure is not None:
-            result.note_unconfirmed(plan, verdict.doubt, is_fleeting=verdict.is_fleeting)
+            result.note_unconfirmed(plan, verdict.doubt, is_transient=verdict.is_transient)
             result.coverage.doubt = result.coverage.doubt or printable(failure.headline)
         elif outcome.is_waiting:  # the time limit often interrupts a normal recovery
-            is_fleeting = verdict.is_fleeting or outcome.is_out_of_time
-            result.note_unconfirmed(plan, verdict.doubt, is_fleeting=is_fleeting)
+            is_transient = verdict.is_transient or outcome.is_out_of_time
+            result.note_unconfirmed(plan, verdict.doubt, is_transient=is_transient)
         if verdict.is_unsettled or verdict.outcome.cutoff is Cutoff.UNSETTLED:
             result.unsettled.append(printable(verdict.doubt))
-        elif failure is not None and may_overlap(failure) and not verdict.is_fleeting:
+        elif failure is not None and may_overlap(failure) and not verdict.is_transient:
             # The long wait never happened, so the search must not pass: the service may never recover.
             result.unsettled.append(printable(f"{UNSETTLED} {failure.headline}: {verdict.doubt}"))
 
@@ -163,7 +163,7 @@ class FailureChecker:
         self.result.count_run(
             plan, outcome.windows, has_failed=has_failed, is_decided=has_failed or has_passed
         )
-        if has_passed and all(each.is_at_rest for each in plan.deviations):
+        if has_passed and all(each.hits_idle_service for each in plan.deviations):
             self.confirmation.take_passed(Case(plan, outcome))
         if outcome.reference is not None and outcome.data is not None and not outcome.doubt:
             self._harm.take_data(outcome.data)
@@ -171,7 +171,7 @@ class FailureChecker:
     def _cell_for(self, plan: Plan, outcome: Outcome) -> Cell:
         """Return the coverage table's cell for a run that found no bug."""
         warnings = [each for each in outcome.warnings if self.result.find(each, plan)]
-        has_recovered = outcome.failure is None and not any(each.says_never for each in warnings)
+        has_recovered = outcome.failure is None and not any(each.is_missing_activity for each in warnings)
         if not has_recovered or (warnings and len(plan.deviations) == 1):
             return Cell.WARNED
         kinds = [traits_of(each.fault).name for each in plan.deviations]
@@ -200,7 +200,7 @@ class FailureChecker:
         if outcome.is_unconfirmed and origin is Origin.SEARCH:
             self.reporter.suspect(case)
         self.reporter.listener.show("a run failed; confirming it")
-        if (passing := (yield from confirmation.with_leases_by_clock(case))) is not None:
+        if (passing := (yield from confirmation.with_real_time_leases(case))) is not None:
             return _Verdict(passing)
 
         # Remove unnecessary deviations.  A known bug needs no trace, only a mark in its fault's row.
@@ -213,39 +213,39 @@ class FailureChecker:
             return verdict if simpler.plan == case.plan else attrs.evolve(verdict, outcome=outcome)
 
         # Rerun with the full wait.  If that passes, the failure is withdrawn.
-        careful = yield from self._run_carefully(simpler, suspected, made, joined)
-        if not careful.outcome.fails:
-            is_founded = self.control.agrees_with(suspected)
-            return _verdict_without_failure(outcome, suspected, careful.outcome, is_founded=is_founded)
-        return (yield from self._report_confirmed(case, careful, suspected, origin))
+        rerun = yield from self._run_confirmation(simpler, suspected, made, joined)
+        if not rerun.outcome.fails:
+            is_supported = self.control.agrees_with(suspected)
+            return _verdict_without_failure(outcome, suspected, rerun.outcome, is_supported=is_supported)
+        return (yield from self._report_confirmed(case, rerun, suspected, origin))
 
-    def _run_carefully(
+    def _run_confirmation(
         self, case: Case, suspected: Failure, made: Outcome | None, joined: Plan | None
     ) -> Work[Case]:
         """Return a failure's confirmation run, which uses full waits and is compared with a control run."""
-        careful = Case(case.plan, (yield from self.confirmation.run_again(case, suspected, made)))
-        careful = yield from self._wait_for_missed_event(careful, suspected)
-        if careful.outcome.failure is None and not careful.outcome.doubt:
-            careful = yield from self._try_after_earlier_faults(careful, suspected, joined)
-        if careful.outcome.fails and not fails_alike(careful.outcome, suspected):
+        rerun = Case(case.plan, (yield from self.confirmation.run_again(case, suspected, made)))
+        rerun = yield from self._wait_for_missed_event(rerun, suspected)
+        if rerun.outcome.failure is None and not rerun.outcome.doubt:
+            rerun = yield from self._try_after_earlier_faults(rerun, suspected, joined)
+        if rerun.outcome.fails and not fails_alike(rerun.outcome, suspected):
             # For example, an actor that seemed to hang continues, and finds that its lease has not aged.
-            passing = yield from self.confirmation.with_leases_by_clock(careful)
-            return careful if passing is None else Case(careful.plan, passing)
-        return careful
+            passing = yield from self.confirmation.with_real_time_leases(rerun)
+            return rerun if passing is None else Case(rerun.plan, passing)
+        return rerun
 
-    def _wait_for_missed_event(self, careful: Case, suspected: Failure) -> Work[Case]:
+    def _wait_for_missed_event(self, rerun: Case, suspected: Failure) -> Work[Case]:
         """Repeat a confirmation run that unexpectedly showed a missed event, and this time wait for it.
 
         Example: a service misses a change, but catches up a few seconds later, because it also polls.
         """
-        failure = careful.outcome.failure
+        failure = rerun.outcome.failure
         if (
             failure is None
             or failure.rule.evidence is not Evidence.GAP
             or suspected.rule.evidence is Evidence.GAP
         ):
-            return careful
-        return Case(careful.plan, (yield from self.confirmation.run_again(careful, failure)))
+            return rerun
+        return Case(rerun.plan, (yield from self.confirmation.run_again(rerun, failure)))
 
     def _try_after_earlier_faults(self, passed: Case, suspected: Failure, joined: Plan | None) -> Work[Case]:
         """Retry a schedule that passed on its own, together with the faults that originally preceded it.
@@ -258,10 +258,10 @@ class FailureChecker:
         return whole if whole is not None and whole.outcome.fails else passed
 
     def _report_confirmed(
-        self, first: Case, careful: Case, suspected: Failure, origin: Origin
+        self, first: Case, rerun: Case, suspected: Failure, origin: Origin
     ) -> Work[_Verdict]:
         """Shrink a confirmed failure, check that it reproduces, and report it."""
-        smallest = yield from self._shrink(careful)
+        smallest = yield from self._shrink(rerun)
         failure = smallest.outcome.failure
         assert failure is not None
         finding = self.reporter.known_finding(smallest)
@@ -284,8 +284,8 @@ class FailureChecker:
         smaller = yield from self.confirmation.shrink(case, failure)
         if smaller is case:
             return case
-        careful = yield from self.confirmation.run_again(smaller, failure)
-        return Case(smaller.plan, careful) if fails_alike(careful, failure) else case
+        rerun = yield from self.confirmation.run_again(smaller, failure)
+        return Case(smaller.plan, rerun) if fails_alike(rerun, failure) else case
 
     def _examine_duplicate(self, case: Case, made: Outcome | None) -> Work[_Verdict]:
         """Record another occurrence of a known failure.  For the table, it is confirmed once per kind of
@@ -314,35 +314,37 @@ class FailureChecker:
         """Report the warnings that reproduce.  Return a new verdict if a longer wait changes the old one."""
         verdict = None
         for warning in case.outcome.warnings:
-            careful: Case | None = case
-            if self._needs_careful_run(case, warning):
-                if warning.says_never and self.confirmation.is_too_late_for(warning, case.outcome.options):
+            rerun: Case | None = case
+            if self._needs_rerun(case, warning):
+                options = case.outcome.options
+                if warning.is_missing_activity and self.confirmation.is_too_late_for(warning, options):
                     doubt = f"{TIME_IS_UP} before it was clear whether {warning.headline}"
                     self.result.note_unconfirmed(case.plan, doubt)
                     return _Verdict(case.outcome, doubt=doubt, is_too_late=True)
-                careful = yield from self._run_for_warning(case, warning, purpose)
+                rerun = yield from self._run_for_warning(case, warning, purpose)
                 purpose = None  # only the first wait is in the background
-            if careful is None or not self._needs_confirmation(warning, case.plan):
+            if rerun is None or not self._needs_confirmation(warning, case.plan):
                 self._mark_known_warning(case, warning)
-            elif careful is not case and _fails_after_all(careful.outcome, warning):
-                verdict = yield from self._examine_failure(careful, None, origin, None)
-                self._settle_by(careful.plan, verdict)
+            elif rerun is not case and _fails_after_all(rerun.outcome, warning):
+                verdict = yield from self._examine_failure(rerun, None, origin, None)
+                self._settle_by(rerun.plan, verdict)
                 return verdict
-            elif warning.says_never and not shows(careful.outcome, warning):
-                verdict = yield from self._accept_slow_recovery(case, careful, origin)
-                if careful.plan == case.plan and all(each.says_never for each in case.outcome.warnings):
+            elif warning.is_missing_activity and not shows(rerun.outcome, warning):
+                verdict = yield from self._accept_slow_recovery(case, rerun, origin)
+                are_all_alike = all(each.is_missing_activity for each in case.outcome.warnings)
+                if rerun.plan == case.plan and are_all_alike:
                     break  # the same run has settled the other warnings
             else:
-                yield from self._report_warning(careful, warning, joined, origin)
+                yield from self._report_warning(rerun, warning, joined, origin)
         return verdict
 
-    def _accept_slow_recovery(self, brief: Case, careful: Case, origin: Origin) -> Work[_Verdict]:
+    def _accept_slow_recovery(self, brief: Case, rerun: Case, origin: Origin) -> Work[_Verdict]:
         """Return the verdict for a service that was only slow, based on the run in which it recovered."""
-        for warning in careful.outcome.warnings:
-            if warning.says_never:
-                yield from self._report_warning(careful, warning, None, origin)
-        outcome = careful.outcome if careful.plan == brief.plan else brief.outcome
-        return _Verdict(outcome, doubt=careful.outcome.doubt)
+        for warning in rerun.outcome.warnings:
+            if warning.is_missing_activity:
+                yield from self._report_warning(rerun, warning, None, origin)
+        outcome = rerun.outcome if rerun.plan == brief.plan else brief.outcome
+        return _Verdict(outcome, doubt=rerun.outcome.doubt)
 
     def _needs_confirmation(self, warning: Failure, plan: Plan) -> bool:
         """Return whether a warning needs confirmation.
@@ -352,13 +354,13 @@ class FailureChecker:
         """
         if self._is_new_warning(warning, plan):
             return True
-        adds_row = self.result.lacks_mark(warning, plan) and not self.result.row_shows(warning, plan)
-        return adds_row and warning.says_never
+        adds_row = self.result.needs_mark(warning, plan) and not self.result.row_shows(warning, plan)
+        return adds_row and warning.is_missing_activity
 
     def _is_new_warning(self, warning: Failure, plan: Plan) -> bool:
         return warning.signature not in self._doubted and not self.result.find(warning, plan)
 
-    def _needs_careful_run(self, case: Case, warning: Failure) -> bool:
+    def _needs_rerun(self, case: Case, warning: Failure) -> bool:
         """Return whether a new warning needs another run, to record a trace or to keep etcd silent longer."""
         is_enough = bool(case.outcome.lines) and warning.rule.evidence is not Evidence.SILENCE
         return not is_enough and self._needs_confirmation(warning, case.plan)
@@ -372,21 +374,21 @@ class FailureChecker:
         return Case(simpler.plan, (yield from self.confirmation.run_again(simpler, warning, made)))
 
     def _report_warning(
-        self, careful: Case, warning: Failure, joined: Plan | None, origin: Origin
+        self, rerun: Case, warning: Failure, joined: Plan | None, origin: Origin
     ) -> Work[None]:
-        if not shows(careful.outcome, warning) and warning.rule.needs_earlier_faults:
-            careful = (yield from self.confirmation.with_earlier_faults(joined, warning)) or careful
-        same = [each for each in careful.outcome.warnings if each.signature == warning.signature]
+        if not shows(rerun.outcome, warning) and warning.rule.needs_earlier_faults:
+            rerun = (yield from self.confirmation.with_earlier_faults(joined, warning)) or rerun
+        same = [each for each in rerun.outcome.warnings if each.signature == warning.signature]
         if not same:
             self._doubted.add(warning.signature)
-        elif self.result.find(warning, careful.plan):
-            self._mark_known_warning(careful, same[0])
+        elif self.result.find(warning, rerun.plan):
+            self._mark_known_warning(rerun, same[0])
         else:
-            yield from self.reporter.report(careful, same[0], origin)
+            yield from self.reporter.report(rerun, same[0], origin)
 
     def _mark_known_warning(self, case: Case, warning: Failure) -> None:
         known = self.result.find(warning, case.plan)
-        if known and self.result.lacks_mark(warning, case.plan) and self.control.agrees_with(warning):
+        if known and self.result.needs_mark(warning, case.plan) and self.control.agrees_with(warning):
             self.result.mark(warning, case.plan, case.outcome.execution, known)
 
     # -- schedules that were replayed or remembered
@@ -397,9 +399,9 @@ class FailureChecker:
         This is for a replayed or remembered schedule, which runs before anything is known about the program.
         """
         plan, outcome = case
-        if (passing := (yield from self.confirmation.with_leases_by_clock(case))) is not None:
+        if (passing := (yield from self.confirmation.with_real_time_leases(case))) is not None:
             return Case(plan, passing)
-        if _speaks_for_itself(outcome):
+        if _needs_no_default_run(outcome):
             return case
         base = outcome
         if plan.deviations:
@@ -432,7 +434,7 @@ class FailureChecker:
             yield from self._harm.examine(case, origin)
 
 
-def _speaks_for_itself(outcome: Outcome) -> bool:
+def _needs_no_default_run(outcome: Outcome) -> bool:
     """Return whether the very first run can be evaluated without also running the default schedule."""
     if not outcome.has_deviated:  # random names may have changed the names of its moves
         return False
@@ -440,42 +442,42 @@ def _speaks_for_itself(outcome: Outcome) -> bool:
         return not outcome.has_services and not outcome.mistakes
     if outcome.failure.rule.evidence is Evidence.GAP:  # the steady state shows if a service catches up
         return not outcome.has_services
-    return not outcome.failure.rule.needs_plain_run
+    return not outcome.failure.rule.needs_fault_free_run
 
 
-def _fails_after_all(careful: Outcome, warning: Failure) -> bool:
+def _fails_after_all(rerun: Outcome, warning: Failure) -> bool:
     """Return whether a warning's confirmation run ended in a failure that should be reported.
 
     The failure is ignored if that run kept etcd silent for longer than the fault itself does.
     """
-    return careful.fails and warning.rule.evidence is not Evidence.SILENCE
+    return rerun.fails and warning.rule.evidence is not Evidence.SILENCE
 
 
 def _verdict_without_failure(
-    first: Outcome, suspected: Failure, careful: Outcome, *, is_founded: bool
+    first: Outcome, suspected: Failure, rerun: Outcome, *, is_supported: bool
 ) -> _Verdict:
-    """Return the verdict when the ``first`` run failed, but the confirmation run ``careful`` did not.
+    """Return the verdict when the ``first`` run failed, but the confirmation run ``rerun`` did not.
 
     Only a failure that is based on a timeout can be refuted, because waiting longer can't undo an exit or a
-    wrong result.  ``is_founded`` is false if the control run showed that the service behaves the same way
+    wrong result.  ``is_supported`` is false if the control run showed that the service behaves the same way
     without a fault.
     """
-    has_tried = careful.has_deviated or not is_founded  # otherwise it may have missed the injection point
-    is_fleeting = first.is_unconfirmed and has_tried and not careful.doubt
-    if is_fleeting and not (is_founded and _came_by_chance(suspected, careful)):
-        return _Verdict(careful)
-    doubt = careful.doubt or _NOT_AGAIN + suspected.headline
-    is_unsettled = careful.cutoff is Cutoff.UNSETTLED
-    return _Verdict(first, doubt=doubt, is_fleeting=is_fleeting, is_unsettled=is_unsettled)
+    has_tried = rerun.has_deviated or not is_supported  # otherwise it may have missed the injection point
+    is_transient = first.is_unconfirmed and has_tried and not rerun.doubt
+    if is_transient and not (is_supported and _happened_by_chance(suspected, rerun)):
+        return _Verdict(rerun)
+    doubt = rerun.doubt or _NOT_AGAIN + suspected.headline
+    is_unsettled = rerun.cutoff is Cutoff.UNSETTLED
+    return _Verdict(first, doubt=doubt, is_transient=is_transient, is_unsettled=is_unsettled)
 
 
-def _came_by_chance(suspected: Failure, careful: Outcome) -> bool:
+def _happened_by_chance(suspected: Failure, rerun: Outcome) -> bool:
     """Return whether the confirmation run never had to wait, so that slowness can't explain the failure.
 
     A slow service would be out of its steady state for a while in that run too.  Example: the recovery code
     has a race that the service only sometimes loses.
     """
-    return suspected.rule.is_loop and careful.longest_wait <= 0
+    return suspected.rule.is_loop and rerun.longest_wait <= 0
 
 
 Examiner = FailureChecker  # its name in earlier releases

@@ -19,14 +19,16 @@ from rusd.explore.findings.listener import Listener
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.shrinking import shrink
 from rusd.explore.options import ExploreError, Options
-from rusd.explore.rules.failure import MOST_PATIENT, Evidence, Failure
+from rusd.explore.rules.failure import LONGEST_WAIT_RULE, Evidence, Failure
 from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.waits import CONFIRMATION
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
-CAREFUL = Mode(has_trace=True, waits_for_actors=True, waits_for_services=True, confirms=MOST_PATIENT)
+FULL_WAIT_MODE = Mode(
+    has_trace=True, waits_for_actors=True, waits_for_services=True, confirms=LONGEST_WAIT_RULE
+)
 """The mode for a run that waits long enough to confirm any kind of failure."""
 
 UNSETTLED = "it is not clear whether"
@@ -41,8 +43,8 @@ _MAX_IN_OVERTIME = 2
 class Confirmation:
     """Requests the extra runs that confirm a failure, and adapts the search's waits in :attr:`mode`.
 
-    A *brief* run uses the search's short waits.  A *confirmation* run (``careful`` in the code) uses the full
-    waits, and records a trace.
+    A *brief* run uses the search's short waits.  A *confirmation* run (``rerun`` in :mod:`.checker`) uses the
+    full waits, and records a trace.
     """
 
     def __init__(self, driver: Driver, control: Control, result: Result, listener: Listener) -> None:
@@ -51,19 +53,21 @@ class Confirmation:
         self._result = result
         self._listener = listener
         self._note = listener.show
-        self._mode = Mode(settles=True, deadline=driver.deadline)
+        self._mode = Mode(outlasts_deadline=True, deadline=driver.deadline)
         self._passed: set[Plan] = set()
         self._in_background: set[tuple[Plan, str]] = set()  # (plan, rule) of each confirmation run
 
     @property
     def mode(self) -> Mode:
         """The mode used for ordinary search runs."""
-        return self.informed(self._mode)
+        return self.with_learned_state(self._mode)
 
-    def informed(self, mode: Mode) -> Mode:
+    def with_learned_state(self, mode: Mode) -> Mode:
         """Return ``mode`` updated with what earlier runs revealed about the program."""
-        control, by_clock = self._control, self._mode.leases_by_clock
-        return attrs.evolve(mode, reference=control.reference, masks=control.masks, leases_by_clock=by_clock)
+        control, real_time = self._control, self._mode.real_time_leases
+        return attrs.evolve(
+            mode, reference=control.reference, masks=control.masks, real_time_leases=real_time
+        )
 
     def take_passed(self, case: Case) -> None:
         """Remember a passing schedule with a single deviation, so that shrinking need not retry it."""
@@ -79,7 +83,7 @@ class Confirmation:
         """Forget all schedules, because the search is restarting."""
         self._passed, self._in_background = set(), set()
 
-    def careful_mode(self, failure: Failure) -> Mode:
+    def confirming_mode(self, failure: Failure) -> Mode:
         """Return the mode for a run that confirms or refutes ``failure``.  It ignores the time limit."""
         return attrs.evolve(
             self.mode,
@@ -124,21 +128,23 @@ class Confirmation:
 
     # -- failures
 
-    def with_leases_by_clock(self, case: Case) -> Work[Outcome | None]:
+    def with_real_time_leases(self, case: Case) -> Work[Outcome | None]:
         """Retry a failed run with leases that expire in real time, and return the new run if that fixes it.
 
         All later runs then use real time too.  Normally the explorer pauses and fast-forwards the lease
         clock, which breaks a program that checks a lease's remaining TTL or sleeps until it expires.
         """
         plan, outcome = case
-        if outcome.failure is None or self._mode.leases_by_clock or not _may_be_due_to_lease_time(case):
+        if outcome.failure is None or self._mode.real_time_leases or not _may_be_due_to_lease_time(case):
             return None
-        again = yield RunRequest(plan, attrs.evolve(self.careful_mode(outcome.failure), leases_by_clock=True))
+        again = yield RunRequest(
+            plan, attrs.evolve(self.confirming_mode(outcome.failure), real_time_leases=True)
+        )
         if again.failure is not None or again.doubt or not again.has_deviated:
             return None
-        if not fails_alike((yield RunRequest(plan, self.careful_mode(outcome.failure))), outcome.failure):
+        if not fails_alike((yield RunRequest(plan, self.confirming_mode(outcome.failure))), outcome.failure):
             return None  # it passes or fails by chance
-        self._mode = attrs.evolve(self._mode, leases_by_clock=True, waits_for_actors=True)
+        self._mode = attrs.evolve(self._mode, real_time_leases=True, waits_for_actors=True)
         return again
 
     def simplify(self, case: Case, suspected: Failure, purpose: Purpose | None) -> Work[Case]:
@@ -166,7 +172,7 @@ class Confirmation:
         self._announce(case, suspected)
         version, outcome = self._control.version, None
         with contextlib.suppress(ExploreError):  # the program may not start while another copy runs
-            outcome = yield RunRequest(case.pinned, self.careful_mode(suspected), Purpose.CONFIRMATION)
+            outcome = yield RunRequest(case.pinned, self.confirming_mode(suspected), Purpose.CONFIRMATION)
             has_claims = any(each.claims for each in _shown_by(outcome))
             yield WaitFor.ALL_CONTROL_RUNS if has_claims else WaitFor.FIRST_CONTROL_RUN
         if outcome is None or (outcome.failure is not None and not may_overlap(outcome.failure)):
@@ -174,7 +180,7 @@ class Confirmation:
             yield WaitFor.ALONE
         self._in_background.remove(key)
         is_current = version == self._control.version
-        return outcome if outcome and (is_current or _holds_anyway(outcome, suspected)) else None
+        return outcome if outcome and (is_current or _is_still_valid(outcome, suspected)) else None
 
     def run_again(self, case: Case, suspected: Failure, made: Outcome | None = None) -> Work[Outcome]:
         """Return a confirmation run that has been checked against the control run.
@@ -186,7 +192,7 @@ class Confirmation:
             if made is None:
                 self._announce(case, suspected)
             outcome = yield from self._compare_with_control(
-                case.pinned, lambda: self.careful_mode(suspected), made
+                case.pinned, lambda: self.confirming_mode(suspected), made
             )
             made = None
             if outcome.fails or outcome.cutoff is Cutoff.UNSETTLED or shows(outcome, suspected):
@@ -199,8 +205,8 @@ class Confirmation:
 
     def run_with_trace(self, plan: Plan) -> Work[Outcome]:
         """Run a replayed or remembered plan with a trace, waiting long enough to confirm any failure."""
-        mode = attrs.evolve(CAREFUL, deadline=self._driver.deadline)
-        return self._compare_with_control(plan, lambda: self.informed(mode), None)
+        mode = attrs.evolve(FULL_WAIT_MODE, deadline=self._driver.deadline)
+        return self._compare_with_control(plan, lambda: self.with_learned_state(mode), None)
 
     def _compare_with_control(
         self, plan: Plan, mode: Callable[[], Mode], made: Outcome | None
@@ -215,9 +221,9 @@ class Confirmation:
             for failure in _shown_by(outcome):
                 if seconds := self._control.length_needed_for(failure):
                     self._listener.confirming(f"{failure.kind}: {failure.headline}", seconds)
-            if is_borne_out := (yield from self._control.bears_out(_shown_by(outcome))):
+            if is_supported := (yield from self._control.supports(_shown_by(outcome))):
                 return outcome
-            if is_borne_out is None or self.is_too_late:
+            if is_supported is None or self.is_too_late:
                 break
         headline = _shown_by(outcome)[0].headline
         doubt = f"{UNSETTLED} {headline}, because the runs without faults differ or end early"
@@ -303,9 +309,9 @@ class Confirmation:
 
     def _mode_on_etcd(self, failure: Failure, *, has_faults: bool) -> Mode:
         # The run on rusd already showed that none of the program's timers ends the hang.
-        plain = Mode(waits_for_services=True, grace=self._mode.grace)
-        mode = self.informed(self.careful_mode(failure) if failure.rule.is_slow else plain)
-        return attrs.evolve(mode, on_etcd=True, leases_by_clock=mode.leases_by_clock or not has_faults)
+        short_waits = Mode(waits_for_services=True, grace=self._mode.grace)
+        mode = self.with_learned_state(self.confirming_mode(failure) if failure.rule.is_slow else short_waits)
+        return attrs.evolve(mode, on_etcd=True, real_time_leases=mode.real_time_leases or not has_faults)
 
 
 def _repeats(again: Outcome, first: Outcome, failure: Failure) -> bool:
@@ -327,7 +333,7 @@ def _shown_by(outcome: Outcome) -> list[Failure]:
     return [each for each in (outcome.failure, *outcome.warnings) if each is not None]
 
 
-def _holds_anyway(outcome: Outcome, suspected: Failure) -> bool:
+def _is_still_valid(outcome: Outcome, suspected: Failure) -> bool:
     """Return whether a confirmation run is still valid after the known steady states have changed.
 
     The run did not wait for activities that start late, so it can only confirm the failure that it was made

@@ -13,14 +13,14 @@ import attrs
 
 from rusd.explore.findings.driver import Driver, Purpose, RunRequest, Work
 from rusd.explore.options import ExploreError
-from rusd.explore.rules.claims import is_borne_out
+from rusd.explore.rules.claims import is_supported
 from rusd.explore.rules.failure import Failure
 from rusd.explore.runs.judge import Reference
 from rusd.explore.runs.outcome import Mode, Outcome
 from rusd.explore.schedules.keys import Masks, pattern, use_masks
 from rusd.explore.schedules.masks import learn_masks
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import LOOK_SECONDS, OBSERVATION
+from rusd.explore.waits import OBSERVATION, SAMPLE_SECONDS
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
@@ -47,7 +47,7 @@ class Control:
         """The latest control run, if its own failure or warnings have not been reported yet."""
         self.must_repeat_alone = False
         """Whether a background control run failed, possibly because of another copy of the program."""
-        self.has_news = False
+        self.has_discoveries = False
         """Whether new activities or random names were discovered, so the search needs a new first run."""
         self.version = 0
         """Incremented when the steady states change in a way that could fail a run that passed before."""
@@ -68,12 +68,12 @@ class Control:
         if self._has_compared_names:
             return False
         self._learn_names((yield RunRequest(Plan(), Mode(masks=self.masks))))
-        return self.take_news()
+        return self.take_discoveries()
 
-    def take_news(self) -> bool:
-        """Return :attr:`has_news`, and reset it."""
-        has_news, self.has_news = self.has_news, False
-        return has_news
+    def take_discoveries(self) -> bool:
+        """Return :attr:`has_discoveries`, and reset it."""
+        has_discoveries, self.has_discoveries = self.has_discoveries, False
+        return has_discoveries
 
     @property
     def is_first_under_way(self) -> bool:
@@ -88,7 +88,7 @@ class Control:
     @property
     def first_seconds(self) -> float:
         """The first control run's duration, chosen to leave most of a short search for injecting faults."""
-        return max(min(self._patience, self._driver.seconds_left / 3), LOOK_SECONDS)
+        return max(min(self._patience, self._driver.seconds_left / 3), SAMPLE_SECONDS)
 
     @property
     def seconds_left(self) -> float:
@@ -152,7 +152,7 @@ class Control:
         self._take(outcome, seconds)
         return True
 
-    def bears_out(self, failures: Sequence[Failure]) -> Work[bool | None]:
+    def supports(self, failures: Sequence[Failure]) -> Work[bool | None]:
         """Return whether an equally long control run shows all the behaviour that ``failures`` say is
         missing.
 
@@ -171,7 +171,7 @@ class Control:
 
     def agrees_with(self, failure: Failure) -> bool:
         """Return whether the control runs so far show the normal behaviour that ``failure`` assumes."""
-        return is_borne_out(failure, self.reference.steady_states if self.reference else {})
+        return is_supported(failure, self.reference.steady_states if self.reference else {})
 
     def _needed_age(self, failure: Failure) -> float:
         """Return how long the services must run in a control run to confirm ``failure``.
@@ -179,7 +179,7 @@ class Control:
         A warning is not worth the long run, unless it claims that a service never does something.  Only the
         long run shows what a service does once a minute.
         """
-        if failure.is_warning and not failure.says_never:
+        if failure.is_warning and not failure.is_missing_activity:
             return failure.age
         return max(failure.age, self.long_seconds)
 
@@ -215,11 +215,11 @@ class Control:
         assert outcome.reference is not None
         self._learn_names(outcome)
         if _activities(outcome.reference) - _activities(self.reference or Reference()):
-            self.has_news = True
+            self.has_discoveries = True
             self.needed_seconds = seconds if self.seconds else 0.0
         # The first run is too short to show which calls are periodic, such as a poller's.
         corrects_first_run = not self.seconds and _demands(outcome.reference) != _demands(self.reference)
-        if self.has_news or corrects_first_run:
+        if self.has_discoveries or corrects_first_run:
             self.version += 1
         self.reference, self.seconds = outcome.reference, seconds
         self.unreviewed = attrs.evolve(outcome, failure=None)
@@ -232,7 +232,7 @@ class Control:
             before = [pattern(each.key) for each in uses]
             self.masks = tuple(dict.fromkeys((*self.masks, *learn_masks(uses, outcome.reference.uses))))
             use_masks(self.masks)
-            self.has_news |= before != [pattern(each.key) for each in uses]
+            self.has_discoveries |= before != [pattern(each.key) for each in uses]
 
 
 def _has_lasted(outcome: Outcome) -> bool:

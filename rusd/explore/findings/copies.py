@@ -34,14 +34,14 @@ class Copies:
             names = "|".join(map(re.escape, (*group, *own)))
             self._groups |= dict.fromkeys(group, (min(group), re.compile(rf"(?<![^\W_])({names})(?![^\W_])")))
 
-    def shared(self, place: str) -> str:
-        """Normalize ``place``, which starts with a service's name, so that it is the same for all copies."""
-        name, _, rest = place.partition(" ")
+    def shared(self, location: str) -> str:
+        """Normalize ``location``, which starts with a service's name, to be the same for all copies."""
+        name, _, rest = location.partition(" ")
         if name not in self._groups:
-            return place
+            return location
         first, names = self._groups[name]
         return f"{first} {names.sub('*', rest)}"
 
     def signature(self, failure: Failure) -> tuple[str, str]:
         """Return a key that identifies ``failure`` regardless of which copy of the service had it."""
-        return failure.kind, self.shared(failure.place)
+        return failure.kind, self.shared(failure.location)

@@ -44,7 +44,7 @@ def coverage_table(targets: Targets, faults: Collection[str]) -> str:
     legend = " &ensp; ".join(f"<b>{sign}</b>&nbsp;{meaning}" for sign, meaning in _SIGNS.values())
     return (
         f'<h1>Where each fault was tried</h1><p class="about">{legend}</p>'
-        '<div class="lanes"><table class="cells">'
+        '<div class="scroll"><table class="cells">'
         f"<thead><tr><th>fault</th>{heads}<th>why some cells are impossible</th></tr></thead>"
         f"<tbody>{rows}</tbody></table></div>"
     )

@@ -18,14 +18,21 @@ from rusd.explore.findings.reporter import Origin, Reporter
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.trace import Finding
 from rusd.explore.rules.failure import RULES, Evidence, Failure
-from rusd.explore.rules.harm import Data, differing_keys, harm_to_keys, judge_data, keys_of_race, view
+from rusd.explore.rules.harm import (
+    Data,
+    differing_keys,
+    harm_to_keys,
+    judge_data,
+    keys_affected_by_race,
+    view,
+)
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.runs.outcome import Outcome
 from rusd.explore.schedules.schedule import Plan
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
-_MAX_TURNS = 24
+_MAX_SERIAL_ORDERS = 24
 _MAX_DATA = 1000
 
 
@@ -60,13 +67,13 @@ class DataHarm:
     def _examine_mistake(self, case: Case, mistake: Mistake, origin: Origin) -> Work[Finding | None]:
         """Return the finding for a mistake, or None.  It has ``details`` only if data was corrupted."""
         plan, outcome = case
-        known = self._result.find(Failure(mistake.rule, "", place=mistake.place, is_warning=True), plan)
+        known = self._result.find(Failure(mistake.rule, "", location=mistake.location, is_warning=True), plan)
         if known is not None and known.details:
             return known
         # A harmless mistake gets no warning if it already has one, if there is a check, or if the values are
         # equal.
         needs_harm = known is not None or outcome.has_check or mistake.is_idempotent
-        needs_harm |= (mistake.rule, mistake.place) in self._unstable
+        needs_harm |= (mistake.rule, mistake.location) in self._unstable
         failure, again = yield from self._harm_to_own_keys(case, mistake)
         if not failure.details and (harm := (yield from self._harm_to_other_keys(case, mistake))):
             failure = attrs.evolve(failure, details=(harm,), is_warning=False)
@@ -102,11 +109,12 @@ class DataHarm:
         if not mistake.victim or mistake.writes_same_value or plan.faults or outcome.has_check:
             return ""
         serial = yield from self._serial_runs(outcome)
-        if not _can_take_turns(mistake, outcome, serial) or not self._describe_harm(mistake, outcome, serial):
+        is_complete = _has_all_serial_runs(mistake, outcome, serial)
+        if not is_complete or not self._describe_harm(mistake, outcome, serial):
             return ""
         # Ignore keys that contain ids or timestamps, which change when any of these runs is repeated.
         again = yield RunRequest(case.pinned, attrs.evolve(self._confirmation.mode, deadline=math.inf))
-        repeated = yield from self._take_turns(outcome)
+        repeated = yield from self._run_serially(outcome)
         for one, other in zip((outcome, *serial), (again, *repeated), strict=True):
             if one is None or other is None or one.data is None or other.data is None:
                 return ""
@@ -115,7 +123,7 @@ class DataHarm:
 
     def _describe_harm(self, mistake: Mistake, outcome: Outcome, serial: Sequence[Outcome | None]) -> str:
         assert outcome.data is not None
-        names = keys_of_race(mistake, [run.dependents for run in (outcome, *serial) if run])
+        names = keys_affected_by_race(mistake, [run.dependents for run in (outcome, *serial) if run])
         return harm_to_keys(names - self._unstable_keys, outcome.data, _data_of(serial))
 
     def _with_trace(self, case: Case) -> Work[Outcome]:
@@ -126,32 +134,34 @@ class DataHarm:
     def _judge(self, outcome: Outcome, mistake: Mistake) -> Work[Failure]:
         """Compare a run's final data with the data from runs in which the mistake can't occur."""
         assert outcome.data is not None
-        needs_turns = RULES[mistake.rule].evidence is Evidence.SERIAL_DATA
-        references = [] if needs_turns else list(self._undisturbed)
+        needs_serial_runs = RULES[mistake.rule].evidence is Evidence.SERIAL_DATA
+        references = [] if needs_serial_runs else list(self._undisturbed)
         if references:  # if these show no harm, serial runs are unnecessary
             verdict = judge_data(mistake, outcome.data, references, is_complete=True)
             if not verdict.details:
                 return verdict
         serial = yield from self._serial_runs(outcome)
         references += _data_of(serial)
-        is_complete = _can_take_turns(mistake, outcome, serial) if needs_turns else bool(references)
+        is_complete = (
+            _has_all_serial_runs(mistake, outcome, serial) if needs_serial_runs else bool(references)
+        )
         return judge_data(mistake, outcome.data, references, is_complete=is_complete)
 
     def _serial_runs(self, outcome: Outcome) -> Work[list[Outcome | None]]:
         if self._serial is None:
-            self._serial = yield from self._take_turns(outcome)
+            self._serial = yield from self._run_serially(outcome)
         return self._serial
 
-    def _take_turns(self, outcome: Outcome) -> Work[list[Outcome | None]]:
+    def _run_serially(self, outcome: Outcome) -> Work[list[Outcome | None]]:
         """Run the actors serially in every order.  The result is None for an order that produces no data."""
         self._reporter.listener.show("running the actors one at a time")
         actors = [name for name in outcome.execution.actors if name not in outcome.services]
         runs: list[Outcome | None] = []
-        for turns in itertools.islice(itertools.permutations(actors), _MAX_TURNS):
-            run = yield RunRequest(Plan(), attrs.evolve(self._confirmation.mode, turns=turns))
+        for serial_order in itertools.islice(itertools.permutations(actors), _MAX_SERIAL_ORDERS):
+            run = yield RunRequest(Plan(), attrs.evolve(self._confirmation.mode, serial_order=serial_order))
             has_ended = not run.doubt and run.passes_but_for_check and run.data is not None
             runs.append(run if has_ended else None)
-        if math.factorial(len(actors)) > _MAX_TURNS:
+        if math.factorial(len(actors)) > _MAX_SERIAL_ORDERS:
             runs.append(None)
         return runs
 
@@ -167,7 +177,7 @@ class DataHarm:
         return _have_same_data(mistake, outcome, again) and _have_same_data(mistake, self.base, base)
 
 
-def _can_take_turns(mistake: Mistake, outcome: Outcome, serial: Sequence[Outcome | None]) -> bool:
+def _has_all_serial_runs(mistake: Mistake, outcome: Outcome, serial: Sequence[Outcome | None]) -> bool:
     """Return whether all serial orders were run.  A service never exits, so it can't be run serially."""
     return all(serial) and {mistake.actor, mistake.victim}.isdisjoint(outcome.services)
 

@@ -16,7 +16,7 @@ import attrs
 
 from rusd.explore.runs.outcome import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import LAZY_LOOK_SECONDS
+from rusd.explore.waits import LAZY_SAMPLE_SECONDS
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
@@ -118,7 +118,7 @@ class Case(NamedTuple):
     def pinned(self) -> Plan:
         """A copy of the plan that expects the same moves as in this run, for reproducing it."""
         if any(each.is_slow for each in self.plan.deviations):  # the number of timer-driven calls varies
-            return attrs.evolve(self.plan, places=self.outcome.places)
+            return attrs.evolve(self.plan, injection_points=self.outcome.injection_points)
         return attrs.evolve(self.plan, expected=self.outcome.execution.follow(self.plan.deviations).offered)
 
 
@@ -198,7 +198,7 @@ class Driver:
         for purpose in Purpose:
             for each in self._paused:
                 if each.awaits is purpose and each.running is not None:
-                    each.running.wait(LAZY_LOOK_SECONDS)  # another may end first, or the load may drop
+                    each.running.wait(LAZY_SAMPLE_SECONDS)  # another may end first, or the load may drop
                     return True
         return False
 
@@ -211,14 +211,14 @@ class Driver:
 
     def _advance(self, work: Work[object], ended: Running | None) -> RunRequest | WaitFor:
         """Execute the runs for ``work`` until it pauses.  Raises :class:`StopIteration` if it ends."""
-        answer: Callable[[], Any] = ended.outcome if ended else lambda: None
+        get_outcome: Callable[[], Any] = ended.outcome if ended else lambda: None
         while True:
             try:
-                outcome = answer()
+                outcome = get_outcome()
             except Exception as error:
                 request = work.throw(error)
             else:
                 request = work.send(outcome)
             if isinstance(request, WaitFor) or request.purpose is not None:
                 return request
-            answer = partial(self.play, request.plan, request.mode)
+            get_outcome = partial(self.play, request.plan, request.mode)

@@ -13,7 +13,7 @@ import attrs
 
 from rusd.explore.findings.baseline import Baseline
 from rusd.explore.findings.checker import FailureChecker
-from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Confirmation
+from rusd.explore.findings.confirmation import FULL_WAIT_MODE, REPEATS, TRIES, Confirmation
 from rusd.explore.findings.control import Control
 from rusd.explore.findings.copies import Copies
 from rusd.explore.findings.data_harm import DataHarm
@@ -21,10 +21,10 @@ from rusd.explore.findings.driver import Case, Driver, RunRequest, Work, Workers
 from rusd.explore.findings.driver import Play as Play  # noqa: PLC0414 - its earlier path
 from rusd.explore.findings.listener import Listener
 from rusd.explore.findings.memory import Memory
-from rusd.explore.findings.misfit import describe_misfit
+from rusd.explore.findings.mismatch import describe_mismatch
 from rusd.explore.findings.reporter import Origin, Reporter, StopSearchError
 from rusd.explore.findings.result import Result
-from rusd.explore.findings.surveyor import ONE_AT_A_TIME, NewStartError, Surveyor
+from rusd.explore.findings.surveyor import ONE_AT_A_TIME, RestartSurveyError, Surveyor
 from rusd.explore.options import ExploreError, Options
 from rusd.explore.programs.host import Host
 from rusd.explore.programs.remarks import remark
@@ -93,8 +93,8 @@ class Exploration:
     def beginning(self) -> tuple[Plan, Mode]:
         """The plan and mode for the first run, which reveals whether and how the test calls ``explore``."""
         if self._replay is not None:
-            return self._replay, CAREFUL
-        mode = Mode() if self._remembered is None else CAREFUL
+            return self._replay, FULL_WAIT_MODE
+        mode = Mode() if self._remembered is None else FULL_WAIT_MODE
         return self._remembered or Plan(), attrs.evolve(mode, deadline=self._first_deadline)
 
     def trial(self, plan: Plan, mode: Mode) -> Trial:
@@ -148,11 +148,11 @@ class Exploration:
 
     def _finish_replay(self, case: Case, checker: FailureChecker) -> Work[None]:
         plan, outcome = yield from checker.complete(case)
-        if not outcome.fails and plan.has_late_write_without_place:
+        if not outcome.fails and plan.has_unordered_late_write:
             plan, outcome = yield from self._try_earlier_order(Case(plan, outcome), checker)
         for _ in range(TRIES - 1):
             is_faithful = outcome.has_deviated and outcome.misplaced is None
-            if outcome.fails or (is_faithful and not outcome.is_disturbed):
+            if outcome.fails or (is_faithful and not outcome.has_induced_timeout):
                 break
             if not is_faithful:
                 remark(f"Trying again, because {_OTHER_ORDER}.")
@@ -167,7 +167,7 @@ class Exploration:
 
     def _try_earlier_order(self, case: Case, checker: FailureChecker) -> Work[Case]:
         """Replay an old token with its release's ordering of late writes, and return the worse run."""
-        plan = attrs.evolve(case.plan, hurries_late_writes=True)
+        plan = attrs.evolve(case.plan, applies_late_writes_early=True)
         outcome = yield from checker.confirmation.run_with_trace(plan)
         has_new_warning = bool(outcome.warnings) and not case.outcome.warnings
         is_worse = outcome.fails or has_new_warning or not case.outcome.has_deviated
@@ -210,7 +210,7 @@ class Exploration:
         needs_examination = first.failure or first.warnings or first.mistakes
         if driver.is_parallel and not needs_examination and not control.seconds:
             control.start(with_first=True)
-            with contextlib.suppress(NewStartError):
+            with contextlib.suppress(RestartSurveyError):
                 return survey(first)
             if driver.have_copies_clashed:
                 self._review_clash(first, checker)
@@ -277,7 +277,7 @@ class Exploration:
         yield from checker.control.observe(checker.control.first_seconds)
         if checker.control.should_begin_with_long_run:
             yield from checker.control.observe(checker.control.long_seconds)
-        if checker.control.take_news():
+        if checker.control.take_discoveries():
             again = yield RunRequest(Plan(), attrs.evolve(checker.confirmation.mode, deadline=math.inf))
             return first if again.overrun else again
         return first
@@ -326,8 +326,8 @@ def _check_replay_has_verdict(plan: Plan, outcome: Outcome) -> None:
     # A fault at a call still applies if a fix adds calls before it.  But only the recorded injection point
     # says when to hit an idle service, or when a late write arrives.
     misplaced = outcome.misplaced
-    has_missed_place = misplaced is not None and (misplaced.is_at_rest or misplaced.at.is_late)
-    if not outcome.has_deviated or has_missed_place:
-        raise ExploreError(describe_misfit(plan, outcome.execution, misplaced))
+    has_missed_point = misplaced is not None and (misplaced.hits_idle_service or misplaced.at.is_late)
+    if not outcome.has_deviated or has_missed_point:
+        raise ExploreError(describe_mismatch(plan, outcome.execution, misplaced))
     if outcome.doubt:
         raise ExploreError(outcome.doubt)

@@ -48,13 +48,13 @@ class Listing:
 class FailedTests:
     """The distinct failure outputs for each test.
 
-    For each test, this keeps up to ``most`` outputs with a recognized mistake and up to ``most`` without one.
-    That way a wrong result is listed even if the test already failed with an etcd error.  ``heading``
+    For each test, this keeps up to ``max_outputs`` outputs with a recognized mistake, and as many without
+    one.  That way a wrong result is listed even if the test already failed with an etcd error.  ``heading``
     replaces the default sentence above the list.
     """
 
-    def __init__(self, most: int = 5, heading: str = "") -> None:
-        self._most, self._heading = most, heading
+    def __init__(self, max_outputs: int = 5, heading: str = "") -> None:
+        self._max_outputs, self._heading = max_outputs, heading
         self._tests: dict[tuple[str, str], dict[tuple[str, bool], Listing]] = {}
 
     def __iter__(self) -> Iterator[Listing]:
@@ -82,7 +82,7 @@ class FailedTests:
     def note(self, plan: Plan, outcome: Outcome, command: Callable[[str], str]) -> None:
         """Record the tests that failed in a run.  ``command`` turns a replay token into a command line."""
         steps = [step for step in outcome.execution.steps if step.fault]
-        if not steps or outcome.is_disturbed:
+        if not steps or outcome.has_induced_timeout:
             return
         kinds = [FORMS[step.fault].name for step in steps]
         faults = " and ".join(
@@ -96,8 +96,8 @@ class FailedTests:
             for test in tests:
                 ways = self._tests.setdefault((actor, test.name), {})
                 way = _CHANGING.sub("", "\n".join(test.output)), bool(hints)
-                if way not in ways and sum(has_hints == way[1] for _, has_hints in ways) < self._most:
-                    output = output_lines(actor, test.output, most=len(test.output))
+                if way not in ways and sum(has_hints == way[1] for _, has_hints in ways) < self._max_outputs:
+                    output = output_lines(actor, test.output, max_lines=len(test.output))
                     name = printable(test.name)
                     ways[way] = Listing(
                         f"{name} fails after {faults}", name, output, hints, command(plan.token)

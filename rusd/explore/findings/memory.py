@@ -12,13 +12,13 @@ FOLDER = ".rusd-explore"
 
 
 class Memory:
-    """Stores the last failing schedule for ``subject`` in ``folder``.  Does nothing if ``folder`` is None.
+    """Stores the last failing schedule for ``search_id`` in ``folder``.  Does nothing if ``folder`` is None.
 
     I/O errors are ignored, because the search can find the schedule again.
     """
 
-    def __init__(self, folder: Path | None, subject: str) -> None:
-        name = hashlib.sha256(subject.encode(errors="surrogateescape")).hexdigest()[:16]
+    def __init__(self, folder: Path | None, search_id: str) -> None:
+        name = hashlib.sha256(search_id.encode(errors="surrogateescape")).hexdigest()[:16]
         self._path = None if folder is None else folder.absolute() / name
 
     def recall(self) -> Plan | None:

@@ -13,7 +13,7 @@ from rusd.base.printable import printable
 from rusd.control.calls import show
 from rusd.control.describing import describe_outcome, describe_request
 from rusd.control.methods import QUEUEING, RENEWAL
-from rusd.explore.fault_kinds import Answer, traits_of
+from rusd.explore.fault_kinds import CallEffect, traits_of
 from rusd.explore.findings.trace import Line
 from rusd.explore.history import Call, End, Event, History, Incident, Printed, Record, Wait
 from rusd.explore.rules.mistakes import Mistake, find_mistakes
@@ -98,7 +98,7 @@ def _outcome(record: Call) -> str:
     outcome = describe_outcome(entry, values=True)
     if record.is_late:
         outcome = f"arrives only now: {outcome.partition(', but told')[0]}"
-    elif traits_of(record.fault).answer is Answer.LATE:
+    elif traits_of(record.fault).call_effect is CallEffect.LATE:
         outcome += ", but the request is still in flight"
     elif record.call in QUEUEING and not entry.is_done:
         outcome = "waits for its turn"

@@ -57,7 +57,7 @@ code, pre { font: 13px/1.45 ui-monospace, monospace; white-space: pre-wrap; over
 pre { background: var(--soft); padding: .7em; border-radius: .3em; margin: 0; }
 pre.command { user-select: all; }
 .about, small, .output, td.step { opacity: .7; }
-.lanes { overflow-x: auto; }
+.scroll { overflow-x: auto; }
 table { border-collapse: collapse; table-layout: fixed; width: 100%; }
 th { border-bottom: 2px solid var(--line); padding: .3em .6em; text-align: left; vertical-align: top; }
 th:first-child { width: 1.5em; }
@@ -66,7 +66,7 @@ td.step { border: 0; padding: .5em .4em 0 0; text-align: right; font-size: .85em
 td.gap { text-align: center; border: 0; font-style: italic; }
 .move { background: var(--soft); border-left: 3px solid #4c8bc6; border-radius: .3em; padding: .3em .6em; }
 .move > * { display: block; }
-.move.struck { border-color: var(--fault); background: #d98a1f22; }
+.move.faulted { border-color: var(--fault); background: #d98a1f22; }
 .move.wrong { border-color: var(--bad); background: #c8372d1c; }
 .move .fault { float: right; margin-left: .5em; padding: 0 .4em; border-radius: .3em; font-size: .85em; }
 .fault { background: var(--fault); color: black; }
@@ -158,10 +158,10 @@ def _finding(finding: Finding, *, is_accepted: bool = False) -> str:
             f"<h1>{badge} {escape(finding.title.removeprefix('Warning, ').removeprefix('Warning: '))}</h1>",
             f'<p class="about">{escape(" ".join((origin, *finding.notes)))}</p>',
             _gist(finding),
-            _lanes(trace, finding),
+            _trace_table(trace, finding),
             ""
             if trace == whole
-            else f"<details><summary>All steps and output</summary>{_lanes(whole, finding)}</details>",
+            else f"<details><summary>All steps and output</summary>{_trace_table(whole, finding)}</details>",
             details and f"<h2>What failed</h2><pre>{escape(details)}</pre>",
             f'<h2>Repeat it</h2><pre class="command">{escape(finding.command)}</pre>',
         )
@@ -187,7 +187,7 @@ def _gist(finding: Finding) -> str:
     return f'<dl class="gist">{"".join(f"<dt>{name}</dt><dd>{text}</dd>" for name, text in rows)}</dl>'
 
 
-def _lanes(lines: Sequence[Line], finding: Finding) -> str:
+def _trace_table(lines: Sequence[Line], finding: Finding) -> str:
     actors = finding.actors
     heads = [
         f'<th scope="col">{name}<code>{escape(finding.commands.get(name, ""))}</code></th>' for name in actors
@@ -203,7 +203,7 @@ def _lanes(lines: Sequence[Line], finding: Finding) -> str:
         cells = "".join(f"<td>{_cell(line) if actor == line.actor else ''}</td>" for actor in actors)
         rows.append(f'<tr><td class="step">{"" if line.is_output else step}</td>{cells}</tr>')
     table = "\n".join(rows)
-    return f'<div class="lanes"><table style="min-width: {11 * len(actors)}em">\n{table}</table></div>'
+    return f'<div class="scroll"><table style="min-width: {11 * len(actors)}em">\n{table}</table></div>'
 
 
 def _cell(line: Line) -> str:
@@ -216,5 +216,5 @@ def _cell(line: Line) -> str:
         line.hint and f'<span class="hint">{escape(line.hint)}</span>',
         line.source and f"<small>{escape(line.source)}</small>",
     )
-    kind = " wrong" if line.hint else " struck" if line.fault else ""
+    kind = " wrong" if line.hint else " faulted" if line.fault else ""
     return f'<div class="move{kind}">{"".join(parts)}</div>'

@@ -98,7 +98,9 @@ class Reporter:
         if is_new:
             seconds, awaited = self._confirmation.estimate_wait(failure, outcome)
             unconfirmed_failures[key] = PendingConfirmation(failure, self._driver.clock(), seconds, awaited)
-        token = attrs.evolve(plan, observed=self._control.needed_seconds, places=outcome.places).token
+        token = attrs.evolve(
+            plan, observed=self._control.needed_seconds, injection_points=outcome.injection_points
+        ).token
         unconfirmed_failures[key].commands[plan] = self._command(token)
         if is_new:
             self.listener.suspected(unconfirmed_failures[key])
@@ -141,7 +143,7 @@ class Reporter:
         )
         if unconfirmed is not None:
             unconfirmed.is_confirmed = True
-        if finding not in result.accepted and not result.told_instead_of(finding):
+        if finding not in result.accepted and not result.shown_instead_of(finding):
             self.listener.found(finding, unconfirmed)
         if self._options.first and finding in result.failures:
             raise StopSearchError
@@ -184,4 +186,4 @@ class Reporter:
         plan = attrs.evolve(case.plan, observed=case.plan.observed or self._control.needed_seconds)
         if origin is Origin.REPLAY:
             return plan.token
-        return attrs.evolve(plan, places=case.outcome.places).token
+        return attrs.evolve(plan, injection_points=case.outcome.injection_points).token

@@ -9,7 +9,7 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FORMS, KINDS, FaultKind, traits_of
-from rusd.explore.findings.baseline import Baseline, entry_of, subject_of
+from rusd.explore.findings.baseline import Baseline, entry_of, identity_of
 from rusd.explore.findings.copies import Copies
 from rusd.explore.findings.failed_tests import FailedTests
 from rusd.explore.findings.table import Mark, Tally
@@ -34,11 +34,11 @@ class _Known:
     cause: frozenset[str]
     is_proven: bool  # the rule failed the run, regardless of the options
     errors: frozenset[str]
-    subject: str
+    identity: str
     entry: str  # its line in a baseline
     advice: Advice | None
     shows_harm: bool
-    is_replaced: bool = False  # by a later, more informative finding in the same place
+    is_replaced: bool = False  # by a later, more informative finding at the same location
 
 
 class Result:
@@ -82,7 +82,7 @@ class Result:
     @property
     def _harms(self) -> list[Finding]:
         accepted = self.accepted
-        bugs = (each.finding for each in self._told if not each.finding.is_warning)
+        bugs = (each.finding for each in self._showable if not each.finding.is_warning)
         return [each for each in bugs if each not in accepted]
 
     @property
@@ -90,15 +90,15 @@ class Result:
         """Maps each bug accepted by the baseline to its baseline line.  These don't count as findings."""
         if self.baseline is None:
             return {}
-        bugs = [each for each in self._told if not each.finding.is_warning]
+        bugs = [each for each in self._showable if not each.finding.is_warning]
         return {each.finding: each.entry for each in bugs if self.baseline.accepts(each.entry)}
 
     @property
     def warnings(self) -> list[Finding]:
         """The warnings, except those that appear in a failed check's trace and not in the table."""
-        checks = [each for each in (*self.failures, *self.accepted) if RULES[each.kind].has_own_words]
+        checks = [each for each in (*self.failures, *self.accepted) if RULES[each.kind].has_many_causes]
         shown = {line.rule for finding in checks for line in finding.lines}
-        warnings = [each.finding for each in self._told if each.finding.is_warning]
+        warnings = [each.finding for each in self._showable if each.finding.is_warning]
         return self._one_for_each_mistake(
             [each for each in warnings if each.kind not in shown or self._is_in_table(each)]
         )
@@ -114,15 +114,15 @@ class Result:
                 kept.append(finding)
         return kept
 
-    def told_instead_of(self, finding: Finding) -> Finding | None:
+    def shown_instead_of(self, finding: Finding) -> Finding | None:
         """Return the finding whose trace is shown instead of this one's, if any."""
-        told = self.warnings if finding.is_warning else self.failures
-        if finding in told or finding in self.accepted:
+        shown = self.warnings if finding.is_warning else self.failures
+        if finding in shown or finding in self.accepted:
             return None
-        return next((each for each in told if self._clues[finding] & self._clues[each]), None)
+        return next((each for each in shown if self._clues[finding] & self._clues[each]), None)
 
     @property
-    def _told(self) -> list[_Known]:
+    def _showable(self) -> list[_Known]:
         """The findings whose traces can be shown, including every finding that the table refers to."""
         return [each for each in self._known if not each.is_replaced or self._is_in_table(each.finding)]
 
@@ -143,7 +143,7 @@ class Result:
         """A prefix for the summary line if some faults are still untried, or ""."""
         return ""
 
-    def how_to_go_on(self) -> list[str]:
+    def how_to_continue(self) -> list[str]:
         """Return lines that list the untried faults (see :attr:`left_out`), and the command to try them."""
         return []
 
@@ -159,28 +159,28 @@ class Result:
 
     def is_same_entry(self, one: str, other: str) -> bool:
         """Return whether two baseline lines name the same bug, possibly in different copies of a service."""
-        (rule, _, place), (other_rule, _, other_place) = one.partition(": "), other.partition(": ")
-        if RULES[rule].has_own_words:
+        (rule, _, location), (other_rule, _, other_place) = one.partition(": "), other.partition(": ")
+        if RULES[rule].has_many_causes:
             return one == other
-        return rule == other_rule and self.copies.shared(place) == self.copies.shared(other_place)
+        return rule == other_rule and self.copies.shared(location) == self.copies.shared(other_place)
 
     # -- causes
 
     def find(self, failure: Failure, plan: Plan, hints: frozenset[str] = frozenset()) -> Finding | None:
         """Return the finding that has the same cause as ``failure``."""
         signature = self.copies.signature(failure)
-        for known in sorted(self._told, key=lambda each: each.is_replaced):
+        for known in sorted(self._showable, key=lambda each: each.is_replaced):
             if signature in known.signatures and self._has_same_cause(known, failure, plan, hints):
                 return known.finding
         return None
 
     def _has_same_cause(self, known: _Known, failure: Failure, plan: Plan, hints: frozenset[str]) -> bool:
-        """Return whether a failure in the same place as a ``known`` one needs the same fix."""
+        """Return whether a failure at the same location as a ``known`` one needs the same fix."""
         if not known.is_proven and not failure.is_warning:  # a warning must not hide a failure
             return False
-        if failure.rule.has_own_words:
+        if failure.rule.has_many_causes:
             if (
-                self.baseline and subject_of(failure) != known.subject
+                self.baseline and identity_of(failure) != known.identity
             ):  # nor must an accepted bug hide a new one
                 return False
             # A check can fail for many reasons, so require the same mistakes or kinds of deviations.
@@ -189,7 +189,7 @@ class Result:
             return False
         if failure.advice is not None and failure.advice.names_cause and failure.advice is known.advice:
             return True
-        if failure.says_never and known.is_proven:
+        if failure.is_missing_activity and known.is_proven:
             # A service handles each kind of error in different code, so a compaction may be a separate bug.
             return known.errors <= _errors(plan)
         return True
@@ -219,7 +219,7 @@ class Result:
                 for tally in self._tallies.values():
                     tally.redirect_marks(known.finding, finding)
         cause = hints or _families(plan)
-        subject, entry = subject_of(failures[0]), self._entry_for(failures[0], cause, plan)
+        identity, entry = identity_of(failures[0]), self._entry_for(failures[0], cause, plan)
         self._known.append(
             _Known(
                 finding,
@@ -227,7 +227,7 @@ class Result:
                 cause,
                 is_proven,
                 _errors(plan),
-                subject,
+                identity,
                 entry,
                 failures[0].advice,
                 failures[0].shows_harm,
@@ -236,8 +236,11 @@ class Result:
         self._clues[finding] = clues | self._missing_activities(failures[0], plan)
 
     def _entry_for(self, failure: Failure, cause: Collection[str], plan: Plan) -> str:
-        """Return the baseline line that accepts ``failure`` or one of its ``other_lacks``, or a new line."""
-        own = [entry_of(each, cause, _errors(plan)) for each in (failure, *failure.other_lacks)]
+        """Return the baseline line that accepts ``failure`` or one of its ``other_missing_activities``.
+
+        If there is none, return a new line.
+        """
+        own = [entry_of(each, cause, _errors(plan)) for each in (failure, *failure.other_missing_activities)]
         lines = self.baseline.entries if self.baseline else ()
         return next((line for entry in own for line in lines if self.is_same_entry(line, entry)), own[0])
 
@@ -246,10 +249,10 @@ class Result:
 
         Example: it never rewrites the keys of a lost lease.  Which keys are affected depends on the timing.
         """
-        if failure.is_warning or not failure.says_never:
+        if failure.is_warning or not failure.is_missing_activity:
             return frozenset()
-        lacks = (f"{failure.actor} {claim.verb} {listed([claim.keys])}" for claim in failure.claims)
-        return frozenset((self.copies.shared(each), _errors(plan), failure.advice) for each in lacks)
+        activities = (f"{failure.actor} {claim.verb} {listed([claim.keys])}" for claim in failure.claims)
+        return frozenset((self.copies.shared(each), _errors(plan), failure.advice) for each in activities)
 
     # -- the kinds of faults
 
@@ -261,8 +264,8 @@ class Result:
         self._has_caused_faults |= bool(hits)
         for kind in (kind for window in windows for kind in window.unnoticed):
             self._tallies[kind].is_unnoticed |= is_decided
-        if is_decided and len(plan.deviations) == 1 and plan.deviations[0].is_at_rest:
-            self._count_try_at_rest(FORMS[plan.deviations[0].fault], hits)
+        if is_decided and len(plan.deviations) == 1 and plan.deviations[0].hits_idle_service:
+            self._count_idle_injection(FORMS[plan.deviations[0].fault], hits)
         if is_decided and windows:
             for each in filter(_hides_changes, plan.deviations):
                 self._tallies[FORMS[each.fault].name].count_hidden_changes(windows[-1])
@@ -278,24 +281,24 @@ class Result:
             kind for kind, each in self._tallies.items() if each.undecided and not each.passed + each.failed
         )
 
-    def _count_try_at_rest(self, fault: FaultKind, hits: Sequence[str]) -> None:
+    def _count_idle_injection(self, fault: FaultKind, hits: Sequence[str]) -> None:
         tally = self._tallies[fault.name]
         tally.has_missed |= not hits
         if fault.needs_watched_key:
             tally.has_found_watched_key = tally.has_found_watched_key or fault.name in hits
             tally.needs_change_in_each_watch |= fault.ends_watches
 
-    def note_unconfirmed(self, plan: Plan, text: str, *, is_fleeting: bool = False) -> None:
+    def note_unconfirmed(self, plan: Plan, text: str, *, is_transient: bool = False) -> None:
         """Record an unconfirmed failure, so that the last fault in ``plan`` is not shown as passed.
 
-        ``is_fleeting`` means that the failure did not recur in a second run, or that time ran out first.
+        ``is_transient`` means that the failure did not recur in a second run, or that time ran out first.
         Such a failure is only counted, and its row can still pass if other runs did.  The same applies to the
         rows of the plan's earlier faults.
         """
         kinds = _kinds(plan)
         for kind in set(kinds):
-            if is_fleeting or kind != kinds[-1]:
-                self._tallies[kind].fleeting.append(printable(text))
+            if is_transient or kind != kinds[-1]:
+                self._tallies[kind].transient.append(printable(text))
             else:
                 self._tallies[kind].unconfirmed = printable(text)
 
@@ -303,7 +306,7 @@ class Result:
         """Record that the search ended before ``plan`` got a verdict."""
         self.note_unconfirmed(plan, f"the search ended before it was clear whether {failure.headline}")
 
-    def lacks_mark(self, failure: Failure, plan: Plan) -> bool:
+    def needs_mark(self, failure: Failure, plan: Plan) -> bool:
         """Return whether the table has yet to show ``failure`` for the faults in ``plan``.
 
         With several faults, it is enough if any of their rows shows the bug, and a warning is never added.
@@ -331,8 +334,8 @@ class Result:
         first, *later = _kinds(plan)
         title, signature = KINDS[first].title, self.copies.signature(failure)
         brief = failure.brief if failure.brief and len(self.steady_states) == 1 else failure.headline
-        told = self.told_instead_of(finding)
-        note = _trace_note(told or finding, title) or ("; probably the same bug" if told else "")
+        shown = self.shown_instead_of(finding)
+        note = _trace_note(shown or finding, title) or ("; probably the same bug" if shown else "")
         mark = self._mark(failure, finding, f"{failure.kind}: {_condition(execution)}{brief}{note}")
         marks = self._tallies[first].marks
         # A bug replaces a warning, but not the reverse.
@@ -465,8 +468,8 @@ def _trace_note(finding: Finding, title: str) -> str:
     kinds = _kinds(Plan.from_token(finding.replay))
     if not kinds:
         return "; the same trace as without a fault"
-    told = KINDS[kinds[0]].title
-    return "" if told == title else f'; the same trace as for "{told}"'
+    shown = KINDS[kinds[0]].title
+    return "" if shown == title else f'; the same trace as for "{shown}"'
 
 
 def _condition(execution: Execution) -> str:
@@ -483,7 +486,7 @@ def _kinds(plan: Plan) -> list[str]:
 def _errors(plan: Plan) -> frozenset[str]:
     """Return the kinds of errors that a service sees from the faults in ``plan``."""
     rows = [FORMS[fault] for fault in plan.faults]
-    return frozenset(way for row in rows for way in row.shows_as or [row.family or row.name])
+    return frozenset(way for row in rows for way in row.symptoms or [row.family or row.name])
 
 
 def _families(plan: Plan) -> frozenset[str]:

@@ -37,5 +37,5 @@ def _renumbered(deviations: Sequence[Deviation]) -> tuple[Deviation, ...]:
     renumbered, window = [], 0
     for deviation in deviations:
         renumbered.append(deviation.shifted(window - deviation.at.window))
-        window += deviation.is_at_rest
+        window += deviation.hits_idle_service
     return tuple(renumbered)

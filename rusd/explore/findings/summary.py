@@ -13,21 +13,21 @@ from rusd.explore.findings.trace import Finding, trace_rows
 from rusd.explore.schedules.coverage import Coverage, Unrepeated, count
 
 
-def describe_result(result: Result, *, has_table: bool = True, told: Collection[Finding] = ()) -> str:
+def describe_result(result: Result, *, has_table: bool = True, printed: Collection[Finding] = ()) -> str:
     """Return the final report: the table for services, the traces, any notes, and the coverage.
 
-    Findings in ``told`` are omitted, because their traces were printed during the search.
+    Findings in ``printed`` are omitted, because their traces were printed during the search.
     """
-    traces = [*result.findings, *(each for each in result.accepted if is_told(result, each))]
+    traces = [*result.findings, *(each for each in result.accepted if shows_trace(result, each))]
     blocks = [
-        *(_table(result, told) if has_table else ()),
-        *(str(each) for each in traces if each not in told),
+        *(_table(result, printed) if has_table else ()),
+        *(str(each) for each in traces if each not in printed),
         *unconfirmed_blocks(result),
         "" if traces else "\n".join(trace_rows(result.replayed, verbose=True)),
         *failed_test_blocks(result),
         "\n".join(baseline_lines(result)),
         "\n".join(undecided_lines(result.coverage)),
-        "\n".join(result.how_to_go_on()),
+        "\n".join(result.how_to_continue()),
     ]
     return "\n\n".join([*filter(None, blocks), last_line(result, has_reasons=False)]) + "\n"
 
@@ -58,7 +58,7 @@ def _senders(result: Result) -> list[str]:
     ]
 
 
-def is_told(result: Result, accepted: Finding) -> bool:
+def shows_trace(result: Result, accepted: Finding) -> bool:
     """Return whether to show an accepted bug's trace: only if it is new to the baseline, or on request."""
     assert result.baseline is not None
     return accepted.verbose or not accepted.run or result.accepted[accepted] not in result.baseline.entries
@@ -143,7 +143,7 @@ def row_line(row: Row, width: int) -> str:
     return f"  {row.sign} {row.title:{width}}   {row.text}"
 
 
-def _table(result: Result, told: Collection[Finding]) -> Iterator[str]:
+def _table(result: Result, printed: Collection[Finding]) -> Iterator[str]:
     if result.steady_states:
         rows = list(result.rows())
         width = max((len(row.title) for row in rows), default=0)
@@ -153,6 +153,9 @@ def _table(result: Result, told: Collection[Finding]) -> Iterator[str]:
             yield "The rules see only the calls to etcd. To find a wrong cache or sum, add a check."
         if result.findings:
             traces = "The traces follow" if result.findings[1:] else "The trace follows"
-            if told:
+            if printed:
                 traces = "The traces are above" if result.findings[1:] else "The trace is above"
             yield f"{score(result)}, in {result.seconds:.0f} s. {traces}."
+
+
+is_told = shows_trace  # its name in earlier releases

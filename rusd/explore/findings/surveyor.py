@@ -41,7 +41,7 @@ class _Key(NamedTuple):
     is_warning: bool = False
 
 
-class NewStartError(Exception):
+class RestartSurveyError(Exception):
     """Raised to restart the survey, because its moves have new names or parallel runs interfered."""
 
 
@@ -59,14 +59,14 @@ class Surveyor:
         self._shown_runs = 0  # the number of finished runs when the rows were last shown
 
     def run(self, first: Outcome) -> None:
-        """Run the rest of the search after the ``first`` run.  Raises :class:`NewStartError`."""
+        """Run the rest of the search after the ``first`` run.  Raises :class:`RestartSurveyError`."""
         driver, checker = self._driver, self._checker
         try:
             driver.finish(checker.examine(Case(Plan(), first), self._survey))
             while self._step() or self._observe_longer(first):
                 self._show_rows()
                 checker.reporter.listener.show(self._note())
-        except NewStartError:
+        except RestartSurveyError:
             for case in driver.cases():
                 checker.reporter.settle(
                     case.plan, "the search restarts with what it learned about the services"
@@ -98,11 +98,13 @@ class Surveyor:
         if outcome.cutoff is Cutoff.TIME_UP:
             survey.coverage.stopped_by = Stop.TIME
             schedules.pop()  # its last schedule did not run to completion
-        due = [(case, joined) for case, joined in schedules if self._take_in(case, joined, version)]
+        due = [
+            (case, joined) for case, joined in schedules if self._record_early_results(case, joined, version)
+        ]
         for case, joined in due:  # last, so that the user sees unconfirmed failures before any long wait
             driver.start(self._examine(case, joined), case)
 
-    def _take_in(self, case: Case, joined: Plan | None, version: int) -> bool:
+    def _record_early_results(self, case: Case, joined: Plan | None, version: int) -> bool:
         """Record a schedule's preliminary results, and return whether it should be evaluated."""
         plan, outcome = case
         if outcome.failure is None and not outcome.doubt:
@@ -186,9 +188,9 @@ class Surveyor:
         may just show the same bug again, and retry loops, which would slow each other down.
         """
         signature = self._checker.result.copies.signature(failure)
-        if case.outcome.failure is None:  # a warning must not hold up a failure in the same place
+        if case.outcome.failure is None:  # a warning must not hold up a failure at the same location
             rows = [traits_of(fault).title for fault in case.plan.faults]
-            has_own_wait = failure.says_never and len(rows) == 1
+            has_own_wait = failure.is_missing_activity and len(rows) == 1
             return _Key(signature, tuple(rows) if has_own_wait else (), is_warning=True)
         faults = tuple(traits_of(each.fault).name for each in case.plan.deviations)
         is_new_loop = failure.rule.evidence is Evidence.RETRIES and not self._checker.reporter.known_finding(
@@ -212,7 +214,7 @@ class Surveyor:
         for wait in WaitFor:
             if driver.count(wait) and self._is_over(wait):
                 self._resume(wait)
-        if not self._is_making_way and self._begin_run():
+        if not self._are_new_runs_on_hold and self._begin_run():
             return True
         if not driver.cases() and not driver.count(Purpose.SEARCH, Purpose.FIRST_CONTROL_RUN):
             return False
@@ -237,12 +239,12 @@ class Surveyor:
                 confirming = Purpose.CONFIRMATION, WaitFor.ALL_CONTROL_RUNS, Purpose.FIRST_CONTROL_RUN
                 return not driver.count(*confirming) and not self._survey.has_queued(Rank.NEW_CALL)
             case WaitFor.ALONE:
-                return self._is_making_way and not driver.count(Purpose.SEARCH)
+                return self._are_new_runs_on_hold and not driver.count(Purpose.SEARCH)
             case WaitFor.END_OF_SEARCH:
                 return False  # that only becomes apparent when trying to start a run
 
     @property
-    def _is_making_way(self) -> bool:
+    def _are_new_runs_on_hold(self) -> bool:
         """Whether new runs are on hold, so that a failure can be retried with nothing else running.
 
         This happens only when the search's own runs are the sole obstacle to the retry.
@@ -270,20 +272,20 @@ class Surveyor:
             if not control.seconds:  # the run was unusable
                 self._driver.have_copies_clashed = True
             if not control.seconds or control.masks != masks:
-                raise NewStartError
+                raise RestartSurveyError
         self._driver.resume(Purpose.LONG_CONTROL_RUN)
         self._checker.review_control()
-        if control.has_news or control.version != version:
+        if control.has_discoveries or control.version != version:
             self._checker.confirmation.forget_passed()
-        if control.take_news():
+        if control.take_discoveries():
             self._survey.renew()
         self._resume(WaitFor.FIRST_CONTROL_RUN)  # these schedules are older than those of the next runs
 
     def _stop_overlapping(self) -> None:
-        """Fall back to one run at a time.  Raises :class:`NewStartError` if no run has a verdict yet."""
+        """Fall back to one run at a time.  Raises :class:`RestartSurveyError` if no run has a verdict yet."""
         self._driver.have_copies_clashed = True
         if self._control.is_first_under_way:
-            raise NewStartError from None
+            raise RestartSurveyError from None
         remark(ONE_AT_A_TIME)
         self._driver.cancel(Purpose.LONG_CONTROL_RUN)
 
@@ -316,7 +318,7 @@ class Surveyor:
     def _observe_longer(self, first: Outcome) -> bool:
         """Spend the remaining time looking for activities that start late.  Return False if skipped."""
         control, survey, driver = self._control, self._survey, self._driver
-        if control.has_news or control.unreviewed is not None:
+        if control.has_discoveries or control.unreviewed is not None:
             return True
         has_runs_left = first.options.depth > 0 and survey.used_share < 1 and not survey.coverage.stopped_by
         if has_runs_left and survey.next_rank is not None:  # the last runs are kept for the late activities
@@ -349,7 +351,11 @@ class Surveyor:
 def _is_slow_warning(case: Case, suspected: Failure) -> bool:
     if suspected.rule.evidence is Evidence.SILENCE:
         return True
-    return suspected.is_warning and suspected.says_never and suspected.kind not in case.outcome.options.strict
+    return (
+        suspected.is_warning
+        and suspected.is_missing_activity
+        and suspected.kind not in case.outcome.options.strict
+    )
 
 
 def _schedules_of(survey: Survey, plan: Plan, outcome: Outcome) -> list[tuple[Case, Plan | None]]:
@@ -362,10 +368,10 @@ def _schedules_of(survey: Survey, plan: Plan, outcome: Outcome) -> list[tuple[Ca
         return [(Case(parts[0][0], outcome), None)]
     cases: list[tuple[Case, Plan | None]] = []
     for number, ((own, execution), window) in enumerate(zip(parts, outcome.windows[1:], strict=True)):
-        part = attrs.evolve(outcome, execution=execution, windows=[window], data=None, places=())
+        part = attrs.evolve(outcome, execution=execution, windows=[window], data=None, injection_points=())
         if number < len(parts) - 1:
             part = attrs.evolve(
-                part, failure=None, overrun="", cutoff=None, is_unconfirmed=False, is_disturbed=False
+                part, failure=None, overrun="", cutoff=None, is_unconfirmed=False, has_induced_timeout=False
             )
         joined = join(earlier for earlier, _ in parts[: number + 1]) if number else None
         cases.append((Case(own, part), joined))

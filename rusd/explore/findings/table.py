@@ -68,7 +68,7 @@ class Tally:
     """The watched ranges where the fault has yet to hide a change.  None until the fault has been tried."""
     unconfirmed: str = ""
     """A failure that was seen but never confirmed or refuted."""
-    fleeting: list[str] = attrs.Factory(list)
+    transient: list[str] = attrs.Factory(list)
     """Inconclusive results that don't keep the row from passing.  See :meth:`Result.note_unconfirmed`."""
     recoveries: list[float] = attrs.Factory(list)
     """The services' recovery times, in seconds."""
@@ -113,7 +113,7 @@ class Tally:
             is_unnoticed=self.is_unnoticed or other.is_unnoticed,
             has_found_watched_key=found,
             unconfirmed=self.unconfirmed or other.unconfirmed,
-            fleeting=self.fleeting + other.fleeting,
+            transient=self.transient + other.transient,
             recoveries=self.recoveries + other.recoveries,
             has_restarts=self.has_restarts or other.has_restarts,
         )
@@ -134,10 +134,10 @@ class Tally:
             return Sign.UNDECIDED, "tried only in runs that failed"
         if self.is_unnoticed:
             return Sign.UNTRIED, "not tested, because it did not use the lease again"
-        if self.has_missed and not self.fleeting:
+        if self.has_missed and not self.transient:
             return Sign.UNTRIED, f"not tried, because {missed}"
         if self.undecided:
-            return Sign.UNDECIDED, self.fleeting[0] if self.fleeting else "no run gave a verdict"
+            return Sign.UNDECIDED, self.transient[0] if self.transient else "no run gave a verdict"
         return Sign.UNTRIED, f"not tried, because {untried}"
 
     def _verdict_with_passes(self, left: str) -> tuple[Sign, str]:
@@ -158,6 +158,6 @@ class Tally:
             parts.append(f"recovers within {max(self.recoveries) + 0.05:.1f} s")
         if self.has_restarts:
             parts.append("is restarted")
-        if self.fleeting:
-            parts.append(f"{count(len(self.fleeting), 'run')} without a verdict")
+        if self.transient:
+            parts.append(f"{count(len(self.transient), 'run')} without a verdict")
         return Sign.PASSED, ", ".join(parts)

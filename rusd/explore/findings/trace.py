@@ -17,11 +17,11 @@ from rusd.explore.schedules.coverage import count
 _REQUEST_WIDTH = 40
 _ROW_WIDTH = 128
 _LONGEST_CYCLE = 6
-_TINY_STORY = 12
+_TINY_TRACE_LINES = 12
 _FEWEST_REPEATS = 4
 _LINES_BEFORE_MISTAKE = 3
 """The number of lines before a mistake that are never folded, because they show the values involved."""
-_SHORT_STORY = 30
+_SHORT_TRACE_LINES = 30
 _CONTEXT_LINES = 6
 """The number of lines that a long trace shows around each fault and mistake, and at the end."""
 _MAX_MARKS = 8
@@ -136,7 +136,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         """A one-line description of the finding.  For most rules, it starts with the rule's name.  Warnings
         are prefixed with "Warning".
         """
-        name = "" if RULES[self.kind].has_own_words else f"{self.kind}: "
+        name = "" if RULES[self.kind].has_many_causes else f"{self.kind}: "
         return (
             f"{'Warning, ' if name else 'Warning: '}{name}{self.headline}"
             if self.is_warning
@@ -147,7 +147,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
     def advice(self) -> str:
         """The rule's name, followed by a sentence explaining how to fix the program."""
         mistake = next((line for line in self.lines if line.rule in RULES), None)
-        if mistake and RULES[self.kind].has_own_words:
+        if mistake and RULES[self.kind].has_many_causes:
             advice = mistake.advice or RULES[mistake.rule].advice
             return f"Rule {self.kind}. The likely cause is {mistake.rule}: {advice}"
         return f"Rule {self.kind}: {self._advice}"
@@ -218,8 +218,12 @@ def without_logs(lines: Sequence[Line]) -> list[Line]:
 def shortened(lines: Sequence[Line], *, verbose: bool = False) -> list[Line]:
     """Return a trace with repetitions folded.  A long trace is cut down to its faults, mistakes and end."""
     folded = _without_cycles(lines)
-    kept = [line for line, _ in folded] if verbose or len(folded) <= _TINY_STORY else _without_repeats(folded)
-    if len(kept) <= (_MAX_LINES if verbose else _SHORT_STORY):
+    kept = (
+        [line for line, _ in folded]
+        if verbose or len(folded) <= _TINY_TRACE_LINES
+        else _without_repeats(folded)
+    )
+    if len(kept) <= (_MAX_LINES if verbose else _SHORT_TRACE_LINES):
         return kept
     context = _MAX_LINES // 2 // _MAX_MARKS if verbose else _CONTEXT_LINES
     marks = [index for index, line in enumerate(kept) if line.fault or line.hint]

@@ -27,7 +27,7 @@ from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.flags import make_parser, parse_flags
 from rusd.explore.frontends.jobs import interrupt_once
 from rusd.explore.frontends.progress import Progress
-from rusd.explore.frontends.script import conduct, player
+from rusd.explore.frontends.script import player, run_exploration
 from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.programs.actors import CommandActor
 from rusd.explore.runs.arrivals import Surroundings, describe_rejection
@@ -48,7 +48,7 @@ def main(arguments: Sequence[str]) -> int:
     progress = Progress(
         sys.stderr,
         writes_lines=True,
-        tells_traces=not (flags.first or flags.replay),
+        prints_traces=not (flags.first or flags.replay),
         jobs=jobs,
         interval=60 if flags.envtest else 10,
     )
@@ -114,9 +114,9 @@ def _has_something_to_show(result: Result, status: int) -> bool:
 def _prepare_programs(
     flags: argparse.Namespace, progress: Progress, repeat_command: Callable[[str], str]
 ) -> tuple[Result, Callable[[], None]]:
-    subject = repr((flags.setup, flags.actor, flags.service, flags.check, flags.prefix))
+    search_id = repr((flags.setup, flags.actor, flags.service, flags.check, flags.prefix))
     exploration = Exploration(
-        Memory(None if flags.no_remember else Path(FOLDER), subject),
+        Memory(None if flags.no_remember else Path(FOLDER), search_id),
         repeat_command,
         progress,
         replay=flags.replay,
@@ -128,7 +128,7 @@ def _prepare_programs(
     def search() -> None:
         progress.show("run 1")
         play = player(exploration, partial(_test, flags, progress), {"tls": flags.tls}, flags.etcd_binary)
-        conduct(exploration, play, None, flags.jobs)
+        run_exploration(exploration, play, None, flags.jobs)
 
     return exploration.result, search
 
@@ -151,7 +151,9 @@ def _show(flags: argparse.Namespace, result: Result, progress: Progress) -> None
     is_one_screen = False
     with contextlib.suppress(OSError, ValueError):
         is_one_screen = os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
-    text = describe_result(result, has_table=not flags.envtest, told=progress.told if is_one_screen else ())
+    text = describe_result(
+        result, has_table=not flags.envtest, printed=progress.printed if is_one_screen else ()
+    )
     with contextlib.suppress(BrokenPipeError):
         sys.stdout.write("\n" * bool(flags.envtest or (is_one_screen and result.steady_states)) + text)
         sys.stdout.flush()
@@ -204,7 +206,7 @@ def _test(flags: argparse.Namespace, progress: Progress, etcd: Any) -> None:
         )
         variables = variables | trial.login | {"RUSD_GAVE_UP": " ".join(run.gave_up)}
         check = partial(CommandActor, "--check", flags.check, variables, keeps_children=True)
-        if flags.check and (lines := trial.settle(lambda: _run(check(), etcd, stack, seconds))):
+        if flags.check and (lines := trial.retry_check(lambda: _run(check(), etcd, stack, seconds))):
             *printed, status = lines
             headline = _headline(printed) or f"The check has failed with {status}"  # frozen text
             details = [f"check  | {line}" for line in printed if len(printed) > 1]

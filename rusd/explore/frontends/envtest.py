@@ -19,7 +19,7 @@ from rusd.explore.envtest.plan import Settings
 from rusd.explore.envtest.result import SuiteResult
 from rusd.explore.envtest.search import SuiteSearch
 from rusd.explore.envtest.sources import obstacles
-from rusd.explore.envtest.suite import Suite
+from rusd.explore.envtest.suite import SuiteCommand
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.schedules.coverage import count
 
@@ -57,7 +57,7 @@ def search_suite(
     for text in obstacles(Path.cwd()):
         sys.stderr.write(f"{text}\n")
     with tempfile.TemporaryDirectory(prefix="rusd-", ignore_cleanup_errors=True) as folder:
-        search = SuiteSearch(Suite(flags.envtest, Path(folder).absolute()), settings, result)
+        search = SuiteSearch(SuiteCommand(flags.envtest, Path(folder).absolute()), settings, result)
         try:
             trio.run(_supervise, search, result, progress)
         except BaseExceptionGroup as group:

@@ -25,21 +25,21 @@ from rusd.explore.findings.driver import Play, Running
 from rusd.explore.options import ExploreError
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import CALM_SECONDS, REMINDER_SECONDS, WORKER_END_SECONDS
+from rusd.explore.waits import REMINDER_SECONDS, SPARE_CAPACITY_SECONDS, WORKER_END_SECONDS
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _LOAD = 0.75
 """The fraction of CPU cores to use.  Clients would time out if the machine got too busy."""
 _MAX_PER_CORE = 4
 _MAX_JOBS = 32
-_MAX_UNASKED = 6
+_MAX_DEFAULT_JOBS = 6
 _MIN_URGENT = 3
 """The number of urgent runs allowed in parallel even on a busy machine, since they mostly wait."""
 _CHEAP_CPU_SECONDS = 1.2
 """``_MIN_URGENT`` applies only if the first run used less CPU than this.  JVMs would slow each other down."""
 _READY_PER_CORE = 2
 """The maximum number of runnable threads per core.  Above this, no additional runs are started."""
-_MEMORY = 0.9
+_DECAY = 0.9
 _LOST_WORKER = "a --jobs worker exited in the middle of a run"
 
 
@@ -50,29 +50,29 @@ class _Background:
         self._worker = worker
         self._pipe = pipe
         self._spare = spare
-        self._answer: Outcome | ExploreError | None = None
+        self._result: Outcome | ExploreError | None = None
 
     def wait(self, seconds: float | None) -> bool:
-        if self._answer is None and self._pipe.poll(seconds):
+        if self._result is None and self._pipe.poll(seconds):
             try:
-                self._answer = self._pipe.recv()
+                self._result = self._pipe.recv()
             except (EOFError, OSError):
                 raise ExploreError(_LOST_WORKER) from None
             self._spare.append(self._pipe)
-        return self._answer is not None
+        return self._result is not None
 
     def outcome(self) -> Outcome:
         self.wait(None)
-        if isinstance(self._answer, ExploreError):
-            raise self._answer
-        assert self._answer is not None
-        return self._answer
+        if isinstance(self._result, ExploreError):
+            raise self._result
+        assert self._result is not None
+        return self._result
 
     def cancel(self) -> None:
-        if self._answer is None:
-            self._answer = ExploreError("the run was cancelled")
+        if self._result is None:
+            self._result = ExploreError("the run was cancelled")
             self._pipe.close()
-            _end([self._worker])
+            _stop_workers([self._worker])
 
 
 class Jobs:
@@ -87,7 +87,7 @@ class Jobs:
         self._count = count
         self._seconds = self._cpu_seconds = 0.0  # measured over recent runs
         self._is_cheap = False
-        self._calm_since = 0.0
+        self._spare_capacity_since = 0.0
         self._pipes: list[Connection] = []
         self._workers: list[BaseProcess] = []
         self._spare: list[Connection] = []  # the pipes of idle workers
@@ -101,7 +101,7 @@ class Jobs:
         share = self._cpu_seconds / self._seconds if self._seconds else 1.0
         if self._count is None:
             idle = max(0.0, cores * _LOAD - os.getloadavg()[0])
-            return min(1 + int(idle / max(share, 0.01)), _MAX_UNASKED)
+            return min(1 + int(idle / max(share, 0.01)), _MAX_DEFAULT_JOBS)
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MAX_PER_CORE * cores, _MAX_JOBS)
 
     @property
@@ -118,19 +118,19 @@ class Jobs:
             return begun < self.count
         if begun < (_MIN_URGENT if is_urgent and self._is_cheap else 1):
             return True
-        if begun >= (_MAX_UNASKED if is_urgent else self.count):
+        if begun >= (_MAX_DEFAULT_JOBS if is_urgent else self.count):
             return False
         # The load average lags by a minute, while a program's startup takes only seconds.
         if ready_threads() > _READY_PER_CORE * usable_cores():
-            self._calm_since = time.monotonic()
-        return time.monotonic() - self._calm_since >= CALM_SECONDS
+            self._spare_capacity_since = time.monotonic()
+        return time.monotonic() - self._spare_capacity_since >= SPARE_CAPACITY_SECONDS
 
     def measure(self, outcome: Outcome) -> None:
         """Record a run's CPU usage."""
         if not self._seconds:  # later runs may omit the CPU time of a process that a fault killed
             self._is_cheap = outcome.cpu_seconds < _CHEAP_CPU_SECONDS
-        self._seconds = _MEMORY * self._seconds + outcome.seconds
-        self._cpu_seconds = _MEMORY * self._cpu_seconds + outcome.cpu_seconds
+        self._seconds = _DECAY * self._seconds + outcome.seconds
+        self._cpu_seconds = _DECAY * self._cpu_seconds + outcome.cpu_seconds
 
     def __enter__(self) -> Self:
         return self
@@ -138,14 +138,14 @@ class Jobs:
     def __exit__(self, *_: object) -> None:
         for pipe in self._pipes:
             pipe.close()
-        _end(self._workers)
+        _stop_workers(self._workers)
 
     def play_many(self, plans: Sequence[Plan], mode: Mode) -> list[Outcome]:
         """Run each plan on the next free worker, and return the outcomes in order."""
         free = [self._take_worker() for _ in range(min(len(plans), self.count))]
         waiting = list(enumerate(plans))[::-1]
         running: dict[Connection, int] = {}
-        answers: dict[int, Outcome | ExploreError] = {}
+        results: dict[int, Outcome | ExploreError] = {}
         try:
             while waiting or running:
                 while waiting and free:
@@ -153,23 +153,23 @@ class Jobs:
                     running[pipe], plan = waiting.pop()
                     pipe.send((plan, mode))
                 for done in cast("list[Connection]", wait(running)):
-                    answers[running.pop(done)] = done.recv()
+                    results[running.pop(done)] = done.recv()
                     free.append(done)
         except (EOFError, OSError):
             raise ExploreError(_LOST_WORKER) from None
         self._spare += free
         outcomes = []
-        for _, answer in sorted(answers.items()):
-            if isinstance(answer, ExploreError):
-                raise answer
-            outcomes.append(answer)
+        for _, result in sorted(results.items()):
+            if isinstance(result, ExploreError):
+                raise result
+            outcomes.append(result)
             if not self._count:
-                self.measure(answer)
+                self.measure(result)
         return outcomes
 
     def start(self, plan: Plan, mode: Mode) -> Running:
         """Start a run in an idle or new worker.  The caller must check that there is capacity."""
-        pipe, self._calm_since = self._take_worker(), time.monotonic()
+        pipe, self._spare_capacity_since = self._take_worker(), time.monotonic()
         try:
             pipe.send((plan, mode))
         except OSError:
@@ -199,7 +199,7 @@ class Jobs:
         settle_after_fork()
         if os.getppid() == 1:  # the explorer is PID 1, and would not reap the processes killed here
             adopt_orphans()
-        threading.Thread(target=_end_with_parent, name="parent", daemon=True).start()  # with signals blocked
+        threading.Thread(target=_exit_with_parent, name="parent", daemon=True).start()  # with signals blocked
         with contextlib.suppress(KeyboardInterrupt):
             interrupt_once()
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
@@ -213,7 +213,7 @@ class Jobs:
             _ignore_signals()  # the parent sends SIGTERM right after it has closed the pipe
 
 
-def _end(workers: Sequence[BaseProcess]) -> None:
+def _stop_workers(workers: Sequence[BaseProcess]) -> None:
     deadline = time.monotonic() + WORKER_END_SECONDS
     while (alive := [each for each in workers if each.is_alive()]) and time.monotonic() < deadline:
         # Keep signalling, because Python sleeps through a signal that arrives just before a wait.
@@ -224,7 +224,7 @@ def _end(workers: Sequence[BaseProcess]) -> None:
         worker.kill()
 
 
-def _end_with_parent() -> None:
+def _exit_with_parent() -> None:
     """Interrupt this worker if the explorer is killed, because the run in progress could take minutes."""
     if parent := multiprocessing.parent_process():
         parent.join()

@@ -35,7 +35,7 @@ class Progress:
     The message is drawn after the cursor, so that it doesn't disturb the line that pytest is writing.
 
     If ``writes_lines`` is true, results are also printed as permanent lines, and when there is no terminal
-    the status is printed every ``interval`` seconds as well.  If ``tells_traces`` is true, each finding is
+    the status is printed every ``interval`` seconds as well.  If ``prints_traces`` is true, each finding is
     printed with its trace.  ``jobs`` is the number of parallel runs, or 0 for automatic.
     """
 
@@ -44,13 +44,13 @@ class Progress:
         stream: Any,
         *,
         writes_lines: bool = False,
-        tells_traces: bool = False,
+        prints_traces: bool = False,
         jobs: int = 1,
         interval: float = 10.0,
     ) -> None:
-        self.told: list[Finding] = []
+        self.printed: list[Finding] = []
         """The findings whose traces have been printed."""
-        self._tells_traces = tells_traces
+        self._prints_traces = prints_traces
         self._promised_end = math.inf  # the latest end time announced to the user (monotonic)
         self._deadline = math.inf
         self._confirming: dict[str, float] = {}  # the expected end of each confirmation, by its title
@@ -183,9 +183,9 @@ class Progress:
         what = f"{'Warning, ' * finding.is_warning}{finding.kind}: {finding.headline}"
         what += f" (suspected after {unconfirmed.since - self._began:.0f} s)" if unconfirmed else ""
         self._say(f"found after {time.monotonic() - self._began:.0f} s: {what}")
-        if self._tells_traces and self._writes_lines:
+        if self._prints_traces and self._writes_lines:
             self._write(f"\n{finding}\n\n")
-            self.told.append(finding)
+            self.printed.append(finding)
 
     def explain(self, error: ProgramError, start: str = "") -> None:
         """Show the output of a program that can't start, and then the error.  Each is shown only once."""

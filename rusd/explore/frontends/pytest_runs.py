@@ -62,7 +62,7 @@ class PytestRuns:
         self.remarks: list[str] = []
         """Notices for the user about the programs, such as which daemons were killed."""
         self._listening = contextlib.ExitStack()
-        self._listening.enter_context(remarks.told_to(self.remarks.append))
+        self._listening.enter_context(remarks.redirected_to(self.remarks.append))
 
     def finish(self, error: BaseException | None) -> Coverage:
         """Run the rest of the search, and fail the test on a bug.  ``error`` is what the first run raised."""

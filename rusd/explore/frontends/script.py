@@ -92,7 +92,7 @@ def run_test(
             replay=Plan.from_token(token) if token else None,
             has_etcd=bool(etcd_binary),
         )
-        result = conduct(exploration, player(exploration, test, settings, etcd_binary), report)
+        result = run_exploration(exploration, player(exploration, test, settings, etcd_binary), report)
     if result.failures:
         first, *others = result.findings
         first.others = others
@@ -125,7 +125,7 @@ def player(
     return play
 
 
-def conduct(
+def run_exploration(
     exploration: Exploration, play: Play, report: str | os.PathLike[str] | None, jobs: int | None = 1
 ) -> Result:
     """Run the whole search, and write the HTML ``report`` if a path is given.
@@ -150,3 +150,6 @@ def _call(test: Callable[[Any], Any], server: object) -> None:
         trio.run(test, server)
     else:
         asyncio.run(test(server))
+
+
+conduct = run_exploration  # its name in earlier releases

@@ -62,29 +62,29 @@ class Address(Protocol):
 
 
 class Output:
-    """A buffer that keeps the last ``most`` characters of an actor's output."""
+    """A buffer that keeps the last ``max_characters`` characters of an actor's output."""
 
-    def __init__(self, most: int = 65536) -> None:
+    def __init__(self, max_characters: int = 65536) -> None:
         self.text = ""
-        self._most = most
+        self._max_characters = max_characters
         self._unread = 0
-        self._of_incarnation = 0  # how much the actor has printed since its last start
+        self._printed_since_start = 0  # how much the actor has printed since its last start
         self._lock = threading.Lock()
 
     def write(self, text: str) -> int:
         with self._lock:
-            self.text = (self.text + text)[-self._most :]
+            self.text = (self.text + text)[-self._max_characters :]
             self._unread += len(text)
-            self._of_incarnation += len(text)
+            self._printed_since_start += len(text)
         return len(text)
 
     def begin_incarnation(self) -> None:
         """Mark the point in the output where the actor starts or restarts."""
-        self._of_incarnation = 0
+        self._printed_since_start = 0
 
     def last_lines(self) -> list[str]:
         """Return the non-empty lines printed since the actor last started."""
-        text = self.text[-self._of_incarnation :] if self._of_incarnation else ""
+        text = self.text[-self._printed_since_start :] if self._printed_since_start else ""
         return [line.rstrip() for line in text.splitlines() if line.strip()]
 
     def take_lines(self) -> list[str]:
@@ -110,16 +110,16 @@ class Actor:
     def start(self, address: Address, on_end: Callable[[], object] = lambda: None) -> None:
         """Start the program without blocking.  When it exits, ``on_end`` is called from another thread."""
 
-        def live() -> None:
+        def run() -> None:
             try:
-                self.ending = self._live(address)
+                self.ending = self._run(address)
             except OSError as error:
                 self.ending = Ending(error=error, summary=str(error), has_started=False)
             on_end()
 
         self.ending = None
         self.output.begin_incarnation()
-        self._thread = threading.Thread(target=live, name=f"actor {self.name}", daemon=True)
+        self._thread = threading.Thread(target=run, name=f"actor {self.name}", daemon=True)
         self._thread.start()
 
     def wait(self, seconds: float) -> Ending | None:
@@ -130,7 +130,7 @@ class Actor:
             self._thread.join(min(left, SIGNAL_SECONDS))
         return self.ending
 
-    def look(self) -> Hashable | None:
+    def sample(self) -> Hashable | None:
         """Sample the program's processes, to detect whether they are asleep.  See :mod:`.sleep`."""
         return ()
 
@@ -165,7 +165,7 @@ class Actor:
         """Stop the program permanently, on a best-effort basis."""
         raise NotImplementedError
 
-    def _live(self, address: Address) -> Ending:
+    def _run(self, address: Address) -> Ending:
         raise NotImplementedError
 
 
@@ -176,7 +176,7 @@ class ThreadActor(Actor):
         super().__init__(name, function.name)
         self._function = function
 
-    def look(self) -> Hashable | None:
+    def sample(self) -> Hashable | None:
         return sleep.look_at_children(self._thread.native_id or 0) if self._thread else ()
 
     def timed_sleep(self) -> Hashable | None:
@@ -192,7 +192,7 @@ class ThreadActor(Actor):
         if self._thread is not None and self.ending is None and not self._function.cancel():
             interrupt(self._thread)  # a service that reconnects forever would outlive the test
 
-    def _live(self, address: Address) -> Ending:
+    def _run(self, address: Address) -> Ending:
         print_to(self.output)
         return self._function.call(address)
 
@@ -209,7 +209,7 @@ class _ProcessActor(Actor):
         self._starting = threading.Lock()
         self._reader: threading.Thread | None = None
 
-    def look(self) -> Hashable | None:
+    def sample(self) -> Hashable | None:
         if self.ending is not None or self._thread is None:
             return ()
         return sleep.look_at_processes(leader) if (leader := self._process_tree.leader) else None
@@ -312,7 +312,7 @@ class CommandActor(_ProcessActor):
         folder = self._variables.get("RUSD_RUN_DIR")
         return folder is not None and sharing.is_self_contained(self._process_tree.send(0), ports, folder)
 
-    def _live(self, address: Address) -> Ending:
+    def _run(self, address: Address) -> Ending:
         started = []
         if not sleep.HAS_EXACT_EVIDENCE:
             remark(_INEXACT)
@@ -360,7 +360,7 @@ class ForkedActor(_ProcessActor):
                 return questions.recv(4096).decode().strip()
         return ""
 
-    def _live(self, address: Address) -> Ending:
+    def _run(self, address: Address) -> Ending:
         questions, answers = socket.socketpair()
         questions.settimeout(1)
         children = []
@@ -369,7 +369,7 @@ class ForkedActor(_ProcessActor):
             with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # about the threads
                 children.append(os.fork())
             if not children[0]:
-                self._be_child(address, output, answers, result)
+                self._run_child(address, output, answers, result)
             return children[0]
 
         with questions, answers, tempfile.TemporaryFile() as result:
@@ -390,7 +390,9 @@ class ForkedActor(_ProcessActor):
             ending: Ending = pickle.loads(data)  # noqa: S301 - written by the child
             return ending
 
-    def _be_child(self, address: Address, output: int, answers: socket.socket, result: IO[bytes]) -> NoReturn:
+    def _run_child(
+        self, address: Address, output: int, answers: socket.socket, result: IO[bytes]
+    ) -> NoReturn:
         status = 1
         try:
             os.setsid()

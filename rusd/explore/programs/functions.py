@@ -52,7 +52,7 @@ class Ending:
     is_assertion: bool = False
     summary: str = ""
     details: tuple[str, ...] = ()
-    place: str = ""
+    location: str = ""
     has_started: bool = True
     """False if the program does not exist, or can't be executed."""
     bug: str = ""
@@ -75,16 +75,16 @@ class Ending:
         leaves = list(_leaves(error))
         leaf = next(filter(_is_assertion, leaves), leaves[0])
         first, *rest = str(leaf).strip().splitlines() or [""]
-        frames = [each for each in traceback.extract_tb(leaf.__traceback__) if _is_of_program(each.filename)]
+        frames = [each for each in traceback.extract_tb(leaf.__traceback__) if _is_user_code(each.filename)]
         if not _is_assertion(leaf):
             first = f"{type(leaf).__name__}: {first}".removesuffix(": ")
         elif not first and frames:  # an assert without a message
             first = frames[-1].line or ""
-        places = [f"{_short(frame.filename)}:{frame.lineno}: {frame.line}" for frame in frames[-3:]]
-        place = " ".join([type(leaf).__name__, *places[-1:]])
+        locations = [f"{_short(frame.filename)}:{frame.lineno}: {frame.line}" for frame in frames[-3:]]
+        location = " ".join([type(leaf).__name__, *locations[-1:]])
         summary = first or "an assertion failed"  # frozen text
         bug = summary if isinstance(leaf, PROGRAMMING_ERRORS) else ""
-        return cls(None, error, _is_assertion(leaf), summary, (*rest[:20], *places), place, bug=bug)
+        return cls(None, error, _is_assertion(leaf), summary, (*rest[:20], *locations), location, bug=bug)
 
 
 class Function:
@@ -121,7 +121,7 @@ class Function:
     def cancel(self) -> bool:
         """Cancel the coroutine from another thread.  Return False if the function is synchronous."""
         if self._cancel is not None:
-            with contextlib.suppress(RuntimeError):  # its loop has ended
+            with contextlib.suppress(RuntimeError):  # its event loop is closed
                 self._cancel()
         return self._cancel is not None
 
@@ -132,13 +132,13 @@ class Function:
         else:
             innermost = innermost_frame(self._thread)
             frames = [frame for frame, _ in traceback.walk_stack(innermost)][::-1] if innermost else []
-        own = [frame for frame in frames if _is_of_program(frame.f_code.co_filename)]
-        places, last_file = [], ""
+        own = [frame for frame in frames if _is_user_code(frame.f_code.co_filename)]
+        locations, last_file = [], ""
         for frame in own[:1] + own[1:][-2:]:
             file = os.path.basename(frame.f_code.co_filename)
-            places.append(str(frame.f_lineno) if file == last_file else f"{file}:{frame.f_lineno}")
+            locations.append(str(frame.f_lineno) if file == last_file else f"{file}:{frame.f_lineno}")
             last_file = file
-        return " > ".join(places)
+        return " > ".join(locations)
 
     def sleep_call(self) -> str:
         """Return a string that identifies the function's current ``time.sleep`` call, or "".
@@ -163,7 +163,7 @@ class Function:
 
 
 def innermost_frame(thread: int) -> FrameType | None:
-    """Return the current frame of the thread with this id, or None if the thread has ended."""
+    """Return the current frame of the thread with this id, or None if the thread has exited."""
     # Python 3.11 can deadlock if it collects garbage in this call:
     # https://github.com/python/cpython/issues/106883
     was_enabled = gc.isenabled()
@@ -178,14 +178,14 @@ def innermost_frame(thread: int) -> FrameType | None:
 def has_code_afterwards(frame: FrameType | None) -> bool:
     """Return whether the test running in ``frame`` might check anything after its current call returns."""
     while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] not in _RUNNERS:
-        if _goes_on(frame.f_code, frame.f_lasti):
+        if _has_code_after(frame.f_code, frame.f_lasti):
             return True
         frame = frame.f_back
     return False
 
 
 @functools.lru_cache(maxsize=64)
-def _goes_on(code: CodeType, offset: int) -> bool:
+def _has_code_after(code: CodeType, offset: int) -> bool:
     """Return whether ``code`` has a call, a branch or a loop after the instruction at ``offset``."""
     later = [each.opname for each in dis.get_instructions(code) if each.offset > offset]
     # Python 3.11 may already have made the call in the PRECALL before it.
@@ -211,7 +211,7 @@ def guess_library(function: Callable[..., Any]) -> str:
         home = each.__name__ if isinstance(each, ModuleType) else getattr(each, "__module__", None)
         if isinstance(home, str) and home.partition(".")[0] in ASYNC_LIBRARIES:
             return home.partition(".")[0]
-        if inspect.isfunction(each) and _is_of_program(each.__code__.co_filename):
+        if inspect.isfunction(each) and _is_user_code(each.__code__.co_filename):
             modules.append(each.__globals__)
         if len(objects) < 200:
             objects += [used for used in _used_by(each) if not any(used is seen for seen in objects)]
@@ -232,7 +232,7 @@ def _used_by(thing: Any) -> Iterator[Any]:
     elif inspect.isfunction(thing):
         if wrapped := getattr(thing, "__wrapped__", None):
             yield wrapped
-        if not _is_of_program(thing.__code__.co_filename):
+        if not _is_user_code(thing.__code__.co_filename):
             return
         for name in _names(thing.__code__):
             yield thing.__globals__.get(name, sys.modules[name] if name in ASYNC_LIBRARIES else None)
@@ -270,7 +270,7 @@ def _is_assertion(error: BaseException) -> bool:
     )
 
 
-def _is_of_program(path: str) -> bool:
+def _is_user_code(path: str) -> bool:
     is_installed = "/site-packages/" in path or "/dist-packages/" in path
     return not is_installed and not path.startswith((*_LIBRARY_FOLDERS, "<frozen")) and path.endswith(".py")
 

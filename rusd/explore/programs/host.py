@@ -28,7 +28,7 @@ class Host:
         """Block the test's thread, while the server and the services keep running."""
         time.sleep(seconds)
 
-    def look_at_threads(self) -> Hashable | None:
+    def sample_threads(self) -> Hashable | None:
         """Return a snapshot of this process's other threads if all are asleep, or None if one is awake."""
         return sleep.look_at_threads()
 

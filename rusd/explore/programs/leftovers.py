@@ -23,8 +23,8 @@ from rusd.explore.waits import THREAD_END_SECONDS, THREAD_REACTION_SECONDS, THRE
 _SHARED = frozenset(("anyio", "asyncio", "concurrent", "grpc", "rusd", "trio"))
 """Packages whose threads may be reused by later runs, or exit on their own."""
 
-_LOOKS = 4
-_SAMPLES = 25
+_INTERVALS = 4
+_SAMPLES_PER_INTERVAL = 25
 _MAX_INTERRUPTS = 100
 _MAX_SAMPLES = 400
 """How many times to check for a safe moment to interrupt.
@@ -65,11 +65,11 @@ def interrupt(thread: threading.Thread) -> None:
 
 def _wait_for_reaction(thread: threading.Thread, dropped: threading.Event) -> None:
     """Wait until the thread exits, discards the exception, or goes to sleep."""
-    deadline, look = time.monotonic() + THREAD_REACTION_SECONDS, None
+    deadline, sample = time.monotonic() + THREAD_REACTION_SECONDS, None
     while thread.is_alive() and not dropped.is_set() and time.monotonic() < deadline:
         thread.join(THREAD_SAMPLE_SECONDS / 5)
-        before, look = look, sleep.look_at_thread(thread.native_id or 0)
-        if look is not None and look == before:
+        before, sample = sample, sleep.look_at_thread(thread.native_id or 0)
+        if sample is not None and sample == before:
             return
 
 
@@ -131,34 +131,40 @@ def end_spinning_threads(before: Collection[threading.Thread]) -> None:
 
 def _find_spinning(threads: Collection[threading.Thread]) -> Collection[threading.Thread]:
     """Return the threads that were active in each of several sampling intervals."""
-    looks = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in threads}
-    for _ in range(_LOOKS):
-        if not looks:
+    samples = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in threads}
+    for _ in range(_INTERVALS):
+        if not samples:
             break
         time.sleep(THREAD_SAMPLE_SECONDS)
-        now = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in looks if thread.is_alive()}
-        looks = {thread: look for thread, look in now.items() if look is None or look != looks[thread]}
-    return looks
+        now = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in samples if thread.is_alive()}
+        samples = {
+            thread: sample for thread, sample in now.items() if sample is None or sample != samples[thread]
+        }
+    return samples
 
 
 def _find_moving(threads: Collection[threading.Thread]) -> Collection[threading.Thread]:
     """Like :func:`_find_spinning`, but samples Python frames, for systems without per-thread statistics."""
-    for _ in range(_LOOKS):
+    for _ in range(_INTERVALS):
         if not threads:
             break
-        places: dict[threading.Thread, set[tuple[FrameType, int]]] = {thread: set() for thread in threads}
-        for _ in range(_SAMPLES):
+        instructions: dict[threading.Thread, set[tuple[FrameType, int]]] = {
+            thread: set() for thread in threads
+        }
+        for _ in range(_SAMPLES_PER_INTERVAL):
             time.sleep(THREAD_SAMPLE_SECONDS / 5)
-            for thread, seen in places.items():
+            for thread, seen in instructions.items():
                 if frame := innermost_frame(thread.ident or 0):
                     seen.add((frame, frame.f_lasti))
-        threads = [thread for thread, seen in places.items() if len(seen) > 1 or any(map(_is_loop, seen))]
+        threads = [
+            thread for thread, seen in instructions.items() if len(seen) > 1 or any(map(_is_loop, seen))
+        ]
     return threads
 
 
-def _is_loop(place: tuple[FrameType, int]) -> bool:
+def _is_loop(instruction: tuple[FrameType, int]) -> bool:
     """Return whether an instruction is a jump.  A thread can't be blocked at a jump."""
-    frame, offset = place
+    frame, offset = instruction
     return "JUMP" in dis.opname[frame.f_code.co_code[offset]]
 
 

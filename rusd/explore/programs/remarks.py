@@ -14,9 +14,9 @@ from rusd.base.printable import printable
 
 
 class _Listener:
-    def __init__(self, tell: Callable[[str], object]) -> None:
-        self.tell = tell
-        self.heard: set[str] = set()
+    def __init__(self, callback: Callable[[str], object]) -> None:
+        self.callback = callback
+        self.shown: set[str] = set()
 
 
 def _print(text: str) -> None:
@@ -31,16 +31,19 @@ _listeners = [_Listener(_print)]
 def remark(text: str) -> None:
     """Show ``text`` to the user, unless it was already shown.  It goes to standard error by default."""
     listener = _listeners[-1]
-    if text not in listener.heard:
-        listener.heard.add(text)
-        listener.tell(printable(text))
+    if text not in listener.shown:
+        listener.shown.add(text)
+        listener.callback(printable(text))
 
 
 @contextlib.contextmanager
-def told_to(tell: Callable[[str], object]) -> Iterator[None]:
-    """Redirect remarks to the callback ``tell`` for the duration of the ``with`` block."""
-    _listeners.append(listener := _Listener(tell))
+def redirected_to(callback: Callable[[str], object]) -> Iterator[None]:
+    """Redirect remarks to ``callback`` for the duration of the ``with`` block."""
+    _listeners.append(listener := _Listener(callback))
     try:
         yield
     finally:
         _listeners.remove(listener)
+
+
+told_to = redirected_to  # its name in earlier releases

@@ -43,8 +43,8 @@ def busy_loops(
     loop, last = _calls_without_pause(calls), calls[-1]
     rounds = sum(_signature(call) == _signature(last) for call in loop)
     if rounds >= FAST_REPEATS:
-        goes_on = calls_again or now - last.at <= LINGER_SECONDS
-        if goes_on and not _makes_progress(loop):
+        is_ongoing = calls_again or now - last.at <= LINGER_SECONDS
+        if is_ongoing and not _makes_progress(loop):
             yield UnconfirmedFailure(
                 _failure(loop, rounds), loop[0].at, is_fast=rounds >= _MANY_ROUNDS, last=last.at
             )

@@ -12,7 +12,7 @@ from rusd.explore.rules.steady_states import SteadyState, name_of
 from rusd.explore.schedules.keys import pattern
 
 
-def is_borne_out(failure: Failure, steady_states: Mapping[str, SteadyState]) -> bool:
+def is_supported(failure: Failure, steady_states: Mapping[str, SteadyState]) -> bool:
     """Return whether ``failure`` would still stand if its run were judged against ``steady_states``."""
     steady_state = steady_states.get(failure.actor, SteadyState())
     activities = {each.name: each for each in steady_state.activities}
@@ -33,3 +33,6 @@ def is_borne_out(failure: Failure, steady_states: Mapping[str, SteadyState]) -> 
         )
 
     return all(map(holds, failure.claims))
+
+
+is_borne_out = is_supported  # its name in earlier releases

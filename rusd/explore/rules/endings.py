@@ -52,7 +52,7 @@ def judge_end(history: History, end: End) -> Failure | None:
     """Return the failure that an actor's exit represents, or None if the exit is acceptable in this run."""
     name = end.actor
     if end.how == "asserted":
-        return Failure("assertion", end.summary, end.details, end.place, name, end.summary)
+        return Failure("assertion", end.summary, end.details, end.location, name, end.summary)
     if end.how != "failed":
         return None
     if not history.faults:
@@ -60,17 +60,17 @@ def judge_end(history: History, end: End) -> Failure | None:
             return None
         headline = f"{name} fails without any fault: {end.summary}"
         entry = f"{name} fails without any fault: {end.summary}"  # frozen text
-        return Failure("error", headline, end.details, end.place, name, end.summary, baseline_text=entry)
+        return Failure("error", headline, end.details, end.location, name, end.summary, baseline_text=entry)
     if end.tests or _only_sends_requests(history, name):  # it got etcd's error indirectly
         return None
     what = end.bug or end.summary
-    place = end.place or re.sub(r"0x[0-9a-f]+|\d+", "", what)
+    location = end.location or re.sub(r"0x[0-9a-f]+|\d+", "", what)
     if not _has_reason_to_give_up(history, name):
         headline = f"{name} fails although the fault only hit another actor: {what}"
-        return Failure("bad-error-path", headline, end.details, place, name, what, is_warning=True)
+        return Failure("bad-error-path", headline, end.details, location, name, what, is_warning=True)
     if end.bug:
         headline = f"{name} crashes with a programming error after a fault: {what}"
-        return Failure("bad-error-path", headline, end.details, place, name, what)
+        return Failure("bad-error-path", headline, end.details, location, name, what)
     return None
 
 

@@ -66,19 +66,19 @@ class Rule:
     evidence: Evidence
     advice: str
     """A one-sentence explanation of how to fix the program."""
-    has_own_words: bool = False
+    has_many_causes: bool = False
     """Whether the rule reports a symptom with many possible causes.
 
     If so, its headline is shown without the rule's name, and two failures count as the same only if their
     traces show the same mistakes.
     """
     is_per_actor: bool = False
-    """Whether a baseline entry includes the actor, because ``place`` is a source line actors may share."""
+    """Whether a baseline entry includes the actor, because ``location`` is a source line actors may share."""
     lets_check_run: bool = False
     """Whether the check still runs after this failure, because it describes the harm in the user's terms."""
     excuses_steady_states: bool = False
     """Whether this rule is more informative than a simultaneous recovery failure, and so supersedes it."""
-    needs_plain_run: bool = False
+    needs_fault_free_run: bool = False
     """Whether a replay needs a run without faults too, for example to learn which keys a peer deletes."""
     needs_earlier_faults: bool = False
     """Whether the warning may appear only after several faults, so it is replayed with the earlier ones."""
@@ -101,15 +101,15 @@ class Rule:
 
 # fmt: off
 RULES = {row.name: row for row in (
-    Rule("check", Evidence.CHECK, has_own_words=True,
+    Rule("check", Evidence.CHECK, has_many_causes=True,
          advice="The data must pass your check for any ordering of the calls, and after any fault."),
-    Rule("assertion", Evidence.HISTORY, has_own_words=True,
+    Rule("assertion", Evidence.HISTORY, has_many_causes=True,
          advice="An assertion in an actor failed."),
-    Rule("error", Evidence.HISTORY, has_own_words=True,
+    Rule("error", Evidence.HISTORY, has_many_causes=True,
          advice="An actor must not fail without a fault."),
-    Rule("hang", Evidence.HANG, has_own_words=True,
+    Rule("hang", Evidence.HANG, has_many_causes=True,
          advice="An actor must not wait for something that will never happen."),
-    Rule("waits-for-peer", Evidence.HANG, needs_plain_run=True,
+    Rule("waits-for-peer", Evidence.HANG, needs_fault_free_run=True,
          advice="Wait with a timeout, or have the peer hold a leased key to show that it is alive."),
     Rule("bad-error-path", Evidence.HISTORY, is_per_actor=True,
          advice="Fix the code that handles this error, and keep the replay token as a regression test."),
@@ -157,7 +157,7 @@ RULES = {row.name: row for row in (
 """All rules, by name."""
 # fmt: on
 
-MOST_PATIENT = "missed-events"
+LONGEST_WAIT_RULE = "missed-events"
 """A run that confirms this rule waits long enough for any other failure too."""
 
 
@@ -222,14 +222,14 @@ class Claim:
 class Failure:
     """A rule violation in one run, with a ``headline`` and ``details`` such as a traceback.
 
-    ``kind`` is the rule's name.  ``place`` distinguishes the failure from others of the same rule, by naming
-    a source line or keys.  ``brief`` is a short description for a service's results table.
+    ``kind`` is the rule's name.  ``location`` distinguishes the failure from others of the same rule, by
+    naming a source line or keys.  ``brief`` is a short description for a service's results table.
     """
 
     kind: str
     headline: str
     details: tuple[str, ...] = ()
-    place: str = ""
+    location: str = ""
     actor: str = ""
     brief: str = ""
     is_warning: bool = False
@@ -242,25 +242,25 @@ class Failure:
     """The fix, if the history suggests something more specific than the rule's advice."""
     check: str = ""
     """A command that would show the harm, if only the user can judge it."""
-    other_lacks: tuple[Failure, ...] = ()
+    other_missing_activities: tuple[Failure, ...] = ()
     """The other activities that the service did not resume.  Which one is overdue first depends on timing."""
     baseline_text: str = ""
-    """The text for the baseline entry, used if neither ``place`` nor the user's own message identifies the
+    """The text for the baseline entry, used if neither ``location`` nor the user's own message identifies the
     failure.
 
-    Users commit their baselines, so this text and ``place`` must never change.  ``headline`` and ``brief``
+    Users commit their baselines, so this text and ``location`` must never change.  ``headline`` and ``brief``
     are free to change.
     """
     shows_harm: bool = False
     """Whether a service that stopped working was also left without its key or its watch."""
 
     @classmethod
-    def of(cls, kind: str, actor: str, brief: str, *details: str, place: str = "", **more: Any) -> Failure:
+    def of(cls, kind: str, actor: str, brief: str, *details: str, location: str = "", **more: Any) -> Failure:
         """Create a failure with the headline "ACTOR BRIEF".
 
-        ``place`` defaults to the actor's name, so all of an actor's failures of this rule count as one.
+        ``location`` defaults to the actor's name, so all of an actor's failures of this rule count as one.
         """
-        return cls(kind, f"{actor} {brief}", details, place or actor, actor, brief, **more)
+        return cls(kind, f"{actor} {brief}", details, location or actor, actor, brief, **more)
 
     @property
     def rule(self) -> Rule:
@@ -268,14 +268,14 @@ class Failure:
         return RULES[self.kind]
 
     @property
-    def says_never(self) -> bool:
+    def is_missing_activity(self) -> bool:
         """Whether this claims that a service never resumes some work, which always needs the full wait."""
         return self.rule.evidence is Evidence.STEADY_STATE
 
     @property
     def signature(self) -> tuple[str, str]:
         """A key that is the same for every occurrence of this failure."""
-        return self.kind, self.place
+        return self.kind, self.location
 
 
 @attrs.frozen

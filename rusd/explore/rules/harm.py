@@ -115,7 +115,7 @@ def _arbitrary_keys(history: History) -> Iterator[bytes]:
                 yield change.key
 
 
-def keys_of_race(mistake: Mistake, runs: Sequence[Dependents]) -> set[str]:
+def keys_affected_by_race(mistake: Mistake, runs: Sequence[Dependents]) -> set[str]:
     """Return the key affected by a lost update, plus the keys that depend on it in any of ``runs``."""
     own = _name(mistake.keys[0])
     names = {own} if _follows_contest(own, runs) else {own}.union(*(run.by_key.get(own, ()) for run in runs))
@@ -180,9 +180,9 @@ def judge_data(mistake: Mistake, data: Data, references: Sequence[Data], *, is_c
     if got not in expected:
         usual = " or ".join(sorted(map(_text, expected))[:3])
         when = _COMPARED_WITH[RULES[mistake.rule].evidence]
-        details = (f"In the end, {mistake.place} is {_text(got)}. It is {usual} {when}.",)
+        details = (f"In the end, {mistake.location} is {_text(got)}. It is {usual} {when}.",)
     brief = mistake.text.removeprefix(f"{mistake.actor} ")
-    failure = Failure(mistake.rule, mistake.text, details, mistake.place, mistake.actor, brief)
+    failure = Failure(mistake.rule, mistake.text, details, mistake.location, mistake.actor, brief)
     return attrs.evolve(failure, is_warning=not details or not is_complete, check=mistake.check)
 
 

@@ -25,7 +25,7 @@ from rusd.explore.rules.steady_states import (
 from rusd.explore.schedules.keys import without_ids
 from rusd.explore.waits import CHANGING_ROLES_SECONDS, NEW_WORK_SECONDS
 
-_TURNS = 4
+_MIN_ALTERNATING_WRITES = 4
 """The minimum number of alternating writes.  Fewer can be a handover, where one of the old leader's writes
 lands after its successor's first.
 """
@@ -39,11 +39,13 @@ def two_leaders(history: History, steady_states: Mapping[str, SteadyState], now:
     since = disturbed_at(history)
     if not have_own_steady_states(history, steady_states):
         yield _wait_for_new_leader(history, steady_states, keys, since)
-    for key, turns in _turns(history, keys, since).items():
-        if len(turns) >= _TURNS and _goes_on(turns, now):
+    for key, alternating in _alternating_writes(history, keys, since).items():
+        if len(alternating) >= _MIN_ALTERNATING_WRITES and _is_ongoing(alternating, now):
             # A former leader can't know that its lease has expired until it tries to renew it.
-            noticed_at = max(turns[1].at, since + _notice_seconds(history))
-            yield UnconfirmedFailure(_failure(key, turns, steady_states), noticed_at, last=turns[-1].at)
+            noticed_at = max(alternating[1].at, since + _notice_seconds(history))
+            yield UnconfirmedFailure(
+                _failure(key, alternating, steady_states), noticed_at, last=alternating[-1].at
+            )
 
 
 def _wait_for_new_leader(
@@ -58,21 +60,23 @@ def _wait_for_new_leader(
         for each in steady_state.activities
         if each.name in work
     ]
-    seconds = max(NEW_WORK_SECONDS, (_TURNS / 2 + 1) * max(pauses, default=0.0))
+    seconds = max(NEW_WORK_SECONDS, (_MIN_ALTERNATING_WRITES / 2 + 1) * max(pauses, default=0.0))
     return Pending(min(changed_at, since + CHANGING_ROLES_SECONDS) + seconds)
 
 
-def _goes_on(turns: Sequence[Call], now: float) -> bool:
-    longest_pause = max(later.at - earlier.at for earlier, later in pairwise(turns))
-    return now - turns[-1].at <= 2 * longest_pause + 1
+def _is_ongoing(alternating: Sequence[Call], now: float) -> bool:
+    longest_pause = max(later.at - earlier.at for earlier, later in pairwise(alternating))
+    return now - alternating[-1].at <= 2 * longest_pause + 1
 
 
-def _failure(key: bytes, turns: Sequence[Call], steady_states: Mapping[str, SteadyState]) -> Failure:
-    name, writers = without_ids(show(key)), names({call.actor for call in turns})
+def _failure(key: bytes, alternating: Sequence[Call], steady_states: Mapping[str, SteadyState]) -> Failure:
+    name, writers = without_ids(show(key)), names({call.actor for call in alternating})
     brief = f"{writers} keep taking turns writing {name}, which only the leader should write"
-    detail = f"The writer changed {len(turns) - 1} times in {turns[-1].at - turns[0].at:.1f} s."
+    detail = (
+        f"The writer changed {len(alternating) - 1} times in {alternating[-1].at - alternating[0].at:.1f} s."
+    )
     is_warning, claims = not _is_queue(steady_states, key), (Claim("lead", KeyRange(key)),)
-    return Failure("two-leaders", brief, (detail,), name, turns[-1].actor, brief, is_warning, claims)
+    return Failure("two-leaders", brief, (detail,), name, alternating[-1].actor, brief, is_warning, claims)
 
 
 def keys_of_leaders(steady_states: Mapping[str, SteadyState]) -> set[bytes]:
@@ -99,19 +103,19 @@ def _is_queue(steady_states: Mapping[str, SteadyState], key: bytes) -> bool:
     return any(awaits(each, leader) and not awaits(leader, each) for each in others)
 
 
-def _turns(history: History, keys: set[bytes], since: float) -> Mapping[bytes, Sequence[Call]]:
+def _alternating_writes(history: History, keys: set[bytes], since: float) -> Mapping[bytes, Sequence[Call]]:
     """For each key, return the writes that switched to a different writer since the last handover."""
-    turns: defaultdict[bytes, list[Call]] = defaultdict(list)
+    alternating: defaultdict[bytes, list[Call]] = defaultdict(list)
     for call in history.of(Call, history.window):
         if call.at <= since or call.actor not in history.services:
             continue
         is_guarded = bool(getattr(call.call.request, "compare", ()))
         for change in call.changes:
             if change.is_deletion or is_guarded:  # a lock may have changed hands
-                turns.clear()
-            elif change.key in keys and [each.actor for each in turns[change.key][-1:]] != [call.actor]:
-                turns[change.key].append(call)
-    return turns
+                alternating.clear()
+            elif change.key in keys and [each.actor for each in alternating[change.key][-1:]] != [call.actor]:
+                alternating[change.key].append(call)
+    return alternating
 
 
 def _notice_seconds(history: History) -> float:

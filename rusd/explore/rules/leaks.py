@@ -14,7 +14,7 @@ from rusd.explore.rules.recovery.state import disturbed_at
 from rusd.explore.rules.steady_states import SteadyState, listed, live_leases, ttls_of
 from rusd.explore.waits import LINGER_SECONDS, OLD_LEASE_SECONDS
 
-_PILE = 5
+_MIN_LEAKED = 5
 
 
 def leaks_after_faults(history: History, steady_states: Mapping[str, SteadyState]) -> Iterator[Concern]:
@@ -29,11 +29,11 @@ def leaks_after_faults(history: History, steady_states: Mapping[str, SteadyState
         incarnation = _incarnation(history, name)
         # A restarted service no longer has anything from before the fault.
         if before := [each for each in incarnation if each.at <= fault.at]:
-            yield from _further_watches(name, steady_state, before, incarnation, fault.at)
-            yield from _further_leases(name, steady_state, before, incarnation, history)
+            yield from _extra_watches(name, steady_state, before, incarnation, fault.at)
+            yield from _extra_leases(name, steady_state, before, incarnation, history)
 
 
-def _further_watches(
+def _extra_watches(
     name: str,
     steady_state: SteadyState,
     before: Sequence[Record],
@@ -48,12 +48,10 @@ def _further_watches(
     for keys, number in _watches(incarnation).items():
         if number > max(earlier[keys], steady_state.max_watches.get(keys, number)) > 0:
             at = next(each.at for each in reversed(incarnation) if isinstance(each, Holding))
-            yield UnconfirmedFailure(
-                _leak_of_watches(name, keys, number), min(at, fault_at + OLD_LEASE_SECONDS)
-            )
+            yield UnconfirmedFailure(_watch_leak(name, keys, number), min(at, fault_at + OLD_LEASE_SECONDS))
 
 
-def _further_leases(
+def _extra_leases(
     name: str,
     steady_state: SteadyState,
     before: Sequence[Record],
@@ -78,7 +76,7 @@ def _further_leases(
         granted_at = max(granted_at, disturbed_at(history) + LINGER_SECONDS)
     renewed = _renewed(incarnation, granted_at) & leases
     if len(renewed) > usual:
-        yield UnconfirmedFailure(_leak_of_leases(name, len(renewed)), granted_at)
+        yield UnconfirmedFailure(_lease_leak(name, len(renewed)), granted_at)
     else:  # the old lease may yet be renewed
         yield Pending(granted_at + min(max(ttls[lease] for lease in leases) / 2, OLD_LEASE_SECONDS))
 
@@ -89,21 +87,21 @@ def leaks_without_faults(history: History, now: float) -> Iterator[Failure]:
         incarnation = _incarnation(history, name)
         third = (now - incarnation[0].at) / 3
         ends = [incarnation[0].at + number * third for number in (1, 2, 3)]
-        stages = [[each for each in incarnation if each.at <= end] for end in ends]
-        watches = list(map(_watches, stages))
+        histories_so_far = [[each for each in incarnation if each.at <= end] for end in ends]
+        watches = list(map(_watches, histories_so_far))
         for keys, number in watches[-1].items():
             if _grows([each[keys] for each in watches]):
-                yield _leak_of_watches(name, keys, number)
+                yield _watch_leak(name, keys, number)
         leases = [
-            len(_leases(stage) & _renewed(stage, end - third))
-            for stage, end in zip(stages, ends, strict=True)
+            len(_leases(records) & _renewed(records, end - third))
+            for records, end in zip(histories_so_far, ends, strict=True)
         ]
         if _grows(leases):
-            yield _leak_of_leases(name, leases[-1])
+            yield _lease_leak(name, leases[-1])
 
 
 def _grows(numbers: Sequence[int]) -> bool:
-    return numbers[-1] >= _PILE and all(1.25 * earlier < later for earlier, later in pairwise(numbers))
+    return numbers[-1] >= _MIN_LEAKED and all(1.25 * earlier < later for earlier, later in pairwise(numbers))
 
 
 def _incarnation(history: History, name: str) -> list[Record]:
@@ -125,15 +123,15 @@ def _renewed(records: Sequence[Record], since: float) -> set[int]:
     return {each.call.request.ID for each in calls if each.call == RENEWAL}
 
 
-def _leak_of_watches(name: str, keys: KeyRange, number: int) -> Failure:
+def _watch_leak(name: str, keys: KeyRange, number: int) -> Failure:
     return _leak(name, f"watches of {listed([keys])}", f"It has {number} of them open.")
 
 
-def _leak_of_leases(name: str, number: int) -> Failure:
+def _lease_leak(name: str, number: int) -> Failure:
     return _leak(name, "leases", f"It keeps renewing {number} of them.")
 
 
 def _leak(name: str, what: str, detail: str) -> Failure:
     return Failure.of(
-        "leak", name, f"piles up {what}", detail, place=f"{name} piles up {what}", is_warning=True
+        "leak", name, f"piles up {what}", detail, location=f"{name} piles up {what}", is_warning=True
     )

@@ -17,10 +17,10 @@ from sortedcontainers import SortedDict
 from etcdpb import rpc_pb2
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import RANGE_STREAM, WATCH
-from rusd.explore.fault_kinds import Answer, Leases, traits_of
+from rusd.explore.fault_kinds import CallEffect, Leases, traits_of
 from rusd.explore.history import Call, Change, End, Event, History, Incident, Rewind, Start
 from rusd.explore.rules.failure import Advice, Claim, Failure, UnconfirmedFailure
-from rusd.explore.rules.races import check_of_one_write, check_of_value
+from rusd.explore.rules.races import single_write_check, value_check
 from rusd.explore.rules.steady_states import SteadyState, name_of
 from rusd.explore.schedules.keys import pattern, without_ids
 
@@ -56,7 +56,7 @@ class Mistake:
     check: str = ""
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The first key, with ids masked so that it is the same in every run."""
         return without_ids(show(self.keys[0]))
 
@@ -74,8 +74,8 @@ def missed_events(
         if mistake.unseen:
             name, key = mistake.actor, without_ids(show(mistake.unseen[0].key))
             brief = f"never learns of a change to {key} between its read and its watch"
-            place, keys = f"{name} {mistake.place}", KeyRange(mistake.unseen[0].key)
-            failure = Failure.of(mistake.rule, name, brief, place=place, advice=mistake.advice)
+            location, keys = f"{name} {mistake.location}", KeyRange(mistake.unseen[0].key)
+            failure = Failure.of(mistake.rule, name, brief, location=location, advice=mistake.advice)
             if name not in steady_states:
                 yield UnconfirmedFailure(failure, mistake.at)
             elif not reread_pause(steady_states[name], keys):  # else its next read makes up for the gap
@@ -95,7 +95,7 @@ def unproven_mistakes(mistakes: Sequence[Mistake]) -> Iterator[Failure]:
     """
     for rule, brief in _UNPROVEN.items():
         for mistake in (each for each in mistakes if each.rule == rule):
-            yield Failure.of(rule, mistake.actor, brief.format(mistake.place), is_warning=True)
+            yield Failure.of(rule, mistake.actor, brief.format(mistake.location), is_warning=True)
 
 
 class _Knowledge:
@@ -224,7 +224,7 @@ class MistakeReader:
 
     def _read_call(self, index: int, record: Call) -> None:
         incarnation, call = self._actors[record.actor], record.call
-        if traits_of(record.fault).answer is Answer.LATE:
+        if traits_of(record.fault).call_effect is CallEffect.LATE:
             incarnation.failed_at[id(call)] = index
         if not record.entry.applied:
             return
@@ -232,7 +232,7 @@ class MistakeReader:
             if call.access.reads and not record.entry.response.canceled:
                 self._read_watch(index, record, incarnation)
             return
-        if record.changes and record.is_of_keys:
+        if record.changes and record.is_kv_call:
             self._read_write(index, record, incarnation)
         self._note(record.changes)
         if call == "Lease/LeaseGrant":
@@ -435,12 +435,12 @@ def _have_same_keys(one: Call, other: Call) -> bool:
 def _check_for(key: bytes, record: Call, incarnation: _Actor) -> str:
     """Suggest a check command for a lost update, which verifies either a single winner or the final value."""
     is_claim = key in incarnation.absent and not any(value.isdigit() for value in _values(record))
-    return check_of_one_write(key) if is_claim else check_of_value(key)
+    return single_write_check(key) if is_claim else value_check(key)
 
 
 def _is_repetition(last: Call, record: Call, incarnation: _Actor) -> bool:
     """Return whether ``record`` repeats ``last``, a write that was applied but reported as failed."""
-    was_applied = last.is_late or traits_of(last.fault).answer is Answer.APPLIED
+    was_applied = last.is_late or traits_of(last.fault).call_effect is CallEffect.APPLIED
     if not was_applied or _shape(last) != _shape(record):
         return False
     keys = {change.key for change in record.changes}

@@ -95,9 +95,11 @@ def jobs_done_twice(
             if name_of("write", KeyRange(one.key)) not in usual and _is_same_work(loser.key, one, other):
                 job, result = without_ids(show(loser.key)), without_ids(show(other.key))
                 brief = f"takes {job} and writes {result}, although {winner.actor} took it too"
-                place = show(name_of("write", KeyRange(loser.key))[1])
-                check = _check_of_work(loser.key, one.key, other.key)
-                race = Failure.of("done-twice", loser.actor, brief, place=place, is_warning=True, check=check)
+                location = show(name_of("write", KeyRange(loser.key))[1])
+                check = _job_check(loser.key, one.key, other.key)
+                race = Failure.of(
+                    "done-twice", loser.actor, brief, location=location, is_warning=True, check=check
+                )
                 yield loser.index, race
                 break
 
@@ -146,21 +148,21 @@ def _is_same_work(job: bytes, one: Change, other: Change) -> bool:
     return one.key == other.key or (names_job and not is_sibling)
 
 
-def _check_of_work(job: bytes, one: bytes, other: bytes) -> str:
+def _job_check(job: bytes, one: bytes, other: bytes) -> str:
     if one == other:
-        return check_of_one_write(one)
+        return single_write_check(one)
     prefix = os.path.commonprefix([one, other]) or b""  # noqa: RUF071 - these are no paths
     name = _WORD.findall(job)[-1] if pattern(job) == job else b""
     counter = f"grep -cw {_quoted(name)}" if name else "grep -c ."
     return f"test $(etcdctl get --prefix {_quoted(prefix)} --keys-only | {counter}) -le 1"
 
 
-def check_of_one_write(key: bytes) -> str:
+def single_write_check(key: bytes) -> str:
     """Return a command that fails if ``key`` was written more than once."""
     return f'! etcdctl get {_selected(key)} -w fields | grep -E "^.Version. : ([2-9]|1.)"'
 
 
-def check_of_value(key: bytes) -> str:
+def value_check(key: bytes) -> str:
     """Return a command that compares the value of ``key`` with a placeholder for the user to fill in."""
     return f'test "$(etcdctl get {_selected(key)} --print-value-only)" = EXPECTED'
 

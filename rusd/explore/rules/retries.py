@@ -34,13 +34,14 @@ _OLD_LOGIN = ("invalid auth token", "revision of auth store is old")
 
 
 class _Hopeless(NamedTuple):
-    """A call that can never succeed, because it keeps using ``subject``, such as an expired lease.
+    """A call that can never succeed, because it keeps using ``resource``, such as an expired lease.
 
-    Calls with the same ``place`` share a cause.  If ``place`` is empty, the call's label is used instead.
+    Calls with the same ``location`` share a cause.  If ``location`` is empty, the call's label is used
+    instead.
     """
 
-    subject: Hashable
-    place: str
+    resource: Hashable
+    location: str
     text: str
     advice: Advice
 
@@ -50,13 +51,13 @@ class _Streak:
     """The timestamps of a call's consecutive identical failures."""
 
     actor: str
-    place: str
+    location: str
     text: str
     advice: Advice
     leases: tuple[int, ...]
     times: list[float] = attrs.Factory(list)
 
-    def goes_on(self, now: float) -> bool:
+    def is_ongoing(self, now: float) -> bool:
         longest = max(later - earlier for earlier, later in pairwise(self.times))
         return now - self.times[-1] <= 3 * longest + 1
 
@@ -66,12 +67,12 @@ def endless_retries(history: History, now: float) -> list[UnconfirmedFailure]:
     return [
         UnconfirmedFailure(
             _failure(streak),
-            _chance_at(streak, history),
+            _could_know_at(streak, history),
             is_fast=len(streak.times) >= FAST_REPEATS,
             last=streak.times[-1],
         )
         for streak in _streaks(history)
-        if len(streak.times) >= SUSPICIOUS_REPEATS and streak.goes_on(now)
+        if len(streak.times) >= SUSPICIOUS_REPEATS and streak.is_ongoing(now)
     ]
 
 
@@ -84,26 +85,26 @@ def _streaks(history: History) -> list[_Streak]:
         of_call = streaks[record.actor, label(call)]
         if hopeless := _hopeless(record):
             leases = call.access.leases if hopeless.advice is Advice.LEASE else ()
-            place = hopeless.place or str(label(call))
-            streak = _Streak(record.actor, place, hopeless.text, hopeless.advice, leases)
-            of_call.setdefault(hopeless.subject, streak).times.append(record.at)
+            location = hopeless.location or str(label(call))
+            streak = _Streak(record.actor, location, hopeless.text, hopeless.advice, leases)
+            of_call.setdefault(hopeless.resource, streak).times.append(record.at)
         elif _has_succeeded(record):
-            for subject in [each for each in of_call if _is_cured(each, record)]:
-                del of_call[subject]
+            for resource in [each for each in of_call if _is_resolved(each, record)]:
+                del of_call[resource]
     return [streak for of_call in streaks.values() for streak in of_call.values()]
 
 
-def _is_cured(subject: Hashable, success: Call | Event) -> bool:
-    """Return whether a successful call shows that the client has stopped using ``subject``.
+def _is_resolved(resource: Hashable, success: Call | Event) -> bool:
+    """Return whether a successful call shows that the client has stopped using ``resource``.
 
     Opening a watch doesn't, because that succeeds before the revision turns out to be compacted.  Likewise,
     renewing one lease says nothing about another.
     """
-    is_revision_or_lease = isinstance(subject, int)
+    is_revision_or_lease = isinstance(resource, int)
     return not (is_revision_or_lease and isinstance(success, Call) and success.call in (WATCH, RENEWAL))
 
 
-def _chance_at(streak: _Streak, history: History) -> float:
+def _could_know_at(streak: _Streak, history: History) -> float:
     """Return the earliest time the actor could have known the cause.
 
     Many actors only notice a lost lease when they try to renew it.
@@ -129,12 +130,12 @@ def _hopeless(record: Call | Event) -> _Hopeless | None:
     if isinstance(record, Event):
         return _hopeless_watch(record)
     call, error = record.call, _error_of(record)
-    if record.met is not None and record.met.is_member:
+    if record.obstacle is not None and record.obstacle.is_member:
         text = f"sends {describe(call)} to the member that is failing"
-        return _Hopeless("member", _place("member", call), text, Advice.MEMBER)
+        return _Hopeless("member", _location("member", call), text, Advice.MEMBER)
     if any(text in error for text in _OLD_LOGIN):
         text = f"sends {describe(call)} with a login that has expired"
-        return _Hopeless("login", _place("login", call), text, Advice.LOGIN)
+        return _Hopeless("login", _location("login", call), text, Advice.LOGIN)
     if error == errors.COMPACTED.text and call.is_range:
         return _compacted(call.request.revision)
     if error == errors.LEASE_NOT_FOUND.text:
@@ -161,12 +162,12 @@ def _error_of(record: Call) -> str:
     return entry.error.message if entry.error else ""
 
 
-def _place(subject: str, call: SeenCall) -> str:
+def _location(resource: str, call: SeenCall) -> str:
     """Return a label for the code responsible for the failure.
 
     Libraries handle an error in one place for all requests, but separately for each stream type.
     """
-    return f"{subject} for {call}" if call in (WATCH, RENEWAL) else subject
+    return f"{resource} for {call}" if call in (WATCH, RENEWAL) else resource
 
 
 def _compacted(revision: int) -> _Hopeless:
@@ -181,15 +182,15 @@ def _failure(streak: _Streak) -> Failure:
     seconds = streak.times[-1] - streak.times[0]
     brief = f"{streak.text} again and again"
     detail = f"It failed in the same way {len(streak.times)} times in {seconds:.1f} s."
-    place = f"{streak.actor} {streak.place}"
-    return Failure.of("endless-retry", streak.actor, brief, detail, place=place, advice=streak.advice)
+    location = f"{streak.actor} {streak.location}"
+    return Failure.of("endless-retry", streak.actor, brief, detail, location=location, advice=streak.advice)
 
 
 def missing_backoff(history: History) -> list[Failure]:
     """Return a warning for each actor that repeats a call without a pause during an outage."""
     times: defaultdict[tuple[str, Hashable], list[float]] = defaultdict(list)
     for record in history.of(Call, history.window):
-        if record.met is Obstacle.OUTAGE:
+        if record.obstacle is Obstacle.OUTAGE:
             times[record.actor, (record.call, record.call.access)].append(record.at)
     rates: dict[str, float] = {}
     for (actor, _), failures in times.items():

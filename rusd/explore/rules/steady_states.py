@@ -147,12 +147,12 @@ def steady_states_of(history: History, now: float = 0.0, patience: float = 0.0) 
     steady_states = {}
     for name in history.services:
         own = [record for record in history.records if record.actor == name]
-        lives = [index for index, record in enumerate(own) if isinstance(record, Start | End)]
+        starts_and_ends = [index for index, record in enumerate(own) if isinstance(record, Start | End)]
         holding = last_holding(history, name)
         uses_etcd = holding.awaits or holding.keys or any(isinstance(each, Call) for each in own)
-        if lives and isinstance(own[lives[-1]], Start) and uses_etcd:
+        if starts_and_ends and isinstance(own[starts_and_ends[-1]], Start) and uses_etcd:
             steady_states[name] = _Incarnation(
-                own[lives[-1] :], max(now, own[-1].at), patience
+                own[starts_and_ends[-1] :], max(now, own[-1].at), patience
             ).steady_state()
     return steady_states
 
@@ -206,9 +206,9 @@ class _Incarnation:
         first, last = self._calls[rounds[0]], self._calls[rounds[-1]]
         if self._now - first.at < len(rounds) * BUSY_INTERVAL_SECONDS:
             return True
-        goes_on = self._now - last.at <= 2 * (last.at - first.at) / (len(rounds) - 1) + LINGER_SECONDS
+        is_ongoing = self._now - last.at <= 2 * (last.at - first.at) / (len(rounds) - 1) + LINGER_SECONDS
         paused = sum(call.pause for call in self._calls[rounds[0] + 1 : rounds[-1] + 1])
-        return goes_on and paused < len(rounds) * BUSY_INTERVAL_SECONDS / 2
+        return is_ongoing and paused < len(rounds) * BUSY_INTERVAL_SECONDS / 2
 
     def _keyless_ttls(self) -> frozenset[int]:
         return frozenset(self._ttls[lease] for lease in self._keyless_leases() if lease in self._renewals)
@@ -216,8 +216,8 @@ class _Incarnation:
     def _unexplained_ttls(self) -> frozenset[int]:
         used = {lease for call in self._calls if call.call != _GRANT for lease in call.call.access.leases}
         ttls = {self._ttls[lease] for lease in self._keyless_leases() - used}
-        may_come = (ttl for ttl in ttls if self._now - self._start < min(ttl, LONGEST_NOTICE_SECONDS))
-        return frozenset(ttl for ttl in may_come if not is_long_lease(ttl))
+        may_arrive = (ttl for ttl in ttls if self._now - self._start < min(ttl, LONGEST_NOTICE_SECONDS))
+        return frozenset(ttl for ttl in may_arrive if not is_long_lease(ttl))
 
     def _keyless_leases(self) -> frozenset[int]:
         with_keys = set(self._holdings[-1].keys.values()) if self._holdings else set()
@@ -235,10 +235,10 @@ class _Incarnation:
         return frozenset({name_of(*each): each for each in tried}.values())
 
     def _max_watches(self) -> dict[KeyRange, int]:
-        most: Counter[KeyRange] = Counter()
+        peak: Counter[KeyRange] = Counter()
         for holding in self._holdings:
-            most |= Counter(holding.awaits)
-        return dict(most)
+            peak |= Counter(holding.awaits)
+        return dict(peak)
 
     def _is_frequent(self, pause: float) -> bool:
         """Return whether every run can afford to wait for something that happens every ``pause`` seconds."""
@@ -442,10 +442,12 @@ def covers(ranges: Sequence[KeyRange], keys: KeyRange) -> bool:
     )
 
 
-def listed(ranges: Iterable[KeyRange], most: int = 3) -> str:
-    """Format the first ``most`` ranges for display."""
+def listed(ranges: Iterable[KeyRange], max_ranges: int = 3) -> str:
+    """Format the first ``max_ranges`` ranges for display."""
     texts = list(dict.fromkeys(without_ids(str(keys)) for keys in sorted(ranges, key=lambda each: each.key)))
-    return ", ".join(texts[:most]) + (f" and {len(texts) - most} more" if texts[most:] else "")
+    return ", ".join(texts[:max_ranges]) + (
+        f" and {len(texts) - max_ranges} more" if texts[max_ranges:] else ""
+    )
 
 
 Routine = SteadyState  # its name in earlier releases

@@ -34,12 +34,12 @@ The state is not stored.  It is recomputed from a snapshot (:mod:`.facts`) on ev
     READY      some move can lead to something new         makes a move
     BLOCKED    every actor is waiting or polling           serves the polls, or waits
     ORPHANED   the same, and an exited program has leases  offers a move that expires those leases
-    AT_REST    only idle services are left, or nothing     waits while a rule or the plan needs time,
+    IDLE       only idle services are left, or nothing     waits while a rule or the plan needs time,
                                                            offers each service's idle move, then ends
     STUCK      the actors waited for the whole patience    expires a blocking lease, or reports a hang
     STALLED    the actors run but make no progress         ends without a verdict
     TOO_LONG   the step limit is reached                   ends without a verdict
-    EXCUSED    AT_REST, STUCK or STALLED, but a rule or    keeps serving the programs
+    EXCUSED    IDLE, STUCK or STALLED, but a rule or       keeps serving the programs
                a starting service needs more time
 
 A failure reported by a rule ends the run in any state.  A warning does not.
@@ -53,7 +53,7 @@ Invariants
 * The history is append-only, and the rules only read it.
 * The judge keeps the first failure, and the run makes no move after it.
 * The leases of a running incarnation don't age while the explorer holds its call or event (:mod:`.leases`),
-  unless the run's mode sets ``leases_by_clock``.
+  unless the run's mode sets ``real_time_leases``.
 
 Example
 -------
@@ -66,7 +66,7 @@ Actors ``a`` and ``b`` each read a counter and write it back incremented.  The s
     a: put, b: get        READY    b reads 0   (the deviation)
     a: put, b: put        READY    b writes 1  (by default, the same actor continues)
     a: put                READY    a writes 1
-    nothing               AT_REST  none: both actors have exited, so the run ends
+    nothing               IDLE     none: both actors have exited, so the run ends
 
 ``etcd.explore`` then returns, and the test's check finds 1 where it expected 2.
 """

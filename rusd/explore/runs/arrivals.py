@@ -28,7 +28,7 @@ _ADDRESS = (
 _NO_CALL = "The address works, but the explorer needs calls that use keys, leases, locks or elections."
 _MAX_FALSE_STARTS = 5
 """How many times a service can fail to start before it is considered broken.  systemd has the same limit."""
-_NAPS = 3
+_SENDER_SLEEPS = 3
 """The number of separate sleeps it takes to classify a service as a sender.
 
 By contrast, a slow-starting program either stays asleep or stays awake.
@@ -68,7 +68,7 @@ class Arrivals:
         self._connected_at: dict[str, float] = {}
         self._rejected_at: dict[str, float] = {}
         self._ended_at: dict[str, float] = {}
-        self._naps: defaultdict[str, set[Hashable]] = defaultdict(set)
+        self._sleeps: defaultdict[str, set[Hashable]] = defaultdict(set)
         self._false_starts: Counter[str] = Counter()
         self._last_ends: dict[str, tuple[Ending, list[str]]] = {}
 
@@ -101,7 +101,7 @@ class Arrivals:
             timings.senders[name] = client.incarnation.is_live
         return name in timings.senders
 
-    def may_come(self, client: Client, *, is_pending: bool) -> bool:
+    def may_still_call(self, client: Client, *, is_pending: bool) -> bool:
         """Return whether a service may still make its first call.
 
         ``is_pending`` means it will be restarted.
@@ -191,12 +191,17 @@ class Arrivals:
 
     def _has_waited(self, client: Client, since: float) -> bool:
         """Return whether a service has gone without a call for too long to still be starting up."""
-        now, patience, naps = trio.current_time(), self._limits.head_start, self._naps[client.name]
-        if now - since >= patience / 2 and len(naps) < _NAPS and (look := client.actor.look()) is not None:
-            naps.add(look)
+        now, patience, sleeps = trio.current_time(), self._limits.head_start, self._sleeps[client.name]
+        if (
+            now - since >= patience / 2
+            and len(sleeps) < _SENDER_SLEEPS
+            and (sample := client.actor.sample()) is not None
+        ):
+            sleeps.add(sample)
         is_last_chance = now - self._began >= self._limits.connect - 1
-        is_restless = len(naps) >= _NAPS or not client.actor.can_crash  # a thread can't be sampled
-        return now - since >= patience and (is_restless or is_last_chance)
+        # A thread can't be sampled.
+        keeps_waking = len(sleeps) >= _SENDER_SLEEPS or not client.actor.can_crash
+        return now - since >= patience and (keeps_waking or is_last_chance)
 
     def _is_hopeless(self, client: Client) -> bool:
         """Return whether a service keeps failing, and nothing that it could be waiting for is in progress."""

@@ -15,7 +15,7 @@ from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
 from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
 from rusd.control.timeline import Entry
-from rusd.explore.fault_kinds import KINDS, Answer, Leases, traits_of
+from rusd.explore.fault_kinds import KINDS, CallEffect, Leases, traits_of
 from rusd.explore.history import Obstacle
 from rusd.explore.options import Options
 from rusd.explore.programs.actors import Actor, Address
@@ -76,7 +76,7 @@ class Offer:
 class UnheldCall(NamedTuple):
     """A call that was handled without being scheduled as a move."""
 
-    met: Obstacle | None = None
+    obstacle: Obstacle | None = None
     """The obstacle that made the call fail, if any."""
     fault: str = ""
     """An earlier fault that first took effect by failing this call, or ""."""
@@ -96,7 +96,7 @@ class CallFilter:
         self.renewals = _EXPLORED_RENEWALS if any(each.leases is Leases.EXPIRED for each in faults) else 0
         """The maximum number of renewals per fault window that can be moves."""
         # Only services' logins are explored, because an actor just gives up, as after any failed call.
-        self._has_logins = is_service and any(each.answer is Answer.LOST for each in faults)
+        self._has_logins = is_service and any(each.call_effect is CallEffect.LOST for each in faults)
 
     def is_explored(self, call: SeenCall) -> bool:
         """Return whether ``call`` is held until the scheduler chooses it."""
@@ -177,7 +177,7 @@ class Client:
         """Return a snapshot of the actor's state, which the run uses to decide how long to wait."""
         incarnation, reaction, awaits_event = self.incarnation, self.reaction, bool(self.awaited)
         signatures = [offer.signature for offer in self.offers]
-        has_news = bool(self.late) or self.has_event
+        has_pending_input = bool(self.late) or self.has_event
         is_unoccupied = incarnation.is_live and not signatures and not awaits_event
         return ClientFacts(
             name=self.name,
@@ -188,7 +188,7 @@ class Client:
             has_orphans=bool(incarnation.orphans),
             held_calls=len(signatures),
             has_new_call=any(map(self.repetitions.is_new, signatures)),
-            is_steady=not has_news and all(map(self.repetitions.is_usual, signatures)),
+            is_steady=not has_pending_input and all(map(self.repetitions.is_usual, signatures)),
             awaits_event=awaits_event,
             is_in_sleep=is_unoccupied and not self.is_service and self.is_in_sleep(),
             is_blocked=reaction.is_blocked,
@@ -207,7 +207,7 @@ class Client:
     def held_requests(self) -> list[Entry]:
         """The actor's held calls that have no deadline, excluding streams and calls that wait for a lock."""
         late = {offer.held for offer in self.late}
-        return [held.entry for held in self._hold.calls if held not in late and _may_wait_for_ever(held)]
+        return [held.entry for held in self._hold.calls if held not in late and _may_wait_forever(held)]
 
     def is_in_sleep(self) -> bool:
         """Return whether the actor is blocked in ``sleep``."""
@@ -238,7 +238,7 @@ class Client:
         self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
 
-    def meet_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
+    def apply_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
         """Fail each held call with the error returned by ``error_of``, or serve it if there is no error.
 
         Late writes are skipped.
@@ -352,7 +352,7 @@ class Client:
         self.reaction.has_repeated = not fault and self.repetitions.is_usual(offer.signature)
         if fault:
             self.note_progress()
-        if traits_of(fault).answer is Answer.HELD:
+        if traits_of(fault).call_effect is CallEffect.HELD:
             offer.kind = Kind.CALL  # a paused renewal waits like any other call
             return
         self.repetitions.note_move(offer.signature)
@@ -363,7 +363,7 @@ class Client:
         self.usage.has_steps, self.reaction.has_repeated = True, False
         if fault or move.kind is Kind.EVENT:
             self.note_progress()
-        if traits_of(fault).answer is Answer.HELD:  # the actor notices nothing
+        if traits_of(fault).call_effect is CallEffect.HELD:  # the actor notices nothing
             return
         if move.kind is not Kind.IDLE:
             self._names.take(move.name.label)
@@ -372,7 +372,7 @@ class Client:
 
     def _react_to_move(self, move: Move, fault: str) -> None:
         cause = move.name.label, move.name.number, fault  # the same in every fault window
-        self.react_to(cause, expects_retry=traits_of(fault).answer is not Answer.USUAL)
+        self.react_to(cause, expects_retry=traits_of(fault).call_effect is not CallEffect.USUAL)
 
     def react_to(self, cause: Hashable, *, expects_retry: bool = False) -> None:
         """Record that the actor has something new to react to.  ``cause`` is None when the actor starts."""
@@ -408,7 +408,7 @@ class Client:
         self.offers.remove(offer)
         offer.held.release(error=errors.STOPPED())
 
-    def let_go(self) -> None:
+    def release_all(self) -> None:
         """Release all held calls and events, and stop holding new ones."""
         self.lasting.end_bad_member()
         self._hold.release()
@@ -426,7 +426,7 @@ class Client:
         offer.kind = Kind.RENEWAL if call in (RENEWAL, LOGIN) else kind
 
 
-def _may_wait_for_ever(held: HeldCall) -> bool:
+def _may_wait_forever(held: HeldCall) -> bool:
     """Return whether a client is waiting, with no deadline, for a response that is normally immediate."""
     source = held.entry.source
     if source is None or held.call in (WATCH, RENEWAL, OBSERVE, *QUEUEING):

@@ -31,7 +31,7 @@ class EventCollector:
 
     def take(self, client: Client, step: CurrentStep | None, *, is_settling: bool) -> bool:
         """Process what a client did during ``step``.  Return whether the server is still busy with it."""
-        self._take_answers(client, step)
+        self._take_completed_calls(client, step)
         self._take_withdrawn_calls(client)
         was_waiting = client.reaction.is_blocked and not client.offers
         new = self._take_calls(client, step)
@@ -63,9 +63,9 @@ class EventCollector:
             return any(entry.call not in QUEUEING for entry in working)
         return bool(working)
 
-    def _take_answers(self, client: Client, step: CurrentStep | None) -> None:
+    def _take_completed_calls(self, client: Client, step: CurrentStep | None) -> None:
         """Record completed calls, and wake the client if it acquired a lock."""
-        for entry in self._steps.take_answers(client, step.entry if step else None):
+        for entry in self._steps.record_completed_calls(client, step.entry if step else None):
             if entry.gave_up and client.incarnation.is_live and not client.incarnation.was_crashed:
                 self._note_timer(client)
             client.wake()
@@ -76,7 +76,7 @@ class EventCollector:
     def _take_withdrawn_calls(self, client: Client) -> None:
         for offer in client.take_withdrawn():
             if _has_timed_out(client, offer):
-                self._seen.is_disturbed = True
+                self._seen.has_induced_timeout = True
                 self._script.timings.has_short_timeouts |= client.is_service
             client.wake()
 
@@ -107,7 +107,7 @@ class EventCollector:
         """
         seconds = trio.current_time() - client.reaction.woken_at
         if seconds > TIMER_SECONDS:
-            self._seen.is_disturbed |= self._was_kept_waiting(client)
+            self._seen.has_induced_timeout |= self._was_kept_waiting(client)
         elif not any(each.is_slow for each in self._script.plan.deviations):
             self._seen.timers.setdefault(client.name, round(min(1.5 * seconds + 0.01, TIMER_SECONDS), 3))
 
@@ -121,7 +121,7 @@ class EventCollector:
 
     def _note_end(self, client: Client, ending: Ending) -> None:
         if ending.error is not None:  # it may have stopped waiting without withdrawing its call
-            self._seen.is_disturbed |= any(map(_was_held_long, client.offers))
+            self._seen.has_induced_timeout |= any(map(_was_held_long, client.offers))
         self._quiet.note_progress()
         self._lifecycle.note_end(client, ending)
 

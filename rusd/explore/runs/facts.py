@@ -16,7 +16,7 @@ from rusd.explore.schedules.schedule import Kind, Move
 class ThreadFacts:
     """The results of sampling the programs' threads.  All times are in seconds."""
 
-    is_still: bool = True
+    is_quiescent: bool = True
     """Whether no thread ran between the last two samples, and no data is in flight."""
     is_served: bool = True
     """Whether the server has finished processing the released calls."""
@@ -30,7 +30,7 @@ class ThreadFacts:
     """How much of :attr:`since_progress` all threads spent asleep, minus a penalty for time awake."""
     slept: float = 0.0
     """Like :attr:`stall`, but with no penalty for time awake."""
-    sleeps_on: bool = False
+    is_in_same_sleep: bool = False
     """Whether a program has been in the same ``sleep`` call for the whole stall."""
 
 
@@ -75,10 +75,10 @@ class PlanFacts:
     """The timer-driven moves."""
     timers: Mapping[str, float] = attrs.Factory(dict)
     """For actors with short timers, how many seconds they wait for an event before continuing without it."""
-    hurries: bool = False
+    shortens_waits: bool = False
     """Whether waits can be cut short, because the rules detect recovery and no later fault needs a call."""
     has_deviations_left: bool = False
-    lacks_move: bool = False
+    is_move_missing: bool = False
     """Whether a move that the plan expects is missing."""
     is_fault_due: bool = False
     """Whether the run being replayed injected a fault into an idle service before the next call."""
@@ -88,7 +88,7 @@ class PlanFacts:
     """Whether this is a control run that is now just observing its idle services."""
     keeps_write_back: bool = False
     """Whether a late write is being held until its client makes another call."""
-    hurries_late_writes: bool = False
+    applies_late_writes_early: bool = False
     """Whether a late write should instead arrive as soon as its client pauses."""
 
 
@@ -112,7 +112,7 @@ class MoveCounts:
     alone_since: float = math.inf
     new_call_at: float = -math.inf
     """When a new kind of call was last seen."""
-    by_the_clock: set[str] = attrs.Factory(set)
+    timer_driven: set[str] = attrs.Factory(set)
     """The clients whose last move was timer-driven."""
 
     def note_move(self, move: Move, fault: str, facts: Facts) -> None:
@@ -135,9 +135,9 @@ class MoveCounts:
         # The rules know what must follow a renewal after a fault, so it needs no further wait.
         is_renewal = self.has_had_fault and not fault and move.name.label == RENEWAL_LABEL
         if is_periodic or is_renewal:
-            self.by_the_clock.add(move.actor)
+            self.timer_driven.add(move.actor)
         else:
-            self.by_the_clock.discard(move.actor)
+            self.timer_driven.discard(move.actor)
         is_steady = is_periodic or all(each.is_steady for each in facts.clients)
         if is_steady and _is_move_of_lone_service(move, facts):
             self.steady_steps += 1

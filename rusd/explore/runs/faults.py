@@ -30,7 +30,7 @@ from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
-from rusd.explore.waits import LOOK_SECONDS, OUTAGE, SILENCE, TIMER_SECONDS
+from rusd.explore.waits import OUTAGE, SAMPLE_SECONDS, SILENCE, TIMER_SECONDS
 from rusd.rpc.grpc import StatusError
 
 _WRITES_AFTER_BACKUP = 10
@@ -103,7 +103,7 @@ class Site:
         )
 
     @property
-    def reads_on(self) -> bool:
+    def continues_read(self) -> bool:
         """Whether this read follows a read of different keys, as when fetching the next page of a list."""
         if self.call is None or not self.call.is_range or not self.last_read:
             return False
@@ -161,7 +161,7 @@ class Failing(Fault):
     def applies(self, site: Site) -> bool:
         return self.is_for is None or (site.is_first_of_kind and self.is_for(site))
 
-    def _told(self, step: CurrentStep) -> StatusError:
+    def _client_error(self, step: CurrentStep) -> StatusError:
         assert step.offer is not None
         return leaderless.as_told(step.offer.held.call, self.error())
 
@@ -173,7 +173,7 @@ class Lost(Failing):
         return site.is_request and super().applies(site)
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
-        step.client.release(steps.take_call(step).held, self._told(step))
+        step.client.release(steps.take_call(step).held, self._client_error(step))
 
 
 class Applied(Failing):
@@ -183,7 +183,7 @@ class Applied(Failing):
         return (site.is_write or site.call == "Lease/LeaseGrant") and super().applies(site)
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
-        await steps.carry_out(step, self._told(step))
+        await steps.execute_call(step, self._client_error(step))
 
 
 def _asks_leader(site: Site) -> bool:
@@ -233,7 +233,9 @@ class BreakWatch(Fault):
             steps.take_call(step).held.release(error=error)
             return
         when = ", before their next event" if step.move.kind is Kind.EVENT else ""
-        steps.tell(step, f'its watches end with "{error.message.removeprefix("etcdserver: ")}"{when}')
+        steps.record_incident(
+            step, f'its watches end with "{error.message.removeprefix("etcdserver: ")}"{when}'
+        )
         await steps.server.faults.break_watches(
             error.message, steps.server.control.compact, client=step.client.name
         )
@@ -252,12 +254,12 @@ class Compact(Fault):
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.writes.add(EVERYTHING)
         faults = steps.server.faults
-        lose_history = partial(steps.ledger.lose_history, faults.watches())
+        compact_history = partial(steps.ledger.compact_history, faults.watches())
         if step.offer is not None:
-            await lose_history()
-            await steps.carry_out(step)
+            await compact_history()
+            await steps.execute_call(step)
         else:
-            await faults.break_watches(errors.COMPACTED.text, lose_history, client=step.client.name)
+            await faults.break_watches(errors.COMPACTED.text, compact_history, client=step.client.name)
 
 
 class CompactMissedChange(Compact):
@@ -290,7 +292,7 @@ class Stale(Fault):
         assert step.offer is not None
         revision = steps.ledger.older_revision(step.offer.held.call.access.reads[0])
         step.label = step.label if revision else ""  # the keys have not changed in this run
-        await steps.carry_out(step, revision=revision)
+        await steps.execute_call(step, revision=revision)
 
 
 class Crash(Fault):
@@ -302,7 +304,9 @@ class Crash(Fault):
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client, offer = step.client, step.offer
         before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
-        steps.tell(step, "is killed" if step.move.kind is Kind.IDLE else f"is killed before {before}")
+        steps.record_incident(
+            step, "is killed" if step.move.kind is Kind.IDLE else f"is killed before {before}"
+        )
         client.incarnation.was_crashed = True
         await client.actor.crash()
         for each in list(client.offers):
@@ -326,7 +330,7 @@ class Outage(Fault):
         step.writes.add(EVERYTHING)
         steps.lease_timers.refill()  # as the next leader will do
         first_record = len(steps.history.records)
-        steps.tell(step, f"etcd {self.what}", is_outside=True)
+        steps.record_incident(step, f"etcd {self.what}", is_outside=True)
         begun = {client: steps.server.faults.begin_outage(self.kind, client.name) for client in steps.clients}
         try:
             await self._go_down(step, steps)
@@ -341,7 +345,7 @@ class Outage(Fault):
             with trio.CancelScope(shield=True):
                 for outage in begun.values():
                     await steps.server.faults.end_outage(outage)
-        steps.tell(step, "etcd is back", is_outside=True)
+        steps.record_incident(step, "etcd is back", is_outside=True)
         for client in steps.clients:
             client.take_withdrawn()
             client.note_progress()
@@ -351,7 +355,7 @@ class Outage(Fault):
 
     def _seconds_when_idle(self, seconds: float, script: Script) -> float:
         """Return ``seconds``, lengthened so that an idle service can't sleep through the outage."""
-        return max(seconds, 1.1 * script.longest_rest)
+        return max(seconds, 1.1 * script.longest_idle_seconds)
 
     async def _stay_down(
         self,
@@ -370,7 +374,7 @@ class Outage(Fault):
             held = [entry for client in steps.clients for entry in client.held_requests]
             is_early = now - began < seconds / 2
             waiting = {each: waiting.get(each, now) for each in held if is_early or each in waiting}
-            await self._meet_new_calls(steps, begun)
+            await self._affect_new_calls(steps, begun)
             if _has_shown_enough(steps, first_record, trio.current_time() - began):
                 break
         return [
@@ -379,23 +383,23 @@ class Outage(Fault):
             if entry.call is not None and not entry.gave_up and now - since > seconds / 4
         ]
 
-    async def _meet_new_calls(self, steps: Steps, begun: Mapping[Client, outages.Outage]) -> None:
+    async def _affect_new_calls(self, steps: Steps, begun: Mapping[Client, outages.Outage]) -> None:
         for client, outage in begun.items():
             client.take_withdrawn()
-            self._meet(client, outage)
+            self._affect(client, outage)
         await trio.lowlevel.checkpoint()
-        with trio.move_on_after(LOOK_SECONDS):
+        with trio.move_on_after(SAMPLE_SECONDS):
             await steps.server.faults.timeline.changed()
         for client in steps.clients:
-            steps.take_answers(client)
+            steps.record_completed_calls(client)
         steps.flush()
 
     async def _go_down(self, step: CurrentStep, steps: Steps) -> None:
         for client in steps.clients:
             _note_ended_streams(client, steps)
 
-    def _meet(self, client: Client, outage: outages.Outage) -> None:
-        client.meet_outage(lambda held: refusal[0] if (refusal := outage.refusal(held.entry)) else None)
+    def _affect(self, client: Client, outage: outages.Outage) -> None:
+        client.apply_outage(lambda held: refusal[0] if (refusal := outage.refusal(held.entry)) else None)
 
 
 class ConnectionOutage(Outage):
@@ -406,7 +410,7 @@ class ConnectionOutage(Outage):
 
     async def _go_down(self, step: CurrentStep, steps: Steps) -> None:
         await super()._go_down(step, steps)
-        if step.offer is not None:  # treat it like a call that comes during the outage, which is recorded
+        if step.offer is not None:  # treat it like a call that arrives during the outage, which is recorded
             step.client.offers.remove(step.offer)
 
 
@@ -416,8 +420,8 @@ class RefusedOutage(ConnectionOutage):
     kind = outages.REFUSED
     what = "is down, and refuses connections"
 
-    def _meet(self, client: Client, outage: outages.Outage) -> None:
-        client.meet_outage(lambda _held: errors.STOPPED())
+    def _affect(self, client: Client, outage: outages.Outage) -> None:
+        client.apply_outage(lambda _held: errors.STOPPED())
 
 
 class SilentOutage(ConnectionOutage):
@@ -432,7 +436,7 @@ class SilentOutage(ConnectionOutage):
         pauses = [pause for pause in script.periodic.values() if pause <= script.limits.fault]
         return super()._seconds_when_idle(seconds + max(pauses, default=0.0), script)
 
-    def _meet(self, client: Client, outage: outages.Outage) -> None:
+    def _affect(self, client: Client, outage: outages.Outage) -> None:
         client.hold_calls()
 
 
@@ -462,7 +466,7 @@ class BreakRenewals(Fault):
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client = step.client
         if steps.server.faults.break_streams(RENEWAL, errors.NO_LEADER(), client=client.name):
-            steps.tell(step, 'the stream that renews its leases ends with "no leader"')
+            steps.record_incident(step, 'the stream that renews its leases ends with "no leader"')
         else:
             client.lasting.loses_renewal, step.label = True, ""
         await steps.make(step)
@@ -480,7 +484,7 @@ class Token(Fault):
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         await steps.server.control.expire_logins(step.client.name)
-        steps.tell(step, "its login expires")
+        steps.record_incident(step, "its login expires")
         step.client.reaction.expects_retry = step.offer is not None
         await steps.make(step)
 
@@ -495,7 +499,7 @@ class BadMember(Fault):
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client, offer = step.client, step.offer
         endpoint = client.usage.endpoint if offer is None else offer.held.entry.endpoint
-        steps.tell(step, f"the member at its address {endpoint + 1} has no leader from now on")
+        steps.record_incident(step, f"the member at its address {endpoint + 1} has no leader from now on")
         outage = steps.server.faults.begin_outage(outages.CUT_OFF, client.name, endpoint=endpoint)
         client.lasting.begin_bad_member(outage, SILENCE * script.limits.fault)
         # Events are still delivered, as if the member reached its peers occasionally.  Otherwise every wait
@@ -524,7 +528,7 @@ class StuckMember(BadMember):
         client, offer = step.client, step.offer
         assert offer is not None
         endpoint = client.lasting.stuck_endpoint = offer.held.entry.endpoint
-        steps.tell(step, f"the member at its address {endpoint + 1} is stuck from now on")
+        steps.record_incident(step, f"the member at its address {endpoint + 1} is stuck from now on")
         client.offers.remove(offer)
         client.refuse(offer.held, Refusal(stuck_error(offer.held.call), Obstacle.STUCK_MEMBER))
 
@@ -538,7 +542,7 @@ class Bystander(Fault):
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.writes.add(EVERYTHING)
         if await steps.ledger.write_unrelated(steps.server.faults.watches()):
-            steps.tell(step, "another client writes an unrelated key", is_outside=True)
+            steps.record_incident(step, "another client writes an unrelated key", is_outside=True)
         step.label = ""
         await steps.make(step)
 
@@ -547,7 +551,7 @@ class Rewrite(Fault):
     """Another client writes a key that the actor watches or has just read, with the same value and lease."""
 
     def applies(self, site: Site) -> bool:
-        return site.call == WATCH or site.reads_on or (site.is_idle and site.has_watches)
+        return site.call == WATCH or site.continues_read or (site.is_idle and site.has_watches)
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         watched = step.client.explored_waits if step.offer is None else step.offer.held.call.access.reads
@@ -566,10 +570,10 @@ class Delete(Fault):
         step.writes.add(EVERYTHING)
         watched = step.client.explored_waits if step.offer is None else step.offer.held.call.access.reads
         found = await steps.ledger.read(watched)
-        if keys := [key for key, stored in found.items() if not steps.ledger.is_kept(stored)]:
+        if keys := [key for key, stored in found.items() if not steps.ledger.has_actor_lease(stored)]:
             key = min(keys, key=lambda key: found[key].revision)
             changes = await steps.ledger.delete(key, found[key], steps.server.faults.watches())
-            steps.tell(step, "another client makes a call", changes, is_outside=True)
+            steps.record_incident(step, "another client makes a call", changes, is_outside=True)
         step.label = ""
         await steps.make(step)
 
@@ -600,12 +604,12 @@ class Restore(Fault):
         leases = [lease for client in steps.clients for lease in steps.leases(client)]
         watched = step.client.explored_waits
         for client in steps.clients:
-            client.meet_outage(lambda _held: errors.STOPPED())
+            client.apply_outage(lambda _held: errors.STOPPED())
             client.stop_observing()
         revision = await self._restore(steps)
         steps.history.add(Rewind(step.client.name, trio.current_time(), revision))
         text = f"etcd is restored from a backup at revision {revision}"
-        steps.tell(step, text, leases=leases, is_outside=True)
+        steps.record_incident(step, text, leases=leases, is_outside=True)
         await _rewrite(step, steps, watched)
         for client in steps.clients:
             client.take_withdrawn()
@@ -673,7 +677,7 @@ def _has_shown_enough(steps: Steps, first_record: int, seconds: float) -> bool:
     """
     if steps.history.services:
         return False
-    failures = Counter(record.actor for record in steps.history.of(Call, first_record) if record.met)
+    failures = Counter(record.actor for record in steps.history.of(Call, first_record) if record.obstacle)
 
     def has_shown_enough(client: Client) -> bool:
         if client.actor.ending is not None or failures[client.name] >= FAST_REPEATS:
@@ -691,7 +695,7 @@ async def _rewrite(step: CurrentStep, steps: Steps, watched: Collection[KeyRange
         key = min(found, key=lambda key: (key in own, found[key].revision))
         changes = await steps.ledger.rewrite(key, found[key])
         text = f"another client rewrites {show(key)} with the same value"
-        steps.tell(step, text, changes, is_outside=True)
+        steps.record_incident(step, text, changes, is_outside=True)
     step.label = ""
 
 

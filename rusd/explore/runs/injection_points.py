@@ -11,21 +11,21 @@ import math
 from collections.abc import Collection, Sequence
 
 from rusd.explore.schedules.names import MoveName, Series
-from rusd.explore.schedules.schedule import Anchors, Deviation, Kind, Move
+from rusd.explore.schedules.schedule import Deviation, InjectionPoints, Kind, Move
 
 
-class InjectionPoints:
+class InjectionPointTracker:
     """Records a run's injection points, and compares them with the ``planned`` ones.
 
     ``periodic`` identifies the timer-driven moves.
     """
 
-    def __init__(self, planned: Anchors, periodic: Collection[Series]) -> None:
-        self.found: Anchors = ()
+    def __init__(self, planned: InjectionPoints, periodic: Collection[Series]) -> None:
+        self.found: InjectionPoints = ()
         """For the faults after the first, the move that was hit and its injection point."""
         self.misplaced: Deviation | None = None
         """The first fault that missed its planned injection point."""
-        self._planned = {name: place for name, place in planned if not name.is_late}
+        self._planned = {name: point for name, point in planned if not name.is_late}
         self._periodic = periodic
         self._made: set[MoveName] = set()
         self._made_at: dict[Series, float] = {}
@@ -68,13 +68,13 @@ class InjectionPoints:
 
     def is_due(self, left: Sequence[Deviation]) -> bool:
         """Return whether the next deviation in ``left`` is a fault on an idle service that is due now."""
-        place = self._place_of_next(left)
-        return place is not None and place == self._last
+        point = self._next_injection_point(left)
+        return point is not None and point == self._last
 
     def is_early(self, left: Sequence[Deviation]) -> bool:
         """Return whether the next deviation must wait for its injection point even if services look idle."""
-        place = self._place_of_next(left)
-        return place is not None and place not in self._made
+        point = self._next_injection_point(left)
+        return point is not None and point not in self._made
 
-    def _place_of_next(self, left: Sequence[Deviation]) -> MoveName | None:
-        return self._planned.get(left[0].at) if left and left[0].is_at_rest else None
+    def _next_injection_point(self, left: Sequence[Deviation]) -> MoveName | None:
+        return self._planned.get(left[0].at) if left and left[0].hits_idle_service else None

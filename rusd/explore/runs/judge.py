@@ -103,10 +103,10 @@ class FaultWindow:
         cls, records: Sequence[Record], warnings: tuple[Failure, ...], recovery: float | None = None
     ) -> FaultWindow:
         """Summarize the records of one fault window."""
-        struck = [each for each in records if isinstance(each, Call | Event | Incident) and each.fault]
+        faulted = [each for each in records if isinstance(each, Call | Event | Incident) and each.fault]
         has_restarts = any(isinstance(each, End) and each.is_restarted for each in records)
-        unnoticed = [each for each in struck if isinstance(each, Incident) and _is_unnoticed(each, records)]
-        hits = tuple(FORMS[each.fault].name for each in struck if each not in unnoticed)
+        unnoticed = [each for each in faulted if isinstance(each, Incident) and _is_unnoticed(each, records)]
+        hits = tuple(FORMS[each.fault].name for each in faulted if each not in unnoticed)
         kinds = tuple(FORMS[each.fault].name for each in unnoticed)
         return cls(hits, recovery, has_restarts, warnings, kinds)
 
@@ -169,26 +169,26 @@ class Judge:
         self._next_review = 0.0
         self._open: UnconfirmedFailure | None = None  # the first one that the last review left open
 
-    def review(self, now: float, *, is_at_rest: bool, hasty: Collection[str] = ()) -> bool:
+    def review(self, now: float, *, is_idle: bool, calling_nonstop: Collection[str] = ()) -> bool:
         """Apply the rules, and return whether the run must keep waiting.
 
-        Services are compared with their steady states only if ``is_at_rest`` is true, because until then they
-        may still be recovering.  ``hasty`` names the services with a held call that they made without
-        pausing.
+        Services are compared with their steady states only if ``is_idle`` is true, because until then they
+        may still be recovering.  ``calling_nonstop`` names the services with a held call that they made
+        without pausing.
         """
         self._read_new_records()
         if self.failure is not None:
             return False
-        if not is_at_rest and not self._has_loops:
+        if not is_idle and not self._has_loops:
             return False
         # The rules read the whole history, so reviews are rate-limited.  An idle run always gets a last one.
-        if now < self._next_review and (self.is_waiting or not is_at_rest):
+        if now < self._next_review and (self.is_waiting or not is_idle):
             return self.is_waiting
         self._next_review = now + self._read * REVIEW_SECONDS
-        concerns = list(self._concerns(now, is_at_rest=is_at_rest))
-        if is_at_rest:
-            concerns += list(self._busy_loops(concerns, hasty, now))
-        self._weigh(concerns, now)
+        concerns = list(self._concerns(now, is_idle=is_idle))
+        if is_idle:
+            concerns += list(self._busy_loops(concerns, calling_nonstop, now))
+        self._resolve(concerns, now)
         return self.failure is None and self.is_waiting
 
     def _read_new_records(self) -> None:
@@ -201,19 +201,21 @@ class Judge:
                     self._note(failure, is_allowed=failure.kind in self._allowed)
         self._read = len(history.records)
 
-    def _concerns(self, now: float, *, is_at_rest: bool) -> Iterator[Concern]:
+    def _concerns(self, now: float, *, is_idle: bool) -> Iterator[Concern]:
         """Apply the rules that need time to reach a verdict."""
         history, steady_states = self._history, self._reference.steady_states
         if self._has_loops:
             yield from endless_retries(history, now)
             yield from keeps_exiting(history, now)
-        if is_at_rest and history.services:
+        if is_idle and history.services:
             yield from two_leaders(history, steady_states, now)
             yield from missing_steady_states(history, steady_states, has_check=self.has_check)
-            yield from filter(self._is_of_service, missed_events(self._find_mistakes(), steady_states))
+            yield from filter(self._is_about_service, missed_events(self._find_mistakes(), steady_states))
             yield from leaks_after_faults(history, steady_states)
 
-    def _busy_loops(self, others: Sequence[Concern], hasty: Collection[str], now: float) -> Iterator[Concern]:
+    def _busy_loops(
+        self, others: Sequence[Concern], calling_nonstop: Collection[str], now: float
+    ) -> Iterator[Concern]:
         """Check for busy loops, skipping services that another, more informative rule already suspects."""
         failures = [each.failure for each in others if isinstance(each, UnconfirmedFailure)]
         suspected, steady_states = (
@@ -222,9 +224,11 @@ class Judge:
         )
         for name in steady_states:
             if name not in suspected:
-                yield from busy_loops(self._history, name, steady_states, now, calls_again=name in hasty)
+                yield from busy_loops(
+                    self._history, name, steady_states, now, calls_again=name in calling_nonstop
+                )
 
-    def _weigh(self, concerns: Sequence[Concern], now: float) -> None:
+    def _resolve(self, concerns: Sequence[Concern], now: float) -> None:
         """Turn concerns that have persisted long enough into verdicts, and leave the rest open."""
         if self._open is not None:
             self.longest_wait = max(self.longest_wait, now - self._open.since)
@@ -233,7 +237,7 @@ class Judge:
         unconfirmed_failures = self._worth_waiting_for(all_unconfirmed_failures)
         for unconfirmed in unconfirmed_failures:
             if min(now, unconfirmed.last) >= unconfirmed.since + self._seconds_for(unconfirmed):
-                failure = _with_other_lacks(
+                failure = _with_other_missing_activities(
                     _cause_of(unconfirmed.failure, unconfirmed_failures), unconfirmed_failures, now
                 )
                 failure = _with_harm(
@@ -255,7 +259,7 @@ class Judge:
 
     def _seconds_for(self, unconfirmed: UnconfirmedFailure) -> float:
         waits, failure = self._waits, unconfirmed.failure
-        if failure.is_warning and not failure.says_never:
+        if failure.is_warning and not failure.is_missing_activity:
             return waits.warning
         if failure.rule.evidence is Evidence.GAP:
             return waits.gap
@@ -267,7 +271,7 @@ class Judge:
         """Drop warnings that were already issued, and recovery failures that another rule explains better."""
         new = [each for each in unconfirmed_failures if each.failure.signature not in self._warnings]
         if any(each.failure.rule.excuses_steady_states and not each.failure.is_warning for each in new):
-            return [each for each in new if not each.failure.says_never]
+            return [each for each in new if not each.failure.is_missing_activity]
         return new
 
     def is_warming_up(self, now: float, *, needs_rare: bool) -> bool:
@@ -275,8 +279,12 @@ class Judge:
         for name, steady_state in self._reference.steady_states.items():
             start = max((each.at for each in self._history.of(Start) if each.actor == name), default=now)
             for activity in steady_state.activities:
-                may_come = now < start + 1.5 * activity.begin + START_SECONDS
-                if may_come and (needs_rare or activity.is_frequent) and not self._has_begun(name, activity):
+                may_arrive = now < start + 1.5 * activity.begin + START_SECONDS
+                if (
+                    may_arrive
+                    and (needs_rare or activity.is_frequent)
+                    and not self._has_begun(name, activity)
+                ):
                     return True
         return False
 
@@ -343,13 +351,13 @@ class Judge:
         """Yield missed-event failures for actors that have exited and so can no longer catch up."""
         ended = {end.actor for end in self._history.of(End)}
         for unconfirmed in missed_events(self.mistakes):
-            if unconfirmed.failure.actor in ended and not self._is_of_service(unconfirmed):
+            if unconfirmed.failure.actor in ended and not self._is_about_service(unconfirmed):
                 yield unconfirmed.failure
 
     def _find_mistakes(self) -> list[Mistake]:
         return self._reader.find(self._history.window)
 
-    def _is_of_service(self, unconfirmed: UnconfirmedFailure) -> bool:
+    def _is_about_service(self, unconfirmed: UnconfirmedFailure) -> bool:
         return unconfirmed.failure.actor in self._history.services
 
     def _with_wait(self, failure: Failure, now: float) -> Failure:
@@ -370,20 +378,22 @@ class Judge:
             self.failure = failure
 
 
-def _with_other_lacks(
+def _with_other_missing_activities(
     failure: Failure, unconfirmed_failures: Sequence[UnconfirmedFailure], now: float
 ) -> Failure:
     """Return ``failure`` extended with the other activities that its service has not resumed.
 
     Example: a service has stopped for good, so both its key and its polls are missing.
     """
-    if not failure.says_never:
+    if not failure.is_missing_activity:
         return failure
     overdue = [
         each.failure for each in unconfirmed_failures if each.since <= now and not each.failure.is_warning
     ]
     alike = [each for each in overdue if (each.kind, each.actor) == (failure.kind, failure.actor)]
-    return attrs.evolve(failure, other_lacks=tuple(each for each in alike if each is not failure))
+    return attrs.evolve(
+        failure, other_missing_activities=tuple(each for each in alike if each is not failure)
+    )
 
 
 def _with_harm(failure: Failure, overdue: Sequence[Failure]) -> Failure:
@@ -391,7 +401,7 @@ def _with_harm(failure: Failure, overdue: Sequence[Failure]) -> Failure:
 
     Example: a candidate stops campaigning after an error.  If its write was lost, it also has no key.
     """
-    if failure.is_warning or not failure.says_never:
+    if failure.is_warning or not failure.is_missing_activity:
         return failure
     for harm in overdue:
         is_lasting = any(claim.verb in ("keep", "watch") and not claim.may_expire for claim in harm.claims)
@@ -405,7 +415,7 @@ def _with_harm(failure: Failure, overdue: Sequence[Failure]) -> Failure:
 def _cause_of(failure: Failure, unconfirmed_failures: Sequence[UnconfirmedFailure]) -> Failure:
     """Return the endless retry that explains why a service doesn't recover, falling back to ``failure``."""
     first = next(each.failure for each in unconfirmed_failures if each.failure.actor == failure.actor)
-    is_cause = first.rule.evidence is Evidence.RETRIES and failure.says_never
+    is_cause = first.rule.evidence is Evidence.RETRIES and failure.is_missing_activity
     return first if is_cause else failure
 
 

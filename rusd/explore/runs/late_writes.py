@@ -15,11 +15,11 @@ from collections.abc import Collection, Mapping, Sequence
 import attrs
 
 from rusd.control.calls import SeenCall
-from rusd.explore.fault_kinds import Answer, traits_of
+from rusd.explore.fault_kinds import CallEffect, traits_of
 from rusd.explore.runs.script import Script
 from rusd.explore.schedules.keys import pattern
 from rusd.explore.schedules.names import MoveName
-from rusd.explore.schedules.schedule import Anchors, Deviation, Kind, Move
+from rusd.explore.schedules.schedule import Deviation, InjectionPoints, Kind, Move
 from rusd.explore.waits import BUSY_SECONDS, LATE_WRITE, LATE_WRITE_WITH_LEASE
 
 
@@ -29,7 +29,7 @@ class _Write:
 
     call: SeenCall
     failed_at: float
-    places: dict[str, MoveName]
+    injection_points: dict[str, MoveName]
     """The last move that a replay token can name, for the writer and each other client that used the keys."""
     pollers: set[str] = attrs.Factory(set)
     """The other clients that polled the keys.  The token names their next move instead of the poll."""
@@ -43,7 +43,7 @@ class LateWrites:
     """Tracks a run's late writes, and holds each one back until it is due."""
 
     def __init__(self, script: Script, services: Collection[str]) -> None:
-        self.found: Anchors = ()
+        self.found: InjectionPoints = ()
         """The late writes applied so far, with their injection points."""
         self.misplaced: Deviation | None = None
         """The first write that was applied before its planned injection point."""
@@ -52,9 +52,9 @@ class LateWrites:
         self._script = script
         self._services = services
         self._planned: dict[MoveName, set[MoveName]] = {}
-        for name, place in script.plan.places:
+        for name, point in script.plan.injection_points:
             if name.is_late:
-                self._planned.setdefault(name, set()).add(place)
+                self._planned.setdefault(name, set()).add(point)
         self._held: list[Move] = []  # the writes that wait for a retry
         self._writes: dict[MoveName, _Write] = {}
         self._made: set[MoveName] = set()
@@ -76,7 +76,7 @@ class LateWrites:
             if self._must_wait(name, now, moves, running):
                 waiting.add(name)
             elif name in self._planned:
-                due.update(place.actor for place in self._planned[name])
+                due.update(point.actor for point in self._planned[name])
         self.is_waiting = bool(waiting)
         self._held = [each for each in moves if each.name in waiting and each.name not in self._planned]
         # Once a write reaches its planned injection points, it goes before those clients' next calls.
@@ -104,19 +104,19 @@ class LateWrites:
         if name not in self._planned:
             return waits
         if missing := self._planned[name] - self._made:
-            may_come = any(place.actor in running for place in missing)
+            may_arrive = any(point.actor in running for point in missing)
             longest = 2 * self._script.limits.fault + BUSY_SECONDS  # longer than any wait in a search
-            return may_come and now - write.failed_at < longest
+            return may_arrive and now - write.failed_at < longest
         # Wait as long as the search did, because leases expire in that time, but keep the planned order.
         own = [each for each in moves if each.actor == name.actor and each.kind is not Kind.LATE]
-        return waits and not any(map(self._comes_in_each_run, own))
+        return waits and not any(map(self._occurs_in_every_run, own))
 
     def _waits_for_retry(self, name: MoveName) -> bool:
         """Return whether this write is held until its client retries.
 
         An actor's writes never are; they are reordered like any other move.
         """
-        return name.actor in self._services and not self._script.plan.hurries_late_writes
+        return name.actor in self._services and not self._script.plan.applies_late_writes_early
 
     def _end_of_wait(self, write: _Write) -> float:
         """Return the time at which a write stops waiting for a retry.
@@ -138,11 +138,11 @@ class LateWrites:
         for name, write in self._writes.items():
             if name.actor == move.actor:
                 self._note_move_of_client(write, move, None if fault else call)
-                if self._comes_in_each_run(move):
+                if self._occurs_in_every_run(move):
                     write.progress_at = now
             elif self._waits_for_retry(name):
                 self._note_move_of_other(write, move, call)
-        if call is not None and traits_of(fault).answer is Answer.LATE:
+        if call is not None and traits_of(fault).call_effect is CallEffect.LATE:
             self._writes[move.name.late()] = _Write(call, now, {move.actor: move.name})
 
     def _note_move_of_client(self, write: _Write, move: Move, call: SeenCall | None) -> None:
@@ -153,10 +153,10 @@ class LateWrites:
         """
         is_periodic = move.name.series in self._script.periodic
         if call is not None and not _keys_of(call).isdisjoint(_keys_of(write.call)):
-            write.places[move.actor] = move.name
+            write.injection_points[move.actor] = move.name
             write.is_overtaken |= is_periodic or call.request != write.call.request
-        elif self._comes_in_each_run(move):
-            write.places[move.actor] = move.name
+        elif self._occurs_in_every_run(move):
+            write.injection_points[move.actor] = move.name
 
     def _note_move_of_other(self, write: _Write, move: Move, call: SeenCall | None) -> None:
         """Record another client's move as an injection point for the write, if the move may depend on it.
@@ -164,14 +164,14 @@ class LateWrites:
         Example: a consumer deletes the job that the late write will bring back.
         """
         uses_keys = call is not None and _uses_keys_of(write.call, call)
-        if not self._comes_in_each_run(move):
+        if not self._occurs_in_every_run(move):
             if uses_keys:
                 write.pollers.add(move.actor)
         elif uses_keys or move.actor in write.pollers:
-            write.places[move.actor] = move.name
+            write.injection_points[move.actor] = move.name
             write.pollers.discard(move.actor)
 
-    def _comes_in_each_run(self, move: Move) -> bool:
+    def _occurs_in_every_run(self, move: Move) -> bool:
         """Return whether a replay token can name ``move``.
 
         It can't name polls, because their number varies.
@@ -183,7 +183,7 @@ class LateWrites:
             self.misplaced = self.misplaced or Deviation(name)
         is_in_token = any(name in (each.at, each.instead) for each in self._script.plan.deviations)
         if not is_in_token:
-            self.found += tuple((name, place) for place in write.places.values())
+            self.found += tuple((name, point) for point in write.injection_points.values())
 
 
 def _uses_keys_of(write: SeenCall, call: SeenCall) -> bool:

@@ -31,8 +31,8 @@ class LeaseTimers:
 
     def note_call(self, entry: Entry) -> None:
         """Restart a lease's timer if the completed call ``entry`` granted or renewed it."""
-        if entry.applied and entry.call in _WITH_NEW_TIME and (answer := entry.response).TTL > 0:
-            self._left[answer.ID] = self._ttls[answer.ID] = answer.TTL
+        if entry.applied and entry.call in _WITH_NEW_TIME and (response := entry.response).TTL > 0:
+            self._left[response.ID] = self._ttls[response.ID] = response.TTL
 
     def tick(self, now: float, running: Iterable[int]) -> None:
         """Advance the timers of the ``running`` leases by the time since the last tick."""

@@ -44,7 +44,7 @@ class Ledger:
         self.revision = 0
         """The highest revision seen in any step."""
         self._compacted = 0
-        self._owners: dict[int, str] = {}  # includes leases that have ended
+        self._owners: dict[int, str] = {}  # includes expired and revoked leases
         self._live: set[int] = set()
         self._attached: dict[int, set[bytes]] = {}  # all keys ever attached to each lease
 
@@ -121,7 +121,7 @@ class Ledger:
         await self.backend.change([rpc_pb2.TxnRequest(success=[delete])])
         return self.note_changes("", {key: old}, {}, 0)
 
-    def is_kept(self, stored: Stored) -> bool:
+    def has_actor_lease(self, stored: Stored) -> bool:
         """Return whether a key is attached to an actor's lease."""
         return stored.lease in self._owners
 
@@ -153,7 +153,7 @@ class Ledger:
         last = max((revision for key, revision in self._changed_at.items() if keys.contains(key)), default=1)
         return last - 1 if last > self._compacted else 0
 
-    async def lose_history(self, watched: Sequence[KeyRange]) -> int:
+    async def compact_history(self, watched: Sequence[KeyRange]) -> int:
         """Compact away every change so far, and return the compaction revision."""
         # Compaction keeps the changes at its own revision, so another write has to come first.
         await self.write_unrelated(watched)

@@ -23,9 +23,11 @@ class Lifecycle:
         self._steps = steps
         self._script = script
         self._arrivals = arrivals
-        self._supervisors = {each.name: Supervisor(stays=self._stays(each)) for each in self.services}
+        self._supervisors = {
+            each.name: Supervisor(keeps_running=self._keeps_running(each)) for each in self.services
+        }
 
-    def _stays(self, service: Client) -> bool:
+    def _keeps_running(self, service: Client) -> bool:
         """Return whether a service kept running in a fault-free run."""
         return service.name in self._script.steady_states or self._script.timings.senders.get(
             service.name, False
@@ -56,7 +58,7 @@ class Lifecycle:
         if not client.is_service:
             return
         has_orphans = bool(client.incarnation.orphans)
-        if self._supervisors[client.name].take_start(trio.current_time(), has_former_leases=has_orphans):
+        if self._supervisors[client.name].take_start(trio.current_time(), has_old_leases=has_orphans):
             self.start(client)
 
     def note_end(self, client: Client, ending: Ending) -> None:
@@ -96,7 +98,7 @@ def _end_record(client: Client, ending: Ending, *, is_restarted: bool) -> End:
         how="killed" if client.incarnation.was_crashed else ending.how,
         summary=ending.summary,
         details=ending.details or tuple(f"{client.name}  | {line}" for line in ending.last_lines),
-        place=ending.place,
+        location=ending.location,
         bug=ending.bug,
         is_restarted=is_restarted,
         tests=tuple(test.name for test in ending.failed_tests),

@@ -27,7 +27,7 @@ class Limits:
     steps: int = MAX_CALLS
     steady_steps: int = 8
     """How many repeated calls it takes for services to count as idle, once the last actor has exited."""
-    may_hurry: bool = False
+    may_shorten_waits: bool = False
     """Whether the run may stop waiting for those repeated calls once its plan no longer needs them."""
     quiet: float = 0.0
     """How long services that make no calls must be asleep to count as idle, whatever they are waiting for."""
@@ -43,7 +43,7 @@ class Limits:
     """The maximum length of a silent outage, which is extended while a client is still waiting."""
     observe: float = 0.0
     """How long a control run continues after the services first become idle."""
-    hurries_leases: bool = True
+    expires_orphans_early: bool = True
     """Whether the leases that an actor leaves behind are expired early even without a fault."""
 
 
@@ -51,7 +51,7 @@ class Limits:
 class LearnedTimings:
     """What earlier runs have revealed about the programs' timing."""
 
-    waits_elsewhere: set[tuple[str, Hashable]] = attrs.Factory(set)
+    futile_waits: set[tuple[str, Hashable]] = attrs.Factory(set)
     """The ``(actor, cause)`` pairs where waiting for the actor's next call turned out to be pointless."""
     busy_streak: int = 0
     """The number of consecutive waits that ended with a thread still awake."""

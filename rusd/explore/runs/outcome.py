@@ -18,7 +18,7 @@ from rusd.explore.runs.judge import FaultWindow, Reference, Waits
 from rusd.explore.runs.limits import Limits
 from rusd.explore.schedules.equivalence import Execution
 from rusd.explore.schedules.keys import Masks
-from rusd.explore.schedules.schedule import Anchors, Deviation
+from rusd.explore.schedules.schedule import Deviation, InjectionPoints
 from rusd.explore.waits import CONFIRMATION as CONFIRMATION  # noqa: PLC0414 - its earlier path
 from rusd.explore.waits import (
     GIVING_UP,
@@ -59,7 +59,7 @@ class Mode:
     """Whether the server is a real etcd."""
     observes: float = 0.0
     """How long a control run observes the services after they become idle, in seconds."""
-    leases_by_clock: bool = False
+    real_time_leases: bool = False
     """Whether leases age in real time, and are never expired early without a fault."""
     confirms: str = ""
     """In a confirmation run, the rule whose failure is being confirmed.  All other runs wait only briefly."""
@@ -69,11 +69,11 @@ class Mode:
     """The observations from a fault-free run, or None if there hasn't been one yet."""
     masks: Masks = ()
     """Patterns for the parts of keys that vary between runs."""
-    turns: tuple[str, ...] = ()
+    serial_order: tuple[str, ...] = ()
     """If given, the actors run one after the other in this order."""
     deadline: float = math.inf
     """The monotonic time at which the run is cut off."""
-    settles: bool = False
+    outlasts_deadline: bool = False
     """Whether the run continues past the deadline while a failure is still unconfirmed."""
 
     def limits(self, patience: float, *, has_check: bool, retries_check: bool, has_actors: bool) -> Limits:
@@ -88,15 +88,15 @@ class Mode:
             head_start=patience,
             fault=patience,
             chatter=math.inf if has_check and not self.observes else patience,
-            silence=CONFIRMATION * patience if self._looks_for(Evidence.SILENCE) else 0.0,
+            silence=CONFIRMATION * patience if self._needs_evidence(Evidence.SILENCE) else 0.0,
             observe=self.observes,
-            hurries_leases=not self.leases_by_clock,
+            expires_orphans_early=not self.real_time_leases,
         )
         if has_check:
             return limits
         # The steady states are known, so the rules decide when services have recovered.
         if self.reference is not None:
-            return attrs.evolve(limits, may_hurry=not has_actors)
+            return attrs.evolve(limits, may_shorten_waits=not has_actors)
         # The first run discovers the steady states, and a service may set up part of its own a little later.
         limits = attrs.evolve(limits, quiet=brief)
         if has_actors or self.confirms:
@@ -125,7 +125,7 @@ class Mode:
             usual = warning = max(min(patience, GRACE_SECONDS), slowest)
             fast = self._grace_for(Evidence.RETRIES)
         # A check that fails shows the harm of a missed event without a long wait.
-        gap = usual if self._looks_for(Evidence.GAP) or not has_check else 0.0
+        gap = usual if self._needs_evidence(Evidence.GAP) or not has_check else 0.0
         return Waits(usual, fast, warning, gap)
 
     def check_seconds(self, patience: float) -> float:
@@ -133,11 +133,11 @@ class Mode:
         brief = min(patience, LINGER_SECONDS)
         return patience if self.confirms else max(brief, self._grace_for(Evidence.CHECK))
 
-    def _looks_for(self, evidence: Evidence) -> bool:
+    def _needs_evidence(self, evidence: Evidence) -> bool:
         return bool(self.confirms) and RULES[self.confirms].evidence is evidence
 
-    def _grace_for(self, *sorts: Evidence) -> float:
-        return max((each for rule, each in self.grace.items() if RULES[rule].evidence in sorts), default=0.0)
+    def _grace_for(self, *kinds: Evidence) -> float:
+        return max((each for rule, each in self.grace.items() if RULES[rule].evidence in kinds), default=0.0)
 
 
 @attrs.frozen
@@ -150,7 +150,7 @@ class Outcome:
     lines: Sequence[Line]
     timers: Mapping[str, float]
     has_deviated: bool
-    is_disturbed: bool
+    has_induced_timeout: bool
     overrun: str
     services: Sequence[str]
     has_check: bool
@@ -192,7 +192,7 @@ class Outcome:
     cpu_seconds: float = 0.0
     cutoff: Cutoff | None = None
     """The machine-readable form of ``overrun``."""
-    places: Anchors = ()
+    injection_points: InjectionPoints = ()
     """The injection points of the run's faults and late writes, for a
     :class:`~rusd.explore.schedules.schedule.Plan` that replays it.
     """
@@ -240,7 +240,7 @@ class Outcome:
         """Whether the run failed, excluding failures caused by the explorer holding a client until it timed
         out.
         """
-        return self.failure is not None and not self.is_disturbed
+        return self.failure is not None and not self.has_induced_timeout
 
     @property
     def warnings(self) -> list[Failure]:
@@ -252,11 +252,11 @@ class Outcome:
         """Why the run has no verdict, or ""."""
         if self.overrun:
             return self.overrun
-        if self.is_disturbed and not self._has_borne_timeout:
+        if self.has_induced_timeout and not self._has_survived_timeout:
             return "a client timed out while it was held back"
         return ""
 
     @property
-    def _has_borne_timeout(self) -> bool:
+    def _has_survived_timeout(self) -> bool:
         """Whether services passed despite a timeout on top of the faults, so call order doesn't matter."""
         return self.is_survey and not (self.failure or self.warnings or self.mistakes)

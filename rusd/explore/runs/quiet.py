@@ -12,7 +12,12 @@ from rusd.control.timeline import Timeline
 from rusd.explore.programs.actors import Actor
 from rusd.explore.programs.host import Host
 from rusd.explore.runs.facts import ThreadFacts
-from rusd.explore.waits import LAZIEST_LOOK_SECONDS, LAZY_LOOK_SECONDS, LOOK_SECONDS, QUICK_LOOK_SECONDS
+from rusd.explore.waits import (
+    LAZY_SAMPLE_SECONDS,
+    MAX_LAZY_SAMPLE_SECONDS,
+    QUICK_SAMPLE_SECONDS,
+    SAMPLE_SECONDS,
+)
 
 _AWAKE_WEIGHT = 2
 """Time awake counts double, so a program that is awake a third of the time is working, not waiting."""
@@ -25,7 +30,7 @@ class Quiet:
     """
 
     def __init__(self, host: Host, actors: Sequence[Actor], timeline: Timeline) -> None:
-        self.is_still = False
+        self.is_quiescent = False
         self.is_served = False
         self.silence = 0.0
         self.stall = 0.0
@@ -33,11 +38,11 @@ class Quiet:
         self._host = host
         self._actors = actors
         self._timeline = timeline
-        self._look: Hashable | None = None
-        self._created = self._began = self._looked_at = self._progress_at = trio.current_time()
+        self._last_sample: Hashable | None = None
+        self._created = self._began = self._sampled_at = self._progress_at = trio.current_time()
         self._sleeps: list[Hashable | None] | None = None  # the sleep calls when the stall began
         self._pause = 0.0
-        self._still_at = -math.inf
+        self._quiescent_at = -math.inf
         self._needs_no_pause = True  # the next sample only confirms the last one
 
     @property
@@ -48,19 +53,19 @@ class Quiet:
     def facts(self) -> ThreadFacts:
         """Return a summary of the samples so far."""
         return ThreadFacts(
-            is_still=self.is_still,
+            is_quiescent=self.is_quiescent,
             is_served=self.is_served,
             elapsed=self.elapsed,
             silence=self.silence,
             since_progress=trio.current_time() - self._progress_at,
             stall=self.stall,
             slept=self.slept,
-            sleeps_on=self._sleeps_on(),
+            is_in_same_sleep=self._is_in_same_sleep(),
         )
 
     def restart(self) -> None:
         """Discard the samples so far, because the programs have something new to react to."""
-        self.is_still, self.silence, self._look, self._needs_no_pause = False, 0.0, None, True
+        self.is_quiescent, self.silence, self._last_sample, self._needs_no_pause = False, 0.0, None, True
         self._began = trio.current_time()
 
     def note_progress(self) -> None:
@@ -74,9 +79,9 @@ class Quiet:
 
     def has_woken(self) -> bool:
         """Return whether any thread has woken up or run since the last sample."""
-        return self._look_at_all() != self._look
+        return self._sample_all() != self._last_sample
 
-    async def wait_for_next_look(self, *, is_lazy: bool) -> None:
+    async def wait_for_next_sample(self, *, is_lazy: bool) -> None:
         """Sleep until the next sample is due or a call arrives, then let the server handle all pending input.
 
         Pass ``is_lazy`` when the run is waiting for a call or a deadline, not for the threads to go to sleep.
@@ -88,58 +93,58 @@ class Quiet:
         await trio.testing.wait_all_tasks_blocked()
 
     @property
-    def restless_seconds(self) -> float:
+    def seconds_since_asleep(self) -> float:
         """How long ago all threads were last seen asleep."""
-        return trio.current_time() - self._still_at
+        return trio.current_time() - self._quiescent_at
 
     def _next_pause(self, *, is_lazy: bool) -> float:
         if is_lazy:
             age = trio.current_time() - self._created
-            return min(max(age / 25, LAZY_LOOK_SECONDS), LAZIEST_LOOK_SECONDS)
+            return min(max(age / 25, LAZY_SAMPLE_SECONDS), MAX_LAZY_SAMPLE_SECONDS)
         if not self._host.has_exact_evidence:
-            return LOOK_SECONDS
-        return min(max(self.elapsed / 5, QUICK_LOOK_SECONDS), LAZY_LOOK_SECONDS)
+            return SAMPLE_SECONDS
+        return min(max(self.elapsed / 5, QUICK_SAMPLE_SECONDS), LAZY_SAMPLE_SECONDS)
 
-    def look(self, *, is_served: bool) -> None:
+    def sample(self, *, is_served: bool) -> None:
         """Sample the threads.
 
         If ``is_served`` is false, the server is still working, which counts as awake.
         """
-        before, self.is_served = self._look, is_served
-        self._look = self._look_at_all() if is_served else None
+        before, self.is_served = self._last_sample, is_served
+        self._last_sample = self._sample_all() if is_served else None
         now = trio.current_time()
-        seconds = min(now - self._looked_at, 2 * max(self._pause, LOOK_SECONDS))  # the rest was a stall
-        self._looked_at = now
-        if self._look is None:
+        seconds = min(now - self._sampled_at, 2 * max(self._pause, SAMPLE_SECONDS))  # the rest was a stall
+        self._sampled_at = now
+        if self._last_sample is None:
             self._note_awake(seconds)
         else:
             self._note_asleep(seconds, before)
-        if self._sleeps is None and self.stall > LOOK_SECONDS:
+        if self._sleeps is None and self.stall > SAMPLE_SECONDS:
             self._sleeps = [actor.timed_sleep() for actor in self._actors]
 
     def _note_awake(self, seconds: float) -> None:
-        self.is_still = self._needs_no_pause = False
+        self.is_quiescent = self._needs_no_pause = False
         self.silence = max(0.0, self.silence - _AWAKE_WEIGHT * seconds)
         self.stall = max(0.0, self.stall - _AWAKE_WEIGHT * seconds)
 
     def _note_asleep(self, seconds: float, before: Hashable | None) -> None:
-        self.is_still = self._look == before
-        if self.is_still:
-            self._still_at = self._looked_at
-        self._needs_no_pause = not self.is_still and not self._needs_no_pause
+        self.is_quiescent = self._last_sample == before
+        if self.is_quiescent:
+            self._quiescent_at = self._sampled_at
+        self._needs_no_pause = not self.is_quiescent and not self._needs_no_pause
         if before is not None:
             self.silence += seconds
             self.stall += seconds
             self.slept += seconds
 
-    def _sleeps_on(self) -> bool:
+    def _is_in_same_sleep(self) -> bool:
         pairs = zip(self._actors, self._sleeps or (), strict=False)
         return any(then is not None and then == actor.timed_sleep() for actor, then in pairs)
 
-    def _look_at_all(self) -> Hashable | None:
-        looks = []
-        for look in (*(actor.look for actor in self._actors), self._host.look_at_threads):
-            if (seen := look()) is None:
+    def _sample_all(self) -> Hashable | None:
+        samples = []
+        for sample in (*(actor.sample for actor in self._actors), self._host.sample_threads):
+            if (seen := sample()) is None:
                 return None
-            looks.append(seen)
-        return tuple(looks)
+            samples.append(seen)
+        return tuple(samples)

@@ -25,7 +25,7 @@ from rusd.explore.runs.arrivals import Arrivals
 from rusd.explore.runs.client import Client, Offer
 from rusd.explore.runs.collector import EventCollector
 from rusd.explore.runs.facts import Facts, MoveCounts, PlanFacts
-from rusd.explore.runs.injection_points import InjectionPoints
+from rusd.explore.runs.injection_points import InjectionPointTracker
 from rusd.explore.runs.judge import Judge
 from rusd.explore.runs.late_writes import LateWrites
 from rusd.explore.runs.lifecycle import Lifecycle
@@ -53,7 +53,7 @@ class RunLoop:
 
     def __init__(self, steps: Steps, judge: Judge, script: Script, arrivals: Arrivals, host: Host) -> None:
         self.seen = Observations(dict(script.plan.timers))
-        self.places = InjectionPoints(script.plan.places, script.periodic)
+        self.injection_points = InjectionPointTracker(script.plan.injection_points, script.periodic)
         self.late_writes = LateWrites(script, steps.history.services)
         self._steps = steps
         self._judge = judge
@@ -65,13 +65,13 @@ class RunLoop:
         self._lifecycle = Lifecycle(steps, script, arrivals)
         self._collector = EventCollector(steps, script, self.seen, self._lifecycle, self._quiet)
         self._wait_conditions = WaitConditions(
-            steps, judge, script, self.seen, self._lifecycle, arrivals, self._quiet, self.places
+            steps, judge, script, self.seen, self._lifecycle, arrivals, self._quiet, self.injection_points
         )
         self._counts = MoveCounts()
         self._plan_facts = PlanFacts(
             periodic=script.periodic,
             timers=dict(script.plan.timers),
-            hurries_late_writes=script.plan.hurries_late_writes,
+            applies_late_writes_early=script.plan.applies_late_writes_early,
         )
         self._expected = script.plan.expected
         self._is_settling = True
@@ -80,7 +80,7 @@ class RunLoop:
         self._made: list[Step] = []
         self._step: CurrentStep | None = None
         self._lasting: list[CurrentStep] = []  # the faults in this fault window
-        self._rested: set[str] = set()  # the services that made their idle move in this fault window
+        self._made_idle_move: set[str] = set()  # the services that made their idle move in this fault window
 
     @property
     def execution(self) -> Execution:
@@ -102,12 +102,12 @@ class RunLoop:
             self._lifecycle.start(service)
         if self._lifecycle.services and actors:
             await self._give_head_start()
-        for group in [[name] for name in self._script.turns] or [actors]:
-            await self._play(group)
+        for group in [[name] for name in self._script.serial_order] or [actors]:
+            await self._run_actors(group)
         self._steps.flush()
-        self._judge.review(trio.current_time(), is_at_rest=False)
+        self._judge.review(trio.current_time(), is_idle=False)
 
-    async def _play(self, actors: Sequence[str]) -> None:
+    async def _run_actors(self, actors: Sequence[str]) -> None:
         if not self._wait_conditions.is_over:
             for name in actors:
                 self._lifecycle.start(self._clients[name])
@@ -123,7 +123,7 @@ class RunLoop:
         # A service that waits for requests must be listening before the actors send any.
         listens = LISTENING_SECONDS if any(client.actor.can_crash for client in services) else 0.0
         while not timings.connects_late or self._quiet.slept < listens:
-            await self._look()
+            await self._sample()
             if any(each.has_connected for each in services):
                 return
             self._wait_conditions.review_starts()
@@ -133,30 +133,30 @@ class RunLoop:
 
     # -- sampling the programs
 
-    async def _look(self, *, is_lazy: bool = False) -> None:
-        await self._quiet.wait_for_next_look(is_lazy=is_lazy)
+    async def _sample(self, *, is_lazy: bool = False) -> None:
+        await self._quiet.wait_for_next_sample(is_lazy=is_lazy)
         self._steps.age_leases(
-            self.late_writes.held_leases, follow_clock=not self._script.limits.hurries_leases
+            self.late_writes.held_leases, follow_clock=not self._script.limits.expires_orphans_early
         )
         is_busy = False
         for client in self._clients.values():
             is_busy |= self._collector.take(client, self._step, is_settling=self._is_settling)
-        self._quiet.look(is_served=not is_busy)
+        self._quiet.sample(is_served=not is_busy)
         # An overloaded machine can also cause a busy streak, but its threads are still seen asleep at times.
-        never_sleeps = self._script.timings.busy_streak and self._quiet.restless_seconds >= BUSY_SECONDS
-        if self._quiet.is_still or never_sleeps:
+        never_sleeps = self._script.timings.busy_streak and self._quiet.seconds_since_asleep >= BUSY_SECONDS
+        if self._quiet.is_quiescent or never_sleeps:
             for client in self._clients.values():
                 client.reaction.has_slept = True
 
     def _facts(self, moves: Moves = ()) -> Facts:
         clients = [client.facts() for client in self._clients.values()]
         has_actors = any(each.is_live and not each.is_service for each in clients)
-        is_fault_due = not has_actors and self.places.is_due(self._scheduler.left)
+        is_fault_due = not has_actors and self.injection_points.is_due(self._scheduler.left)
         plan = attrs.evolve(
             self._plan_facts,
-            lacks_move=self._lacks_move(moves),
+            is_move_missing=self._is_move_missing(moves),
             is_fault_due=is_fault_due,
-            has_call_after_fault=is_fault_due and any(map(self.places.counts, moves)),
+            has_call_after_fault=is_fault_due and any(map(self.injection_points.counts, moves)),
             is_observing=self._wait_conditions.is_observing,
             keeps_write_back=self.late_writes.is_waiting,
         )
@@ -179,7 +179,7 @@ class RunLoop:
         self._quiet.restart()
         self._is_settling, all_called_after = True, 0.0
         while True:
-            await self._look()
+            await self._sample()
             if self._quiet.elapsed > TIMER_SECONDS:
                 self._pass_renewals()
             facts = self._facts()
@@ -199,9 +199,9 @@ class RunLoop:
     def _learn_from_wait(self, facts: Facts) -> None:
         """Remember which waits were wasted, so that later runs can skip them."""
         timings = self._script.timings
-        timings.busy_streak = 0 if facts.threads.is_still else timings.busy_streak + 1
+        timings.busy_streak = 0 if facts.threads.is_quiescent else timings.busy_streak + 1
         if facts.threads.silence >= LINGER_SECONDS:
-            timings.waits_elsewhere |= {(client.name, client.cause) for client in facts.reacting}
+            timings.futile_waits |= {(client.name, client.cause) for client in facts.reacting}
 
     def _pass_renewals(self) -> bool:
         """Release background renewals, and return whether an actor may have been blocked on one."""
@@ -222,7 +222,7 @@ class RunLoop:
             if self._step.has_changed_keys:
                 self._quiet.note_progress()
         while (moves := await self._moves_now()) is None:
-            await self._look(is_lazy=self._is_watching and self._quiet.is_served)
+            await self._sample(is_lazy=self._is_watching and self._quiet.is_served)
             self._pass_renewals()
             if not all(client.reaction.is_blocked for client in self._clients.values()):
                 await self._settle()
@@ -257,7 +257,7 @@ class RunLoop:
         self._steps.note_holdings()
         moves = self._possible_moves()
         self._is_settling = self._is_watching = False
-        self._look_ahead()
+        self._note_next_deviation()
         self._wait_conditions.review_activity()
         if self._wait_conditions.is_over:
             return _END
@@ -289,8 +289,8 @@ class RunLoop:
                 return ends if waiting.is_in_steady_state(facts) else moves + ends
             case State.EXCUSED:
                 return self._moves_while_excused(facts)
-            case State.AT_REST:
-                return self._moves_at_rest(moves)
+            case State.IDLE:
+                return self._moves_when_idle(moves)
             case State.STUCK:
                 return await self._unblock([self._clients[actor.name] for actor in facts.actors], moves)
             case State.TOO_LONG:
@@ -307,7 +307,7 @@ class RunLoop:
         self._is_watching = not facts.actors
         return _END if self._wait_conditions.is_over else tuple(facts.moves) or _WAIT
 
-    def _moves_at_rest(self, moves: Moves) -> Moves | None:
+    def _moves_when_idle(self, moves: Moves) -> Moves | None:
         """Keep serving idle services while a rule or the plan needs time, then offer their idle moves."""
         self._wait_conditions.review_idle_services()
         if self._wait_conditions.is_over:
@@ -316,10 +316,12 @@ class RunLoop:
             self._is_watching, self._counts.steps = True, 0
             self._quiet.extend()
             return moves or _WAIT
-        if self._judge.has_new_roles or self._script.turns:
+        if self._judge.has_new_roles or self._script.serial_order:
             return _END
         for service in self._lifecycle.services:
-            has_had_turn = service.name in self._rested or service.name in self._script.timings.senders
+            has_had_turn = (
+                service.name in self._made_idle_move or service.name in self._script.timings.senders
+            )
             if service.incarnation.is_live and not has_had_turn:
                 return (service.idle(self._faults_for(service, None, Kind.IDLE)),)
         return _END
@@ -356,19 +358,21 @@ class RunLoop:
 
     # -- what the plan asks for
 
-    def _look_ahead(self) -> None:
+    def _note_next_deviation(self) -> None:
         """Record what the next deviation needs.  This stays valid until the next move has settled."""
         left = self._scheduler.left
-        needs_call = bool(left) and not left[0].is_at_rest
-        hurries = self._script.limits.may_hurry and not needs_call
-        self._plan_facts = attrs.evolve(self._plan_facts, hurries=hurries, has_deviations_left=bool(left))
+        needs_call = bool(left) and not left[0].hits_idle_service
+        shortens_waits = self._script.limits.may_shorten_waits and not needs_call
+        self._plan_facts = attrs.evolve(
+            self._plan_facts, shortens_waits=shortens_waits, has_deviations_left=bool(left)
+        )
 
     @property
     def _expected_now(self) -> frozenset[MoveName] | None:
         step = len(self._scheduler.offered)
         return self._expected[step] if step < len(self._expected) else None
 
-    def _lacks_move(self, moves: Moves) -> bool:
+    def _is_move_missing(self, moves: Moves) -> bool:
         """Return whether a move that the plan expects is missing from ``moves``."""
         present = {move.name for move in self._with_early_arrivals(moves)}
         if (expected := self._expected_now) is not None:  # the run loop adds these two kinds later
@@ -383,7 +387,7 @@ class RunLoop:
             site = faults.Site.of_call(client, offer, self._steps)
         elif kind is Kind.IDLE:
             site = faults.Site.of_idle_service(
-                client, self._steps, is_first=not self._rested, has_check=self._judge.has_check
+                client, self._steps, is_first=not self._made_idle_move, has_check=self._judge.has_check
             )
         else:
             site = faults.Site.of_client(client, kind, self._steps)
@@ -394,7 +398,7 @@ class RunLoop:
         assert len(self._scheduler.offered) == len(self._made) + 1  # every choice becomes exactly one step
         assert self._judge.failure is None  # a failure ends the run
         client, now = self._clients[move.actor], trio.current_time()
-        self.places.note_move(move, fault, now)
+        self.injection_points.note_move(move, fault, now)
         self._counts.note_move(move, fault, self._facts())
         if move.kind not in (Kind.SPIN, Kind.RENEWAL):  # a stuck actor makes these too
             self._quiet.note_progress()
@@ -407,7 +411,7 @@ class RunLoop:
         step.reads |= set(map(span, client.awaited))
         self.late_writes.note_move(move, fault, step.offer.held.call if step.offer else None, now)
         if move.kind is Kind.IDLE:
-            self._rested.add(client.name)
+            self._made_idle_move.add(client.name)
         if fault:
             await self._begin_fault(step)
         else:
@@ -420,11 +424,11 @@ class RunLoop:
         return client.actor.line() if self._script.has_sources and is_at_call else ""
 
     async def _begin_fault(self, step: CurrentStep) -> None:
-        if is_at_rest := step.move.kind is Kind.IDLE:
+        if is_idle := step.move.kind is Kind.IDLE:
             self._begin_window()
         self._lasting.append(step)
         victims = tuple(self._clients) if FORMS[step.fault].hits_all else (step.client.name,)
-        self._steps.history.add(FaultBegan(step.client.name, step.at, step.fault, victims, is_at_rest))
+        self._steps.history.add(FaultBegan(step.client.name, step.at, step.fault, victims, is_idle))
         await faults.CLASSES[step.fault].begin(step, self._steps, self._script)
         self._quiet.note_progress()
 
@@ -432,7 +436,7 @@ class RunLoop:
         for step in self._lasting:
             faults.CLASSES[step.fault].end(step.client)
         self._lasting.clear()
-        self._rested.clear()
+        self._made_idle_move.clear()
         self._judge.close_window()
         for client in self._clients.values():
             client.begin_window(len(self._judge.windows))

@@ -23,7 +23,7 @@ class Script:
     """The names of the enabled faults."""
     limits: Limits
     timings: LearnedTimings
-    turns: Sequence[str] = ()
+    serial_order: Sequence[str] = ()
     """If given, the actors run one after another in this order instead of concurrently."""
     has_sources: bool = False
     """Whether to record the source line where an actor makes a call or waits, for display in a trace."""
@@ -42,7 +42,7 @@ class Script:
         }
 
     @property
-    def longest_rest(self) -> float:
+    def longest_idle_seconds(self) -> float:
         """The longest steady-state interval between calls or renewals, ignoring those too long for a fault to
         span.
         """
@@ -67,7 +67,7 @@ class Observations:
     """The actors that seemed to be waiting but continued by themselves, mapped to the delay in seconds."""
     sleepers: set[str] = attrs.Factory(set)
     """The actors that slept so long that the others continued without them."""
-    is_disturbed: bool = False
+    has_induced_timeout: bool = False
     """Whether a client timed out while the explorer was holding it or another actor back."""
     overrun: str = ""
     """Why the run was ended early, without a verdict."""

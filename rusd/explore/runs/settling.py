@@ -15,7 +15,7 @@ from rusd.explore.waits import BUSY_SECONDS, ETCD_LAG_SECONDS, LINGER_SECONDS, T
 _BUSY_FROM, _BUSY_SHARE = 3, 0.05
 """After this many consecutive waits in which a thread stayed awake, the wait is cut to this fraction."""
 
-_CROWD = 8
+_MANY_HELD_CALLS = 8
 
 
 class Settling(Enum):
@@ -35,19 +35,19 @@ def settling_of(facts: Facts, all_called_after: float = 0.0) -> Settling:
 
     ``all_called_after`` is the number of seconds between the move and the last program's call.
     """
-    if _is_dying(facts):
+    if _is_exit_pending(facts):
         return Settling.WORKING
-    if facts.threads.is_served and (facts.plan.is_observing or _is_crowded(facts)):
+    if facts.threads.is_served and (facts.plan.is_observing or _has_many_held_calls(facts)):
         return Settling.NEEDLESS
     pause = _longest_pause(facts)
     if facts.threads.elapsed > _longest_work(facts, all_called_after) + pause:
         return Settling.DONE
-    if not facts.threads.is_still:
+    if not facts.threads.is_quiescent:
         return Settling.WORKING
     return Settling.PAUSING if facts.threads.silence < pause else Settling.DONE
 
 
-def _is_dying(facts: Facts) -> bool:
+def _is_exit_pending(facts: Facts) -> bool:
     """Return whether a killed program's exit is still pending.  Its leases can't expire until then."""
     return (
         any(client.was_crashed for client in facts.live)
@@ -55,12 +55,12 @@ def _is_dying(facts: Facts) -> bool:
     )
 
 
-def _is_crowded(facts: Facts) -> bool:
+def _has_many_held_calls(facts: Facts) -> bool:
     """Return whether a service has so many held calls that settling after each would time out the last one.
 
     Example: the Kubernetes API server lists all its resources concurrently.
     """
-    return not facts.actors and any(client.held_calls >= _CROWD for client in facts.live)
+    return not facts.actors and any(client.held_calls >= _MANY_HELD_CALLS for client in facts.live)
 
 
 def _longest_work(facts: Facts, all_called_after: float) -> float:
@@ -101,7 +101,7 @@ def _has_finished_heartbeat(client: ClientFacts, facts: Facts) -> bool:
 
     Example: it writes a heartbeat twice a second.  Always waiting for its next call would starve the others.
     """
-    return facts.plan.hurries and (client.has_repeated or client.name in facts.counts.by_the_clock)
+    return facts.plan.shortens_waits and (client.has_repeated or client.name in facts.counts.timer_driven)
 
 
 def _would_delay_recovery(client: ClientFacts, facts: Facts) -> bool:
@@ -109,7 +109,7 @@ def _would_delay_recovery(client: ClientFacts, facts: Facts) -> bool:
 
     Example: a leader pauses after losing its lease, while the standby's call to take over is being held.
     """
-    if not facts.plan.hurries or not facts.counts.has_had_fault:
+    if not facts.plan.shortens_waits or not facts.counts.has_had_fault:
         return False
     others = [each for each in facts.live if each.name != client.name]
     return any(each.held_calls or not each.is_steady for each in others)
@@ -122,7 +122,7 @@ def _is_known_to_wait(client: ClientFacts, facts: Facts) -> bool:
     """
     if client.awaits_event and not client.expects_retry:
         return True
-    return (client.name, client.cause) in facts.timings.waits_elsewhere
+    return (client.name, client.cause) in facts.timings.futile_waits
 
 
 def _would_cause_timeout(facts: Facts) -> bool:
@@ -140,7 +140,7 @@ def _may_overtake_own_write(client: ClientFacts, facts: Facts) -> bool:
     Example: a Go actor pauses for one second after an error, which is exactly when the normal wait would end.
     """
     may_retry = client.has_late_write and client.expects_retry
-    return may_retry and not client.is_service and not facts.plan.hurries_late_writes
+    return may_retry and not client.is_service and not facts.plan.applies_late_writes_early
 
 
 def _will_surely_call(client: ClientFacts) -> bool:

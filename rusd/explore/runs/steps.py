@@ -103,7 +103,7 @@ class Steps:
         """Make a move normally, without injecting a fault."""
         client = step.client
         if step.offer is not None:
-            await self.carry_out(step)
+            await self.execute_call(step)
         elif step.move.kind is Kind.EVENT:
             client.events.deliver(1)
         elif step.move.kind is Kind.LEASES_END:
@@ -121,7 +121,9 @@ class Steps:
         step.entry = offer.held.entry
         return offer
 
-    async def carry_out(self, step: CurrentStep, error: StatusError | None = None, revision: int = 0) -> None:
+    async def execute_call(
+        self, step: CurrentStep, error: StatusError | None = None, revision: int = 0
+    ) -> None:
         """Execute the step's call.
 
         Optionally return ``error`` after applying it, or read at ``revision``.
@@ -142,9 +144,9 @@ class Steps:
         before = await ledger.read([ALL_KEYS])
         await ledger.end_leases(leases)
         changes = ledger.note_changes(step.client.name, before, await ledger.read([ALL_KEYS]), 0)
-        self.tell(step, text, changes, leases)
+        self.record_incident(step, text, changes, leases)
 
-    def tell(
+    def record_incident(
         self,
         step: CurrentStep,
         text: str,
@@ -170,8 +172,8 @@ class Steps:
             after = await self.ledger.read(step.scope)
             changes = self.ledger.note_changes(client.name, step.before, after, revision)
             assert step.offer is not None
-            frozen, is_late = self.history.frozen(entry), step.move.kind is Kind.LATE
-            record = Call(client.name, step.at, frozen, revision, step.label, changes, step.source, is_late)
+            snapshot, is_late = self.history.snapshot(entry), step.move.kind is Kind.LATE
+            record = Call(client.name, step.at, snapshot, revision, step.label, changes, step.source, is_late)
             self.history.add(attrs.evolve(record, pause=step.offer.pause))
             step.label = ""
             self._note_changes(step, changes)
@@ -227,7 +229,7 @@ class Steps:
             await self.end_leases(step, due, "lets a lease run out")
         return bool(due)
 
-    def take_answers(self, client: Client, current: Entry | None = None) -> list[Entry]:
+    def record_completed_calls(self, client: Client, current: Entry | None = None) -> list[Entry]:
         """Record the calls that completed outside of a move.
 
         Return those that waited for a lock or election.
@@ -251,20 +253,22 @@ class Steps:
                 self._record_unheld(client, entry, unheld)
             elif entry.call in QUEUEING and entry is not current:  # its step was over before it got the lock
                 queued.append(entry)
-                self.later(Call(client.name, trio.current_time(), self.history.frozen(entry), entry.revision))
+                self.later(
+                    Call(client.name, trio.current_time(), self.history.snapshot(entry), entry.revision)
+                )
         return queued
 
     def _record_unheld(self, client: Client, entry: Entry, unheld: UnheldCall) -> None:
         """Record a call that was not a move, if a rule may need it."""
-        if unheld.is_explored or unheld.met or entry.error or entry.call == RENEWAL:
+        if unheld.is_explored or unheld.obstacle or entry.error or entry.call == RENEWAL:
             record = Call(
                 client.name,
                 trio.current_time(),
-                self.history.frozen(entry),
+                self.history.snapshot(entry),
                 entry.revision,
                 unheld.fault,
                 is_background=not unheld.is_explored,
-                met=unheld.met,
+                obstacle=unheld.obstacle,
                 pause=unheld.pause,
             )
             self.later(record)
@@ -294,7 +298,7 @@ class Steps:
             label = ""
             if step is not None and entry.client == step.client.name:
                 label, step.label = step.label, ""
-            self.history.add(Event(entry.client, trio.current_time(), self.history.frozen(entry), label))
+            self.history.add(Event(entry.client, trio.current_time(), self.history.snapshot(entry), label))
         self._seen = timeline.last_number
 
     def note_holdings(self) -> None:

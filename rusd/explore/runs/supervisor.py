@@ -6,10 +6,10 @@ from rusd.explore.waits import FIRST_RESTART_SECONDS, LONGEST_RESTART_SECONDS
 
 
 class Supervisor:
-    """The restart policy for one service.  ``stays`` means that it kept running in a fault-free run."""
+    """The restart policy for one service.  ``keeps_running`` means it didn't exit in a fault-free run."""
 
-    def __init__(self, *, stays: bool) -> None:
-        self._stays = stays
+    def __init__(self, *, keeps_running: bool) -> None:
+        self._keeps_running = keeps_running
         self._faults = 0  # the number of faults as of its last exit
         self._ends = 0  # since the last fault
         self._start_at: float | None = None
@@ -34,17 +34,17 @@ class Supervisor:
 
     def _restarts(self, *, has_failed: bool, has_connected: bool, faults: int) -> bool:
         if faults:  # many libraries end the process with status 0 when their watch dies
-            return has_failed or self._stays
+            return has_failed or self._keeps_running
         # Without a fault, a failure is a finding, unless it comes before the first call.
         return has_failed and not has_connected
 
-    def take_start(self, now: float, *, has_former_leases: bool) -> bool:
+    def take_start(self, now: float, *, has_old_leases: bool) -> bool:
         """Return whether to restart the service now, and if so clear the pending restart.
 
         The first restart is immediate.  If the service exits again, it may be refusing to run while a key
         from its previous incarnation exists, so the next restart waits for the old leases to expire.
         """
-        if self._start_at is None or now < self._start_at or (has_former_leases and self._ends > 1):
+        if self._start_at is None or now < self._start_at or (has_old_leases and self._ends > 1):
             return False
         self._start_at = None
         return True

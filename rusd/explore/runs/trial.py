@@ -39,7 +39,7 @@ from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import Server, Steps
 from rusd.explore.schedules.keys import use_masks
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import KEEP_ALIVE_SECONDS, LAZY_LOOK_SECONDS, THREAD_END_SECONDS
+from rusd.explore.waits import KEEP_ALIVE_SECONDS, LAZY_SAMPLE_SECONDS, THREAD_END_SECONDS
 from rusd.testing.event_loop import EventLoop
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
@@ -192,12 +192,12 @@ class Trial:
         is_failure = ending.is_assertion or isinstance(error, Exception)
         if self.outcome is None or not is_failure or isinstance(error, ExploreError):
             raise error
-        failure = Failure("check", ending.summary, ending.details, ending.place)
+        failure = Failure("check", ending.summary, ending.details, ending.location)
         if (earlier := self.outcome.failure) is not None:
             failure = attrs.evolve(failure, details=(f"{earlier.headline}.", *failure.details))
         self.outcome = attrs.evolve(self.outcome, failure=failure, is_unconfirmed=self.outcome.has_services)
 
-    def settle(self, check: Callable[[], T]) -> T:
+    def retry_check(self, check: Callable[[], T]) -> T:
         """Call ``check`` and return the problem it reports.
 
         If there are services, retry it for a while first.
@@ -243,7 +243,7 @@ class Trial:
         capture_threads(self._cleanup)
         scope = trio.CancelScope()
         self._cleanup.callback(_cancel, context.loop, scope)  # otherwise the run would outlive Ctrl-C
-        outcome, run = context.loop.run(self._direct, context, addresses, cast, options, scope)
+        outcome, run = context.loop.run(self._execute, context, addresses, cast, options, scope)
         self.outcome = attrs.evolve(
             outcome,
             is_self_contained=self._is_self_contained(run, ports),
@@ -291,7 +291,7 @@ class Trial:
         self.login = {"ETCDCTL_USER": f"check:{password}"}
         await context.control.enable_auth(password)
 
-    async def _direct(
+    async def _execute(
         self,
         context: ServerContext,
         addresses: Sequence[Any],
@@ -311,20 +311,25 @@ class Trial:
         with scope, trio.CancelScope() as budget:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(
-                    _end_in_time, budget, mode, judge, self._host, name="cancel the run at its deadline"
+                    _cancel_at_deadline,
+                    budget,
+                    mode,
+                    judge,
+                    self._host,
+                    name="cancel the run at its deadline",
                 )
-                if not mode.leases_by_clock:
+                if not mode.real_time_leases:
                     _stop_lease_clock(context, steps.ledger, nursery)
                 await run_loop.run()
                 nursery.cancel_scope.cancel()
         for client in steps.clients:
-            client.let_go()
+            client.release_all()
         if budget.cancelled_caught and mode.reference is None:
             arrivals.check_time_up()
-        elif not budget.cancelled_caught and not history.faults and not mode.turns:
+        elif not budget.cancelled_caught and not history.faults and not mode.serial_order:
             arrivals.check(options.prefix, run_loop.seen.unconnected, has_failed=judge.failure is not None)
         judge.close_run(trio.current_time(), observed=mode.observes, patience=options.patience)
-        outcome = self._sum_up(run_loop, steps, judge, options, has_check=cast.has_check)
+        outcome = self._make_outcome(run_loop, steps, judge, options, has_check=cast.has_check)
         if budget.cancelled_caught:
             outcome = outcome.cut_off(judge.suspected)
         return outcome, _run_of(steps.clients, [fault.kind.name for fault in history.faults])
@@ -357,13 +362,13 @@ class Trial:
             options.faults,
             limits,
             self._timings,
-            turns=mode.turns,
+            serial_order=mode.serial_order,
             has_sources=mode.has_trace,
             steady_states=reference.steady_states,
             note=self._note,
         )
 
-    def _sum_up(
+    def _make_outcome(
         self, run_loop: RunLoop, steps: Steps, judge: Judge, options: Options, *, has_check: bool
     ) -> Outcome:
         mode, history, seen = self._mode, steps.history, run_loop.seen
@@ -377,10 +382,11 @@ class Trial:
             narrate(history, steady_states) if mode.has_trace else (),
             seen.timers,
             has_deviated=run_loop.has_deviated,
-            is_disturbed=seen.is_disturbed,
+            has_induced_timeout=seen.has_induced_timeout,
             overrun=seen.overrun,
-            places=(run_loop.places.found if history.services else ()) + run_loop.late_writes.found,
-            misplaced=run_loop.late_writes.misplaced or run_loop.places.misplaced,
+            injection_points=(run_loop.injection_points.found if history.services else ())
+            + run_loop.late_writes.found,
+            misplaced=run_loop.late_writes.misplaced or run_loop.injection_points.misplaced,
             services=history.services,
             has_check=has_check,
             on_etcd=steps.server.is_real_etcd,
@@ -393,7 +399,7 @@ class Trial:
             hints=frozenset(mistake.rule for mistake in judge.mistakes),
             mistakes=[mistake for mistake in judge.mistakes if mistake.rule in RULES_OF_DATA],
             dependents=Dependents.of(history)
-            if mode.turns or any(each.victim for each in judge.mistakes)
+            if mode.serial_order or any(each.victim for each in judge.mistakes)
             else Dependents(),
             data=data_of(steps.ledger.changed) if have_succeeded else None,
             reference=None if history.faults else Reference.of(history, trio.current_time(), patience),
@@ -452,10 +458,10 @@ def _run_of(clients: Sequence[Client], faults: list[str]) -> Run:
     )
 
 
-async def _end_in_time(budget: trio.CancelScope, mode: Mode, judge: Judge, host: Host) -> None:
+async def _cancel_at_deadline(budget: trio.CancelScope, mode: Mode, judge: Judge, host: Host) -> None:
     await trio.sleep(max(0.0, mode.deadline - host.monotonic()))
-    while mode.settles and (judge.failure or judge.suspected):  # noqa: ASYNC110
-        await trio.sleep(LAZY_LOOK_SECONDS)
+    while mode.outlasts_deadline and (judge.failure or judge.suspected):  # noqa: ASYNC110
+        await trio.sleep(LAZY_SAMPLE_SECONDS)
     budget.cancel()
 
 

@@ -12,7 +12,7 @@ import trio
 
 from rusd.explore.runs.arrivals import Arrivals, describe_absence
 from rusd.explore.runs.client import Client
-from rusd.explore.runs.injection_points import InjectionPoints
+from rusd.explore.runs.injection_points import InjectionPointTracker
 from rusd.explore.runs.judge import Judge
 from rusd.explore.runs.lifecycle import Lifecycle
 from rusd.explore.runs.quiet import Quiet
@@ -36,11 +36,11 @@ class WaitConditions:
     _lifecycle: Lifecycle
     _arrivals: Arrivals
     _quiet: Quiet
-    _places: InjectionPoints
+    _injection_points: InjectionPointTracker
     is_observing: bool = False
     """Whether this is a control run that is still observing its idle services."""
     _began: float = attrs.Factory(trio.current_time)
-    _first_rest_at: float | None = None
+    _first_idle_at: float | None = None
     _rules_need_time: bool = False  # the result of the last review
     _abandoned: set[str] = attrs.Factory(set)  # the services whose first call the run has stopped waiting for
 
@@ -52,7 +52,7 @@ class WaitConditions:
     def review_activity(self) -> None:
         """Apply the rules that don't need the services to be idle."""
         self._arrivals.note_connections()
-        self._rules_need_time = self._judge.review(trio.current_time(), is_at_rest=False)
+        self._rules_need_time = self._judge.review(trio.current_time(), is_idle=False)
         if self._awaits_timeout:
             self._quiet.note_progress()
         if not self._steps.history.faults and (rejected := self._arrivals.find_rejected()):
@@ -75,10 +75,10 @@ class WaitConditions:
 
     def review_starts(self) -> None:
         """Stop waiting for the services that will not make a first call.  That usually ends the run."""
-        for service in filter(self._lacks_first_call, self._lifecycle.services):
+        for service in filter(self._has_yet_to_call, self._lifecycle.services):
             if self.is_over or self._arrivals.is_sender(service):
                 continue
-            if self._arrivals.may_come(service, is_pending=self._lifecycle.is_down(service)):
+            if self._arrivals.may_still_call(service, is_pending=self._lifecycle.is_down(service)):
                 self._script.note(self._arrivals.describe_wait(service))
                 return
             self._give_up_on(service)
@@ -86,28 +86,28 @@ class WaitConditions:
     @property
     def awaits_first_call(self) -> bool:
         """Whether the run is waiting for a service's first call."""
-        return any(map(self._lacks_first_call, self._lifecycle.services))
+        return any(map(self._has_yet_to_call, self._lifecycle.services))
 
     @property
     def awaits_start(self) -> bool:
         """Whether the run is waiting for a service to make its first call or to restart."""
         return self.awaits_first_call or any(map(self._lifecycle.is_down, self._lifecycle.services))
 
-    def _lacks_first_call(self, service: Client) -> bool:
+    def _has_yet_to_call(self, service: Client) -> bool:
         if service.has_connected or service.name in (*self._script.timings.senders, *self._abandoned):
             return False
-        return self._script.limits.is_patient or not self._may_lack_its_request
+        return self._script.limits.is_patient or not self._may_get_no_request
 
     @property
-    def _may_lack_its_request(self) -> bool:
+    def _may_get_no_request(self) -> bool:
         """Whether a service calls etcd only on an actor's request, which a fault may have prevented."""
         return self._script.timings.connects_late and bool(self._steps.history.faults)
 
     def _give_up_on(self, service: Client) -> None:
         self._abandoned.add(service.name)
         self._steps.flush()  # a rule may know why the service exited, which is more informative
-        self._judge.review(trio.current_time(), is_at_rest=False)
-        if self._judge.failure is None and not self._may_lack_its_request:
+        self._judge.review(trio.current_time(), is_idle=False)
+        if self._judge.failure is None and not self._may_get_no_request:
             self._seen.unconnected, self._seen.overrun = service, describe_absence(service)
 
     # -- idle services
@@ -115,16 +115,16 @@ class WaitConditions:
     def review_idle_services(self) -> None:
         """Apply the rules that compare idle services with their steady state."""
         judge, now = self._judge, trio.current_time()
-        if self._first_rest_at is None:
-            self._first_rest_at = now
-        hasty = [
+        if self._first_idle_at is None:
+            self._first_idle_at = now
+        calling_nonstop = [
             each.name
             for each in self._lifecycle.services
             if any(offer.pause < PAUSE_SECONDS for offer in each.offers)
         ]
-        must_wait = judge.review(now, is_at_rest=True, hasty=hasty)
+        must_wait = judge.review(now, is_idle=True, calling_nonstop=calling_nonstop)
         if seconds := self._script.limits.observe:  # a control run has a fixed length
-            must_wait = self.is_observing = now < self._first_rest_at + seconds
+            must_wait = self.is_observing = now < self._first_idle_at + seconds
         self._rules_need_time = must_wait
         if judge.failure is not None:
             return
@@ -147,26 +147,30 @@ class WaitConditions:
         Example: a service reads its settings, and opens its watch two seconds later.
         """
         has_taken_all = bool(self._script.plan.deviations) and not left
-        if self._steps.history.faults or self._script.turns or has_taken_all:
+        if self._steps.history.faults or self._script.serial_order or has_taken_all:
             return False
-        is_for_rest = bool(left) and left[0].is_at_rest
-        if self._judge.is_warming_up(trio.current_time(), needs_rare=not is_for_rest):
+        needs_idle_service = bool(left) and left[0].hits_idle_service
+        if self._judge.is_warming_up(trio.current_time(), needs_rare=not needs_idle_service):
             return True
-        return is_for_rest and self._is_slow_to_start()
+        return needs_idle_service and self._is_slow_to_start()
 
     def _is_slow_to_start(self) -> bool:
         """Return whether services that are still starting only look idle because the machine is busy.
 
         A fault injected now would find no watch or lease to hit.
         """
-        assert self._first_rest_at is not None
-        is_early = trio.current_time() - self._first_rest_at < self._script.limits.fault
+        assert self._first_idle_at is not None
+        is_early = trio.current_time() - self._first_idle_at < self._script.limits.fault
         return is_early and self._quiet.stall < LINGER_SECONDS and not self._judge.has_steady_states
 
     def _awaits_planned_move(self, left: Sequence[Deviation]) -> bool:
         if not left:
             return False
-        return self._awaits_place(left) if left[0].is_at_rest else self._awaits_periodic_call(left[0])
+        return (
+            self._awaits_injection_point(left)
+            if left[0].hits_idle_service
+            else self._awaits_periodic_call(left[0])
+        )
 
     def _awaits_periodic_call(self, deviation: Deviation) -> bool:
         """Return whether a deviation targets a periodic move that has not happened yet and is not overdue.
@@ -174,18 +178,18 @@ class WaitConditions:
         Example: the plan fails the third heartbeat of a service that is idle between heartbeats.
         """
         series = deviation.at.series
-        if series not in self._script.periodic or self._places.was_made(deviation.at):
+        if series not in self._script.periodic or self._injection_points.was_made(deviation.at):
             return False
-        since = max(self._places.last_made_at(series), self._last_fault_at)
+        since = max(self._injection_points.last_made_at(series), self._last_fault_at)
         return trio.current_time() < since + 1.5 * self._script.periodic[series] + LINGER_SECONDS
 
-    def _awaits_place(self, left: Sequence[Deviation]) -> bool:
+    def _awaits_injection_point(self, left: Sequence[Deviation]) -> bool:
         """Return whether the run has yet to reach the next fault's injection point, but still might.
 
         Example: in the original run, a service retried a read before its watch broke.  This time it pauses
         longer.
         """
-        if not self._steps.history.faults or not self._places.is_early(left):
+        if not self._steps.history.faults or not self._injection_points.is_early(left):
             return False
         return trio.current_time() < self._last_fault_at + self._script.limits.fault + BUSY_SECONDS
 

@@ -14,7 +14,7 @@ from rusd.explore.runs.limits import Limits as Limits  # noqa: PLC0414 - its ear
 from rusd.explore.schedules.schedule import Kind, Move
 from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS
 
-_HURRIED_STEPS = 2
+_SHORTENED_STEADY_STEPS = 2
 """When waits can be cut short, services count as idle after this many consecutive steady-state calls."""
 
 _CHATTER_TIMES = 5
@@ -39,7 +39,7 @@ class State(Enum):
     """Every actor is waiting or polling, so the leases of exited programs can be expired."""
     EXCUSED = auto()
     """The programs look idle or stuck, but a service is still starting or a rule needs more time."""
-    AT_REST = auto()
+    IDLE = auto()
     """Only services are left, and they are waiting or in their steady state.  The rules are applied next."""
     STUCK = auto()
     """The actors have been waiting for the full ``patience`` timeout."""
@@ -52,7 +52,7 @@ class State(Enum):
 def decide(facts: Facts) -> State:
     """Return the state of the run."""
     state = _state_of_programs(facts)
-    leads_to_verdict = state in (State.AT_REST, State.STUCK, State.STALLED)
+    leads_to_verdict = state in (State.IDLE, State.STUCK, State.STALLED)
     return State.EXCUSED if leads_to_verdict and (facts.is_excused or facts.awaits_start) else state
 
 
@@ -61,16 +61,16 @@ def _state_of_programs(facts: Facts) -> State:
     if _expects_move(facts):
         return State.EXPECTING
     if facts.plan.is_observing and not orphaned(facts):  # a control run has no step limit
-        return State.AT_REST
+        return State.IDLE
     if facts.counts.steps >= facts.limits.steps:
         return State.TOO_LONG
     is_steady = is_in_steady_state(facts)
     if not is_steady and _has_useful_move(facts):
-        return State.AT_REST if facts.plan.has_call_after_fault else State.READY
+        return State.IDLE if facts.plan.has_call_after_fault else State.READY
     if orphaned(facts) and not _may_be_pausing(facts):
         return State.ORPHANED
     if is_steady or _have_services_slept(facts):
-        return State.AT_REST
+        return State.IDLE
     if _are_stuck(facts):
         return State.STUCK
     return State.STALLED if _has_stalled(facts) else State.BLOCKED
@@ -79,7 +79,7 @@ def _state_of_programs(facts: Facts) -> State:
 def _expects_move(facts: Facts) -> bool:
     """Return whether the plan expects a missing move that may still arrive."""
     threads = facts.threads
-    return facts.plan.lacks_move and threads.silence < LINGER_SECONDS and threads.elapsed < BUSY_SECONDS
+    return facts.plan.is_move_missing and threads.silence < LINGER_SECONDS and threads.elapsed < BUSY_SECONDS
 
 
 def _has_useful_move(facts: Facts) -> bool:
@@ -97,7 +97,7 @@ def orphaned(facts: Facts) -> list[ClientFacts]:
     This requires a program that may be waiting for the expiry: an actor, or the next incarnation of a service
     that gave up.
     """
-    if not facts.limits.hurries_leases and not facts.counts.has_had_fault:
+    if not facts.limits.expires_orphans_early and not facts.counts.has_had_fault:
         return []
     if facts.plan.keeps_write_back:  # the late write may need one of these leases
         return []
@@ -129,8 +129,8 @@ def _has_repeated_itself(facts: Facts) -> bool:
     counts = facts.counts
     if facts.now - counts.steady_since < _idle_seconds(facts):
         return False
-    hurries = facts.plan.hurries and not any(_is_unusual_work(move, facts) for move in facts.moves)
-    return counts.steady_steps >= (_HURRIED_STEPS if hurries else facts.limits.steady_steps)
+    is_short = facts.plan.shortens_waits and not any(_is_unusual_work(move, facts) for move in facts.moves)
+    return counts.steady_steps >= (_SHORTENED_STEADY_STEPS if is_short else facts.limits.steady_steps)
 
 
 def _is_unusual_work(move: Move, facts: Facts) -> bool:
@@ -171,12 +171,12 @@ def _have_services_slept(facts: Facts) -> bool:
 
 def _only_watch(facts: Facts) -> bool:
     """Return whether all services are waiting for events, which suggests that their work is done."""
-    return all(client.awaits_event for client in facts.live) and not facts.threads.sleeps_on
+    return all(client.awaits_event for client in facts.live) and not facts.threads.is_in_same_sleep
 
 
 def _idle_seconds(facts: Facts) -> float:
     """Return how long services must be quiet.  A replay waits only at its end, to keep the original order."""
-    if facts.plan.hurries and facts.plan.has_deviations_left:
+    if facts.plan.shortens_waits and facts.plan.has_deviations_left:
         return 0.0
     return facts.limits.idle
 
@@ -189,19 +189,19 @@ def _are_stuck(facts: Facts) -> bool:
 
     A long sleep doesn't count as a hang.
     """
-    if not facts.actors or facts.threads.sleeps_on:
+    if not facts.actors or facts.threads.is_in_same_sleep:
         return False
     if _all_poll(facts):
         return _have_polled_in_vain(facts)
-    has_slept = facts.threads.is_still and facts.threads.stall >= facts.limits.patience
+    has_slept = facts.threads.is_quiescent and facts.threads.stall >= facts.limits.patience
     return has_slept and not _counts_down(facts)
 
 
 def _have_polled_in_vain(facts: Facts) -> bool:
     """Return whether polling actors have slept for a total of ``patience`` seconds, or spun for that long."""
     patience, threads = facts.limits.patience, facts.threads
-    is_tireless = facts.counts.spins >= _SPINS_PER_SECOND * patience and threads.since_progress >= patience
-    return is_tireless or threads.slept >= patience
+    has_spun = facts.counts.spins >= _SPINS_PER_SECOND * patience and threads.since_progress >= patience
+    return has_spun or threads.slept >= patience
 
 
 def _counts_down(facts: Facts) -> bool:

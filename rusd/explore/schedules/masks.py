@@ -68,8 +68,8 @@ def _mask(
 ) -> bytes:
     """Return a regular expression for the word at ``index``, excluding words that both runs have there."""
     before = b"".join(
-        rb"(?:[a-zA-Z0-9*]+)" if place in differing or word == b"*" else re.escape(word)
-        for place, word in enumerate(words[:index])
+        rb"(?:[a-zA-Z0-9*]+)" if position in differing or word == b"*" else re.escape(word)
+        for position, word in enumerate(words[:index])
     )
     spared = sorted({each[index] for each in stable if each[:index] == words[:index] and each[index:]})
     exceptions = b"".join(b"(?!%s(?![a-zA-Z0-9]))" % re.escape(word) for word in spared)

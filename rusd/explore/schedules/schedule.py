@@ -19,7 +19,7 @@ from enum import IntEnum
 import attrs
 
 from rusd.explore.fault_kinds import FAULTS as FAULTS  # noqa: PLC0414 - its path in earlier releases
-from rusd.explore.fault_kinds import FORMER_NAMES, FORMS, OTHER_ERRORS, Answer, traits_of
+from rusd.explore.fault_kinds import FORMER_NAMES, FORMS, OTHER_ERRORS, CallEffect, traits_of
 from rusd.explore.schedules.names import IDLE_LABEL, MoveName
 
 _AFTER = ":after:"
@@ -101,14 +101,14 @@ class Deviation:
         return f"{self.at}{visit}={self.instead}{_ON if self.keeps_polling else ''}"
 
     @property
-    def is_at_rest(self) -> bool:
+    def hits_idle_service(self) -> bool:
         """Whether this injects a fault into an idle service."""
         return self.at.label == IDLE_LABEL
 
     @property
     def is_slow(self) -> bool:
         """Whether this fault is long-lasting, or requires waiting for a service to become idle again."""
-        return self.is_at_rest or traits_of(self.fault).is_slow
+        return self.hits_idle_service or traits_of(self.fault).is_slow
 
     @property
     def is_costly(self) -> bool:
@@ -123,7 +123,7 @@ class Deviation:
         """
         if not before:
             return True
-        if before[0].is_at_rest:
+        if before[0].hits_idle_service:
             return not self.is_slow
         return not self.is_costly and not before[0].is_costly
 
@@ -133,7 +133,7 @@ class Deviation:
         return attrs.evolve(self, at=self.at.shifted(windows), instead=instead)
 
 
-Anchors = tuple[tuple[MoveName, MoveName], ...]
+InjectionPoints = tuple[tuple[MoveName, MoveName], ...]
 """Pairs of (the move for a fault or late write, the move that must precede it).
 
 See :mod:`rusd.explore.runs.injection_points` and :mod:`rusd.explore.runs.late_writes`.
@@ -154,15 +154,17 @@ class Plan:
     """For actors with short timers, how many seconds they wait for an event before making a call anyway."""
     observed: float = attrs.field(default=0.0, eq=False)
     """The length of the control run in seconds, if the usual one is too short for this schedule."""
-    places: Anchors = attrs.field(default=(), eq=False)
-    hurries_late_writes: bool = attrs.field(default=False, eq=False)
+    injection_points: InjectionPoints = attrs.field(default=(), eq=False)
+    applies_late_writes_early: bool = attrs.field(default=False, eq=False)
     """Whether a late write arrives as soon as its client pauses, as it did up to release 0.5."""
 
     @property
-    def has_late_write_without_place(self) -> bool:
+    def has_unordered_late_write(self) -> bool:
         """Whether the plan leaves a late write's arrival unspecified, as tokens from earlier releases do."""
-        late = [each.at.late() for each in self.deviations if traits_of(each.fault).answer is Answer.LATE]
-        return not dict(self.places).keys() >= set(late)
+        late = [
+            each.at.late() for each in self.deviations if traits_of(each.fault).call_effect is CallEffect.LATE
+        ]
+        return not dict(self.injection_points).keys() >= set(late)
 
     @property
     def faults(self) -> list[str]:
@@ -172,18 +174,18 @@ class Plan:
     @property
     def token(self) -> str:
         """The replay token: the plan encoded as one word that needs no shell quoting."""
-        parts = [self._with_place(deviation) for deviation in self.deviations]
-        parts += [f"{name}{_ARRIVES_AFTER}{place}" for name, place in self.places if name.is_late]
+        parts = [self._with_injection_point(deviation) for deviation in self.deviations]
+        parts += [f"{name}{_ARRIVES_AFTER}{point}" for name, point in self.injection_points if name.is_late]
         parts += [f"{actor}={round(seconds * 1000)}ms" for actor, seconds in self.timers]
         if self.observed:
             parts.append(f"observe={math.ceil(self.observed)}s")
         return ",".join(parts) or "default"
 
-    def _with_place(self, deviation: Deviation) -> str:
-        place = dict(self.places).get(deviation.at)
-        if place is None or not deviation.fault or deviation.visit > 1:
+    def _with_injection_point(self, deviation: Deviation) -> str:
+        point = dict(self.injection_points).get(deviation.at)
+        if point is None or not deviation.fault or deviation.visit > 1:
             return str(deviation)
-        return f"{deviation}{_AFTER}{place}"
+        return f"{deviation}{_AFTER}{point}"
 
     @classmethod
     def from_token(cls, token: str) -> Plan:
@@ -204,13 +206,19 @@ class Plan:
             return attrs.evolve(self, timers=(*self.timers, (timer[1], int(timer[2]) / 1000)))
         if seconds := re.fullmatch(r"observe=(\d{1,5})s", part):
             return attrs.evolve(self, observed=int(seconds[1]))
-        late_write, is_arrival, place = part.partition(_ARRIVES_AFTER)
+        late_write, is_arrival, point = part.partition(_ARRIVES_AFTER)
         if is_arrival and (name := MoveName.parse(late_write)).is_late:
-            return attrs.evolve(self, places=(*self.places, (name, MoveName.parse(place))))
-        text, has_place, place = part.partition(_AFTER)
+            return attrs.evolve(
+                self, injection_points=(*self.injection_points, (name, MoveName.parse(point)))
+            )
+        text, has_point, point = part.partition(_AFTER)
         deviation = Deviation.parse(text)
-        places = (*self.places, (deviation.at, MoveName.parse(place))) if has_place else self.places
-        return attrs.evolve(self, deviations=(*self.deviations, deviation), places=places)
+        injection_points = (
+            (*self.injection_points, (deviation.at, MoveName.parse(point)))
+            if has_point
+            else self.injection_points
+        )
+        return attrs.evolve(self, deviations=(*self.deviations, deviation), injection_points=injection_points)
 
 
 class Scheduler:
@@ -225,11 +233,11 @@ class Scheduler:
         """The names of the possible moves at each step so far."""
         self.openings: list[tuple[int, Deviation]] = []
         """The ``(step, deviation)`` pairs that were possible after the last deviation taken."""
-        self._first_turns = tuple(actors)
+        self._initial_order = tuple(actors)
         self._actors = list(actors)  # the one whose turn it is comes first
         self._passed: Counter[MoveName] = Counter()  # how often each move was the default
         self._chosen: Counter[MoveName] = Counter()
-        self._may_poll_on = True  # offered only once, because such runs are slow
+        self._may_keep_polling = True  # offered only once, because such runs are slow
         self._polls_left: int | None = None  # None until a keeps_polling deviation is taken
 
     def default(self, moves: Sequence[Move]) -> Move:
@@ -277,12 +285,12 @@ class Scheduler:
         Example: an actor checks five times whether a key exists, and then gives up.
         """
         actor = self._actors[0]
-        if not self._may_poll_on or default.actor == actor:
+        if not self._may_keep_polling or default.actor == actor:
             return None
         polls = [each for each in others if each.kind is Kind.POLL and each.actor == actor]
         if not polls:
             return None
-        self._may_poll_on = False
+        self._may_keep_polling = False
         return self.default(polls)
 
     def _choose_fault(self, move: Move) -> str:
@@ -295,7 +303,7 @@ class Scheduler:
 
     def _pass_turn(self, move: Move, fault: str) -> None:
         if move.kind is Kind.IDLE:  # makes a fault window independent of what came before it
-            self._actors, self._polls_left = list(self._first_turns), None
+            self._actors, self._polls_left = list(self._initial_order), None
         elif move.kind is not Kind.RENEWAL or fault:
             first = self._actors.index(move.actor)
             if traits_of(fault).pauses:
@@ -321,7 +329,7 @@ class Scheduler:
                 self.left.remove(deviation)
                 self.taken.append(possible[possible.index(deviation)])
                 self.openings.clear()
-                self._may_poll_on = True
+                self._may_keep_polling = True
                 return deviation
         if self._polls_left is None:
             self.openings += [(len(self.offered), deviation) for deviation in possible]

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 from typing import NamedTuple, TypeVar
 
-from rusd.explore.fault_kinds import OTHER_ERRORS, Answer, traits_of
+from rusd.explore.fault_kinds import OTHER_ERRORS, CallEffect, traits_of
 from rusd.explore.schedules.coverage import Coverage as Coverage  # noqa: PLC0414 - its earlier path
 from rusd.explore.schedules.coverage import Recorder
 from rusd.explore.schedules.equivalence import Execution, KnownRuns
@@ -37,7 +37,7 @@ class _Candidate(NamedTuple):
     @property
     def plan(self) -> Plan:
         deviations = (*self.before, self.last)
-        if deviations[0].is_at_rest:  # the number of periodic calls before it varies between runs
+        if deviations[0].hits_idle_service:  # the number of periodic calls before it varies between runs
             return Plan(deviations)
         return Plan(deviations, self.offered[: self.step + 1])
 
@@ -66,8 +66,8 @@ class Search:
         self._next_count = 0  # including those that were not kept
         self._is_whole = True  # no schedule has been left out so far
 
-    def next_plans(self, most: int = 1) -> list[Plan]:
-        """Return up to ``most`` plans, or an empty list when the search is over.
+    def next_plans(self, max_plans: int = 1) -> list[Plan]:
+        """Return up to ``max_plans`` plans, or an empty list when the search is over.
 
         All earlier plans must have been recorded first.
         """
@@ -75,15 +75,15 @@ class Search:
             return [Plan()]
         plans: list[Plan] = []
         while not plans:
-            plans = self._take_from_queue(most)
+            plans = self._take_from_queue(max_plans)
             if not plans and not self._deepen():
                 break
         return plans
 
-    def _take_from_queue(self, most: int) -> list[Plan]:
-        """Return up to ``most`` plans at the current depth, within that depth's budget."""
+    def _take_from_queue(self, max_plans: int) -> list[Plan]:
+        """Return up to ``max_plans`` plans at the current depth, within that depth's budget."""
         plans: list[Plan] = []
-        while self._queue and len(plans) < most:
+        while self._queue and len(plans) < max_plans:
             candidate = self._queue[0]
             if not self._skip_if_known((*candidate.before, candidate.last)):
                 if self.coverage.runs + len(plans) >= self._level_budget:
@@ -151,8 +151,8 @@ class Search:
             self._next_count += 1
             if len(self._next_level) < self._max_waiting:
                 self._next_level.append(candidate)
-            elif (place := self._random.randrange(self._next_count)) < self._max_waiting:
-                self._next_level[place] = candidate  # reservoir sampling
+            elif (position := self._random.randrange(self._next_count)) < self._max_waiting:
+                self._next_level[position] = candidate  # reservoir sampling
 
     def _deepen(self) -> bool:
         """Advance to the schedules with one more deviation, and return whether there are any."""
@@ -200,7 +200,7 @@ class Search:
 def _order(candidate: _Candidate) -> tuple[int, bool, bool]:
     """Return a sort key: fewest faults first, then ``applied``, because it finds the most bugs."""
     fault = candidate.last.fault
-    is_applied = traits_of(fault).answer is Answer.APPLIED and fault not in OTHER_ERRORS
+    is_applied = traits_of(fault).call_effect is CallEffect.APPLIED and fault not in OTHER_ERRORS
     return len(_faults(candidate)), not is_applied, candidate.last.is_slow
 
 

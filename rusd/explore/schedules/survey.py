@@ -36,7 +36,7 @@ _WRITES = ("put", "txn", "deleterange")
 class Rank(IntEnum):
     """A schedule's priority, named after the reason for running it.  Earlier ranks run first."""
 
-    AT_REST = auto()
+    IDLE_SERVICE = auto()
     """The schedule injects a fault into an idle service, which reveals the calls that it makes to recover."""
     PROMISING = auto()
     """This combination of fault and call has found bugs in other programs."""
@@ -85,7 +85,7 @@ class _Queued(NamedTuple):
     needs_start: bool
     size: int
     length: int
-    is_of_lease: bool  # calls on keys find more bugs
+    is_lease_call: bool  # calls on keys find more bugs
     number: int
     schedule: _Schedule
 
@@ -127,7 +127,7 @@ class Survey:
         if self.used_share >= 1:
             return None
         if self._needs_first_run:
-            return Rank.AT_REST
+            return Rank.IDLE_SERVICE
         first = self._peek()
         return None if first is None else first.rank
 
@@ -166,7 +166,7 @@ class Survey:
             self._needs_first_run = True
             return
         for each in self._joined.pop(plan, [plan]):
-            self._requeue(each, Rank.NEW_FAULT if each.deviations[0].is_at_rest else Rank.PROMISING)
+            self._requeue(each, Rank.NEW_FAULT if each.deviations[0].hits_idle_service else Rank.PROMISING)
 
     def retry_alone(self, plan: Plan) -> None:
         """Requeue a schedule to run by itself, because earlier faults in a joined plan prevented its call.
@@ -202,7 +202,7 @@ class Survey:
             parts.append((windows[number], Execution(execution.actors, (steps[0].move,), steps)))
         parts = parts or [(windows[0], Execution(execution.actors, (), ()))]
         for unreached in windows[len(parts) :]:
-            self._requeue(unreached, Rank.AT_REST)
+            self._requeue(unreached, Rank.IDLE_SERVICE)
         return parts
 
     @staticmethod
@@ -277,22 +277,22 @@ class Survey:
     def _add(self, deviations: tuple[Deviation, ...], expected: Sequence[frozenset[MoveName]]) -> None:
         assert len(deviations) <= self.coverage.depth
         first, last = deviations[0], deviations[-1]
-        plan = Plan(deviations, () if first.is_at_rest else expected)
+        plan = Plan(deviations, () if first.hits_idle_service else expected)
         if plan in self._open or plan in self._done:
             return
         self._sizes[len(deviations)] += 1
         if len(self._queue) >= self._max_waiting:
             return
         self._open.add(plan)
-        schedule = _weigh(plan, Target.of(last))
+        schedule = _with_novelties(plan, Target.of(last))
         queued = _Queued(
             rank=self._rank(schedule),
             takes_longest=traits_of(last.fault).takes_longest,
             is_ordinary=not schedule.is_one_promising_fault,
-            needs_start=not first.is_at_rest or traits_of(first.fault).restarts,
+            needs_start=not first.hits_idle_service or traits_of(first.fault).restarts,
             size=len(deviations),
             length=schedule.length,
-            is_of_lease=schedule.target.call.is_of_lease,
+            is_lease_call=schedule.target.call.is_lease_call,
             number=next(self._numbers),
             schedule=schedule,
         )
@@ -382,7 +382,7 @@ def _shifted_step(step: Step, windows: int) -> Step:
 # -- ranking schedules
 
 
-def _weigh(plan: Plan, target: Target) -> _Schedule:
+def _with_novelties(plan: Plan, target: Target) -> _Schedule:
     """Work out what is new about a plan, and which ranks it can therefore have."""
     first, last = plan.deviations[0], plan.deviations[-1]
     fault, actor, row = target.fault, target.call.actor, traits_of(target.fault)
@@ -390,12 +390,13 @@ def _weigh(plan: Plan, target: Target) -> _Schedule:
         novelties = ((Rank.NEW_FAULT, target),) if _may_be_race(plan, target) else ()
         return _Schedule(plan, target, novelties, Rank.RARE)
     hides_change = row.needs_watched_key and row.ends_watches
-    if last.is_at_rest and (row.restarts or hides_change):  # these complete a row, but rarely show new calls
+    # These complete a row, but rarely show new calls.
+    if last.hits_idle_service and (row.restarts or hides_change):
         return _Schedule(plan, target, (), Rank.NEW_CALL)
-    if last.is_at_rest:
-        rank = Rank.NEW_FAULT if row.takes_longest else Rank.AT_REST
+    if last.hits_idle_service:
+        rank = Rank.NEW_FAULT if row.takes_longest else Rank.IDLE_SERVICE
         return _Schedule(plan, target, ((Rank.NEW_FAULT, (actor, fault)),), rank)
-    is_in_start = not first.is_at_rest or traits_of(first.fault).restarts
+    is_in_start = not first.hits_idle_service or traits_of(first.fault).restarts
     if first is not last and is_in_start:  # only for the calls that no simpler schedule reaches
         return _Schedule(plan, target, ((Rank.NEW_CALL, target),), Rank.RARE)
     if fault in OTHER_ERRORS:
@@ -425,7 +426,7 @@ def _novelties_at_call(target: Target, earlier_fault: str) -> tuple[_Novelty, ..
         (Rank.NEW_CALL, target),
         (Rank.NEW_RECOVERY, (target, earlier.name)),
     ]
-    if row.upsets_recovery and earlier.has_fragile_recovery:
+    if row.disrupts_recovery and earlier.has_fragile_recovery:
         novelties.append((Rank.PROMISING, (actor, fault, method, earlier.name)))
     elif row.is_promising_at(method):
         novelties.append((Rank.PROMISING, (actor, fault, method)))

@@ -28,7 +28,7 @@ class CallKind(NamedTuple):
     keys: bytes
 
     @property
-    def is_of_lease(self) -> bool:
+    def is_lease_call(self) -> bool:
         """Whether the method belongs to etcd's lease service."""
         return self.method.startswith("lease")
 

@@ -75,10 +75,10 @@ class Cluster:
         await trio.sleep(0.005)
         compare = {"key": _range(path)[0], "target": "MOD", "mod_revision": old.get("revision", 0)}
         request = rpc_pb2.TxnRequest(compare=[compare], success=[operation])
-        if not (answer := await self._etcd.call("KV/Txn", request)).succeeded:
+        if not (response := await self._etcd.call("KV/Txn", request)).succeeded:
             self._refused(path, "Conflict" if "revision" in old else "AlreadyExists")
             raise ConflictError(f'"{path.partition("/")[2]}": the object has been modified')
-        return answer.header.revision
+        return response.header.revision
 
     async def inform(self, resource):
         key, end = _range(f"{resource}/")
@@ -90,8 +90,8 @@ class Cluster:
             create = {"key": key, "range_end": end, "start_revision": listed.header.revision + 1}
             async with self._etcd.open("Watch/Watch") as watch:
                 await watch.send(rpc_pb2.WatchRequest(create_request=create))
-                while not (answer := await watch.receive()).canceled:
-                    for event in answer.events:
+                while not (response := await watch.receive()).canceled:
+                    for event in response.events:
                         self.cache.pop(_path(event.kv), None)
                         self.cache |= _objects([event.kv] if event.kv.value else [])
                         self._changed.set()
@@ -112,7 +112,7 @@ class Cluster:
 
 @attrs.define
 class Suite:
-    """Stands in for the explorer's ``Suite``."""
+    """Stands in for the explorer's ``SuiteCommand``."""
 
     reconcile: object
     tests: dict

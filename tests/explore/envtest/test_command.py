@@ -92,7 +92,7 @@ def test_an_api_server_that_writes_no_lease_is_not_said_to_have_failed(prefix, w
 
 def test_the_command_that_goes_on_keeps_all_flags_but_the_duration(capsys, monkeypatch, tmp_path):
     suite = simulated.Suite(simulated.ready, {"TestReady": simulated.gets_ready}, fixed_ports=(9443,))
-    monkeypatch.setattr(envtest, "Suite", lambda *_: suite)
+    monkeypatch.setattr(envtest, "SuiteCommand", lambda *_: suite)
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=trio.testing.MockClock(autojump_threshold=0)))
     monkeypatch.chdir(tmp_path)
     status = main(

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from rusd.explore.envtest.errors import failure, known_error
-from rusd.explore.envtest.suite import Suite
+from rusd.explore.envtest.suite import SuiteCommand
 from rusd.explore.options import ProgramError
 
 NO_CRDS = "unable to install CRDs onto control plane: stat ../crds: no such file or directory"
@@ -57,6 +57,6 @@ async def test_the_error_of_an_api_server_that_exits_is_quoted(tmp_path: Path) -
         exit 1
     """
     with pytest.raises(ProgramError) as caught:
-        await Suite(command, tmp_path).find_packages()
+        await SuiteCommand(command, tmp_path).find_packages()
     assert caught.value.headline.endswith('kube-apiserver says: "no default routes"')
     assert not caught.value.advice

@@ -1,6 +1,6 @@
 """The rules, on runs that were recorded with controller-runtime 0.22 and Kubernetes 1.34.
 
-Each folder in ``recorded`` has runs of one controller.  A run is ``plain``, or is named after its fault.
+Each folder in ``recorded`` has runs of one controller.  A run is ``fault_free``, or is named after its fault.
 Fields that the explorer doesn't read are left out.
 """
 
@@ -20,9 +20,9 @@ RECORDED = Path(__file__).parent / "recorded"
 def verdict(run):
     folder = RECORDED / run
     runs = map(read_run, [folder, *sorted(folder.parent.glob("plain*"))])
-    test, *plain = (test for each in runs for test in each.tests.values())
+    test, *fault_free = (test for each in runs for test in each.tests.values())
     assert any(step.fault for step in test.steps)
-    return judge(test, plain, KubeFault(folder.name))
+    return judge(test, fault_free, KubeFault(folder.name))
 
 
 @pytest.mark.parametrize(

@@ -116,11 +116,11 @@ async def test_a_slow_loop_is_told_from_a_timer(period, autojump_clock):
             if not period:
                 return
 
-    async def stays(cluster):
+    async def keeps_running(cluster):
         await creates(cluster)
         await trio.sleep(15)
 
-    assert signs(await search(flips, {"TestStay": stays}, faults=["lag"])) == {"✓" if period else "✗"}
+    assert signs(await search(flips, {"TestStay": keeps_running}, faults=["lag"])) == {"✓" if period else "✗"}
 
 
 async def test_an_impatient_test_is_no_bug(capsys, autojump_clock):

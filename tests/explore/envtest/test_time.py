@@ -15,10 +15,12 @@ async def idles(cluster, seconds=45):
     await trio.sleep(seconds)
 
 
-@pytest.mark.parametrize("turns", [{"jobs": 1}, {"jobs": 4, "fixed_ports": (8080,)}], ids=["job", "port"])
-async def test_each_row_gets_a_run_before_any_gets_its_second(turns, autojump_clock):
-    suite = Suite(ready, {"TestReady": gets_ready}, fixed_ports=turns.get("fixed_ports", ()))
-    await search_suite(suite, jobs=turns["jobs"])
+@pytest.mark.parametrize(
+    "bottleneck", [{"jobs": 1}, {"jobs": 4, "fixed_ports": (8080,)}], ids=["job", "port"]
+)
+async def test_each_row_gets_a_run_before_any_gets_its_second(bottleneck, autojump_clock):
+    suite = Suite(ready, {"TestReady": gets_ready}, fixed_ports=bottleneck.get("fixed_ports", ()))
+    await search_suite(suite, jobs=bottleneck["jobs"])
     faults = [plan.fault for plan, _ in suite.runs if plan.fault]
     assert sorted(faults[:5]) == ["conflict", "lag", "lag", "relist", "timeout.lost"]
     assert {KubeFault.APPLIED, KubeFault.ECHO} <= {*faults[5:]}
@@ -52,7 +54,7 @@ async def test_a_row_that_has_seen_only_some_tests_is_not_finished(autojump_cloc
     suite = Suite(ready, {"TestIdle": idles, "TestReady": gets_ready})
     result = await search_suite(suite, faults=["conflict"], seconds=10)
     assert signs(result) == {"✓"}
-    assert "  an update has a conflict, in 1 of 2 tests" in result.how_to_go_on()
+    assert "  an update has a conflict, in 1 of 2 tests" in result.how_to_continue()
     assert last_line(result).startswith("Not finished")
 
 
@@ -79,4 +81,4 @@ async def test_the_port_for_metrics_comes_with_the_line_that_closes_it(
     result = await search_suite(Suite(ready, {"TestReady": gets_status}, fixed_ports=(port,)), seconds=1)
     start, line = capsys.readouterr().out, 'Metrics: metricsserver.Options{BindAddress: "0"},'
     assert f"fixed port {port}" in start
-    assert (line in start) == (line in "".join(result.how_to_go_on())) == is_for_metrics
+    assert (line in start) == (line in "".join(result.how_to_continue())) == is_for_metrics

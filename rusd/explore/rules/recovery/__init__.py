@@ -126,19 +126,19 @@ def keeps_exiting(history: History, now: float) -> Iterator[UnconfirmedFailure]:
     since = disturbed_at(history)
     for name in history.services:
         ends = [end for end in history.of(End, history.window) if end.actor == name and end.at > since]
-        if len(ends) >= _SUSPICIOUS_EXITS and _goes_on(ends, now):
-            failure = _failure_of_exits(ends, history.faults[-1].kind.advice or Advice.RESTART)
+        if len(ends) >= _SUSPICIOUS_EXITS and _is_ongoing(ends, now):
+            failure = _crash_loop_failure(ends, history.faults[-1].kind.advice or Advice.RESTART)
             yield UnconfirmedFailure(failure, ends[0].at, last=ends[-1].at)
 
 
-def _goes_on(ends: list[End], now: float) -> bool:
+def _is_ongoing(ends: list[End], now: float) -> bool:
     longest_incarnation = max(later.at - earlier.at for earlier, later in pairwise(ends))
     return now - ends[-1].at <= 2 * longest_incarnation + 2
 
 
-def _failure_of_exits(ends: list[End], advice: Advice) -> Failure:
+def _crash_loop_failure(ends: list[End], advice: Advice) -> Failure:
     last = ends[-1]
     brief = f"keeps exiting: {last.summary or 'exit status 0'}"
     details = (f"It was restarted {len(ends)} times.", *last.details)
-    place = f"{last.actor} exits"
-    return Failure.of(RULE, last.actor, brief, *details, place=place, advice=advice, keeps_exiting=True)
+    location = f"{last.actor} exits"
+    return Failure.of(RULE, last.actor, brief, *details, location=location, advice=advice, keeps_exiting=True)

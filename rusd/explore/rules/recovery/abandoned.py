@@ -8,7 +8,7 @@ import attrs
 
 from rusd.control.calls import KeyRange
 from rusd.control.methods import WATCH
-from rusd.explore.fault_kinds import Answer, traits_of
+from rusd.explore.fault_kinds import CallEffect, traits_of
 from rusd.explore.history import Call, Event, Start
 from rusd.explore.rules.failure import Advice, Claim, UnconfirmedFailure
 from rusd.explore.rules.mistakes import reread_pause
@@ -25,13 +25,13 @@ def abandoned_calls(service: RecoveryState) -> Iterator[UnconfirmedFailure]:
     """
     for index, call in _failed_calls(service):
         verb: Verb = "write" if call.call.access.writes else "read"
-        lacking = _unwritten(service, call, index) if verb == "write" else _unread(service, call, index)
-        if not lacking or _may_be_for_request(service, call) or service.has_other_work:
+        missing = _unwritten(service, call, index) if verb == "write" else _unread(service, call, index)
+        if not missing or _may_be_for_request(service, call) or service.has_other_work:
             continue
-        what = listed(lacking)
+        what = listed(missing)
         brief = f"never retries its failed {verb} of {what}"
         failure = service.failure(brief, f"{verb}s {what}", (), Advice.RETRY, is_warning=True)
-        claims = tuple(Claim("trust" if verb == "read" else "write once", keys) for keys in lacking)
+        claims = tuple(Claim("trust" if verb == "read" else "write once", keys) for keys in missing)
         yield UnconfirmedFailure(attrs.evolve(failure, claims=claims), max(service.over_at, call.at))
         return
 
@@ -42,8 +42,8 @@ def _failed_calls(service: RecoveryState) -> Iterator[tuple[int, Call]]:
     for index, record in enumerate(history.records[history.window :], history.window):
         if not isinstance(record, Call) or record.actor != service.name or record.at < since:
             continue
-        will_be_applied = record.is_late or traits_of(record.fault).answer is Answer.LATE
-        if record.is_of_keys and not record.entry.applied and not will_be_applied:
+        will_be_applied = record.is_late or traits_of(record.fault).call_effect is CallEffect.LATE
+        if record.is_kv_call and not record.entry.applied and not will_be_applied:
             yield index, record
 
 
@@ -83,7 +83,7 @@ def _replays_history(service: RecoveryState, keys: KeyRange, failed: Call) -> bo
     if not watches:
         return False
     start: int = watches[0].call.request.create_request.start_revision
-    has_read_before = any(call.is_of_keys and call.at >= service.running_since for call in calls)
+    has_read_before = any(call.is_kv_call and call.at >= service.running_since for call in calls)
     return start == 1 or (start > 1 and has_read_before)
 
 
@@ -120,6 +120,6 @@ def _may_be_for_request(service: RecoveryState, failed: Call) -> bool:
     ]
     is_before_watch = bool(awaits) and not any(call.call == WATCH for call in earlier)
     fills_cache = any(covers(awaits, keys) for keys in failed.call.access.reads)
-    if is_before_watch or (fills_cache and not any(call.is_of_keys for call in earlier)):
+    if is_before_watch or (fills_cache and not any(call.is_kv_call for call in earlier)):
         return False
     return any(start.actor not in service.steady_states for start in service.history.of(Start))

@@ -21,8 +21,8 @@ def missing_keys(service: RecoveryState) -> Iterator[Concern]:
     missing = [each for each in absent if not _queues_for(service, each.keys.key)]
     if not missing:
         return
-    if all(late_write_of(service, each) is LateWrite.OF_FORMER_PROCESS for each in missing):
-        yield _lost_to_former_process(service, missing)
+    if all(late_write_of(service, each) is LateWrite.FROM_PREVIOUS_PROCESS for each in missing):
+        yield _lost_to_previous_process(service, missing)
         return
     if not _has_lost_them(service):
         yield from _never_written(service, missing)
@@ -48,7 +48,7 @@ def _queues_for(service: RecoveryState, key: bytes) -> bool:
     return covers(service.holding.awaits, KeyRange(key)) or service.polls(KeyRange(key))
 
 
-def _lost_to_former_process(service: RecoveryState, lost: Sequence[Activity]) -> UnconfirmedFailure:
+def _lost_to_previous_process(service: RecoveryState, lost: Sequence[Activity]) -> UnconfirmedFailure:
     """Return the warning for keys that a late put attached to the previous process's lease.
 
     Example: a worker exits when its put times out, and its next process registers again.  The harm is real,
@@ -109,8 +109,8 @@ def _can_know_at(service: RecoveryState, lost: Sequence[Activity]) -> float | No
     lease_of = {pattern(key): change.lease for key, change in service.last_changes.items()}
     ended = set(service.ended_leases)
     leases = {lease_of.get(pattern(each.keys.key), 0) for each in lost} & ended or ended
-    if told := [at for at in map(service.told_of_loss, leases) if at is not None]:
-        return min(told)
+    if learned_times := [at for at in map(service.learned_of_loss_at, leases) if at is not None]:
+        return min(learned_times)
     seconds = max(service.ttls[lease] for lease in leases) / 2
     return service.over_at + seconds if seconds <= LONGEST_NOTICE_SECONDS else None
 

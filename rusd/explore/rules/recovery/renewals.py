@@ -31,15 +31,15 @@ def unnoticed_losses(service: RecoveryState) -> Iterator[Pending]:
     if service.was_restarted or _has_replaced_lost_leases(service):
         return
     for lease in service.lost_leases:
-        ttl, told_at = service.ttls[lease], service.told_of_loss(lease)
+        ttl, learned_at = service.ttls[lease], service.learned_of_loss_at(lease)
         period = service.renewal_periods[ttl]
-        if told_at is None:
+        if learned_at is None:
             yield Pending(service.over_at + 1.5 * period + 1)
         elif ttl in service.steady_state.keyless_ttls:
             # With no key to go missing, it takes two more renewals to see if it keeps using the lost lease.
-            yield Pending(told_at + REACTION_SECONDS + min(2.2 * period, LONGEST_NOTICE_SECONDS))
+            yield Pending(learned_at + REACTION_SECONDS + min(2.2 * period, LONGEST_NOTICE_SECONDS))
         else:
-            yield Pending(told_at + REACTION_SECONDS)
+            yield Pending(learned_at + REACTION_SECONDS)
 
 
 def possible_renewals(service: RecoveryState) -> Iterator[Pending]:
@@ -97,7 +97,7 @@ def missing_renewals(service: RecoveryState) -> Iterator[Concern]:
     """Keep the run going until each lease that the service needs has been renewed again or has expired."""
     last = service.faults[-1]
     renews_often = service.steady_state.renewal_pause is not None
-    if not renews_often and not last.kind.threatens_renewals(is_at_rest=last.is_at_rest):
+    if not renews_often and not last.kind.threatens_renewals(is_idle=last.hits_idle_service):
         return
     later = [call for call in service.calls if call.at > last.at]
     renewed = {call.call.request.ID for call in service.renewals if call.at > last.at and call.is_answered}

@@ -16,8 +16,8 @@ from rusd.explore.schedules.keys import pattern
 class LateWrite(Enum):
     """Which of a service's processes sent a late write.  Only the sender knows about the write's lease."""
 
-    OF_THIS_PROCESS = auto()
-    OF_FORMER_PROCESS = auto()
+    FROM_THIS_PROCESS = auto()
+    FROM_PREVIOUS_PROCESS = auto()
 
 
 def advice_for(service: RecoveryState, missing: Activity) -> Advice:
@@ -28,9 +28,9 @@ def advice_for(service: RecoveryState, missing: Activity) -> Advice:
     if _has_no_login(service):
         return Advice.FAILED_LOGIN
     if missing.verb == "keep" and (late := late_write_of(service, missing)):
-        return Advice.LATE_WRITE if late is LateWrite.OF_THIS_PROCESS else Advice.OWN_KEY
+        return Advice.LATE_WRITE if late is LateWrite.FROM_THIS_PROCESS else Advice.OWN_KEY
     last = service.faults[-1]
-    failed_calls = sum(1 for call in service.calls if call.met and call.at >= last.at)
+    failed_calls = sum(1 for call in service.calls if call.obstacle and call.at >= last.at)
     if advice := last.kind.advice_after(failed_calls):
         return advice
     if missing.verb == "watch":
@@ -59,4 +59,4 @@ def late_write_of(service: RecoveryState, kept: Activity) -> LateWrite | None:
         i for i, each in enumerate(records) if isinstance(each, Call) and each.call is writes[-1].call
     )
     was_restarted = any(start.actor == service.name for start in service.history.of(Start, sent))
-    return LateWrite.OF_FORMER_PROCESS if was_restarted else LateWrite.OF_THIS_PROCESS
+    return LateWrite.FROM_PREVIOUS_PROCESS if was_restarted else LateWrite.FROM_THIS_PROCESS

@@ -94,7 +94,7 @@ class RecoveryState:
         renewed = [lease for lease in ended if self.ttls.get(lease) in self.renewal_periods]
         return renewed[-max(1, self.steady_state.max_leases) :]
 
-    def told_of_loss(self, lease: int) -> float | None:
+    def learned_of_loss_at(self, lease: int) -> float | None:
         """Return when a renewal or TTL query first told the service that ``lease`` is gone, or None."""
         for call in self.calls:
             is_about_it = call.call in (RENEWAL, TIME_TO_LIVE) and lease == call.call.request.ID
@@ -122,9 +122,11 @@ class RecoveryState:
         hopeless = (call.at for call in self.calls if call.at >= first and is_hopeless(call))
         failed = (call.at for call in self.renewals if call.at >= last and not call.is_answered)
         lapses = (each.at for each in self._incidents if set(self.lost_leases) & set(each.leases))
-        told = [self.told_of_loss(lease) or self._listed_without(lease) for lease in self.lost_leases]
+        learned_times = [
+            self.learned_of_loss_at(lease) or self._listed_without(lease) for lease in self.lost_leases
+        ]
         # Only the first of each counts, or a service that keeps failing would never become overdue.
-        return max(self.over_at, *told, *(next(times, 0.0) for times in (hopeless, failed, lapses)))
+        return max(self.over_at, *learned_times, *(next(times, 0.0) for times in (hopeless, failed, lapses)))
 
     @cached_property
     def _incidents(self) -> list[Incident]:
@@ -195,20 +197,20 @@ class RecoveryState:
         one.
         """
         answered = [call for call in self.calls if call.at > self.faults[-1].at and call.is_answered]
-        reads = [call.at for call in answered if call.is_of_keys and covers(call.call.access.reads, keys)]
+        reads = [call.at for call in answered if call.is_kv_call and covers(call.call.access.reads, keys)]
         if not reads:
             return False
         is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= 1
         return is_steady or reads[-1] - self.over_at >= LATE_READ_SECONDS
 
     def failure(
-        self, brief: str, place: str, missing: Sequence[Activity], advice: Advice, *, is_warning: bool
+        self, brief: str, location: str, missing: Sequence[Activity], advice: Advice, *, is_warning: bool
     ) -> Failure:
         """Return the failure for ``missing`` activities.  A control run must confirm that they are normal."""
         claims = tuple(Claim(each.verb, each.keys, each.pause, each.may_expire) for each in missing)
-        place = f"{self.name} {place}"
+        location = f"{self.name} {location}"
         return Failure.of(
-            RULE, self.name, brief, place=place, is_warning=is_warning, claims=claims, advice=advice
+            RULE, self.name, brief, location=location, is_warning=is_warning, claims=claims, advice=advice
         )
 
 
@@ -239,4 +241,4 @@ def disturbed_at(history: History) -> float:
 
 
 def _is_request_without_leader(record: Call) -> bool:
-    return record.met is Obstacle.LEADERLESS_MEMBER and record.call not in (RENEWAL, WATCH)
+    return record.obstacle is Obstacle.LEADERLESS_MEMBER and record.call not in (RENEWAL, WATCH)
