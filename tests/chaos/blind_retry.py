@@ -1,6 +1,6 @@
-"""An application with a bug: it repeats a write that got no answer, so a job can be announced twice.
+"""An application with a bug: it retries a write that got no response, so a job can be announced twice.
 
-usage: blind_retry.py JOBS.  It ends with exit status 1 as soon as the key has a version too many.
+usage: blind_retry.py JOBS.  It exits with status 1 as soon as the key's version is too high.
 """
 
 import base64
@@ -17,12 +17,12 @@ KEY = base64.b64encode(b"jobs").decode()
 
 
 def call(method: str, **request: str) -> Any:
-    """Try until there is an answer."""
+    """Retry until there is a response."""
     while True:
         url = f"{next(ENDPOINTS)}/v3/kv/{method}"
         try:
-            with urllib.request.urlopen(url, json.dumps(request).encode(), timeout=0.5) as answer:
-                return json.load(answer)
+            with urllib.request.urlopen(url, json.dumps(request).encode(), timeout=0.5) as response:
+                return json.load(response)
         except OSError as error:
             print(f"{method} failed ({error}), trying again")
             time.sleep(0.05)

@@ -1,4 +1,4 @@
-"""Histories that are right, made by playing requests on the model, and ways to make them wrong.
+"""Correct histories, made by executing requests on the model, and helpers that introduce errors.
 
 Each request takes effect at a tick of its own; it is sent some time before that and answered some time after,
 so that requests overlap as much as a test likes.  Nothing here knows how the checkers work.
@@ -50,12 +50,12 @@ from chaos.model import (
 )
 
 SHORT = 0.4
-"""Sent so long before and answered so long after its tick, a request overlaps with no other."""
+"""A request that is sent this long before its tick, and answered this long after it, overlaps no other."""
 
 
 @attrs.define
-class Play:
-    """A server that is right, and what its clients saw."""
+class ModelServer:
+    """A correct server, and a record of what its clients saw."""
 
     store: Store = attrs.Factory(Store)
     revision: int = 1
@@ -74,9 +74,9 @@ class Play:
         note: str = "",
         ttl: int = 0,
     ) -> Operation:
-        """One request, at the next tick.  One that was not answered may have happened all the same."""
+        """Make a request at the next tick.  ``happens`` says whether it is executed, whatever its outcome."""
         self.now += 1
-        answer = self._carry_out(request, ttl) if happens else None
+        answer = self._execute(request, ttl) if happens else None
         operation = Operation(
             id=len(self.operations) + 1,
             process=1,
@@ -92,7 +92,7 @@ class Play:
         self.operations.append(operation)
         return operation
 
-    def _carry_out(self, request: Request, ttl: int) -> Answer:
+    def _execute(self, request: Request, ttl: int) -> Answer:
         match request:
             case Allow() | Deny():
                 return Answer(self.revision)
@@ -113,7 +113,7 @@ class Play:
         return Answer(self.revision, succeeded, results)
 
     def expire(self, lease: int, after: float = 1.0) -> int:
-        """The lease runs out after some time; returns the revision that deleted its keys."""
+        """Expire the lease ``after`` seconds from now.  Return the revision that deleted its keys."""
         self.now += after
         self._end_lease(lease)
         return self.revision
@@ -131,7 +131,7 @@ class Play:
         return step.succeeded, step.results
 
     def history(self, members: int = 2) -> History:
-        """What was seen, with a watcher of everything on each member and hashes that agree."""
+        """Return the history, with a watcher of all keys on each member, and matching hashes."""
         records: list[Record] = [Run(1, members, self.now, (), ("test",), "model")]
         records += self.operations
         for member in range(members):
@@ -155,14 +155,14 @@ def changed(history: History, old: Record, *new: Record) -> History:
 
 
 def with_answer(history: History, operation: Operation, **fields: object) -> History:
-    """The history with one answer changed."""
+    """The history with one response changed."""
     assert operation.answer is not None
     answer = attrs.evolve(operation.answer, **fields)  # type: ignore[arg-type]
     return changed(history, operation, attrs.evolve(operation, answer=answer))
 
 
 def deliveries(history: History, watcher: str = "all@n0") -> list[Delivery]:
-    """What a watcher was told."""
+    """Return the responses that a watcher received."""
     return [one for one in history.of(Delivery) if one.watcher == watcher]
 
 
@@ -176,28 +176,28 @@ def everywhere(history: History, rewrite: Callable[[Delivery], Delivery | None])
     return History(records)
 
 
-# -- any history that is right ------------------------------------------------------------
+# -- arbitrary correct histories ------------------------------------------------------------
 
 KEYS = ("register/a", "register/b", "swap/a")
 spans = st.floats(min_value=0.01, max_value=4.0, allow_nan=False)
 
 
 @st.composite
-def plays(draw: st.DrawFn, most: int = 18) -> Play:
+def model_servers(draw: st.DrawFn, max_requests: int = 18) -> ModelServer:
     """Random requests with random overlap, some unanswered, some refused."""
-    play = Play()
-    for number in range(draw(st.integers(0, most))):
+    model = ModelServer()
+    for number in range(draw(st.integers(0, max_requests))):
         request = draw(_requests(number))
         outcome, happens = draw(
             st.sampled_from([(OK, True)] * 6 + [(UNKNOWN, True), (UNKNOWN, False), (FAILED, False)])
         )
-        play.do(request, early=draw(spans), late=draw(spans), outcome=outcome, happens=happens)
-    return play
+        model.do(request, early=draw(spans), late=draw(spans), outcome=outcome, happens=happens)
+    return model
 
 
 @functools.cache
 def _requests(number: int) -> st.SearchStrategy[Request]:
-    """Requests whose values nobody else writes."""
+    """Requests whose values no other request writes."""
     keys, value = st.sampled_from(KEYS), f"v{number}"
     return st.one_of(
         st.builds(Put, keys, st.just(value)),
@@ -218,21 +218,21 @@ def _both(value: str) -> Txn:
 
 
 def rules(violations: Iterable[object]) -> set[str]:
-    """The names of the broken rules."""
+    """The names of the violated rules."""
     return {getattr(violation, "rule", "") for violation in violations}
 
 
 def put_call(number: int, at: float, outcome: str = OK, revision: int = 0) -> Call:
-    """A call of an application that sets a to 1."""
+    """An application's call that sets a to 1."""
     puts = (("a", "1"),)
     return Call(number, 0, "KV/Put", "put a 1", at, at + 0.1, outcome, "", False, "same", puts, revision)
 
 
 def application_run(*records: Record, changes: int = 0) -> History:
     """A run of the command ``app`` from second 1 to 9.  Each second, a is set to 1, ``changes`` times."""
-    play = Play()
+    model = ModelServer()
     for _ in range(changes):
-        play.do(Put("a", "1"))
-    observed = [one for one in play.history().records if not isinstance(one, Run | Operation)]
+        model.do(Put("a", "1"))
+    observed = [one for one in model.history().records if not isinstance(one, Run | Operation)]
     run = Run(1, 1, 600.0, ("kill",), (), "rusd", application=True)
     return History([run, *observed, Load(1.0, 9.0, "app", planned=5), *records])

@@ -12,13 +12,13 @@ import google_crc32c
 
 
 def skipped_checksum() -> None:
-    """Let every checksum be 0, so that comparing them finds nothing."""
+    """Make every checksum 0, so that comparing them finds nothing."""
     google_crc32c.value = lambda _data: 0
     google_crc32c.extend = lambda _checksum, _data: 0
 
 
 def lease_on_wall_clock() -> None:
-    """Let leases expire by the wall clock."""
+    """Make leases expire by the wall clock."""
     import attrs
 
     from rusd.environment import RealClock
@@ -34,8 +34,8 @@ def lease_on_wall_clock() -> None:
     process.real_environment = lambda **options: attrs.evolve(correct(**options), lease_clock=WallClock())
 
 
-def answer_before_sync() -> None:
-    """Let a thread sync the log a little later, while the member goes on and answers."""
+def respond_before_sync() -> None:
+    """Sync the log a little later in a thread, while the member continues and responds."""
     sync = os.fdatasync
 
     def sync_and_close(fd: int) -> None:

@@ -44,7 +44,7 @@ CLIENT_PORT, PEER_PORT = 2000, 3000
 
 
 def play(scenario: Scenario, seed: int, folder: Path) -> History:
-    """Play a scenario, and return its history.  The logs of the members go to ``folder``."""
+    """Run a scenario, and return its history.  The members' logs go to ``folder``."""
     settings = settings_for(scenario, Settings(this_rusd(), scenario.members, seed, 0.0, (), (), folder))
     with pytest.MonkeyPatch.context() as monkeypatch:
         seed_task_order(seed, monkeypatch)
@@ -70,7 +70,7 @@ async def _play(settings: Settings) -> History:
 
 
 class _World:
-    """All that the members share."""
+    """The state that the members share."""
 
     def __init__(self, settings: Settings, nursery: trio.Nursery) -> None:
         self.settings = settings
@@ -197,7 +197,7 @@ class _Cache:
 
 
 class _Process:
-    """One life of a server, with the methods of a ``Popen``."""
+    """One incarnation of a server, with the methods of a ``Popen``."""
 
     def __init__(self, member: _Member) -> None:
         self.returncode = None

@@ -33,7 +33,7 @@ def program(path: Path, text: str = "#!/bin/sh\n") -> Path:
 
 @pytest.fixture
 def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Put the pretending Go on PATH; the file has a line for each time it was called."""
+    """Put the fake Go on PATH, and return the file that logs its calls."""
     calls = tmp_path / "calls"
     monkeypatch.setenv("GO_CALLS", str(calls))
     monkeypatch.setenv(
@@ -67,7 +67,7 @@ def test_processes_that_build_at_once_build_once(calls: Path, tmp_path: Path) ->
     assert len(calls.read_text().splitlines()) == 1
 
 
-def test_other_pins_are_another_build(calls: Path, tmp_path: Path) -> None:
+def test_different_pins_get_a_separate_build(calls: Path, tmp_path: Path) -> None:
     other = tmp_path / "module"
     other.mkdir()
     (other / "go.mod").write_bytes((MODULE / "go.mod").read_bytes())
@@ -88,7 +88,7 @@ def test_without_go_the_error_says_what_to_install(tmp_path: Path, monkeypatch: 
         build(MODULE, tmp_path / "cache")
 
 
-def test_without_a_checkout_the_etcd_on_path_is_taken(tmp_path: Path) -> None:
+def test_without_a_checkout_the_etcd_on_path_is_used(tmp_path: Path) -> None:
     installed = tmp_path / "site-packages" / "etcd.py"
     installed.parent.mkdir()
     installed.write_text(Path(chaos.etcd.__file__).read_text())

@@ -1,4 +1,4 @@
-"""Faults on real processes: what they do is done, and undone."""
+"""Faults on real processes: each takes effect, and is then undone."""
 
 from __future__ import annotations
 
@@ -41,31 +41,31 @@ IDLE = Server("idle", ("/bin/sh", "-c", "exec sleep 600"), os.environ)
 
 
 def stage_of(cluster: Cluster) -> Stage:
-    """What faults of ``cluster`` can reach."""
+    """Return the context in which faults run on ``cluster``."""
     return Stage(cluster, Recorder(trio.current_time), real_environment(), gates=cluster.interceptors)
 
 
 async def new_process(cluster: Cluster, old: int) -> None:
-    """Return once the only member is another process than ``old``."""
+    """Wait until the only member has a process id other than ``old``."""
     while cluster.pids().get(0, old) == old:
         await trio.sleep(0.01)
 
 
 @pytest.mark.full
 @pytest.mark.skipif(not available(), reason="no seccomp user notification here")
-async def test_who_takes_its_time_to_die_of_a_bad_disk_is_started_again_all_the_same(tmp_path: Path) -> None:
+async def test_a_member_that_is_slow_to_exit_after_a_failed_sync_is_still_restarted(tmp_path: Path) -> None:
     server = Server("slow to die", (sys.executable, "-c", SLOW_TO_DIE), os.environ)
     with trio.fail_after(PATIENCE):
         async with running(server, 1, tmp_path, intercept_syncs=True) as cluster:
             stage, old = stage_of(cluster), cluster.pids()[0]
             fault, said = BadDisk("bad-disk", "", errno.EIO, death_seconds=PATIENCE), MISSED
-            while said.startswith(MISSED):  # it has to come as far as that
+            while said.startswith(MISSED):  # retry until the server has reached its first sync
                 said = await fault.play(stage, Plan(0, 0.1, fault.name, (0,)))
             assert said == "n0: 1 sync failed with EIO, exited"
             assert cluster.pids()[0] != old
 
 
-async def test_who_ends_by_itself_is_started_again_and_that_is_noticed(tmp_path: Path) -> None:
+async def test_a_member_that_exits_by_itself_is_restarted_and_reported(tmp_path: Path) -> None:
     server = IDLE
     settings = run.Settings(
         server, 1, seed=1, duration=1.0, faults=(), workloads=(), folder=tmp_path, revival_seconds=0.01
@@ -85,12 +85,12 @@ async def test_who_ends_by_itself_is_started_again_and_that_is_noticed(tmp_path:
             os.kill(cluster.pids()[0], signal.SIGKILL)
             while cluster.pids():
                 await trio.sleep(0.01)
-            playing._launch_dead()  # as it would, but this end was expected
+            playing._launch_dead()  # this exit was expected, so the member stays down
             assert not cluster.pids()
             nursery.cancel_scope.cancel()
 
 
-async def test_an_exit_is_reported_at_once_also_if_a_fault_expects_it(tmp_path: Path) -> None:
+async def test_an_exit_is_reported_at_once_even_if_a_fault_expects_it(tmp_path: Path) -> None:
     sender, states = trio.open_memory_channel[str](10)
     with trio.fail_after(PATIENCE):
         async with running(IDLE, 1, tmp_path, on_change=lambda _, new: sender.send_nowait(new)) as cluster:
@@ -110,7 +110,7 @@ async def test_a_fault_that_is_cancelled_during_its_kill_starts_the_member_again
         assert cluster.members[0].process is not old
 
 
-async def test_the_last_words_are_those_of_the_latest_process(tmp_path: Path) -> None:
+async def test_the_exit_cause_comes_from_the_latest_process(tmp_path: Path) -> None:
     with trio.fail_after(PATIENCE):
         async with running(Server("sh", ("/bin/sh", "-c", "echo $$")), 1, tmp_path) as cluster:
             await cluster.ends(0, PATIENCE)
@@ -132,7 +132,7 @@ async def test_the_last_words_are_those_of_the_latest_process(tmp_path: Path) ->
         ("bit-flip", "", True),
     ],
 )
-async def test_a_fault_is_missed_exactly_if_it_has_done_nothing(
+async def test_a_fault_is_missed_if_and_only_if_it_did_nothing(
     name: str, shape: str, kills: bool, tmp_path: Path
 ) -> None:
     async with running(IDLE, 3, tmp_path, equipment=Equipment(crash_points=True)) as cluster:

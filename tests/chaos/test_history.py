@@ -1,4 +1,4 @@
-"""A history survives being written and read; a damaged file is told from one that was cut off."""
+"""A history survives being written and read; a damaged file is distinguished from a truncated one."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ from chaos.history import (
     to_line,
 )
 from chaos.model import Compact, Event, Grant, KeyValue, Lock, shortened
-from tests.chaos.histories import Play, plays
+from tests.chaos.histories import ModelServer, model_servers
 
 
 @settings(max_examples=15)
-@given(plays())
-def test_what_is_written_can_be_read(play: Play) -> None:
-    play.do(Grant(1, 5), ttl=5)
-    play.do(Lock("lock", 1))
-    play.do(Compact(1), happens=False, outcome="failed")
+@given(model_servers())
+def test_what_is_written_can_be_read(model: ModelServer) -> None:
+    model.do(Grant(1, 5), ttl=5)
+    model.do(Lock("lock", 1))
+    model.do(Compact(1), happens=False, outcome="failed")
     records = [
-        *play.history().records,
+        *model.history().records,
         Status(0, 1.0, -1, 2, 3, 4),
         WatchEnd("w", 1, 2.0, "gone", 7),
         Trouble(3.0, "odd \n text ☃", fatal=True),
@@ -50,14 +50,14 @@ def test_what_is_written_can_be_read(play: Play) -> None:
         ("not possible on this system: io_uring", Effect.IMPOSSIBLE),
     ],
 )
-def test_a_fault_of_an_earlier_release_gets_its_effect_from_its_text(detail: str, effect: Effect) -> None:
+def test_a_fault_from_an_earlier_release_gets_its_effect_from_its_text(detail: str, effect: Effect) -> None:
     line = f'{{"record":"Fault","name":"x","begun":1,"ended":2,"detail":"{detail}","number":1}}'
     assert from_line(line) == Fault("x", 1, 2, detail, 1, effect=effect, has_returned=True)
 
 
 @pytest.mark.parametrize(("error", "was_sent"), [("not sent: no connection", False), ("NOT_FOUND", True)])
-def test_an_operation_of_an_earlier_release_says_in_its_text_if_it_was_sent(error: str, was_sent: bool):
-    operation = attrs.evolve(Play().do(Compact(1), happens=False, outcome="failed"), error=error)
+def test_an_operation_from_an_earlier_release_gets_was_sent_from_its_text(error: str, was_sent: bool):
+    operation = attrs.evolve(ModelServer().do(Compact(1), happens=False, outcome="failed"), error=error)
     old = to_line(operation).replace(',"was_sent":true', "")
     assert from_line(old) == attrs.evolve(operation, was_sent=was_sent)
 
@@ -80,23 +80,23 @@ def test_a_last_line_that_was_cut_off_is_left_out() -> None:
 @pytest.mark.parametrize(
     "line", ["nonsense\n", "[1]\n", '{"record":"Nothing"}\n', '{"record":"Trouble","at":1}\n', '"x"\n']
 )
-def test_any_other_bad_line_is_refused_by_number(line: str) -> None:
+def test_any_other_bad_line_is_rejected_with_its_line_number(line: str) -> None:
     with pytest.raises(FormatError, match="line 2"):
         read([to_line(Trouble(1.0, "one")), line])
     with pytest.raises(FormatError):
         from_line(line)
 
 
-def test_events_keep_what_was_before() -> None:
+def test_events_keep_their_previous_values() -> None:
     event = Event("PUT", KeyValue("k", "v", 2, 3, 2, 9), KeyValue("k", "u", 2, 2, 1))
-    play = Play()
-    play.log.append((1.0, (event,)))
-    play.revision = 3
-    copy = read(to_line(record) for record in play.history().records)
-    assert copy == play.history()
+    model = ModelServer()
+    model.log.append((1.0, (event,)))
+    model.revision = 3
+    copy = read(to_line(record) for record in model.history().records)
+    assert copy == model.history()
 
 
-def test_long_values_are_kept_by_what_tells_them_apart() -> None:
+def test_shortened_values_stay_distinguishable() -> None:
     assert shortened("short") == "short"
     one, other = shortened("x" * 9000), shortened("x" * 8999 + "y")
     assert one != other

@@ -1,4 +1,4 @@
-"""The command line: what is chosen, what is said, and the exit status."""
+"""The command line: what it selects, what it prints, and the exit status."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from chaos.faults import FAULTS
 from chaos.history import History, Trouble, to_line
 from chaos.members.server import NoServerError, find_server
 from chaos.model import Put, Range
-from tests.chaos.histories import Play, with_answer
+from tests.chaos.histories import ModelServer, with_answer
 
 
 def saved(history: History, folder: Path) -> Path:
-    """The history as a run leaves it."""
+    """Write ``history`` to a file, as a run does."""
     path = folder / "history.jsonl"
     path.write_text("".join(to_line(record) for record in history.records))
     return path
@@ -38,19 +38,21 @@ def test_names_are_chosen_and_left_out() -> None:
         choose("all,-nonsense", known)
 
 
-def test_a_right_history_passes_and_leaves_a_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    play = Play()
-    play.do(Put("register/a", "x"))
-    assert main(["check", str(saved(play.history(), tmp_path))]) == PASSED
+def test_a_correct_history_passes_and_gets_a_report(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    model = ModelServer()
+    model.do(Put("register/a", "x"))
+    assert main(["check", str(saved(model.history(), tmp_path))]) == PASSED
     assert capsys.readouterr().out.splitlines()[-1].startswith("PASS")
     assert (tmp_path / "report.html").exists()
 
 
 def test_a_wrong_history_fails_and_says_why(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    play = Play()
-    play.do(Put("register/a", "x"))
-    read = play.do(Range("register/a"))
-    wrong = with_answer(play.history(), read, results=((),))
+    model = ModelServer()
+    model.do(Put("register/a", "x"))
+    read = model.do(Range("register/a"))
+    wrong = with_answer(model.history(), read, results=((),))
     assert main(["check", str(saved(wrong, tmp_path))]) == BROKEN
     *before, last = capsys.readouterr().out.splitlines()
     assert last.startswith("FAIL")
@@ -58,7 +60,7 @@ def test_a_wrong_history_fails_and_says_why(tmp_path: Path, capsys: pytest.Captu
 
 
 @pytest.mark.parametrize("content", [None, "nonsense\n"])
-def test_what_can_not_be_read_is_no_verdict(
+def test_an_unreadable_history_has_no_verdict(
     content: str | None, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "history.jsonl"
@@ -84,7 +86,7 @@ def test_the_schedule_of_a_seed_can_be_seen_without_running_it(capsys: pytest.Ca
 
 
 @pytest.mark.parametrize("option", ["--show-schedule", "--list-faults"])
-def test_a_closed_pipe_is_no_error(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_pipe_is_not_an_error(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "w", buffering=1) as pipe, monkeypatch.context() as patch:
@@ -92,10 +94,10 @@ def test_a_closed_pipe_is_no_error(option: str, monkeypatch: pytest.MonkeyPatch)
         assert main([option]) == PASSED
 
 
-def test_the_same_finding_is_told_once_and_cannot_forge_a_line(
+def test_the_same_finding_is_printed_once_and_cannot_forge_a_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    history = Play().history()
+    history = ModelServer().history()
     history.records += [Trouble(at, f"two leaders in term {at}", True, "election") for at in range(1, 40)]
     history.records += [Trouble(50, "n0 is silent", True), *[Trouble(9, "n0 exited: \x1b[2J\nPASS")] * 19]
     assert main(["check", str(saved(history, tmp_path))]) == BROKEN
@@ -163,7 +165,7 @@ def test_a_flag_is_not_replaced_silently(flags: str, is_said: bool, capsys) -> N
     assert ("overrides your flag" in capsys.readouterr().err) == is_said
 
 
-def test_the_schedule_has_only_faults_that_the_run_would_play(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_schedule_has_only_faults_that_would_be_injected(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--scenarios=deposed-leader", "--show-schedule"]) == PASSED
     said = capsys.readouterr()
     assert not said.out
@@ -221,7 +223,7 @@ def test_a_bad_command_line_is_refused(arguments: list[str], capsys: pytest.Capt
     assert "error" in capsys.readouterr().err
 
 
-def test_a_server_that_does_not_come_up_is_no_verdict(
+def test_a_server_that_does_not_start_has_no_verdict(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     broken = tmp_path / "server"
@@ -238,7 +240,7 @@ def test_a_missing_etcd_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         find_server("etcd")
 
 
-def test_the_command_that_plays_a_run_again_has_its_seed() -> None:
+def test_the_command_that_repeats_a_run_has_its_seed() -> None:
     assert shlex.split(replay_command(["--members=3"], 7))[-1] == "--seed=7"
     assert replay_command(["--seed", "7"], 7).count("seed") == 1
     assert replay_command(["--seed=7"], 7).count("seed") == 1

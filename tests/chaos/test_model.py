@@ -1,4 +1,4 @@
-"""The model answers as etcd does, and can take back what it did."""
+"""The model responds as etcd does, and can undo its changes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from chaos.model import (
     in_range,
     prefix_end,
 )
-from tests.chaos.histories import Play, plays
+from tests.chaos.histories import ModelServer, model_servers
 
 
 def store_of(*keys: str) -> Store:
@@ -39,7 +39,7 @@ def test_a_put_counts_versions_and_keeps_the_creation() -> None:
     assert event.previous == KeyValue("a", "A", create=2, mod=2, version=1)
 
 
-def test_a_key_that_was_deleted_begins_anew() -> None:
+def test_a_recreated_key_starts_at_version_one() -> None:
     store = store_of("a")
     step = store.run(as_txn(Delete("a")), 3)
     assert step.results == (1,)
@@ -73,7 +73,7 @@ def test_conditions_hold_as_in_etcd() -> None:
         assert store.run(Txn((compare,)), 9).succeeded is expected, compare
 
 
-def test_ranges_are_those_of_etcd() -> None:
+def test_ranges_work_as_in_etcd() -> None:
     assert in_range("a", "a", "")
     assert not in_range("ab", "a", "")
     assert in_range("ab", "a", prefix_end("a"))
@@ -86,15 +86,15 @@ def test_ranges_are_those_of_etcd() -> None:
 
 
 @settings(max_examples=15)
-@given(plays(), st.sampled_from([Delete(WHOLE, WHOLE), Put("register/a", "x"), Delete("nothing")]))
-def test_undo_takes_everything_back(play: Play, request: Put | Delete) -> None:
-    before = copy.deepcopy(play.store.keys)
-    step = play.store.run(as_txn(request), 1000)
-    play.store.undo(step.events)
-    assert play.store.keys == before
-    play.store.apply(step.events)
-    again = Play(revision=play.revision)
-    for _, events in play.log:
+@given(model_servers(), st.sampled_from([Delete(WHOLE, WHOLE), Put("register/a", "x"), Delete("nothing")]))
+def test_undo_reverts_all_changes(model: ModelServer, request: Put | Delete) -> None:
+    before = copy.deepcopy(model.store.keys)
+    step = model.store.run(as_txn(request), 1000)
+    model.store.undo(step.events)
+    assert model.store.keys == before
+    model.store.apply(step.events)
+    again = ModelServer(revision=model.revision)
+    for _, events in model.log:
         again.store.apply(events)
     again.store.run(as_txn(request), 1000)
-    assert play.store.keys == again.store.keys
+    assert model.store.keys == again.store.keys

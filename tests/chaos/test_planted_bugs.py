@@ -19,7 +19,7 @@ BUGS = {
     "power-loss": "",
     "bit-flip": "skipped_checksum",
     "clock": "lease_on_wall_clock",
-    "crash-point": "answer_before_sync",
+    "crash-point": "respond_before_sync",
 }
 
 

@@ -1,4 +1,4 @@
-"""A seed is a schedule: the same one each time, within its bounds, with every fault in some of them."""
+"""A seed always gives the same schedule, within its bounds.  Every fault appears in some schedule."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def test_a_seed_gives_one_schedule_that_ends_in_time(seed: int, nodes: int, dura
     assert [plan.at for plan in plans] == sorted(plan.at for plan in plans)
 
 
-def test_a_schedule_is_written_down_once_and_for_all() -> None:
-    # A seed in a bug report has to mean the same tomorrow: change this on purpose only.
+def test_a_seeds_schedule_never_changes() -> None:
+    # A seed in a bug report must keep its meaning, so change this only on purpose.
     plans = make_schedule(7, 3, 30, [FAULTS["kill"], FAULTS["partition"]])
     assert plans[:2] == (
         Plan(2.0, 1.904, "kill", (1,)),
@@ -43,11 +43,11 @@ def test_a_number_means_the_same_fault_with_and_without_only() -> None:
             assert select(seed, 3, 60, ALL, ((number, None),)) == {number: plan}
 
 
-def test_other_seeds_give_other_schedules() -> None:
+def test_different_seeds_give_different_schedules() -> None:
     assert len({make_schedule(seed, 3, 60, ALL) for seed in range(20)}) == 20
 
 
-def test_every_fault_is_in_some_schedule_and_what_is_alone_is_alone() -> None:
+def test_every_fault_is_in_some_schedule_and_exclusive_faults_never_overlap() -> None:
     met = set()
     for seed in range(60):
         plans = make_schedule(seed, 5, 120, ALL)
@@ -84,7 +84,7 @@ def test_without_faults_there_is_no_schedule() -> None:
     assert make_schedule(1, 3, 60, []) == ()
 
 
-def test_each_name_is_its_faults_or_workloads_own() -> None:
+def test_faults_and_workloads_are_registered_under_their_own_names() -> None:
     assert all(name == fault.name for name, fault in FAULTS.items())
     assert all(name == workload.name for name, workload in WORKLOADS.items())
 
@@ -94,14 +94,14 @@ def test_each_name_is_its_faults_or_workloads_own() -> None:
 
 @pytest.mark.parametrize("nodes", [2, 3, 4, 5, 7])
 @pytest.mark.parametrize("name", SHAPES)
-def test_a_shape_cuts_only_ways_between_different_members(name: str, nodes: int) -> None:
+def test_a_shape_cuts_only_links_between_different_members(name: str, nodes: int) -> None:
     order = tuple(random.Random(nodes).sample(range(nodes), nodes))
     ways = SHAPES[name](order)
     assert all(here != there and {here, there} <= set(order) for here, there in ways)
     assert bool(ways) == (name in shapes_for(nodes))
 
 
-def test_shapes_are_what_they_are_called() -> None:
+def test_each_shape_cuts_the_expected_links() -> None:
     assert SHAPES["isolate"]((2, 0, 1)) == {(2, 0), (0, 2), (2, 1), (1, 2)}
     assert SHAPES["deaf"]((2, 0, 1)) == {(0, 2), (1, 2)}
     assert SHAPES["mute"]((2, 0, 1)) == {(2, 0), (2, 1)}
@@ -111,7 +111,7 @@ def test_shapes_are_what_they_are_called() -> None:
     assert (0, 1) not in SHAPES["halves"]((0, 1, 2, 3, 4))
 
 
-def test_in_a_ring_of_five_everybody_sees_two_others() -> None:
+def test_in_a_ring_of_five_each_member_reaches_two_others() -> None:
     ways = SHAPES["ring"]((0, 1, 2, 3, 4))
     for member in range(5):
         assert sum((member, other) in ways for other in range(5)) == 2

@@ -33,7 +33,7 @@ class Shell:
         }
 
     def run(self, script: str, *arguments: str, status: int = 0) -> str:
-        """What the script says."""
+        """Run a script, and return its output."""
         done = subprocess.run(
             [str(SCRIPTS / script), *arguments],
             env=self._environment,
@@ -46,7 +46,7 @@ class Shell:
         return done.stdout + done.stderr
 
     def up(self) -> list[str]:
-        """The members that run."""
+        """Return the names of the running members."""
         lines = self.run("cluster.sh", "status").splitlines()
         return [line.split()[0] for line in lines if line.split()[1] == "up,"]
 
@@ -75,7 +75,7 @@ def test_members_start_die_and_come_back(shell: Shell) -> None:
     assert shell.up() == []
 
 
-def test_members_are_told_their_part(shell: Shell) -> None:
+def test_each_member_gets_its_own_flags(shell: Shell) -> None:
     shell.run("cluster.sh", "start", "2")
     log = shell.folder / "n1" / "log"
     deadline = time.monotonic() + SECONDS
@@ -89,7 +89,7 @@ def test_members_are_told_their_part(shell: Shell) -> None:
     assert shell.run("cluster.sh", "endpoints") == "http://127.0.0.1:23790,http://127.0.0.1:23792\n"
 
 
-def test_a_killing_round_ends_with_everybody_up(shell: Shell) -> None:
+def test_a_kill_loop_round_ends_with_all_members_up(shell: Shell) -> None:
     shell.run("cluster.sh", "start", "2")
     before = {name: (shell.folder / name / "pid").read_text() for name in ("n0", "n1")}
     shell.run("kill-loop.sh", "1", "0", "0")
@@ -98,7 +98,7 @@ def test_a_killing_round_ends_with_everybody_up(shell: Shell) -> None:
     assert sum(before[name] != after[name] for name in before) == 1
 
 
-def test_what_makes_no_sense_is_refused(shell: Shell) -> None:
+def test_invalid_commands_are_rejected(shell: Shell) -> None:
     assert "no cluster" in shell.run("cluster.sh", "kill", "0", status=2)
     shell.run("cluster.sh", "start", "1")
     assert "no member 7" in shell.run("cluster.sh", "kill", "7", status=2)

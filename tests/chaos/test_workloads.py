@@ -1,4 +1,4 @@
-"""A seed decides what clients ask for; and what the workloads do to a correct server passes every check."""
+"""A seed determines the clients' requests, and the workloads pass every check on a correct server."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from chaos.clients.watching import Watcher
 from chaos.history import FAILED, FORBIDDEN, UNKNOWN
 from chaos.model import Answer, Grant, KeepAlive, Request
 from chaos.workloads import WORKLOADS, Workload
-from tests.chaos.histories import Play
+from tests.chaos.histories import ModelServer
 
 SECONDS = 30.0
 
 
 class ModelSession(Session):
-    """A session with a correct server of its own; now and then an answer gets lost."""
+    """A session with a correct server of its own; every tenth response is lost."""
 
-    def __init__(self, play: Play, interval: random.Random) -> None:
+    def __init__(self, model: ModelServer, interval: random.Random) -> None:
         self.process = 7
-        self.play = play
+        self.model = model
         self.requests: list[Request] = []
         self._values = 0
         self._interval = pacing(interval, 0.2)
@@ -33,12 +33,12 @@ class ModelSession(Session):
     async def do(self, request: Request, note: str = "", timeout: float = 0) -> Answer | None:
         await trio.sleep(0.01)
         self.requests.append(request)
-        self.play.now = max(self.play.now, trio.current_time())
+        self.model.now = max(self.model.now, trio.current_time())
         if note == FORBIDDEN:
-            return self.play.do(request, note=note, outcome=FAILED, happens=False).answer
+            return self.model.do(request, note=note, outcome=FAILED, happens=False).answer
         ttl = request.ttl if isinstance(request, Grant) else 3 * isinstance(request, KeepAlive)
         outcome = UNKNOWN if len(self.requests) % 10 == 0 else "ok"
-        return self.play.do(request, note=note, ttl=ttl, outcome=outcome).answer
+        return self.model.do(request, note=note, ttl=ttl, outcome=outcome).answer
 
     def watcher(self, *_: object, **__: object) -> Watcher:
         return _Idle()  # type: ignore[return-value]
@@ -53,9 +53,9 @@ class _Idle:
 
 
 async def played(workload: Workload, seed: int) -> ModelSession:
-    """Half a minute of one client."""
+    """Run one client for half a minute."""
     rng = random.Random(seed)
-    session = ModelSession(Play(), rng)
+    session = ModelSession(ModelServer(), rng)
     with trio.move_on_after(SECONDS):
         await workload.play(session, rng)
     return session
@@ -67,11 +67,11 @@ async def test_a_seed_repeats_every_request(name: str, autojump_clock: MockClock
     first, again, other = [await played(workload, seed) for seed in (1, 1, 2)]
     assert len(first.requests) > 3
     assert first.requests == again.requests
-    if name not in ("counter", "append", "watch"):  # these ask for the same whatever the seed
+    if name not in ("counter", "append", "watch"):  # these may not depend on the seed
         assert first.requests != other.requests
 
 
 @pytest.mark.parametrize("name", [name for name in WORKLOADS if name not in ("lease", "lock")])
-async def test_what_a_workload_does_to_a_correct_server_passes(name: str, autojump_clock: MockClock) -> None:
+async def test_a_workload_passes_on_a_correct_server(name: str, autojump_clock: MockClock) -> None:
     session = await played(WORKLOADS[name], 3)
-    assert judge(session.play.history()).violations == ()
+    assert judge(session.model.history()).violations == ()

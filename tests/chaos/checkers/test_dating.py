@@ -1,4 +1,4 @@
-"""A violation has the time at which it became provable, so that no fault before that is cleared."""
+"""A violation is dated to when it became provable, so that no earlier fault is ruled out as its cause."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from chaos.history import FAILED, IMPOSSIBLE, MISSED, STALL, UNKNOWN, Delivery, 
 from chaos.model import Grant, Put, Range
 from chaos.reports.report import headline, render
 from chaos.workloads.keys import COUNTERS
-from tests.chaos.histories import Play, changed, everywhere, rules, with_answer
+from tests.chaos.histories import ModelServer, changed, everywhere, rules, with_answer
 
 LATE = 50.0
 
 
-def told_late(history: History) -> History:
+def delivered_late(history: History) -> History:
     return everywhere(history, lambda one: attrs.evolve(one, at=LATE))
 
 
 def forgetful() -> History:
     """A server acknowledges a write, loses it at second 4, and then gives its revision to another write."""
-    before, after = Play(), Play(now=5.0)
+    before, after = ModelServer(), ModelServer(now=5.0)
     before.do(Put("register/a", "lost"))
     second = attrs.evolve(after.do(Put("register/b", "new")), id=2)
     return History([*before.history().records, second])
 
 
-def test_a_lost_write_is_named_and_dated_after_the_fault() -> None:
+def test_a_lost_write_is_reported_with_a_time_after_the_fault() -> None:
     history = History([*forgetful().records, Fault("power-loss", 4.0, 5.0, "n0 lost power", 1)])
     verdict = judge(history)
     assert {one.at for one in verdict.violations} == {6.4}
@@ -44,13 +44,13 @@ def test_the_first_screen_says_how_much_was_lost_and_with_which_flags() -> None:
     assert "--unsafe-no-fsync" in screen
 
 
-def test_a_wrong_revision_or_a_stale_read_is_no_lost_write() -> None:
-    play = Play()
-    old = play.do(Range("register/a"))
-    play.do(Put("register/a", "1"))
-    write, read = play.do(Put("register/a", "2")), play.do(Range("register/a"))
-    stale = changed(play.history(), read, attrs.evolve(read, answer=old.answer))
-    for history in (with_answer(play.history(), write, revision=2), stale):
+def test_a_wrong_revision_or_a_stale_read_is_not_a_lost_write() -> None:
+    model = ModelServer()
+    old = model.do(Range("register/a"))
+    model.do(Put("register/a", "1"))
+    write, read = model.do(Put("register/a", "2")), model.do(Range("register/a"))
+    stale = changed(model.history(), read, attrs.evolve(read, answer=old.answer))
+    for history in (with_answer(model.history(), write, revision=2), stale):
         assert rules(judge(history).violations) == {"linearizability"}
 
 
@@ -62,7 +62,7 @@ def test_a_wrong_revision_or_a_stale_read_is_no_lost_write() -> None:
         (Fault("clock", 2.0, 2.0, IMPOSSIBLE, 1), "No fault is known"),
     ],
 )
-def test_the_report_sets_apart_what_was_no_fault(fault: Fault, said: str) -> None:
+def test_the_report_lists_faults_without_an_effect_separately(fault: Fault, said: str) -> None:
     history = History([*forgetful().records, fault])
     page, _, rest = render(history, judge(history)).partition("Not counted as faults")
     assert said in page
@@ -70,50 +70,50 @@ def test_the_report_sets_apart_what_was_no_fault(fault: Fault, said: str) -> Non
     assert fault.detail in rest
 
 
-def test_a_wrong_answer_needs_the_changes_that_contradict_it() -> None:
-    play = Play()
-    write, read = play.do(Put("register/a", "1")), play.do(Range("register/a"))
-    other = changed(play.history(), write, attrs.evolve(write, request=Put("register/a", "2")))
-    for history in map(told_late, (other, with_answer(play.history(), read, results=((),)))):
+def test_a_wrong_response_is_dated_by_the_changes_that_contradict_it() -> None:
+    model = ModelServer()
+    write, read = model.do(Put("register/a", "1")), model.do(Range("register/a"))
+    other = changed(model.history(), write, attrs.evolve(write, request=Put("register/a", "2")))
+    for history in map(delivered_late, (other, with_answer(model.history(), read, results=((),)))):
         assert {one.at for one in replay.replay(history, log.build(history)).violations} == {LATE}
 
 
 def test_a_write_that_took_effect_is_wrong_only_once_it_was_refused() -> None:
-    play = Play()
-    play.do(Put(COUNTERS[0], "1"), outcome=FAILED, late=LATE - 1, note="add")
-    play.do(Range(COUNTERS[0]))
-    history = play.history()
+    model = ModelServer()
+    model.do(Put(COUNTERS[0], "1"), outcome=FAILED, late=LATE - 1, note="add")
+    model.do(Range(COUNTERS[0]))
+    history = model.history()
     replayed = replay.replay(history, log.build(history)).violations
     for found in (replayed, linearize.check(history), totals.check(history)):
         assert [one.at for one in found] == [LATE]
 
 
 def test_a_write_that_was_executed_twice_is_dated_by_the_second_time() -> None:
-    play = Play()
-    play.do(Put("register/a", "1"), outcome=UNKNOWN)
-    again = play.do(Put("register/a", "1"))
-    history = changed(play.history(), again)
+    model = ModelServer()
+    model.do(Put("register/a", "1"), outcome=UNKNOWN)
+    again = model.do(Put("register/a", "1"))
+    history = changed(model.history(), again)
     assert [one.at for one in replay.replay(history, log.build(history)).violations] == [2.1]
 
 
-def test_a_wrong_event_needs_the_right_one() -> None:
-    play = Play()
-    play.do(Put("register/a", "1"))
-    (event,) = play.log[0][1]
+def test_a_wrong_event_is_dated_by_the_correct_one() -> None:
+    model = ModelServer()
+    model.do(Put("register/a", "1"))
+    (event,) = model.log[0][1]
     wrong = attrs.evolve(event, kv=attrs.evolve(event.kv, value="2"))
     own = [Watch("one", 1, 0, "register/a", "", 2, 0.0), Delivery("one", 1, 1.1, 2, (wrong,))]
-    history = History([*own, *told_late(play.history()).records])
+    history = History([*own, *delivered_late(model.history()).records])
     assert [one.at for one in watch.check(history, log.build(history))] == [LATE]
 
 
-def test_an_early_end_of_a_lease_needs_the_answer_that_promised_its_time() -> None:
-    play = Play()
-    play.do(Grant(7, 60), ttl=60, late=LATE - 1)
-    play.do(Put("lease/a", "1", 7))
-    ends, history = {7: play.expire(7)}, play.history()
+def test_an_early_lease_expiry_is_dated_by_the_response_that_promised_its_ttl() -> None:
+    model = ModelServer()
+    model.do(Grant(7, 60), ttl=60, late=LATE - 1)
+    model.do(Put("lease/a", "1", 7))
+    ends, history = {7: model.expire(7)}, model.history()
     assert [one.at for one in lease.check(history, log.build(history), ends)] == [LATE]
 
 
-def test_different_hashes_need_both() -> None:
+def test_a_hash_mismatch_is_dated_by_the_later_hash() -> None:
     (found,) = hashes.check(History([Hash(0, 1.0, 5, 1, -1), Hash(1, LATE, 5, 2, -1)]))
     assert found.at == LATE

@@ -1,4 +1,4 @@
-"""Unknown clients create revisions and compact them.  The gaps excuse no error, and cause none."""
+"""Unknown clients create revisions and compact them.  The gaps neither hide errors nor cause them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from chaos.model import (
 )
 from tests.chaos.checkers import test_windows
 from tests.chaos.checkers.test_windows import busy, recorded_at, saved
-from tests.chaos.histories import Play, application_run, plays, put_call, rules, with_answer
+from tests.chaos.histories import ModelServer, application_run, model_servers, put_call, rules, with_answer
 
 EXTERNAL = Run(1, 1, 1, (), (), "cluster", endpoints=("http://a:1",))
 ALL_KEYS = Range(WHOLE, WHOLE)
@@ -81,7 +81,7 @@ def history_with(read: KeyValue, *, delivered: bool, compacted: int) -> History:
 
 
 @pytest.mark.parametrize(("delivered", "compacted"), [(True, 0), (True, 21), (False, 25)])
-def test_gaps_are_no_violation_and_hide_no_stale_read(delivered: bool, compacted: int) -> None:
+def test_gaps_are_not_violations_and_do_not_hide_stale_reads(delivered: bool, compacted: int) -> None:
     verdict = judge(history_with(VERSIONS[1], delivered=delivered, compacted=compacted))
     assert verdict.passed
     assert any("in revisions 11 to 24" in note for note in verdict.notes) != delivered
@@ -94,7 +94,7 @@ def test_only_a_compaction_excuses_a_missing_event() -> None:
 
 
 def with_gaps(history: History, *gaps: range, run: Run = EXTERNAL) -> History:
-    """The history as its watchers have it if each gap is compacted before they get it."""
+    """Return the history as it would be if each gap were compacted before the watchers received it."""
     watches = {one.watcher: one for one in history.of(Watch)}
     records = [run, *(one for one in history.records if not isinstance(one, Run | Delivery))]
 
@@ -123,20 +123,20 @@ def whole_and_in_windows(history: History, folder: Path) -> list[Verdict]:
 
 
 @settings(max_examples=60)
-@given(plays(), st.lists(st.integers(2, 14), min_size=2, max_size=4, unique=True))
-def test_a_right_history_passes_with_any_gaps(play: Play, borders: list[int]) -> None:
+@given(model_servers(), st.lists(st.integers(2, 14), min_size=2, max_size=4, unique=True))
+def test_a_correct_history_passes_with_any_gaps(model: ModelServer, borders: list[int]) -> None:
     borders.sort()
     gaps = [range(first, stop) for first, stop in zip(borders[::2], borders[1::2], strict=False)]
     flags = ("--auto-compaction-retention=1s",)
-    history = with_gaps(busy(play, 13).history(), *gaps, run=Run(1, 2, 1, (), (), "rusd", flags=flags))
+    history = with_gaps(busy(model, 13).history(), *gaps, run=Run(1, 2, 1, (), (), "rusd", flags=flags))
     assert judge(history).violations == ()
     assert not has_failed(history)
 
 
-def leases_and_locks(*, reads_all: bool) -> Play:
-    """Locks change hands, and leases end in each way."""
-    play = Play()
-    play.do(Put("mark", "1"))
+def leases_and_locks(*, reads_all: bool) -> ModelServer:
+    """Locks change hands, and leases end in every possible way."""
+    model = ModelServer()
+    model.do(Put("mark", "1"))
     for lease in (7, 8, 9):
         for request in (
             Put("leased", f"{lease}", lease),
@@ -145,21 +145,21 @@ def leases_and_locks(*, reads_all: bool) -> Play:
             Unlock("lock/7") if lease == 7 else Revoke(8) if lease == 8 else Put("other", "1"),
             Range("leased"),
         ):
-            play.do(request, note=f"guard:lock/{lease}" * isinstance(request, Txn))
+            model.do(request, note=f"guard:lock/{lease}" * isinstance(request, Txn))
             if reads_all:
-                play.do(ALL_KEYS)
-    play.expire(9)
-    play.do(Put("leased", "again"), outcome=UNKNOWN)
-    play.do(ALL_KEYS)
-    return play
+                model.do(ALL_KEYS)
+    model.expire(9)
+    model.do(Put("leased", "again"), outcome=UNKNOWN)
+    model.do(ALL_KEYS)
+    return model
 
 
 @pytest.mark.parametrize("reads_all", [False, True])
 def test_leases_and_locks_may_change_in_any_gap(reads_all: bool) -> None:
-    play = leases_and_locks(reads_all=reads_all)
-    for first in range(2, play.revision + 1):
-        for stop in range(first + 1, min(first + 6, play.revision + 2)):
-            assert judge(with_gaps(play.history(1), range(first, stop))).violations == (), (first, stop)
+    model = leases_and_locks(reads_all=reads_all)
+    for first in range(2, model.revision + 1):
+        for stop in range(first + 1, min(first + 6, model.revision + 2)):
+            assert judge(with_gaps(model.history(1), range(first, stop))).violations == (), (first, stop)
 
 
 def test_gaps_may_lie_on_any_edge_of_a_window(tmp_path: Path) -> None:
@@ -189,27 +189,27 @@ def test_a_gap_needs_an_application_that_may_have_compacted(record, is_excused, 
     ("retention", "is_excused"), [("", False), ("=0", False), (" 0s", False), (" 10", True), ("=0h5m", True)]
 )
 def test_the_tools_own_cluster_compacts_only_with_a_retention(retention: str, is_excused: bool) -> None:
-    own = busy(Play(), 8).history()
+    own = busy(ModelServer(), 8).history()
     flags = f"--auto-compaction-retention{retention}".split() if retention else []
     history = with_gaps(own, range(4, 7), run=attrs.evolve(own.records[0], flags=tuple(flags)))
     assert ("watch" not in rules(judge(history).violations)) == is_excused
 
 
 def test_a_lease_may_end_in_a_gap_before_the_next_put() -> None:
-    play = busy(Play(), 3)
-    play.do(Put("a", "leased", 7))
-    play.expire(7)
-    play.do(Put("a", "plain"))
-    play.do(ALL_KEYS)
-    assert judge(with_gaps(busy(play, 3).history(), range(5, 8))).violations == ()
+    model = busy(ModelServer(), 3)
+    model.do(Put("a", "leased", 7))
+    model.expire(7)
+    model.do(Put("a", "plain"))
+    model.do(ALL_KEYS)
+    assert judge(with_gaps(busy(model, 3).history(), range(5, 8))).violations == ()
 
 
-def test_a_deletion_that_is_under_way_is_no_loss() -> None:
-    play = Play()
-    play.do(Put("a", "1"))
-    deletion = play.do(Delete("a"))
-    play.do(ALL_KEYS)
-    records = [EXTERNAL, *(one for one in play.operations if one is not deletion)]
+def test_an_in_flight_deletion_is_not_a_loss() -> None:
+    model = ModelServer()
+    model.do(Put("a", "1"))
+    deletion = model.do(Delete("a"))
+    model.do(ALL_KEYS)
+    records = [EXTERNAL, *(one for one in model.operations if one is not deletion)]
     assert has_failed(History(records))
     assert not has_failed(History(records, under_way={deletion.id: deletion.request}))
 
@@ -219,17 +219,17 @@ def test_a_deletion_that_is_under_way_is_no_loss() -> None:
 
 def restored(lost: list, then: list, *, bump: int = 10**9, are_lost_seen: bool = True) -> History:
     """The writes ``lost`` are undone by a restore with ``bump``.  ``then`` are the requests after it."""
-    play = busy(Play())
-    play.do(Put("a", "old"))
-    backup, revision = copy.deepcopy(busy(play).store), play.revision
+    model = busy(ModelServer())
+    model.do(Put("a", "old"))
+    backup, revision = copy.deepcopy(busy(model).store), model.revision
     for request in lost:
-        play.do(request)
-    first = play.revision + 1 if are_lost_seen else revision + 1
-    play.store, play.revision = backup, revision + bump
-    gap = range(first, play.revision + 1)
+        model.do(request)
+    first = model.revision + 1 if are_lost_seen else revision + 1
+    model.store, model.revision = backup, revision + bump
+    gap = range(first, model.revision + 1)
     for request in then:
-        play.do(request)
-    return with_gaps(busy(play, 10).history(1), *filter(None, [gap]))
+        model.do(request)
+    return with_gaps(busy(model, 10).history(1), *filter(None, [gap]))
 
 
 @pytest.mark.parametrize("are_lost_seen", [True, False])
@@ -262,57 +262,57 @@ def test_a_restore_that_loses_nothing_passes(tmp_path: Path) -> None:
         assert verdict.passed
 
 
-def test_a_lease_that_has_ended_excuses_no_later_loss() -> None:
-    play = busy(Play(), 3)
-    play.do(Put("a", "leased", 7))
-    play.do(Revoke(7))
-    backup = copy.deepcopy(play.store)
-    play.do(Put("a", "lost"))
-    gap = range(play.revision + 1, 100)
-    play.store, play.revision = backup, gap[-1]
-    play.do(ALL_KEYS)
-    assert rules(judge(with_gaps(busy(play, 3).history(), gap)).violations) == {"durability"}
+def test_an_ended_lease_does_not_excuse_a_later_loss() -> None:
+    model = busy(ModelServer(), 3)
+    model.do(Put("a", "leased", 7))
+    model.do(Revoke(7))
+    backup = copy.deepcopy(model.store)
+    model.do(Put("a", "lost"))
+    gap = range(model.revision + 1, 100)
+    model.store, model.revision = backup, gap[-1]
+    model.do(ALL_KEYS)
+    assert rules(judge(with_gaps(busy(model, 3).history(), gap)).violations) == {"durability"}
 
 
 @pytest.mark.parametrize("change", [{"value": "wrong"}, {"version": 9}, {"lease": 5}, {"key": "unwritten"}])
 @pytest.mark.parametrize("writes_after_gap", [0, 60])
-def test_a_gap_excuses_no_change_of_an_older_key(change, writes_after_gap, tmp_path: Path) -> None:
-    play = busy(Play(), 80)
-    play.do(Put("a", "1"))
-    busy(play, 6 + writes_after_gap)
-    wrong = attrs.evolve(play.store.keys["a"], **change)
-    play.store.keys[wrong.key] = wrong
-    play.do(ALL_KEYS)
-    for verdict in whole_and_in_windows(with_gaps(busy(play, 10).history(1), range(85, 87)), tmp_path):
+def test_a_gap_does_not_excuse_a_change_to_an_older_key(change, writes_after_gap, tmp_path: Path) -> None:
+    model = busy(ModelServer(), 80)
+    model.do(Put("a", "1"))
+    busy(model, 6 + writes_after_gap)
+    wrong = attrs.evolve(model.store.keys["a"], **change)
+    model.store.keys[wrong.key] = wrong
+    model.do(ALL_KEYS)
+    for verdict in whole_and_in_windows(with_gaps(busy(model, 10).history(1), range(85, 87)), tmp_path):
         assert rules(verdict.violations) == {"linearizability"}
 
 
 @pytest.mark.parametrize("gap", [range(3, 5), range(40, 42)])
-def test_a_gap_at_another_time_excuses_no_lock_without_a_key(gap: range) -> None:
-    play = busy(Play(), 6)
-    play.do(ALL_KEYS)
-    busy(play).do(Lock("lock", 7))
-    refused = play.do(Lock("lock", 8), happens=False)
-    play.operations[-1] = attrs.evolve(refused, answer=Answer(play.revision, key="lock/8"))
-    assert rules(judge(with_gaps(busy(play).history(1), gap)).violations) == {"lock"}
+def test_a_gap_at_another_time_does_not_excuse_a_lock_without_a_key(gap: range) -> None:
+    model = busy(ModelServer(), 6)
+    model.do(ALL_KEYS)
+    busy(model).do(Lock("lock", 7))
+    refused = model.do(Lock("lock", 8), happens=False)
+    model.operations[-1] = attrs.evolve(refused, answer=Answer(model.revision, key="lock/8"))
+    assert rules(judge(with_gaps(busy(model).history(1), gap)).violations) == {"lock"}
 
 
 def test_two_restores_are_two_losses() -> None:
-    play, gaps = busy(Play(), 3), []
+    model, gaps = busy(ModelServer(), 3), []
     for _ in range(2):
-        backup = copy.deepcopy(play.store)
-        gaps.append(range(busy(play, 2).revision + 1, play.revision + 101))
-        play.store, play.revision = backup, gaps[-1][-1]
-        play.do(ALL_KEYS)
-        busy(play, 3)
-    assert [one.rule for one in judge(with_gaps(play.history(), *gaps)).violations] == ["durability"] * 2
+        backup = copy.deepcopy(model.store)
+        gaps.append(range(busy(model, 2).revision + 1, model.revision + 101))
+        model.store, model.revision = backup, gaps[-1][-1]
+        model.do(ALL_KEYS)
+        busy(model, 3)
+    assert [one.rule for one in judge(with_gaps(model.history(), *gaps)).violations] == ["durability"] * 2
 
 
 def test_a_refused_write_must_not_take_effect_in_a_gap() -> None:
-    play = busy(Play(), 3)
-    play.do(Put("a", "refused"), outcome=FAILED)
-    play.do(ALL_KEYS)
-    (violation,) = judge(with_gaps(play.history(), range(4, 6))).violations[:1]
+    model = busy(ModelServer(), 3)
+    model.do(Put("a", "refused"), outcome=FAILED)
+    model.do(ALL_KEYS)
+    (violation,) = judge(with_gaps(model.history(), range(4, 6))).violations[:1]
     assert "which no request wrote" in violation.text
 
 
@@ -326,12 +326,12 @@ def test_a_refused_write_must_not_take_effect_in_a_gap() -> None:
         test_windows.watcher_skips_an_event,
     ],
 )
-def test_all_checks_go_on_after_a_gap(mistake, tmp_path: Path) -> None:
-    def after_a_read_of_all_keys(play: Play) -> History:
-        play.do(ALL_KEYS)
-        return mistake(busy(play))
+def test_all_checks_resume_after_a_gap(mistake, tmp_path: Path) -> None:
+    def after_a_read_of_all_keys(model: ModelServer) -> History:
+        model.do(ALL_KEYS)
+        return mistake(busy(model))
 
-    history = test_windows.goes_on(after_a_read_of_all_keys, 10)
+    history = test_windows.with_later_writes(after_a_read_of_all_keys, 10)
     broken = rules(judge(history).violations)
     for verdict in whole_and_in_windows(with_gaps(history, range(5, 9)), tmp_path):
         assert verdict.violations
@@ -339,9 +339,9 @@ def test_all_checks_go_on_after_a_gap(mistake, tmp_path: Path) -> None:
 
 
 def test_a_key_is_known_again_after_its_next_change(tmp_path: Path) -> None:
-    """The histories of earlier releases have no read of all keys after a gap."""
-    play = busy(Play(), 60)
-    read = play.do(Range("other"))
-    history = with_answer(busy(play, 10).history(), read, results=((KeyValue("other", "x", 2, 61, 60),),))
+    """Histories from earlier releases have no read of all keys after a gap."""
+    model = busy(ModelServer(), 60)
+    read = model.do(Range("other"))
+    history = with_answer(busy(model, 10).history(), read, results=((KeyValue("other", "x", 2, 61, 60),),))
     for verdict in whole_and_in_windows(with_gaps(history, range(5, 9)), tmp_path):
         assert rules(verdict.violations) == {"linearizability"}

@@ -1,4 +1,4 @@
-"""Known bugs of etcd are named and can be accepted, and hide no other failure."""
+"""Known etcd bugs are named and can be accepted, and hide no other failure."""
 
 from __future__ import annotations
 
@@ -9,32 +9,32 @@ from chaos.checkers.judge import judge
 from chaos.checkers.known import BUGS
 from chaos.history import ACCEPTED, FAILED, UNKNOWN, VIOLATED, Fault, History, Operation, Trouble
 from chaos.model import Compare, Delete, Grant, Lock, Put, Range, Txn
-from tests.chaos.histories import Play, changed, with_answer
+from tests.chaos.histories import ModelServer, changed, with_answer
 
 
 def stale(*actions):
-    play = Play()
-    play.do(Put("a", "1"))
-    play.do(Put("b", "1"))
-    read = play.do(Txn((Compare("a", "mod", "=", 2),), actions))
-    return with_answer(play.history(), read, revision=2)
+    model = ModelServer()
+    model.do(Put("a", "1"))
+    model.do(Put("b", "1"))
+    read = model.do(Txn((Compare("a", "mod", "=", 2),), actions))
+    return with_answer(model.history(), read, revision=2)
 
 
 def second_holder(*, loses_key, is_campaign=True):
-    play, loser = Play(), Lock("lock", 2, is_campaign=is_campaign)
-    play.do(Lock("lock", 1, is_campaign=is_campaign))
-    play.do(loser, late=5.0)
+    model, loser = ModelServer(), Lock("lock", 2, is_campaign=is_campaign)
+    model.do(Lock("lock", 1, is_campaign=is_campaign))
+    model.do(loser, late=5.0)
     if loses_key:
-        play.do(Delete(loser.key))
-    return play.history()
+        model.do(Delete(loser.key))
+    return model.history()
 
 
 def early_end(fault):
-    play = Play()
-    play.do(Grant(1, 60), ttl=60)
-    play.do(Put("a", "1", 1))
-    play.expire(1)
-    return History([*play.history().records, Fault(fault, 2.2, 2.8)])
+    model = ModelServer()
+    model.do(Grant(1, 60), ttl=60)
+    model.do(Put("a", "1", 1))
+    model.expire(1)
+    return History([*model.history().records, Fault(fault, 2.2, 2.8)])
 
 
 def judged(history, *more, **settings):
@@ -51,7 +51,7 @@ def judged(history, *more, **settings):
         ("OLD_TIMERS", early_end("pause")),
         (
             "OLD_TOKEN",
-            History([*Play().history().records, Trouble(0.5, "served", True, "state", "OLD_TOKEN")]),
+            History([*ModelServer().history().records, Trouble(0.5, "served", True, "state", "OLD_TOKEN")]),
         ),
     ],
 )
@@ -80,7 +80,7 @@ LOGGED_OUT = attrs.evolve(REFUSED, error="invalid auth token", was_sent=True)
     ("reads", "word"),
     [([SILENT], "PASS"), ([SILENT, LOGGED_OUT], "PASS"), ([SILENT, REFUSED], "FAIL"), ([LOGGED_OUT], "FAIL")],
 )
-def test_in_a_cluster_of_the_user_only_the_clients_show_a_pause(scripts, reads, word):
+def test_on_the_users_cluster_only_the_clients_reveal_a_pause(scripts, reads, word):
     history = History([*early_end("").records[:-1], *scripts, *reads])
     assert judged(history, allowed=("OLD_TIMERS",), endpoints=("http://a:1",)).word == word
 
@@ -93,9 +93,9 @@ def test_a_known_bug_does_not_hide_a_later_failure(allowed):
 
 @pytest.mark.parametrize(("calls", "word"), [(1, "FAIL"), (2, "PASS")])
 def test_the_key_of_a_lock_may_be_written_again_only_if_calls_share_it(calls, word):
-    play, lock = Play(), Lock("lock", 1)
+    model, lock = ModelServer(), Lock("lock", 1)
     for _ in range(calls):
-        play.do(Delete(lock.key))
-        play.do(lock, late=9.0)
-    rewrite = play.do(Put(lock.key, "", 1))
-    assert judge(changed(play.history(), rewrite)).word == word
+        model.do(Delete(lock.key))
+        model.do(lock, late=9.0)
+    rewrite = model.do(Put(lock.key, "", 1))
+    assert judge(changed(model.history(), rewrite)).word == word

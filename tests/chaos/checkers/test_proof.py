@@ -1,4 +1,4 @@
-"""A run passes only with proof that it has tested something."""
+"""A run passes only with proof that it tested something."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from chaos.checkers.judge import Verdict, judge
 from chaos.checkers.responses import count
 from chaos.history import FAILED, FORBIDDEN, OK, Delivery, Effect, Fault, History, Load, Record, Trouble
 from chaos.model import Range
-from tests.chaos.histories import Play, application_run, put_call
+from tests.chaos.histories import ModelServer, application_run, put_call
 
 OWN_CLIENTS = ("probe", "pulse", "mark", "last look")
 
 
 def reads(shares: dict[str, tuple[int, int]], *more: Record, **settings: object) -> History:
-    """A run in which each workload has so many answers, of so many requests."""
-    play = Play()
+    """Return a run in which each workload has the given numbers of responses and requests."""
+    model = ModelServer()
     for name, (answered, requests) in shares.items():
         for number in range(requests):
-            one = play.do(Range("a"), outcome=OK if number < answered else FAILED)
-            play.operations[-1] = attrs.evolve(one, workload=name)
-    run, *rest = play.history().records
+            one = model.do(Range("a"), outcome=OK if number < answered else FAILED)
+            model.operations[-1] = attrs.evolve(one, workload=name)
+    run, *rest = model.history().records
     workloads = tuple(name for name in shares if name not in OWN_CLIENTS)
-    return History([attrs.evolve(run, workloads=workloads, **settings), *rest, Load(0.0, play.now), *more])
+    return History([attrs.evolve(run, workloads=workloads, **settings), *rest, Load(0.0, model.now), *more])
 
 
 @pytest.mark.parametrize(
@@ -40,11 +40,11 @@ def reads(shares: dict[str, tuple[int, int]], *more: Record, **settings: object)
         ({"probe": (0, 5)}, "PASS"),
     ],
 )
-def test_the_workloads_need_answers(shares: dict[str, tuple[int, int]], word: str) -> None:
+def test_the_workloads_need_enough_responses(shares: dict[str, tuple[int, int]], word: str) -> None:
     assert judge(reads(shares)).word == word
 
 
-def test_a_workload_with_hardly_an_answer_is_named() -> None:
+def test_a_workload_with_almost_no_responses_is_reported() -> None:
     verdict = judge(reads({"register": (20, 30), "counter": (1, 40)}))
     assert verdict.passed
     assert verdict.notes == (
@@ -52,18 +52,18 @@ def test_a_workload_with_hardly_an_answer_is_named() -> None:
     )
 
 
-def test_a_violation_fails_a_run_without_answers() -> None:
+def test_a_violation_fails_a_run_without_responses() -> None:
     assert judge(reads({"register": (0, 30)}, Trouble(1.0, "n0 exited", True, "exit"))).word == "FAIL"
 
 
 @pytest.mark.parametrize(("error", "word"), [("permission denied", "PASS"), ("invalid token", "NOT TESTED")])
-def test_the_refusal_of_a_forbidden_request_is_an_answer(error: str, word: str) -> None:
+def test_the_refusal_of_a_forbidden_request_counts_as_a_response(error: str, word: str) -> None:
     history = reads({"intruder": (0, 1)})
     history.records[1] = attrs.evolve(history.operations[0], note=FORBIDDEN, error=error)
     assert judge(history).word == word
 
 
-def test_events_are_the_answers_of_a_watcher_and_counts_add_up() -> None:
+def test_watch_events_count_as_responses_and_counts_add_up() -> None:
     events = [Delivery("watch 7.1", 1, 1.0, 1)] * 5
     assert count(reads({"watch": (1, 30)})) + count(History(events)) == {
         ("watch", True): 6,
@@ -75,7 +75,7 @@ def test_events_are_the_answers_of_a_watcher_and_counts_add_up() -> None:
     ("outcomes", "word"),
     [([OK] * 3 + [FAILED] * 146, "NOT TESTED"), ([FAILED] * 146 + [OK] * 3, "PASS"), ([OK, FAILED], "PASS")],
 )
-def test_a_command_needs_answers_or_must_get_through_in_the_end(outcomes: list[str], word: str) -> None:
+def test_a_command_needs_enough_responses_or_a_successful_last_call(outcomes: list[str], word: str) -> None:
     calls = [put_call(number, 2 + number / 50, outcome) for number, outcome in enumerate(outcomes)]
     assert judge(application_run(*calls, Fault("kill", 2.0, 4.0, "kill -9 n0", 1))).word == word
 

@@ -1,4 +1,4 @@
-"""Checks that trust no revision: sums that must come out, and the search for an order."""
+"""The checks that don't rely on revisions: totals that must add up, and the search for an order."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from chaos.checkers import linearize, totals
 from chaos.checkers.linearize import KeyOperation, beginning, calls_by_key, search
 from chaos.history import OK, UNKNOWN, History
 from chaos.model import Compare, Delete, KeyValue, Put, Range, Txn, prefix_end
-from tests.chaos.histories import Play, plays, with_answer
+from tests.chaos.histories import ModelServer, model_servers, with_answer
 
-calm = settings(max_examples=15)
+few_examples = settings(max_examples=15)
 
 COUNTER, LIST = "count/a", "list/a"
 
 
-def add(play: Play, outcome: str = OK) -> None:
-    """One addition, as the workload makes it."""
-    found = play.store.keys.get(COUNTER)
+def add(model: ModelServer, outcome: str = OK) -> None:
+    """Increment the counter as the workload does."""
+    found = model.store.keys.get(COUNTER)
     condition = Compare(COUNTER, "mod", "=", found.mod if found else 0)
     value = str(int(found.value) + 1 if found else 1)
-    play.do(Txn((condition,), (Put(COUNTER, value),), (Range(COUNTER),)), note="add", outcome=outcome)
+    model.do(Txn((condition,), (Put(COUNTER, value),), (Range(COUNTER),)), note="add", outcome=outcome)
 
 
-def append(play: Play, item: str) -> None:
-    """One element more, as the workload makes it."""
-    found = play.store.keys.get(LIST)
+def append(model: ModelServer, item: str) -> None:
+    """Append an element as the workload does."""
+    found = model.store.keys.get(LIST)
     condition = Compare(LIST, "mod", "=", found.mod if found else 0)
     value = f"{found.value},{item}" if found else item
-    play.do(Txn((condition,), (Put(LIST, value),), (Range(LIST),)), note="append")
+    model.do(Txn((condition,), (Put(LIST, value),), (Range(LIST),)), note="append")
 
 
 def read_as(key: str, value: str) -> tuple[tuple[KeyValue, ...]]:
@@ -39,12 +39,12 @@ def read_as(key: str, value: str) -> tuple[tuple[KeyValue, ...]]:
     return ((KeyValue(key, value, 2, 9, 1),),)
 
 
-def test_counters_that_count_right_pass_and_others_are_caught() -> None:
-    play = Play()
+def test_correct_counters_pass_and_wrong_ones_are_caught() -> None:
+    model = ModelServer()
     for outcome in (OK, OK, UNKNOWN):
-        add(play, outcome)
-    read = play.do(Range(COUNTER))
-    history = play.history()
+        add(model, outcome)
+    read = model.do(Range(COUNTER))
+    history = model.history()
     assert totals.check(history) == []
     assert totals.check(with_answer(history, read, results=read_as(COUNTER, "2"))) == []
     for wrong in ("1", "4"):
@@ -53,37 +53,37 @@ def test_counters_that_count_right_pass_and_others_are_caught() -> None:
 
 @pytest.mark.parametrize("wrong", ["a", "a,c", "b,a,c", "a,b,b,c", "a,b,d"])
 def test_lists_that_lose_or_mix_elements_are_caught(wrong: str) -> None:
-    play = Play()
+    model = ModelServer()
     for item in ("a", "b", "c"):
-        append(play, item)
-    play.do(Range(LIST))
-    read = play.do(Range(LIST))
-    history = play.history()
+        append(model, item)
+    model.do(Range(LIST))
+    read = model.do(Range(LIST))
+    history = model.history()
     assert totals.check(history) == []
     if wrong.startswith("b"):
         wrong = "a,b,a"  # another first element would be another list
     assert totals.check(with_answer(history, read, results=read_as(LIST, wrong)))
 
 
-def test_a_list_that_begins_anew_is_another_list() -> None:
-    play = Play()
-    append(play, "a")
-    append(play, "b")
-    play.do(Delete(LIST))
-    append(play, "c")
-    play.do(Range(LIST))
-    assert totals.check(play.history()) == []
+def test_a_recreated_list_is_a_different_list() -> None:
+    model = ModelServer()
+    append(model, "a")
+    append(model, "b")
+    model.do(Delete(LIST))
+    append(model, "c")
+    model.do(Range(LIST))
+    assert totals.check(model.history()) == []
 
 
 def test_money_that_is_made_or_lost_is_caught() -> None:
-    play = Play()
-    play.do(Txn((), tuple(Put(f"account/{name}", f"100/{name}") for name in "abcde")))
-    play.do(Txn((), (Put("account/a", "90/x"), Put("account/b", "110/x"))))
-    play.do(Range("account/", prefix_end("account/")))
-    assert totals.check(play.history()) == []
-    play.do(Put("account/a", "80/y"))
-    play.do(Range("account/", prefix_end("account/")))
-    assert totals.check(play.history())
+    model = ModelServer()
+    model.do(Txn((), tuple(Put(f"account/{name}", f"100/{name}") for name in "abcde")))
+    model.do(Txn((), (Put("account/a", "90/x"), Put("account/b", "110/x"))))
+    model.do(Range("account/", prefix_end("account/")))
+    assert totals.check(model.history()) == []
+    model.do(Put("account/a", "80/y"))
+    model.do(Range("account/", prefix_end("account/")))
+    assert totals.check(model.history())
 
 
 # -- the search ---------------------------------------------------------------------------------
@@ -102,7 +102,7 @@ def call(
 W1, W2, R = Put("k", "1"), Put("k", "2"), Range("k")
 
 
-def test_known_right_histories_pass() -> None:
+def test_known_correct_histories_pass() -> None:
     assert search([call(1, 0, 1, W1), call(2, 2, 3, R, "1")]) is None
     assert search([call(1, 0, 5, W1), call(2, 1, 2, R), call(3, 3, 4, R, "1")]) is None
     assert search([call(1, 0, None, W1), call(2, 1, 2, R), call(3, 3, 4, R, "1")]) is None
@@ -128,65 +128,65 @@ def test_known_wrong_histories_are_caught() -> None:
         assert stuck.operation > 0
 
 
-def test_the_search_gives_up_rather_than_run_for_ever() -> None:
+def test_the_search_gives_up_rather_than_run_forever() -> None:
     hopeless = [call(number, 0, None, Put("k", str(number))) for number in range(1, 30)]
     hopeless.append(call(99, 1, 2, R, "none of them"))
     assert search(hopeless, steps=1000) is None
 
 
-@calm
-@given(plays(), st.integers(0, 25))
-def test_the_beginning_of_a_right_history_is_right(play: Play, count: int) -> None:
-    for calls in calls_by_key(play.history()).values():
+@few_examples
+@given(model_servers(), st.integers(0, 25))
+def test_any_prefix_of_a_correct_history_is_linearizable(model: ModelServer, count: int) -> None:
+    for calls in calls_by_key(model.history()).values():
         assert search(beginning(calls, count)) is None
 
 
-def test_a_read_in_the_beginning_may_have_seen_what_is_left_out() -> None:
+def test_a_read_in_the_prefix_may_have_seen_an_omitted_write() -> None:
     calls = [call(1, 0, 9, R, "1"), call(2, 1, 2, W1)]
     assert search(beginning(calls, 1)) is None
 
 
-@calm
-@given(plays())
-def test_what_a_correct_server_does_has_an_order(play: Play) -> None:
-    assert linearize.check(play.history()) == []
+@few_examples
+@given(model_servers())
+def test_a_correct_servers_history_is_linearizable(model: ModelServer) -> None:
+    assert linearize.check(model.history()) == []
 
 
-@calm
-@given(plays(most=12))
-def test_a_stale_read_has_no_order_after_any_history(play: Play) -> None:
-    play.now += 10
-    play.do(Put("register/a", "old"))
-    read = play.do(Put("register/a", "new"))
-    read = play.do(Range("register/a"))
-    wrong = with_answer(play.history(), read, results=read_as("register/a", "old"))
+@few_examples
+@given(model_servers(max_requests=12))
+def test_a_stale_read_is_not_linearizable_after_any_history(model: ModelServer) -> None:
+    model.now += 10
+    model.do(Put("register/a", "old"))
+    read = model.do(Put("register/a", "new"))
+    read = model.do(Range("register/a"))
+    wrong = with_answer(model.history(), read, results=read_as("register/a", "old"))
     assert linearize.check(wrong)
 
 
-def test_only_keys_that_values_decide_are_searched() -> None:
-    play = Play()
-    play.do(Put("plain", "x"))
-    add(play)
-    play.do(Put("leased", "x", 7))
-    play.do(Put("wiped/a", "x"))
-    play.do(Delete("wiped/", "wiped0"))
-    play.do(Txn((), (Put("pair/a", "x"), Put("pair/b", "x"))))
-    assert list(calls_by_key(play.history())) == ["plain"]
+def test_only_keys_whose_requests_depend_on_values_alone_are_searched() -> None:
+    model = ModelServer()
+    model.do(Put("plain", "x"))
+    add(model)
+    model.do(Put("leased", "x", 7))
+    model.do(Put("wiped/a", "x"))
+    model.do(Delete("wiped/", "wiped0"))
+    model.do(Txn((), (Put("pair/a", "x"), Put("pair/b", "x"))))
+    assert list(calls_by_key(model.history())) == ["plain"]
 
 
 def test_an_operation_that_was_refused_is_not_in_the_search() -> None:
-    play = Play()
-    refused = play.do(Put("plain", "x"))
-    play.do(Range("plain"))
+    model = ModelServer()
+    refused = model.do(Put("plain", "x"))
+    model.do(Range("plain"))
     history = History(
-        [attrs.evolve(one, outcome="failed") if one is refused else one for one in play.history().records]
+        [attrs.evolve(one, outcome="failed") if one is refused else one for one in model.history().records]
     )
     assert linearize.check(history)
 
 
-def test_a_counter_with_one_right_value_names_it() -> None:
-    play = Play()
-    add(play)
-    read = play.do(Range(COUNTER))
-    (violation,) = totals.check(with_answer(play.history(), read, results=read_as(COUNTER, "5")))
+def test_the_message_names_a_counters_only_correct_value() -> None:
+    model = ModelServer()
+    add(model)
+    read = model.do(Range(COUNTER))
+    (violation,) = totals.check(with_answer(model.history(), read, results=read_as(COUNTER, "5")))
     assert violation.text.endswith("was 5, but must be 1")

@@ -1,4 +1,4 @@
-"""A run that was starved or interrupted fails only for what it has shown."""
+"""A run that was starved or interrupted fails only for violations that it proved."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from chaos.__main__ import BROKEN, NOTHING, main
 from chaos.checkers.judge import judge
 from chaos.history import STALL, VIOLATED, Delivery, End, Fault, History, Played, Trouble, Unfinished, to_line
 from chaos.model import Put, Range
-from tests.chaos.histories import Play, with_answer
+from tests.chaos.histories import ModelServer, with_answer
 
 
 def cut_off(*, is_wrong: bool) -> History:
-    """A history without its end, whose watchers have received nothing."""
-    play = Play()
-    play.do(Put("register/a", "x"))
-    read = play.do(Range("register/a"))
-    history = with_answer(play.history(), read, results=((),)) if is_wrong else play.history()
+    """A history without its end, whose watchers received nothing."""
+    model = ModelServer()
+    model.do(Put("register/a", "x"))
+    read = model.do(Range("register/a"))
+    history = with_answer(model.history(), read, results=((),)) if is_wrong else model.history()
     return History([one for one in history.records if not isinstance(one, End | Delivery)])
 
 
@@ -36,7 +36,9 @@ def test_a_starved_tool_does_not_blame_the_cluster_for_its_deadlines(end, stall,
 
 
 @pytest.mark.parametrize(("is_wrong", "status"), [(True, BROKEN), (False, NOTHING)])
-def test_interrupted_random_faults_are_judged(is_wrong, status, tmp_path: Path, monkeypatch) -> None:
+def test_an_interrupted_run_with_random_faults_is_checked(
+    is_wrong, status, tmp_path: Path, monkeypatch
+) -> None:
     async def run(*_: object) -> None:
         (tmp_path / "history.jsonl").write_text("".join(map(to_line, cut_off(is_wrong=is_wrong).records)))
         raise KeyboardInterrupt
@@ -59,7 +61,7 @@ def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monke
 
 
 @pytest.mark.parametrize(("is_wrong", "status"), [(True, BROKEN), (False, NOTHING)])
-def test_an_interrupted_scenario_is_judged(is_wrong, status, tmp_path: Path, monkeypatch) -> None:
+def test_an_interrupted_scenario_is_checked(is_wrong, status, tmp_path: Path, monkeypatch) -> None:
     async def run(settings, _progress) -> None:
         settings.folder.mkdir(parents=True)
         lines = map(to_line, cut_off(is_wrong=is_wrong).records)

@@ -1,4 +1,4 @@
-"""A long history is judged in windows.  Here they are tiny, so that each record is at an edge of some."""
+"""A long history is checked in windows.  Here they are tiny, so that every record is near a boundary."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ from chaos.model import (
 from chaos.scenarios import SCENARIOS
 from tests.chaos import simulated
 from tests.chaos.checkers import test_judge
-from tests.chaos.histories import Play, changed, everywhere, rules, with_answer
+from tests.chaos.histories import ModelServer, changed, everywhere, rules, with_answer
 
 TINY = (200, 450, 1000)
 ROOMY = (1500, 1900)
-"""Sizes of pieces, in bytes.  A piece of the second kind can hold the proof of a planted mistake."""
+"""Piece sizes, in bytes.  A ``ROOMY`` piece can hold the proof of a planted mistake."""
 
 
 def recorded_at(record: Record) -> float:
@@ -58,7 +58,7 @@ def recorded_at(record: Record) -> float:
 
 
 def saved(history: History, folder: Path, *, is_in_order: bool = False) -> Path:
-    """The file of ``history``, in the order in which a run would have recorded it."""
+    """Write ``history`` to a file, in the order in which a run would have recorded it."""
     records = history.records if is_in_order else sorted(history.records, key=recorded_at)
     file = folder / "history.jsonl"
     file.write_text("".join(map(to_line, records)))
@@ -72,67 +72,67 @@ def verdicts(file: Path, sizes: tuple[int, ...]) -> Iterator[Verdict]:
         yield judge(history)
 
 
-def busy(play: Play, writes: int = 24) -> Play:
+def busy(model: ModelServer, writes: int = 24) -> ModelServer:
     for _ in range(writes):
-        play.do(Put("other", str(play.now)))
-    return play
+        model.do(Put("other", str(model.now)))
+    return model
 
 
-def increment(play: Play, **more: object) -> None:
-    (found,) = play.do(Range("count/a")).answer.results
+def increment(model: ModelServer, **more: object) -> None:
+    (found,) = model.do(Range("count/a")).answer.results
     value = int(found[0].value) + 1 if found else 1
-    play.do(Txn(success=(Put("count/a", str(value)),)), note="add", **more)
+    model.do(Txn(success=(Put("count/a", str(value)),)), note="add", **more)
 
 
 # -- no edge looks like a violation -------------------------------------------------------------
 
 
 def late_writes() -> History:
-    """Requests without an answer that land much later, and one whose answer takes long."""
-    play = busy(Play())
-    play.do(Put("register/a", "1"), late=20)
-    busy(play)
-    play.do(Put("register/a", "2"), early=30, outcome=UNKNOWN)
-    play.do(Delete("register/a"), early=30, outcome=UNKNOWN)
-    return busy(play).history()
+    """Unanswered requests that take effect much later, and one request with a slow response."""
+    model = busy(ModelServer())
+    model.do(Put("register/a", "1"), late=20)
+    busy(model)
+    model.do(Put("register/a", "2"), early=30, outcome=UNKNOWN)
+    model.do(Delete("register/a"), early=30, outcome=UNKNOWN)
+    return busy(model).history()
 
 
 def counter() -> History:
-    play = Play()
+    model = ModelServer()
     for number in range(14):
-        increment(play, outcome=UNKNOWN if number % 5 == 0 else OK)
-    play.do(Range("count/a"), late=10)
+        increment(model, outcome=UNKNOWN if number % 5 == 0 else OK)
+    model.do(Range("count/a"), late=10)
     for _ in range(8):
-        increment(play)
-    return play.history()
+        increment(model)
+    return model.history()
 
 
 def held_lock() -> History:
-    play = Play()
-    play.do(Grant(7, 100), ttl=100)
-    play.do(Lock("lock", 7))
-    busy(play)
-    play.do(Txn((Compare("lock/7", "create", ">", 0),), (Put("guarded", "1"),)), note="guard:lock/7")
-    play.do(KeepAlive(7), ttl=100)
-    play.do(Unlock("lock/7"))
-    play.do(Lock("lock", 8), late=20)
-    play.do(Unlock("lock/8"))
-    return busy(play).history()
+    model = ModelServer()
+    model.do(Grant(7, 100), ttl=100)
+    model.do(Lock("lock", 7))
+    busy(model)
+    model.do(Txn((Compare("lock/7", "create", ">", 0),), (Put("guarded", "1"),)), note="guard:lock/7")
+    model.do(KeepAlive(7), ttl=100)
+    model.do(Unlock("lock/7"))
+    model.do(Lock("lock", 8), late=20)
+    model.do(Unlock("lock/8"))
+    return busy(model).history()
 
 
 def revoked_late() -> History:
-    play = Play()
-    play.do(Grant(7, 100), ttl=100)
-    play.do(Put("leased", "1", 7))
-    busy(play)
-    play.do(KeepAlive(7), ttl=100)
-    play.do(Revoke(7), early=25, outcome=UNKNOWN)
-    return busy(play).history()
+    model = ModelServer()
+    model.do(Grant(7, 100), ttl=100)
+    model.do(Put("leased", "1", 7))
+    busy(model)
+    model.do(KeepAlive(7), ttl=100)
+    model.do(Revoke(7), early=25, outcome=UNKNOWN)
+    return busy(model).history()
 
 
 def lagging(watchers: tuple[str, ...]) -> History:
-    """These watchers get the events of 25 seconds at once.  Meanwhile a new watcher gets one of them."""
-    history = busy(Play(), 60).history()
+    """These watchers get 25 seconds of events at once.  Meanwhile a new watcher gets one of them."""
+    history = busy(ModelServer(), 60).history()
     new = next(one for one in history.of(Delivery) if one.revision == 20)
     history = everywhere(
         history,
@@ -150,9 +150,9 @@ def only_lagging_watchers() -> History:
     return lagging(("all@n0", "all@n1"))
 
 
-def hidden_by_a_compaction(play: Play | None = None) -> History:
-    """In a cluster of the user, no watcher gets the revisions from 10 to 14."""
-    history = (play or busy(Play(), 60)).history(members=1)
+def hidden_by_a_compaction(model: ModelServer | None = None) -> History:
+    """On the user's cluster, no watcher gets revisions 10 to 14."""
+    history = (model or busy(ModelServer(), 60)).history(members=1)
     history.records[0] = Run(1, 1, 60.0, (), (), "cluster", endpoints=("http://a:1",))
     history = everywhere(
         history,
@@ -166,7 +166,7 @@ def hidden_by_a_compaction(play: Play | None = None) -> History:
 
 
 @pytest.mark.parametrize(
-    "story",
+    "make_history",
     [
         late_writes,
         counter,
@@ -177,8 +177,10 @@ def hidden_by_a_compaction(play: Play | None = None) -> History:
         hidden_by_a_compaction,
     ],
 )
-def test_what_spans_an_edge_is_no_violation(story: Callable[[], History], tmp_path: Path) -> None:
-    history = story()
+def test_spanning_a_window_boundary_is_not_a_violation(
+    make_history: Callable[[], History], tmp_path: Path
+) -> None:
+    history = make_history()
     whole = judge(history)
     assert whole.violations == ()
     for verdict in verdicts(saved(history, tmp_path), TINY):
@@ -203,54 +205,54 @@ def test_no_scenario_fails_in_windows(name: str, tmp_path: Path) -> None:
 # -- violations are still found -------------------------------------------------------------------
 
 
-def lease_ends_early(play: Play) -> History:
-    play.do(Grant(7, 100), ttl=100)
-    play.do(Put("leased", "1", 7))
-    play.expire(7)
-    return play.history()
+def lease_ends_early(model: ModelServer) -> History:
+    model.do(Grant(7, 100), ttl=100)
+    model.do(Put("leased", "1", 7))
+    model.expire(7)
+    return model.history()
 
 
-def two_holders(play: Play) -> History:
-    play.do(Lock("lock", 7))
-    busy(play)
-    play.do(Lock("lock", 8))
-    play.do(Delete("lock/8"))
-    return play.history()
+def two_holders(model: ModelServer) -> History:
+    model.do(Lock("lock", 7))
+    busy(model)
+    model.do(Lock("lock", 8))
+    model.do(Delete("lock/8"))
+    return model.history()
 
 
-def key_outlives_its_revocation(play: Play) -> History:
-    play.do(Put("leased", "1", 7))
-    revoke = play.do(Revoke(7), happens=False, outcome=FAILED)
-    answered = attrs.evolve(revoke, outcome=OK, answer=Answer(play.revision))
-    return changed(busy(play).history(), revoke, answered)
+def key_outlives_its_revocation(model: ModelServer) -> History:
+    model.do(Put("leased", "1", 7))
+    revoke = model.do(Revoke(7), happens=False, outcome=FAILED)
+    answered = attrs.evolve(revoke, outcome=OK, answer=Answer(model.revision))
+    return changed(busy(model).history(), revoke, answered)
 
 
-def old_key_has_changed(play: Play) -> History:
-    play.do(Put("register/a", "1"))
-    read = busy(play).do(Range("register/a"))
-    return with_answer(play.history(), read, results=((),))
+def old_key_has_changed(model: ModelServer) -> History:
+    model.do(Put("register/a", "1"))
+    read = busy(model).do(Range("register/a"))
+    return with_answer(model.history(), read, results=((),))
 
 
-def increment_counts_twice(play: Play) -> History:
-    increment(play)
-    busy(play).do(Txn(success=(Put("count/a", "3"),)), note="add")
-    play.do(Range("count/a"))
-    return play.history()
+def increment_counts_twice(model: ModelServer) -> History:
+    increment(model)
+    busy(model).do(Txn(success=(Put("count/a", "3"),)), note="add")
+    model.do(Range("count/a"))
+    return model.history()
 
 
-def watcher_skips_an_event(play: Play) -> History:
-    skipped = ("all@n1", play.revision)
-    history = busy(play, 1).history()
+def watcher_skips_an_event(model: ModelServer) -> History:
+    skipped = ("all@n1", model.revision)
+    history = busy(model, 1).history()
     return everywhere(history, lambda one: None if (one.watcher, one.revision) == skipped else one)
 
 
-def goes_on(mistake: Callable[[Play], History], before: int) -> History:
+def with_later_writes(mistake: Callable[[ModelServer], History], before: int) -> History:
     """The history of a mistake after ``before`` writes, followed by more."""
-    play = busy(Play(), before)
-    history = mistake(play)
-    earlier = play.history().records
+    model = busy(ModelServer(), before)
+    history = mistake(model)
+    earlier = model.history().records
     later = [
-        one for one in busy(play, 12).history().records if one not in earlier and not isinstance(one, Run)
+        one for one in busy(model, 12).history().records if one not in earlier and not isinstance(one, Run)
     ]
     return History([*(one for one in history.records if not isinstance(one, End)), *later])
 
@@ -260,14 +262,14 @@ def goes_on(mistake: Callable[[Play], History], before: int) -> History:
     [
         test_judge.stale_read,
         test_judge.stale_read_with_a_new_revision,
-        test_judge.read_older_than_what_a_watcher_was_told,
+        test_judge.read_older_than_a_watch_event,
         test_judge.lost_write,
-        test_judge.write_acknowledged_at_somebody_elses_revision,
-        test_judge.write_carried_out_twice,
+        test_judge.two_writes_with_the_same_revision,
+        test_judge.write_executed_twice,
         test_judge.refused_write_that_happened,
         test_judge.txn_that_took_the_wrong_branch,
-        test_judge.txn_done_by_half,
-        test_judge.deletion_that_counts_wrong,
+        test_judge.half_applied_txn,
+        test_judge.deletion_with_a_wrong_count,
         test_judge.hole_in_the_log,
         lease_ends_early,
         two_holders,
@@ -278,9 +280,9 @@ def goes_on(mistake: Callable[[Play], History], before: int) -> History:
     ],
 )
 @pytest.mark.parametrize("before", [(27,), pytest.param(range(20, 45), marks=pytest.mark.long)])
-def test_a_late_mistake_is_found(mistake: Callable[[Play], History], before, tmp_path: Path) -> None:
+def test_a_late_mistake_is_found(mistake: Callable[[ModelServer], History], before, tmp_path: Path) -> None:
     for writes in before:
-        history = goes_on(mistake, writes)
+        history = with_later_writes(mistake, writes)
         broken = rules(judge(history).violations)
         for verdict in verdicts(saved(history, tmp_path), ROOMY):
             assert verdict.violations, writes
@@ -288,26 +290,26 @@ def test_a_late_mistake_is_found(mistake: Callable[[Play], History], before, tmp
 
 
 def test_a_loss_is_found_after_an_outage_of_several_windows(tmp_path: Path) -> None:
-    play = busy(Play())
+    model = busy(ModelServer())
     for _ in range(60):
-        play.do(Range("other"), happens=False, outcome=FAILED)
-    play.revision, play.store = 1, Play().store
-    for verdict in verdicts(saved(busy(play, 10).history(), tmp_path), ROOMY):
+        model.do(Range("other"), happens=False, outcome=FAILED)
+    model.revision, model.store = 1, ModelServer().store
+    for verdict in verdicts(saved(busy(model, 10).history(), tmp_path), ROOMY):
         assert verdict.to_show[0].rule == "durability"
 
 
 def test_a_stale_read_is_found_long_after_a_compaction_has_hidden_the_log(tmp_path: Path) -> None:
-    play = busy(Play(), 60)
-    read = play.do(Range("other"))
-    history = with_answer(hidden_by_a_compaction(play), read, revision=50)
+    model = busy(ModelServer(), 60)
+    read = model.do(Range("other"))
+    history = with_answer(hidden_by_a_compaction(model), read, revision=50)
     for verdict in verdicts(saved(history, tmp_path), ROOMY):
         assert rules(verdict.violations) == {"linearizability"}
 
 
 def test_the_first_violation_ends_the_checking_but_hides_no_trouble(tmp_path: Path) -> None:
-    play = Play()
-    read = play.do(Range("a"))
-    history = with_answer(busy(play, 60).history(), read, succeeded=False)
+    model = ModelServer()
+    read = model.do(Range("a"))
+    history = with_answer(busy(model, 60).history(), read, succeeded=False)
     history.records.append(Trouble(50.0, "n1 exited", True, "exit"))
     for verdict in verdicts(saved(history, tmp_path), ROOMY):
         assert rules(verdict.violations) == {"linearizability", "exit"}
@@ -316,9 +318,9 @@ def test_the_first_violation_ends_the_checking_but_hides_no_trouble(tmp_path: Pa
 
 def test_an_allowed_bug_counts_once_wherever_it_is(tmp_path: Path) -> None:
     for writes in range(24, 36, 2):
-        play = busy(Play(), writes)
-        read = play.do(Txn((Compare("other", "create", ">", 0),)))
-        history = with_answer(busy(play).history(), read, revision=read.answer.revision - 1)
+        model = busy(ModelServer(), writes)
+        read = model.do(Txn((Compare("other", "create", ">", 0),)))
+        history = with_answer(busy(model).history(), read, revision=read.answer.revision - 1)
         history.records[0] = attrs.evolve(history.records[0], allowed=("STALE_COMPARISON",))
         for verdict in verdicts(saved(history, tmp_path), ROOMY[:1]):
             assert (verdict.violations, len(verdict.accepted)) == ((), 1)
@@ -332,7 +334,7 @@ def test_a_short_history_is_one_window(tmp_path: Path) -> None:
     assert load(saved(history, tmp_path, is_in_order=True)) == history
 
 
-def test_a_wrong_line_is_named_and_half_a_last_one_is_ignored(tmp_path: Path) -> None:
+def test_an_invalid_line_is_reported_and_a_partial_last_line_is_ignored(tmp_path: Path) -> None:
     file = saved(late_writes(), tmp_path)
     lines = file.read_text().splitlines(keepends=True)
     file.write_text("".join(lines) + lines[-1][:20])

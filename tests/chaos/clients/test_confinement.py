@@ -1,4 +1,4 @@
-"""A confined client can neither see nor change the data of others, whatever it asks for."""
+"""A confined client can neither see nor change other clients' data, whatever it asks for."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from chaos.workloads import WORKLOADS
 from etcdpb import kv_pb2, rpc_pb2
 from tests.chaos.served import served
 
-LEASE = 1_000_001  # the first one of a workload that is not confined
+LEASE = 1_000_001  # the first lease id of an unconfined workload
 
 
 async def ask_for_everything(session: Session, _rng: random.Random) -> None:
@@ -87,7 +87,7 @@ async def test_other_leases_and_the_whole_cluster_are_out_of_reach(autojump_cloc
             )
 
 
-def test_a_key_that_a_faulty_server_sends_is_not_shown() -> None:
+def test_a_key_outside_the_prefix_from_a_faulty_server_is_hidden() -> None:
     response = rpc_pb2.RangeResponse(kvs=[kv_pb2.KeyValue(key=b"secret", value=b"secret")])
     Confinement("").leave(response)
     assert list(response.kvs) == [kv_pb2.KeyValue(key=OUTSIDE)]

@@ -22,7 +22,7 @@ FOREVER = 1000.0
 
 
 class Members:
-    """Members that need so many ``seconds`` for a login, by their names.  Those in ``failing`` refuse it."""
+    """Fake members.  ``seconds`` maps each name to its login time.  Logins fail on those in ``failing``."""
 
     def __init__(self, nursery: trio.Nursery, seconds: dict[str, float], failing: str) -> None:
         self.shared = SharedLogin("expired")
@@ -117,7 +117,7 @@ async def test_logins_become_rare_if_a_member_refuses_each_new_token(autojump_cl
 
 @asynccontextmanager
 async def clients_of_app(number: int, password: str = PASSWORD) -> AsyncIterator[list[Client]]:
-    """Clients that share a login, and have rights under ``app/``."""
+    """Clients that share a login, and have permissions under ``app/``."""
     async with served() as (environment, address), AsyncExitStack() as stack:
         async with opened([address], 0, environment) as client:
             await Security().enable(client, [User("app", (Right("app/"),))])
@@ -127,7 +127,7 @@ async def clients_of_app(number: int, password: str = PASSWORD) -> AsyncIterator
         ]
 
 
-async def test_clients_that_begin_together_log_in_once(autojump_clock) -> None:
+async def test_clients_that_start_together_log_in_once(autojump_clock) -> None:
     async with clients_of_app(5) as clients:
         async with trio.open_nursery() as nursery:
             for client in clients:

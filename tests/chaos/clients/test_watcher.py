@@ -1,4 +1,4 @@
-"""The tool's own watchers: they write down what they are told, and resume where they stopped."""
+"""The tool's own watchers: they record what they receive, and resume where they stopped."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.chaos.served import served
 
 @asynccontextmanager
 async def connected() -> AsyncIterator[tuple[Environment, Address, Client, Client]]:
-    """A server and two clients of it."""
+    """Start a server, and connect two clients to it."""
     async with (
         served() as (environment, address),
         opened([address], 0, environment) as one,
@@ -29,7 +29,7 @@ async def connected() -> AsyncIterator[tuple[Environment, Address, Client, Clien
 
 
 async def until(watcher: Watcher, revision: int) -> None:
-    """Watch until ``revision`` has come."""
+    """Watch until ``revision`` arrives."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         while watcher.next <= revision:
@@ -46,13 +46,13 @@ async def test_a_watcher_resumes_where_it_stopped(autojump_clock) -> None:
         await until(watcher, 3)
         await writer.send(Put("k", "3"))
         await until(watcher, 4)
-        told = [event.kv.value for one in recorder.history.of(Delivery) for event in one.events]
-        assert told == ["1", "2", "3"]
+        received = [event.kv.value for one in recorder.history.of(Delivery) for event in one.events]
+        assert received == ["1", "2", "3"]
         assert [watch.start for watch in recorder.history.of(Watch)] == [2, 4]
         assert [end.reason for end in recorder.history.of(WatchEnd)] == ["cancelled"] * 2
 
 
-async def test_a_watcher_goes_on_after_a_compaction(autojump_clock) -> None:
+async def test_a_watcher_resumes_after_a_compaction(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         for number in range(5):
             await writer.send(Put("k", str(number)))
@@ -61,11 +61,11 @@ async def test_a_watcher_goes_on_after_a_compaction(autojump_clock) -> None:
         watcher = Watcher("w", recorder, client)
         await until(watcher, 6)
         assert next(end.compacted for end in recorder.history.of(WatchEnd)) == 5
-        told = [event.kv.mod for one in recorder.history.of(Delivery) for event in one.events]
-        assert told == [5, 6]
+        received = [event.kv.mod for one in recorder.history.of(Delivery) for event in one.events]
+        assert received == [5, 6]
 
 
-async def test_a_watcher_that_naps_is_told_everything_after_it(autojump_clock) -> None:
+async def test_a_watcher_receives_all_events_after_its_nap(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         watcher = Watcher("w", recorder, client, nap=0.2)
@@ -76,7 +76,7 @@ async def test_a_watcher_that_naps_is_told_everything_after_it(autojump_clock) -
         assert delivery.at - watch.at >= 0.2
 
 
-async def test_progress_is_written_down_and_taken_as_a_bookmark_where_wanted(autojump_clock) -> None:
+async def test_progress_is_recorded_and_used_as_a_bookmark_if_enabled(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         await writer.send(Put("other", "x"))
@@ -90,7 +90,7 @@ async def test_progress_is_written_down_and_taken_as_a_bookmark_where_wanted(aut
         assert {(one.revision, one.events) for one in recorder.history.of(Delivery)} == {(2, ())}
 
 
-async def test_an_impatient_watcher_asks_before_it_is_told_anything(autojump_clock) -> None:
+async def test_an_impatient_watcher_requests_progress_before_its_first_event(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         for value in ("1", "2"):
@@ -101,11 +101,11 @@ async def test_an_impatient_watcher_asks_before_it_is_told_anything(autojump_clo
             while len(recorder.history.of(Delivery)) < 2:
                 await trio.sleep(0.001)
             nursery.cancel_scope.cancel()
-        told = [(one.revision, len(one.events)) for one in recorder.history.of(Delivery)]
-        assert told == [(3, 2), (3, 0)]  # the answer to an early question comes after what it speaks of
+        received = [(one.revision, len(one.events)) for one in recorder.history.of(Delivery)]
+        assert received == [(3, 2), (3, 0)]  # the notification follows the events that it covers
 
 
-async def test_the_liar_answers_from_memory_and_passes_everything_else_on(autojump_clock) -> None:
+async def test_the_stale_read_proxy_replays_old_reads_and_forwards_everything_else(autojump_clock) -> None:
     async with connected() as (environment, address, writer, _), trio.open_nursery() as nursery:
         port: int = await nursery.start(serve_stale_reads, environment, address, Random(1), 1.0)
         async with opened([Address("127.0.0.1", port)], 0, environment) as client:

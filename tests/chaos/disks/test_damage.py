@@ -1,4 +1,4 @@
-"""Damage to the files of a member: where it goes, and how it is mended."""
+"""Which parts of a member's files are corrupted, and how the damage is repaired."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_one_bit_before_the_last_batch_is_flipped_and_rusd_notices(tmp_path: Pat
         assert segment.read_bytes() == before
 
 
-def test_the_last_batch_of_etcd_is_spared(tmp_path: Path) -> None:
+def test_etcds_last_batch_is_never_damaged(tmp_path: Path) -> None:
     entry, state = ((8).to_bytes(8, "little") + bytes((8, kind)) + b"record" for kind in (2, 3))
     last = entry + entry + state + bytes(100)
     segment = tmp_path / "member/wal/0-0.wal"
@@ -61,9 +61,7 @@ def test_a_log_with_one_batch_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("shape", [SNAPSHOT, SNAPSHOT_END])
-def test_the_newest_snapshot_is_mended_even_if_the_member_has_set_it_aside(
-    shape: str, tmp_path: Path
-) -> None:
+def test_the_newest_snapshot_is_repaired_even_if_the_member_renamed_it(shape: str, tmp_path: Path) -> None:
     older, newest = tmp_path / "member/snap/1-1.snap", tmp_path / "member/snap/1-2.snap"
     older.parent.mkdir(parents=True)
     for path in (older, newest):
@@ -76,7 +74,7 @@ def test_the_newest_snapshot_is_mended_even_if_the_member_has_set_it_aside(
     assert newest.read_bytes() == b"content"
 
 
-def test_a_member_that_has_cut_its_log_short_is_recognized(tmp_path: Path) -> None:
+def test_a_log_that_the_member_truncated_is_detected(tmp_path: Path) -> None:
     segment = rusd_log(tmp_path, 4)
     done = damage(tmp_path, LOG, random.Random(1))
     assert done is not None
@@ -85,7 +83,7 @@ def test_a_member_that_has_cut_its_log_short_is_recognized(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("is_flip_kept", [True, False])
-def test_mending_keeps_what_the_member_has_written_since(is_flip_kept: bool, tmp_path: Path) -> None:
+def test_a_repair_keeps_the_members_later_writes(is_flip_kept: bool, tmp_path: Path) -> None:
     segment = rusd_log(tmp_path, 4)
     before = segment.read_bytes()
     done = damage(tmp_path, LOG, random.Random(1))

@@ -57,7 +57,7 @@ def on_old_kernel(folder: Path, command: str) -> tuple[int, str]:
     init.chmod(0o755)
     root = ["rootfstype=hostfs", "rootflags=/", "ro", f"init={init}"]
     kernel = [KERNEL, "mem=2G", *root, "con=null", "con0=null,fd:1", f"uml_dir={folder}", "quiet"]
-    # In a session of its own, because it ends by sending a signal to its whole process group.
+    # Use a new session, because the kernel signals its whole process group when it exits.
     booted = subprocess.run(
         ["timeout", "--kill-after=10", str(SECONDS), *kernel],
         stdin=subprocess.DEVNULL,
@@ -74,7 +74,7 @@ def on_old_kernel(folder: Path, command: str) -> tuple[int, str]:
     return int((folder / "status").read_text()), output
 
 
-def test_the_faults_of_the_disk_and_the_power_work(tmp_path: Path) -> None:
+def test_disk_faults_and_power_cuts_work(tmp_path: Path) -> None:
     files = [str(Path(__file__).with_name(name)) for name in ("test_syscalls.py", "test_power.py")]
     status, output = on_old_kernel(tmp_path, shlex.join(["pytest", "-q", "-p", "no:cacheprovider", *files]))
     assert status == 0, output

@@ -1,4 +1,4 @@
-"""A power cut takes back what a real process has not synced, and nothing else."""
+"""A power cut rolls back a real process's unsynced changes, and nothing else."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from chaos.disks.power import SECTOR_BYTES, PageCache, PowerCutLoss
 from chaos.disks.syscalls import SyncInterceptor, available
-from tests.chaos.disks.test_syscalls import behind
+from tests.chaos.disks.test_syscalls import run_intercepted
 
 pytestmark = pytest.mark.skipif(not available(), reason="no seccomp user notification here")
 
@@ -53,10 +53,10 @@ class Machine:
     async def run(self, program: str, error: int = 0) -> None:
         interceptor = SyncInterceptor(self.cache)
         interceptor.error = error
-        await behind(interceptor, f"{HELPERS}\nOLD, NEW = {OLD}, {NEW}\n{program}", cwd=self.root)
+        await run_intercepted(interceptor, f"{HELPERS}\nOLD, NEW = {OLD}, {NEW}\n{program}", cwd=self.root)
 
     def cut(self, survival: float = 0.0) -> dict[str, bytes]:
-        """The files after a power cut."""
+        """Cut the power, and return the remaining files."""
         self.loss = self.cache.cut(random.Random(1), survival)
         files = (path for path in self.root.rglob("*") if path.is_file())
         return {str(path.relative_to(self.root)): path.read_bytes() for path in files}
@@ -101,7 +101,7 @@ async def test_unsynced_changes_can_survive(machine: Machine) -> None:
     await machine.run("os.write(create('a', OLD), NEW); os.rename('a', 'b')")
     assert machine.cut(survival=1.0) == {"b": OLD + NEW}
     assert machine.loss == PowerCutLoss(0, 0)
-    assert machine.cut() == {"b": OLD + NEW}  # what has survived is on the disk
+    assert machine.cut() == {"b": OLD + NEW}  # the surviving changes are now durable
 
 
 async def test_a_write_is_torn_between_sectors(machine: Machine) -> None:
@@ -112,7 +112,7 @@ async def test_a_write_is_torn_between_sectors(machine: Machine) -> None:
     assert machine.loss.sectors == sectors.count(b"o" * SECTOR_BYTES)
 
 
-async def test_the_end_of_a_process_and_a_failed_sync_make_nothing_durable(machine: Machine) -> None:
+async def test_neither_an_exit_nor_a_failed_sync_makes_data_durable(machine: Machine) -> None:
     await machine.run("os.write(create('a', OLD), NEW)")
     await machine.run("try: os.fsync(os.open('a', os.O_RDWR))\nexcept OSError: pass", error=5)
     assert machine.cut() == {"a": OLD}
@@ -138,7 +138,7 @@ async def test_files_outside_the_data_directory_are_left_alone(machine: Machine,
         "libc().fallocate(fd, 3, 0, 5)",
     ],
 )
-async def test_each_way_to_overwrite_is_taken_back(write: str, machine: Machine) -> None:
+async def test_each_kind_of_overwrite_is_rolled_back(write: str, machine: Machine) -> None:
     await machine.run(f"{VECTORS}\nfd = create('a', OLD); os.lseek(fd, 0, 0); {write}")
     assert (machine.root / "a").read_bytes() != OLD
     assert machine.cut() == {"a": OLD}
@@ -173,7 +173,7 @@ async def test_each_way_to_sync_makes_data_durable(sync: str, machine: Machine) 
         ("libc().syscall(425, 0, 0); os.pwrite(fd, b'new', 0)", "io_uring"),
     ],
 )
-async def test_nothing_is_taken_from_a_process_that_syncs_in_an_unknown_way(
+async def test_nothing_is_rolled_back_if_a_process_syncs_in_an_unsupported_way(
     program: str, reason: str, machine: Machine
 ) -> None:
     await machine.run(f"{VECTORS}\nfd = create('a', OLD, sync=False); {program}")
@@ -181,7 +181,7 @@ async def test_nothing_is_taken_from_a_process_that_syncs_in_an_unknown_way(
     assert machine.cut() == {"a": NEW}
 
 
-async def test_unknown_ways_do_no_harm_outside_the_data_directory(machine: Machine) -> None:
+async def test_unsupported_calls_are_harmless_outside_the_data_directory(machine: Machine) -> None:
     await machine.run(
         "import mmap; mmap.mmap(os.open('../source', os.O_RDWR | os.O_SYNC), 0); mmap.mmap(-1, 9);"
         " mmap.mmap(create('a', OLD), 0, access=mmap.ACCESS_READ); create('b', NEW, sync=False)"
@@ -189,7 +189,7 @@ async def test_unknown_ways_do_no_harm_outside_the_data_directory(machine: Machi
     assert machine.cut() == {"a": OLD}
 
 
-def test_nothing_is_taken_from_a_server_that_the_filter_does_not_see(machine: Machine) -> None:
+def test_nothing_is_rolled_back_if_the_filter_does_not_see_the_server(machine: Machine) -> None:
     (machine.root / "a").write_bytes(NEW)
     assert "no writes" in machine.cache.obstacle
     assert machine.cut() == {"a": NEW}

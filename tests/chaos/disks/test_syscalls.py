@@ -1,4 +1,4 @@
-"""A process whose syncs are in our hands: they wait, they fail, and everything else goes on."""
+"""A process's intercepted syncs can be delayed or made to fail, while its other calls work as usual."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ PATIENCE = 120.0
 RECEIVE, SEND = 0xC0502100, 0xC0182101
 
 
-async def behind(interceptor: SyncInterceptor, *arguments: str, cwd: Path | None = None) -> str:
-    """Run Python with ``interceptor`` to its successful end, and return its output."""
+async def run_intercepted(interceptor: SyncInterceptor, *arguments: str, cwd: Path | None = None) -> str:
+    """Run Python with ``interceptor`` until it exits successfully, and return its output."""
     command = [sys.executable, "-I", "-S", "-c", *arguments]
     with trio.fail_after(PATIENCE):
         process = await trio.lowlevel.open_process(
@@ -50,8 +50,8 @@ async def behind(interceptor: SyncInterceptor, *arguments: str, cwd: Path | None
 
 
 async def run(interceptor: SyncInterceptor, path: Path) -> list[list[str]]:
-    """What the program says about its syncs."""
-    return [line.split() for line in (await behind(interceptor, PROGRAM, str(path))).splitlines()]
+    """Run ``PROGRAM``, and return the result of each sync."""
+    return [line.split() for line in (await run_intercepted(interceptor, PROGRAM, str(path))).splitlines()]
 
 
 @pytest.fixture(autouse=True)
@@ -74,13 +74,13 @@ async def test_a_slow_disk_is_slow(tmp_path: Path) -> None:
     assert interceptor.held == 3
 
 
-async def test_a_full_disk_fails_as_a_full_disk_does(tmp_path: Path) -> None:
+async def test_a_full_disk_fails_with_enospc(tmp_path: Path) -> None:
     interceptor = SyncInterceptor()
     interceptor.error = errno.ENOSPC
     assert await run(interceptor, tmp_path / "file") == [["failed", str(errno.ENOSPC)]] * 3
 
 
-async def test_no_call_is_received_after_the_end_of_the_process(
+async def test_no_call_is_received_after_the_process_exits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def ioctl(fd, request, argument, real=fcntl.ioctl):
@@ -93,9 +93,9 @@ async def test_no_call_is_received_after_the_end_of_the_process(
     assert len(await run(SyncInterceptor(), tmp_path / "file")) == 3
 
 
-def test_a_kernel_that_cannot_let_a_call_continue_is_not_enough(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_kernel_that_cannot_let_a_call_continue_is_unsupported(monkeypatch: pytest.MonkeyPatch) -> None:
     def ioctl(fd, request, argument, real=fcntl.ioctl):
-        if request == SEND and struct.unpack("QqiI", argument)[3]:  # Linux 5.0 to 5.4 know no flags
+        if request == SEND and struct.unpack("QqiI", argument)[3]:  # Linux 5.0 to 5.4 support no flags
             raise OSError(errno.EINVAL, "Invalid argument")
         return real(fd, request, argument)
 
@@ -108,4 +108,4 @@ async def test_each_kind_of_sync_can_fail(call: str) -> None:
     interceptor = SyncInterceptor()
     interceptor.error = errno.EIO
     program = f"from ctypes import *; fd = 1; print(CDLL(None, use_errno=True).{call}, get_errno())"
-    assert await behind(interceptor, program) == f"-1 {errno.EIO}\n"
+    assert await run_intercepted(interceptor, program) == f"-1 {errno.EIO}\n"

@@ -1,4 +1,4 @@
-"""The wait before a fault, with a cluster whose answers are slow."""
+"""The wait before a fault, with a cluster that responds slowly."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ async def problems_before_a_fault(*, write_seconds: float, is_read: bool) -> lis
     return problems
 
 
-async def test_no_fault_follows_a_look_from_before_a_slow_write(autojump_clock) -> None:
+async def test_a_poll_from_before_a_slow_write_does_not_permit_a_fault(autojump_clock) -> None:
     (problem,) = await problems_before_a_fault(write_seconds=61, is_read=True)
     assert problem.startswith("the members did not stop going down and coming back up within 60 s")
 
 
-async def test_a_second_write_is_followed_by_another_look(autojump_clock) -> None:
+async def test_a_second_write_is_followed_by_another_poll(autojump_clock) -> None:
     (problem,) = await problems_before_a_fault(write_seconds=40, is_read=True)
     assert problem.startswith("member c did not answer")
 
 
-async def test_a_read_without_an_answer_is_no_refusal(autojump_clock) -> None:
+async def test_a_read_without_a_response_is_not_a_refusal(autojump_clock) -> None:
     (problem,) = await problems_before_a_fault(write_seconds=0, is_read=False)
     assert problem.startswith("no read of all keys succeeded (no response)")

@@ -18,7 +18,7 @@ def outages(recorder) -> Outages:
     return Outages(recorder, lambda member: f"n{member}", draws_members=True)
 
 
-def test_one_error_is_no_outage_unless_the_process_is_new(outages) -> None:
+def test_one_error_is_not_an_outage_unless_the_process_restarted(outages) -> None:
     outages.begin(1, 0, 19.8)
     outages.end(1)
     assert (outages.prove_effect(19.0), outages.describe(19.0)) == (
@@ -36,9 +36,7 @@ def test_an_older_outage_is_not_the_effect_of_a_fault(outages) -> None:
 
 
 @pytest.mark.parametrize("by_timeout", [False, True])
-def test_timeouts_while_the_tool_stood_still_are_reported_but_prove_nothing(
-    outages, recorder, by_timeout
-) -> None:
+def test_timeouts_during_a_stall_are_reported_but_prove_nothing(outages, recorder, by_timeout) -> None:
     recorder.add(Fault(STALL, 15.0, 19.0))
     outages.confirm(outages.begin(1, 0, 15.0), by_timeout=by_timeout)
     assert outages.prove_effect(15.0) != by_timeout

@@ -1,4 +1,4 @@
-"""The decision whether a member may be broken, and the figures behind it."""
+"""The preconditions for breaking a member, and the metrics that they rely on."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_a_fault_needs_proof_for_each_voter(observation, changes, objection) -> 
     assert why_not_break(attrs.evolve(observation, **changes), ()) == objection
 
 
-def test_a_fault_that_may_take_the_quorum_has_a_warning() -> None:
+def test_a_fault_that_may_cost_the_quorum_has_a_warning() -> None:
     assert not risk(DIRECT)
     assert not risk(BALANCED)
     assert "only 2 voting members, so each fault causes a loss of quorum" in risk(TWO)
@@ -68,7 +68,7 @@ def test_a_fault_that_may_take_the_quorum_has_a_warning() -> None:
         (attrs.evolve(HIDDEN, leader=0), {1}, True, True),
         (HIDDEN, {1}, False, False),
         (HIDDEN, {3}, True, False),
-        (HIDDEN, {1, 2}, True, False),  # the script has hit the leader, and the follower had to wait
+        (HIDDEN, {1, 2}, True, False),  # the script hit the leader, and the follower had to wait
         (attrs.evolve(HIDDEN, leader=1), {1}, True, False),
         (BALANCED, {1}, True, False),
     ],

@@ -84,7 +84,9 @@ async def write_and_compact(settings) -> None:
 
 
 @pytest.mark.full
-async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_path, autojump_clock) -> None:
+async def test_each_member_and_the_leader_get_a_fault_while_another_client_writes(
+    tmp_path, autojump_clock
+) -> None:
     async with running_slowly(*"abc") as cluster, trio.open_nursery() as nursery:
         settings = settings_for(cluster, fault := Restarts(cluster))
         nursery.start_soon(write_and_compact, settings)
@@ -103,7 +105,7 @@ async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_
     assert not any("secret" in path.read_text() for path in tmp_path.iterdir())
 
 
-async def test_addresses_must_be_those_of_all_members_and_each_once(tmp_path, autojump_clock) -> None:
+async def test_the_addresses_must_cover_each_member_exactly_once(tmp_path, autojump_clock) -> None:
     async with running_slowly(*"abc") as cluster:
         for names, advice in (("ab", "pass each member's address"), ("aab", "the same member")):
             with pytest.raises(NotStartedError, match=advice):
@@ -120,7 +122,7 @@ class Listener(Silent):
 
 
 async def with_one_fault(cluster, names: str, folder):
-    """Restart a, if the gate allows that.  Return the verdict, and all that was said before the fault."""
+    """Restart a, if the preconditions hold.  Return the verdict, and the output before the fault."""
     user, said = Listener(), []
     fault = Restarts(cluster, meanwhile=lambda: said.extend(user.lines))
     settings = attrs.evolve(settings_for(cluster, fault, names=names, duration=1), workloads=[], rate=1)
@@ -143,7 +145,9 @@ async def test_two_voters_get_a_warning_before_their_fault(tmp_path, autojump_cl
 
 @pytest.mark.full
 @pytest.mark.parametrize("is_cut_off", [False, True])
-async def test_one_address_proves_no_health(is_cut_off, tmp_path, autojump_clock) -> None:
+async def test_one_address_does_not_prove_that_all_members_are_healthy(
+    is_cut_off, tmp_path, autojump_clock
+) -> None:
     async with running_slowly(*"abc") as cluster:
         await led_by_b(cluster)
         if is_cut_off:
@@ -173,12 +177,12 @@ async def test_a_proxy_that_lists_itself_gets_no_fault_but_can_be_tested(
 
     async def as_grpc_proxy(self, path, *arguments, **keywords):
         try:
-            answer = await call(self, path, *arguments, **keywords)
+            response = await call(self, path, *arguments, **keywords)
         except Failed as error:
             raise Unclear(f"UNKNOWN: {str(error).partition(': ')[2]}") from error
         if path.endswith("MemberList"):
-            answer.members[0].ID = 0
-        return answer
+            response.members[0].ID = 0
+        return response
 
     monkeypatch.setattr(Client, "call", as_grpc_proxy)
     async with running_slowly("a") as cluster:
@@ -193,7 +197,9 @@ async def test_a_proxy_that_lists_itself_gets_no_fault_but_can_be_tested(
     assert not any("may be left" in note for note in verdict.notes)
 
 
-async def test_a_lease_that_stays_is_no_key_that_is_left(tmp_path, autojump_clock, monkeypatch) -> None:
+async def test_a_leftover_lease_is_not_reported_as_leftover_keys(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
     refuse(monkeypatch, "LeaseRevoke", Unclear("PERMISSION_DENIED: RBAC: access denied"))
     async with running_slowly("a") as cluster:
         settings = attrs.evolve(settings_for(cluster, names="a", duration=1), workloads=[WORKLOADS["lease"]])
@@ -230,7 +236,7 @@ def one_fault(cluster, fault) -> Settings:
 
 
 def refuse(monkeypatch, method: str, error: CallError, *, since=lambda: True) -> None:
-    """Let calls of ``method`` fail, as behind a proxy that filters them."""
+    """Make calls to ``method`` fail, as behind a proxy that filters them."""
     call = Client.call
 
     async def filtered(self, path, *arguments, **keywords):
@@ -242,7 +248,7 @@ def refuse(monkeypatch, method: str, error: CallError, *, since=lambda: True) ->
     monkeypatch.setattr(Client, "call", filtered)
 
 
-async def test_a_member_that_never_tells_its_status_is_not_down(
+async def test_a_member_that_never_reports_its_status_is_not_down(
     tmp_path, autojump_clock, monkeypatch
 ) -> None:
     refuse(monkeypatch, "Status", Unclear("PERMISSION_DENIED: RBAC: access denied"))
@@ -252,7 +258,7 @@ async def test_a_member_that_never_tells_its_status_is_not_down(
     assert not any("quota" in note or "may be left" in note for note in verdict.notes)
 
 
-async def test_a_member_that_has_taken_our_rights_has_not_failed(
+async def test_losing_the_tools_permissions_is_not_a_member_failure(
     tmp_path, autojump_clock, monkeypatch
 ) -> None:
     async with running_slowly("a") as cluster:
@@ -286,7 +292,7 @@ async def test_a_member_that_closes_a_tls_connection_may_need_a_certificate(
         await played(settings, tmp_path)
 
 
-async def test_a_user_needs_rights_to_one_prefix_only(tmp_path, autojump_clock) -> None:
+async def test_a_user_needs_permissions_for_only_one_prefix(tmp_path, autojump_clock) -> None:
     async with served() as (environment, address):
         async with opened([address], 0, environment) as client:
             await Security().enable(client, [User("app", (Right("app/"),))])

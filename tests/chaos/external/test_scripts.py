@@ -30,7 +30,7 @@ PATIENCE = 100
 
 
 async def play(breaking: str, healing: str, seconds=PATIENCE, hold=trio.lowlevel.checkpoint) -> list[str]:
-    """The output and the problems of two scripts."""
+    """Run a pair of scripts, and return their output and problems."""
     said: list[str] = []
     variables = {"MEMBER": "2", "MEMBER_NAME": "$(echo x); '"}
     invocation = Invocation(variables, hold, said.append, lambda problem, _: said.append(problem))
@@ -55,7 +55,7 @@ async def test_a_cancelled_fault_is_healed() -> None:
     assert said == ["healed"]
 
 
-async def test_a_cancelled_break_ends_before_the_heal_begins(tmp_path) -> None:
+async def test_a_cancelled_break_finishes_before_the_heal_starts(tmp_path) -> None:
     begun, go, said = tmp_path / "begun", tmp_path / "go", []
     os.mkfifo(go)
     scripts = Scripts("test", f"touch {begun}; cat {go}", "echo healed", PATIENCE)
@@ -69,7 +69,7 @@ async def test_a_cancelled_break_ends_before_the_heal_begins(tmp_path) -> None:
 
 @pytest.fixture
 def job(tmp_path):
-    """Start the keeper as the tool does, and close its pipes as the tool's SIGKILL does."""
+    """Start the supervisor as the tool does, and close its pipes as the tool's SIGKILL does."""
     with ExitStack() as stack:
         output = stack.enter_context((tmp_path / "output").open("w")).fileno()
 
@@ -105,7 +105,7 @@ async def test_a_slow_break_is_stopped_and_a_slow_heal_is_not() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-def test_a_stopped_command_loses_all_its_processes_but_a_server() -> None:
+def test_stopping_a_command_kills_all_its_processes_except_servers() -> None:
     serve = "import os, signal, socket; held = socket.create_server(('127.0.0.1', 0))"
     serve += "; print(os.getpid()); signal.pause()"
     command = ["/bin/sh", "-c", 'sleep 600 & echo $!; "$0" -uc "$1" & wait', sys.executable, serve]
@@ -128,7 +128,7 @@ async def test_a_variable_is_empty_only_where_a_default_expects_that() -> None:
     assert said == ["unknown.invalid", "default"]
 
 
-async def test_a_break_that_kills_its_keeper_is_healed() -> None:
+async def test_a_break_that_kills_its_supervisor_is_healed() -> None:
     lost, healed = await play("kill -9 $PPID", "echo healed")
     assert (lost.startswith("--break with MEMBER=2 was lost"), healed) == (True, "healed")
 
@@ -157,7 +157,7 @@ def test_the_variables_of_a_command_and_of_its_files_are_found(command, needs, t
     assert Scripts("test", "true", command, 1).needs == set(needs.split())
 
 
-async def test_a_daemon_of_a_script_lives_on_in_another_session() -> None:
+async def test_a_scripts_daemon_keeps_running_in_another_session() -> None:
     (pid,) = map(int, await play("true", "sleep 600 & echo $!"))
     session = os.getsid(pid)
     os.kill(pid, signal.SIGKILL)

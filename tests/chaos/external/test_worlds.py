@@ -1,4 +1,4 @@
-"""In generated worlds, a run on the user's cluster does no harm, and its verdict is true."""
+"""In generated worlds, a run on the user's cluster does no harm, and its verdict is correct."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.chaos.external.worlds.oracle import errors
 from tests.chaos.external.worlds.run import play_world
 
 SEEDS = {
-    "the successor of a replaced member gets a fault": (150, "PASS"),
+    "a replaced member's successor gets a fault": (150, "PASS"),
     "a weighted load balancer, with a login": (731, "PASS"),
     "one address, and another member is down": (457, "NOT TESTED"),
     "one address, and scripts that need a name": (10, "REFUSED"),
@@ -16,21 +16,21 @@ SEEDS = {
     "the database is nearly full": (8, "NOT TESTED"),
     "the user interrupts": (43, "NOT TESTED"),
     "a member stays down": (57, "FAIL"),
-    "another client compacts what no watcher has got": (121, "PASS"),
+    "another client compacts revisions that no watcher received": (121, "PASS"),
     "a restore with a bump loses writes before a fault": (49, "FAIL"),
-    "a restore with a bump loses writes after the last look": (107, "FAIL"),
+    "a restore with a bump loses writes after the final read": (107, "FAIL"),
     "a small bump skips the first lost revisions": (948, "FAIL"),
 }
-"""Worlds with the tool's result.  After a change of ``plan.choose``, look for such seeds again."""
+"""Worlds with the tool's result.  If ``plan.choose`` changes, these seeds must be found again."""
 HARD_TO_PROVE = (34, 304, 374, 653)
 """Worlds in which a load balancer nearly hides a member's second outage."""
 
 
 def check(seed: int) -> str:
-    """Return the result of the tool, after checking all rules."""
-    story: list[str] = []
-    truth = play_world(seed, story)
-    assert not errors(truth), "\n".join(story)
+    """Return the tool's result, after checking all rules."""
+    trace: list[str] = []
+    truth = play_world(seed, trace)
+    assert not errors(truth), "\n".join(trace)
     return truth.word
 
 

@@ -1,4 +1,4 @@
-"""The clocks of a member follow their orders, and the check of leases knows by how much."""
+"""A member's clocks are skewed as requested, and the lease check allows for the skew."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_clocks_jump_run_fast_and_never_go_back(tmp_path: Path, monkeypatch: pyt
     assert after(1) == (126, 1066)
     assert after(5) == (131, 1131)
     clocks.skew(5, jump=10.0)
-    assert after(6) == (137, 1137)  # The member was paused until the order had ended.
+    assert after(6) == (137, 1137)  # The member was paused until the skew was over.
     assert not clocks.has_obeyed
 
 
@@ -53,8 +53,8 @@ def test_clocks_jump_run_fast_and_never_go_back(tmp_path: Path, monkeypatch: pyt
     ],
 )
 def test_a_lease_may_be_off_by_as_much_as_the_clock(skew: Skew, lived: float, passes: bool) -> None:
-    play = leased(ttl=10)
-    play.expire(LEASE, after=lived)
-    history = play.history()
+    model = leased(ttl=10)
+    model.expire(LEASE, after=lived)
+    history = model.history()
     history.records += [skew, Fault("clock", skew.begun, skew.ended)]
     assert judge(history).passed == passes

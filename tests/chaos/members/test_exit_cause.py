@@ -1,4 +1,4 @@
-"""The cause of a member's end is found in its log, whole and without the routine lines."""
+"""The cause of a member's exit is extracted from its log, in full and without unrelated lines."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ def record(level: str, msg: str, **fields: object) -> str:
     return json.dumps({"level": level, "ts": "14:40:00", "caller": "a.go:1", "msg": msg, **fields}) + "\n"
 
 
-ROUTINE = record("info", "starting") * 20
+INFO_LINES = record("info", "starting") * 20
 STACKS = "\n\ngoroutine 1 [running]:\n" + "main.main()\n\t/main.go:1\n" * 20
 
 
 @pytest.mark.parametrize(
     ("log", "cause"),
     [
-        (ROUTINE + record("fatal", "failed", error=LONG) + ROUTINE, f"failed: {LONG}"),
+        (INFO_LINES + record("fatal", "failed", error=LONG) + INFO_LINES, f"failed: {LONG}"),
         (record("panic", "lost", index=7, stacktrace="…") + f"panic: lost{STACKS}", "lost (index=7)"),
-        (f"{ROUTINE}panic: nil pointer\n[signal SIGSEGV]{STACKS}", "panic: nil pointer\n[signal SIGSEGV]"),
-        (f"{ROUTINE}Traceback:\n  x = y\nNameError: y\n{ROUTINE}", "Traceback:\n  x = y\nNameError: y"),
+        (f"{INFO_LINES}panic: nil pointer\n[signal SIGSEGV]{STACKS}", "panic: nil pointer\n[signal SIGSEGV]"),
+        (f"{INFO_LINES}Traceback:\n  x = y\nNameError: y\n{INFO_LINES}", "Traceback:\n  x = y\nNameError: y"),
         ("flag provided but not defined: -x\n" + "help\n" * 99, "flag provided but not defined: -x"),
-        (record("error", "no space") + ROUTINE, "the last error in its log is: no space"),
-        (ROUTINE, "its log has no error, and ends with: starting"),
+        (record("error", "no space") + INFO_LINES, "the last error in its log is: no space"),
+        (INFO_LINES, "its log has no error, and ends with: starting"),
         ('17\n{"level": []}\n{"cut', '17\n{"level": []}\n{"cut'),
         ("", "its log is empty"),
     ],

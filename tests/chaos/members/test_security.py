@@ -1,4 +1,4 @@
-"""Clients and members prove who they are, and may do only what they have the right to."""
+"""Clients and members authenticate, and can do only what their permissions allow."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from rusd.environment import real_environment
 from tests.chaos.served import PATIENCE, served
 
 
-async def test_a_user_has_only_its_rights_and_logs_in_again_when_its_token_is_refused(autojump_clock) -> None:
+async def test_a_user_has_only_its_permissions_and_logs_in_again_after_a_refusal(autojump_clock) -> None:
     security = Security(has_users=True)
     async with served() as (environment, address):
         addresses = [address]
@@ -46,9 +46,7 @@ async def test_a_user_has_only_its_rights_and_logs_in_again_when_its_token_is_re
 
 @pytest.mark.long
 @pytest.mark.parametrize("certificate", [MEMBER, OTHER_ADDRESS])
-async def test_the_vote_of_a_member_counts_only_with_a_right_certificate(
-    certificate: str, tmp_path: Path
-) -> None:
+async def test_a_members_vote_counts_only_with_a_valid_certificate(certificate: str, tmp_path: Path) -> None:
     environment, recorder = real_environment(), Recorder(trio.current_time)
     security = Security(Certificates(tmp_path, environment))
     with trio.fail_after(PATIENCE):

@@ -1,4 +1,4 @@
-"""What the network does is what the rules say, and ends with them."""
+"""A link blocks, delays or throttles data according to its rules, until they are removed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from chaos.network.links import PACKET_BYTES, PIECE_BYTES, Flow, Link, Network, 
 
 
 async def passed(link: Link, size: int = 1) -> float:
-    """How long a piece takes."""
+    """Return how long ``size`` bytes take to pass."""
     begun = trio.current_time()
     await link.passage(size)
     return trio.current_time() - begun
@@ -52,7 +52,7 @@ async def test_nothing_passes_until_the_last_hold_is_gone(autojump_clock: MockCl
     assert through == [2]
 
 
-async def test_a_delay_that_is_taken_away_delays_no_longer(autojump_clock: MockClock) -> None:
+async def test_removing_a_delay_releases_the_data(autojump_clock: MockClock) -> None:
     link, rule = Link(), Rule(delay=60)
     link.add(rule)
     through: list[float] = []
@@ -67,7 +67,7 @@ async def test_a_delay_that_is_taken_away_delays_no_longer(autojump_clock: MockC
     assert through == [1]
 
 
-def test_rules_are_for_their_ways_only() -> None:
+def test_rules_apply_only_to_their_links() -> None:
     network, rule = Network(), Rule(hold=True)
     network.add([(0, 1), (0, 2)], rule)
     assert network.link(0, 1).held

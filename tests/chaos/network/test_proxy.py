@@ -25,7 +25,7 @@ HEAD = b"GET /raft HTTP/1.1\r\nX-Server-From: %x\r\n\r\n"
 
 @attrs.define
 class Bench:
-    """Member 1 behind a proxy; whoever connects says that it is member 0."""
+    """Member 1 behind a proxy; its clients identify themselves as member 0."""
 
     proxy: Proxy
     port: int
@@ -37,7 +37,7 @@ class Bench:
         return self.proxy.network
 
     async def dialled(self) -> trio.SocketStream:
-        """A connection that has said nothing yet; closed at the end."""
+        """Open a connection without sending anything.  It is closed at the end of the test."""
         return await self.stack.enter_async_context(await trio.open_tcp_stream("127.0.0.1", self.port))
 
     async def connected(self) -> tuple[trio.SocketStream, trio.SocketStream]:
@@ -71,7 +71,7 @@ async def bench(only_sender: int | None = None) -> AsyncIterator[Bench]:
 
 
 async def exactly(stream: trio.SocketStream, count: int) -> bytes:
-    """So many bytes."""
+    """Read exactly ``count`` bytes."""
     data = b""
     while len(data) < count:
         piece = await stream.receive_some(count - len(data))
@@ -81,15 +81,15 @@ async def exactly(stream: trio.SocketStream, count: int) -> bytes:
 
 
 async def silent(stream: trio.SocketStream) -> bool:
-    """Whether nothing comes for a while."""
+    """Return whether nothing arrives for a while."""
     with trio.move_on_after(A_WHILE) as scope:
         await stream.receive_some(1)
     return scope.cancelled_caught
 
 
-async def test_bytes_and_ends_pass_both_ways() -> None:
-    async with bench() as table:
-        near, far = await table.connected()
+async def test_data_and_half_closes_pass_in_both_directions() -> None:
+    async with bench() as rig:
+        near, far = await rig.connected()
         await near.send_all(b"there")
         assert await exactly(far, 5) == b"there"
         await far.send_all(b"back")
@@ -102,18 +102,18 @@ async def test_bytes_and_ends_pass_both_ways() -> None:
 
 async def test_all_data_of_a_new_connection_and_its_half_close_take_one_delay(mock_clock: MockClock) -> None:
     data, has_left = bytes(range(256)) * 2048, trio.Event()
-    async with bench(only_sender=APPLICATION) as table:
-        table.proxy.observe(lambda _: Mock(client_left=has_left.set))
-        table.network.add([(APPLICATION, 1)], Rule(delay=PATIENCE * 0.6))  # there is no time for a second one
-        near = await table.dialled()
+    async with bench(only_sender=APPLICATION) as rig:
+        rig.proxy.observe(lambda _: Mock(client_left=has_left.set))
+        rig.network.add([(APPLICATION, 1)], Rule(delay=PATIENCE * 0.6))  # there is no time for a second one
+        near = await rig.dialled()
         await near.send_all(data)
         await near.send_eof()
         await has_left.wait()
         await wait_all_tasks_blocked()
-        assert table.network.link(APPLICATION, 1).passed == 0
+        assert rig.network.link(APPLICATION, 1).passed == 0
         mock_clock.jump(PATIENCE * 0.6)
         mock_clock.rate = 1
-        far = await table.accepted.receive()
+        far = await rig.accepted.receive()
         assert await exactly(far, len(data)) == data
         assert await far.receive_some(1) == b""
         await far.send_all(b"still")
@@ -121,22 +121,22 @@ async def test_all_data_of_a_new_connection_and_its_half_close_take_one_delay(mo
 
 
 async def test_one_way_is_cut_while_the_other_works_and_nothing_is_lost() -> None:
-    async with bench() as table:
-        near, far = await table.connected()
+    async with bench() as rig:
+        near, far = await rig.connected()
         rule = Rule(hold=True)
-        table.network.add([(0, 1)], rule)
+        rig.network.add([(0, 1)], rule)
         await near.send_all(b"held")
         assert await silent(far)
         await far.send_all(b"back")
         assert await exactly(near, 4) == b"back"
-        table.network.remove([(0, 1)], rule)
+        rig.network.remove([(0, 1)], rule)
         assert await exactly(far, 4) == b"held"
 
 
-async def test_answers_are_cut_with_the_way_they_take() -> None:
-    async with bench() as table:
-        near, far = await table.connected()
-        table.network.add([(1, 0)], Rule(hold=True))
+async def test_responses_follow_the_rules_of_the_reverse_link() -> None:
+    async with bench() as rig:
+        near, far = await rig.connected()
+        rig.network.add([(1, 0)], Rule(hold=True))
         await near.send_all(b"there")
         assert await exactly(far, 5) == b"there"
         await far.send_all(b"back")
@@ -144,44 +144,44 @@ async def test_answers_are_cut_with_the_way_they_take() -> None:
 
 
 async def test_new_connections_are_accepted_but_get_nowhere() -> None:
-    async with bench() as table:
-        table.network.add([(0, 1)], Rule(hold=True))
-        near = await table.dialled()
+    async with bench() as rig:
+        rig.network.add([(0, 1)], Rule(hold=True))
+        near = await rig.dialled()
         await near.send_all(HEAD % 0xA0)
         with trio.move_on_after(A_WHILE) as scope:
-            await table.accepted.receive()
+            await rig.accepted.receive()
         assert scope.cancelled_caught
 
 
-async def test_a_rule_for_others_changes_nothing() -> None:
-    async with bench() as table:
-        near, far = await table.connected()
-        table.network.add([(2, 1), (0, 2), (1, 2)], Rule(hold=True))
+async def test_a_rule_for_other_links_changes_nothing() -> None:
+    async with bench() as rig:
+        near, far = await rig.connected()
+        rig.network.add([(2, 1), (0, 2), (1, 2)], Rule(hold=True))
         await near.send_all(b"x")
         assert await exactly(far, 1) == b"x"
 
 
 async def test_a_reset_breaks_both_ends() -> None:
-    async with bench() as table:
-        near, far = await table.connected()
-        assert table.proxy.reset([(1, 0)]) == 0
-        assert table.proxy.reset([(0, 1)]) == 1
+    async with bench() as rig:
+        near, far = await rig.connected()
+        assert rig.proxy.reset([(1, 0)]) == 0
+        assert rig.proxy.reset([(0, 1)]) == 1
         for end in (near, far):
             with pytest.raises(trio.BrokenResourceError):
                 await end.receive_some(1)
 
 
 async def test_a_half_open_connection_swallows_what_is_sent() -> None:
-    async with bench() as table:
-        near, far = await table.connected()
-        broken = table.proxy.half_open([(0, 1)])
+    async with bench() as rig:
+        near, far = await rig.connected()
+        broken = rig.proxy.half_open([(0, 1)])
         assert len(broken) == 1
         with pytest.raises(trio.BrokenResourceError):
             await far.receive_some(1)
         await near.send_all(b"into the void")
         await near.send_all(b"again")
         assert await silent(near)
-        assert table.proxy.drop(broken) == 1
+        assert rig.proxy.drop(broken) == 1
         with pytest.raises(trio.BrokenResourceError):
             await near.receive_some(1)
 
@@ -201,31 +201,31 @@ async def test_a_member_that_is_down_ends_the_connection() -> None:
 
 
 async def test_an_applications_connections_need_no_first_bytes_and_have_links_of_their_own() -> None:
-    async with bench(only_sender=APPLICATION) as table:
-        table.network.add({(0, 1), (1, 0)}, Rule(hold=True))
-        near = await table.dialled()
-        far = await table.accepted.receive()
+    async with bench(only_sender=APPLICATION) as rig:
+        rig.network.add({(0, 1), (1, 0)}, Rule(hold=True))
+        near = await rig.dialled()
+        far = await rig.accepted.receive()
         await far.send_all(b"hello")
         assert await exactly(near, 5) == b"hello"
         rule = Rule(hold=True)
-        table.network.add({(APPLICATION, 1)}, rule)
+        rig.network.add({(APPLICATION, 1)}, rule)
         await near.send_all(b"there")
         assert await silent(far)
-        table.network.remove({(APPLICATION, 1)}, rule)
+        rig.network.remove({(APPLICATION, 1)}, rule)
         assert await exactly(far, 5) == b"there"
 
 
 async def test_the_tap_learns_during_a_cut_that_the_application_has_called_and_given_up() -> None:
     recorder, rule = Recorder(trio.current_time), Rule(hold=True)
     request = b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{}"
-    async with bench(only_sender=APPLICATION) as table:
-        table.proxy.observe(Taps(recorder).open)
-        table.network.add({(APPLICATION, 1)}, rule)
-        near = await table.dialled()
+    async with bench(only_sender=APPLICATION) as rig:
+        rig.proxy.observe(Taps(recorder).open)
+        rig.network.add({(APPLICATION, 1)}, rule)
+        near = await rig.dialled()
         await near.send_all(request)
         await near.aclose()
         while not recorder.history.records:
             await trio.lowlevel.checkpoint()
         assert [call.outcome for call in recorder.history.of(Call)] == [UNKNOWN]
-        table.network.remove({(APPLICATION, 1)}, rule)
-        assert await exactly(await table.accepted.receive(), len(request)) == request
+        rig.network.remove({(APPLICATION, 1)}, rule)
+        assert await exactly(await rig.accepted.receive(), len(request)) == request

@@ -1,4 +1,4 @@
-"""Who opened a connection: from HTTP/1.1 and HTTP/2 heads in any pieces, and from the process table."""
+"""Identifying a connection's sender from its HTTP/1.1 or HTTP/2 headers, or from the process table."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ NAMED = block(("x-server-from", SENDER))
         http2(frame(1, 0x8 | 0x20 | 0x4, b"\x03" + bytes(5) + NAMED + bytes(3))),
     ],
 )
-def test_the_sender_is_found_in_whatever_pieces_it_comes(data: bytes) -> None:
+def test_the_sender_is_found_however_the_data_is_split(data: bytes) -> None:
     heads = [read_head(data[:length]) for length in range(len(data) + 1)]
     assert heads[-1] == Head(complete=True, sender=SENDER)
     first = next(number for number, head in enumerate(heads) if head.complete)
@@ -70,12 +70,12 @@ def test_the_sender_is_found_in_whatever_pieces_it_comes(data: bytes) -> None:
         http2(frame(1, 0x4, b"\xff\xff\xff\xff\xff\xff\xff\xff")),
     ],
 )
-def test_a_head_without_a_sender_is_told_as_that(data: bytes) -> None:
+def test_a_head_without_a_sender_is_complete_and_anonymous(data: bytes) -> None:
     assert read_head(data) == Head(complete=True)
 
 
 @given(st.binary(max_size=200))
-def test_no_bytes_break_it(data: bytes) -> None:
+def test_arbitrary_bytes_raise_no_error(data: bytes) -> None:
     read_head(data)
     read_head(PREFACE + data)
 

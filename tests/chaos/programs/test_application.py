@@ -1,4 +1,4 @@
-"""The command of a user: its output, whether it was tested, and which of its writes were repeated."""
+"""The user's command: its output, whether it was tested, and which of its writes were repeated."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.chaos.histories import application_run, put_call
 KILL = Fault("kill", 3.0, 4.0, "kill -9 n0", 1)
 
 
-async def test_lines_of_both_outputs_are_passed_on() -> None:
+async def test_stdout_and_stderr_lines_are_forwarded() -> None:
     lines: list[tuple[str, bool]] = []
     command = r"echo $WORD; printf 'no \377 end' >&2; exit 3"
     problem = await play_application(command, {"WORD": "hello"}, 120, lambda *line: lines.append(line))
@@ -26,11 +26,11 @@ async def test_lines_of_both_outputs_are_passed_on() -> None:
     assert sorted(lines) == [("hello", False), ("no � end", True)]
 
 
-async def test_a_command_is_stopped_at_the_end_of_the_time() -> None:
+async def test_a_command_is_stopped_when_the_time_runs_out() -> None:
     assert await play_application("sleep 600", {}, 0, lambda *_: None) == TERMINATED
 
 
-async def test_a_program_gets_time_to_end_although_its_shell_ends_at_once(tmp_path: Path) -> None:
+async def test_a_program_gets_time_to_exit_although_its_shell_exits_at_once(tmp_path: Path) -> None:
     program = f"trap 'sleep 0.2; echo >{tmp_path}/ended; exit' TERM; echo up; sleep 600 & wait"
     with trio.fail_after(60), trio.CancelScope() as scope:
         await play_application(f"sh -c {shlex.quote(program)}; true", {}, 600, lambda *_: scope.cancel())
@@ -61,7 +61,7 @@ def test_the_first_and_last_lines_are_recorded_without_colours() -> None:
         ([Traffic(0, 1.0, 9.0, 500, 900, "TLS"), KILL], ""),
     ],
 )
-def test_a_command_passes_only_if_its_calls_met_a_fault(records: list[Record], reason: str) -> None:
+def test_a_command_passes_only_if_a_fault_hit_its_calls(records: list[Record], reason: str) -> None:
     verdict = judge(application_run(*records))
     assert verdict.word == ("NOT TESTED" if reason else "PASS")
     assert verdict.passed == (not reason)

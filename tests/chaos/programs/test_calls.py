@@ -1,4 +1,4 @@
-"""The calls of an application are read from its bytes, however these are cut into pieces."""
+"""An application's calls are parsed from its traffic, however the bytes are split into chunks."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Wire:
 
 
 @pytest.mark.parametrize("piece", [1, 7, 10_000])
-def test_grpc_calls_are_recorded_with_their_answers_in_any_order(piece: int) -> None:
+def test_grpc_calls_are_recorded_with_their_responses_in_any_order(piece: int) -> None:
     wire = Wire(piece)
     for stream in (1, 3, 5):
         wire.ask(stream, "/etcdserverpb.KV/Put", PUT.SerializeToString())
@@ -111,7 +111,7 @@ def test_json_calls_are_recorded_one_after_the_other(piece: int) -> None:
     ]
 
 
-def test_an_answer_that_the_application_did_not_wait_for_is_unknown() -> None:
+def test_a_call_that_the_application_gave_up_on_is_unknown() -> None:
     wire = Wire()
     wire.ask(1, "/etcdserverpb.KV/Put", PUT.SerializeToString())
     wire.ask(3, "/etcdserverpb.KV/Put", PUT.SerializeToString(), ("grpc-timeout", "1S"))

@@ -12,25 +12,25 @@ from chaos.long_history import load
 from chaos.model import Range
 from chaos.reports.results import write_pages
 from tests.chaos.checkers.test_windows import busy, saved
-from tests.chaos.histories import Play, application_run, put_call, with_answer
+from tests.chaos.histories import ModelServer, application_run, put_call, with_answer
 
 
 @pytest.mark.parametrize(("is_wrong", "shown", "hidden"), [(True, 51, 101), (False, 101, 51)])
 def test_the_window_has_the_violation_or_the_end(
     is_wrong: bool, shown: int, hidden: int, tmp_path: Path
 ) -> None:
-    play = busy(Play(), 50)
-    read = play.do(Range("other"))
-    history = busy(play, 50).history()
+    model = busy(ModelServer(), 50)
+    read = model.do(Range("other"))
+    history = busy(model, 50).history()
     history.records.append(Fault("kill", 1.0, 2.0, "the very first"))
     history = load(saved(with_answer(history, read, results=((),)) if is_wrong else history, tmp_path), 1500)
     write_pages(history, judge(history), tmp_path)
-    report, film = ((tmp_path / name).read_text() for name in ("report.html", "recording.html"))
+    report, recording = ((tmp_path / name).read_text() for name in ("report.html", "recording.html"))
     assert f"operation {shown} to" in report
     assert f"operation {hidden} to" not in report
     assert "101 operations" in report
     assert "the very first" in report
-    assert "the very first" not in film
+    assert "the very first" not in recording
 
 
 def test_the_calls_and_connections_of_all_windows_count(tmp_path: Path) -> None:

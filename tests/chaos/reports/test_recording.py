@@ -8,18 +8,18 @@ from chaos.checkers.judge import judge
 from chaos.history import PAUSED, RUNNING, STOPPED, UNKNOWN, Cut, Fault, History, Life, Run, Status, Trouble
 from chaos.model import Put, Range
 from chaos.reports.recording import record
-from tests.chaos.histories import Play, application_run, put_call, with_answer
+from tests.chaos.histories import ModelServer, application_run, put_call, with_answer
 
 
-def test_members_faults_and_requests_are_events_in_the_order_of_time() -> None:
-    play = Play()
-    play.do(Put("x", "1"))
-    play.do(Put("x", "2"), outcome=UNKNOWN)
-    play.do(Range("y"))
+def test_members_faults_and_requests_are_events_in_time_order() -> None:
+    model = ModelServer()
+    model.do(Put("x", "1"))
+    model.do(Put("x", "2"), outcome=UNKNOWN)
+    model.do(Range("y"))
     run = Run(1, 2, 10.0, ("kill",), ("test",), "rusd")
     records = [Life(0, 0.1, RUNNING), Life(1, 0.1, RUNNING), Life(0, 3.0, STOPPED)]
     statuses = [Status(0, 0.5, 0, 2, 7, 1), Status(0, 0.9, 0, 2, 7, 1)]
-    history = History([run, *records, *statuses, Fault("kill", 3.0, 4.0, "n0"), *play.operations])
+    history = History([run, *records, *statuses, Fault("kill", 3.0, 4.0, "n0"), *model.operations])
     recording = record(history, judge(history))
     json.dumps(recording)
     events = recording["events"]
@@ -30,12 +30,12 @@ def test_members_faults_and_requests_are_events_in_the_order_of_time() -> None:
     calls = [event for event in events if event["kind"] == "call"]
     outcomes = [(call["id"], call.get("outcome")) for call in calls]
     assert outcomes == [(1, None), (1, "ok"), (2, None), (2, "unknown"), (3, None), (3, "ok")]
-    assert calls[3]["at"] == calls[4]["at"]  # the client went on
+    assert calls[3]["at"] == calls[4]["at"]  # the client sent its next request
     assert calls[0]["text"] == "put x=1"
     assert calls[1]["answer"] == "revision 2"
 
 
-def test_a_leader_that_was_paused_still_believes_to_lead_and_one_that_was_killed_does_not() -> None:
+def test_a_paused_leader_keeps_its_role_and_a_killed_one_does_not() -> None:
     status = Status(0, 1.0, 0, 2, 7, 1)
     for state, role in ((PAUSED, None), (STOPPED, "follower")):
         history = History([status, Life(0, 2.0, state), Life(0, 3.0, RUNNING)])
@@ -43,11 +43,11 @@ def test_a_leader_that_was_paused_still_believes_to_lead_and_one_that_was_killed
 
 
 def test_a_violation_is_a_note_with_its_requests() -> None:
-    play = Play()
-    play.do(Put("x", "1"))
-    play.do(Put("x", "2"))
-    old = play.do(Range("x"))
-    history = with_answer(History(list(play.operations)), old, revision=2)
+    model = ModelServer()
+    model.do(Put("x", "1"))
+    model.do(Put("x", "2"))
+    old = model.do(Range("x"))
+    history = with_answer(History(list(model.operations)), old, revision=2)
     verdict = judge(history)
     notes = [event for event in record(history, verdict)["events"] if event["kind"] == "note"]
     assert verdict.violations
@@ -56,7 +56,7 @@ def test_a_violation_is_a_note_with_its_requests() -> None:
     assert shown == sorted(each.operations for each in verdict.violations)
 
 
-def test_the_film_opens_at_the_first_violation_shows_cut_links_and_leads_back() -> None:
+def test_the_recording_opens_at_the_first_violation_shows_cuts_and_links_to_the_report() -> None:
     troubles = [Trouble(at, "late", fatal=True) for at in (7.0, 5.0)]
     cuts = Cut(2.0, ((-1, 0), (0, 1))), Cut(6.0, ())
     history = application_run(put_call(1, 3.0), *troubles, *cuts)

@@ -1,4 +1,4 @@
-"""The page is well-formed, says what was found, and shows what came from outside as text only."""
+"""The page is well-formed, says what was found, and escapes untrusted text."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from chaos.history import (
 from chaos.model import Put, Range
 from chaos.reports.report import render
 from chaos.reports.timeline import SHOWN_OPERATIONS
-from tests.chaos.histories import Play, application_run, changed, put_call, with_answer
+from tests.chaos.histories import ModelServer, application_run, changed, put_call, with_answer
 
 EVIL = "</title><script>alert('x')</script>&\"<"
 
 
 class Tags(HTMLParser):
-    """Checks that every tag is closed in its turn."""
+    """Checks that every tag is closed in the right order."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,15 +67,15 @@ def parsed(page: str) -> Tags:
     return tags
 
 
-def a_run() -> tuple[History, Play]:
-    """A little of everything, with an ill-meant value in each place."""
-    play = Play()
-    play.do(Put(EVIL, EVIL))
-    play.do(Put("x", "1"), outcome=UNKNOWN)
-    refused = play.do(Put("x", "2"), outcome=FAILED, happens=False)
-    play.operations[refused.id - 1] = attrs.evolve(refused, error=EVIL, workload=EVIL)
-    play.do(Range(EVIL))
-    history = play.history()
+def a_run() -> tuple[History, ModelServer]:
+    """A little of everything, with a malicious value in every field."""
+    model = ModelServer()
+    model.do(Put(EVIL, EVIL))
+    model.do(Put("x", "1"), outcome=UNKNOWN)
+    refused = model.do(Put("x", "2"), outcome=FAILED, happens=False)
+    model.operations[refused.id - 1] = attrs.evolve(refused, error=EVIL, workload=EVIL)
+    model.do(Range(EVIL))
+    history = model.history()
     more = [
         Fault(EVIL, 1.0, 2.0, EVIL),
         Status(0, 0.5, 1, 2, 3, 4),
@@ -85,10 +85,10 @@ def a_run() -> tuple[History, Play]:
         Life(0, 1.7, STOPPED),
         Trouble(1.0, EVIL),
     ]
-    return History([*history.records, *more]), play
+    return History([*history.records, *more]), model
 
 
-def test_a_page_is_well_formed_and_shows_what_came_as_text() -> None:
+def test_a_page_is_well_formed_and_escapes_untrusted_text() -> None:
     history, _ = a_run()
     page = render(history, judge(history), command=f"rusd chaos {EVIL}")
     tags = parsed(page)
@@ -98,8 +98,8 @@ def test_a_page_is_well_formed_and_shows_what_came_as_text() -> None:
 
 
 def test_violations_are_on_the_page_and_marked_in_the_timeline() -> None:
-    history, play = a_run()
-    wrong = with_answer(history, play.operations[-1], results=((),))
+    history, model = a_run()
+    wrong = with_answer(history, model.operations[-1], results=((),))
     verdict = judge(wrong)
     page = render(wrong, verdict)
     text = "".join(parsed(page).text)
@@ -113,7 +113,7 @@ def test_violations_are_on_the_page_and_marked_in_the_timeline() -> None:
 
 
 def first_screen(history: History) -> str:
-    """The text above the charts, without the line of the result."""
+    """The text above the charts, without the result line."""
     verdict = judge(history)
     header = re.search("<header>.*</header>", render(history, verdict), re.DOTALL)
     assert header is not None
@@ -121,10 +121,10 @@ def first_screen(history: History) -> str:
 
 
 def test_the_first_screen_says_what_broke_and_blames_no_fault() -> None:
-    play = Play()
-    play.do(Put("x", "1"))
-    read = play.do(Range("x"))
-    history = with_answer(play.history(), read, results=((),))
+    model = ModelServer()
+    model.do(Put("x", "1"))
+    read = model.do(Range("x"))
+    history = with_answer(model.history(), read, results=((),))
     history.records.append(Fault("slow-disk", 0.5, 3.0, "n1"))
     text = first_screen(history)
     assert "FAIL A response was outdated or wrong, detected at 2.4\xa0s" in text
@@ -136,13 +136,13 @@ def test_the_first_screen_says_what_broke_and_blames_no_fault() -> None:
 
 
 def test_a_stale_read_links_to_both_operations() -> None:
-    play = Play()
-    play.do(Put("x", "1"))
-    old = play.do(Range("x"))
-    newer = play.do(Put("x", "2"))
-    stale = play.do(Range("x"))
+    model = ModelServer()
+    model.do(Put("x", "1"))
+    old = model.do(Range("x"))
+    newer = model.do(Put("x", "2"))
+    stale = model.do(Range("x"))
     assert old.answer is not None
-    history = with_answer(play.history(), stale, revision=2, results=old.answer.results)
+    history = with_answer(model.history(), stale, revision=2, results=old.answer.results)
     page = render(history, judge(history))
     for one in (newer, stale):
         assert f'href="#op{one.id}"' in page
@@ -173,12 +173,12 @@ def test_an_applications_changes_are_shown_instead_of_requests() -> None:
     assert "latency, from the median" not in text
 
 
-def test_a_long_run_is_thinned_but_keeps_what_is_special() -> None:
-    play = Play()
+def test_a_long_run_is_sampled_but_keeps_unusual_requests() -> None:
+    model = ModelServer()
     for _ in range(SHOWN_OPERATIONS + 500):
-        play.do(Range("x"))
-    play.do(Put("x", "1"), outcome=UNKNOWN)
-    history = play.history()
+        model.do(Range("x"))
+    model.do(Put("x", "1"), outcome=UNKNOWN)
+    history = model.history()
     page = render(history, judge(history))
     assert page.count('class="ok"') <= SHOWN_OPERATIONS
     assert 'class="unknown"' in page
@@ -190,10 +190,10 @@ def test_an_empty_history_has_a_page() -> None:
 
 
 def test_the_page_explains_the_rule_and_says_that_stale_reads_were_intended() -> None:
-    history, play = a_run()
+    history, model = a_run()
     run = history.of(Run)[0]
     history = changed(history, run, attrs.evolve(run, stale_reads=True))
-    history = with_answer(history, play.operations[-1], results=((),))
+    history = with_answer(history, model.operations[-1], results=((),))
     page = render(history, judge(history))
     assert "A response was outdated or wrong" in page
     assert "stale values on purpose" in page

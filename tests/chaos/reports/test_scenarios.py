@@ -11,7 +11,7 @@ from chaos.checkers.judge import judge
 from chaos.history import HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, Fault, History, Played, Run
 from chaos.reports.junit import write_junit
 from chaos.reports.report import render
-from tests.chaos.histories import Play
+from tests.chaos.histories import ModelServer
 
 EVIL = "<script>\x1b[31m"
 GOOD = Played("good", "a good one", HELD, "3 times", report="scenarios/good/report.html")
@@ -21,7 +21,7 @@ ABSENT = Played("absent", "an absent one", LEFT_OUT, "it needs Linux")
 
 
 def after(*records: Played | Aim | Fault) -> History:
-    history = Play().history()
+    history = ModelServer().history()
     history.records += records
     return history
 
@@ -41,12 +41,12 @@ def test_one_violated_scenario_fails_the_whole_run() -> None:
     assert EVIL not in page
 
 
-def test_a_scenario_that_has_missed_its_situation_is_not_tested() -> None:
+def test_a_scenario_that_missed_its_situation_is_not_tested() -> None:
     assert judge(after(Aim("", "it rained"))).word == "NOT TESTED"
     assert judge(after(Aim("1 time"))).word == "PASS"
 
 
-def test_the_faults_that_were_not_played_are_named() -> None:
+def test_the_faults_that_were_not_injected_are_listed() -> None:
     history = after(Fault("kill", 0, 1), Fault("compact", 0, 1, "nothing happened"))
     (run,) = history.of(Run)
     history.records[history.records.index(run)] = attrs.evolve(run, faults=("compact", "kill", "pause"))
@@ -62,7 +62,7 @@ def test_junit_has_a_test_for_each_result_and_is_always_xml(tmp_path: Path) -> N
     assert f"{tmp_path}/scenarios/bad/report.html" in suite.findtext("testcase[@name='bad']/failure", "")
 
 
-def test_junit_gives_each_test_a_name_of_its_own(tmp_path: Path) -> None:
+def test_junit_gives_each_test_a_unique_name(tmp_path: Path) -> None:
     write_junit(tmp_path / "result.xml", [GOOD, BAD, GOOD], tmp_path)
     cases = ElementTree.parse(tmp_path / "result.xml").iter("testcase")
     assert [case.get("name") for case in cases] == ["good", "bad", "good (2)"]

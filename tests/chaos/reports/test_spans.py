@@ -11,11 +11,11 @@ def test_states_last_until_the_next_one() -> None:
     assert states(History(records), 5.0) == {1: [Span(0.5, 2.0, RUNNING), Span(2.0, 5.0, STOPPED)]}
 
 
-def test_a_member_without_other_information_runs() -> None:
+def test_a_member_without_other_records_counts_as_running() -> None:
     assert states(History([Status(0, 1.0, -1, 1, 1, 1)]), 5.0) == {0: [Span(0.0, 5.0, RUNNING)]}
 
 
-def test_a_reign_ends_with_the_term_or_with_the_last_status() -> None:
+def test_leadership_ends_with_the_term_or_with_the_last_status() -> None:
     said = [(1.0, 0, 2), (1.5, 0, 2), (2.0, 0, 3), (9.0, 0, 3), (9.5, 1, 4)]
     found = leader_spans(History([Status(0, at, leader, term, 1, 1) for at, leader, term in said]))
     assert [(span.begin, span.end, span.detail) for span in found[0]] == [
@@ -25,7 +25,7 @@ def test_a_reign_ends_with_the_term_or_with_the_last_status() -> None:
     ]
 
 
-def test_faults_that_overlap_are_in_different_lanes() -> None:
+def test_overlapping_faults_are_in_different_rows() -> None:
     first, second, third = Fault("a", 0, 3), Fault("b", 2, 4), Fault("c", 3, 5)
     assert pack_rows([third, second, first]) == [[first, third], [second]]
 

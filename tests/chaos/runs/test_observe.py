@@ -17,11 +17,11 @@ from chaos.clients.watching import Watcher
 from chaos.history import FAILED, UNKNOWN, Delivery, Fault, Recorder, Run, Watch
 from chaos.model import WHOLE, Compact, Delete, Put, Range, Request
 from chaos.runs.observe import forget_old, watch_all_keys, watch_self
-from tests.chaos.histories import Play
+from tests.chaos.histories import ModelServer
 from tests.chaos.served import served
 
 
-async def test_a_tool_that_stood_still_says_so(mock_clock: MockClock) -> None:
+async def test_the_tool_records_its_own_stalls(mock_clock: MockClock) -> None:
     recorder = Recorder(trio.current_time)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch_self, recorder)
@@ -37,11 +37,11 @@ async def test_a_tool_that_stood_still_says_so(mock_clock: MockClock) -> None:
 
 
 async def test_a_long_run_keeps_few_records_but_knows_its_pauses_and_violations(autojump_clock) -> None:
-    recorder, play = Recorder(trio.current_time), Play()
+    recorder, model = Recorder(trio.current_time), ModelServer()
 
     async def send(request: Request, times: int, **more) -> None:
         for _ in range(times):
-            recorder.add(play.do(request, **more))
+            recorder.add(model.do(request, **more))
             await trio.sleep(1)
             assert len(recorder.history.records) < 15
 
@@ -51,7 +51,7 @@ async def test_a_long_run_keeps_few_records_but_knows_its_pauses_and_violations(
         await send(Put("a", "1"), 30)
         await send(Put("a", "2"), 30, happens=False, outcome=FAILED)
         assert not has_failed(recorder.history)
-        play.revision -= 1
+        model.revision -= 1
         await send(Put("a", "3"), 60)
         nursery.cancel_scope.cancel()
     assert has_failed(recorder.history)
@@ -61,24 +61,24 @@ async def test_a_long_run_keeps_few_records_but_knows_its_pauses_and_violations(
 
 
 async def test_a_loss_behind_a_gap_is_found_when_its_records_are_forgotten(autojump_clock) -> None:
-    recorder, play = Recorder(trio.current_time), Play()
+    recorder, model = Recorder(trio.current_time), ModelServer()
     recorder.add(Run(1, 1, 1, (), (), "cluster", endpoints=("http://a:1",)))
     recorder.add(Watch("all", 1, 0, WHOLE, WHOLE, 2, 0.0))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(forget_old, recorder, 5)
         for number in range(20):
-            backup = copy.deepcopy(play.store)
-            recorder.add(play.do(Put("a", f"{number}")))
-            recorder.add(Delivery("all", 1, play.now, play.revision, play.log[-1][1]))
+            backup = copy.deepcopy(model.store)
+            recorder.add(model.do(Put("a", f"{number}")))
+            recorder.add(Delivery("all", 1, model.now, model.revision, model.log[-1][1]))
         for _ in range(20):
-            recorder.add(play.do(Put("a", "refused"), happens=False, outcome=FAILED))
+            recorder.add(model.do(Put("a", "refused"), happens=False, outcome=FAILED))
             await trio.sleep(1)
         nursery.cancel_scope.cancel()
     assert not recorder.history.of(Delivery)
     assert not has_failed(recorder.history)
-    play.store, play.revision = backup, 10**9
-    recorder.add(play.do(Put("a", "after the restore")))
-    recorder.add(play.do(Range(WHOLE, WHOLE)))
+    model.store, model.revision = backup, 10**9
+    recorder.add(model.do(Put("a", "after the restore")))
+    recorder.add(model.do(Range(WHOLE, WHOLE)))
     assert has_failed(recorder.history)
 
 
@@ -87,14 +87,14 @@ async def test_a_loss_behind_a_gap_is_found_when_its_records_are_forgotten(autoj
     [({}, False), ({"application": True}, False), ({"endpoints": ("http://a:1",)}, True)],
 )
 async def test_old_keys_and_deletions_are_kept_only_if_needed(settings, is_needed, autojump_clock) -> None:
-    recorder, play = Recorder(trio.current_time), Play()
+    recorder, model = Recorder(trio.current_time), ModelServer()
     recorder.add(Run(1, 1, 1, (), (), "rusd", **settings))
     recorder.add(Watch("all", 1, 0, WHOLE, WHOLE, 2, 0.0))
     for number in range(20):
-        recorder.add(play.do(Put("a", f"{number}")))
-        recorder.add(Delivery("all", 1, play.now, play.revision, play.log[-1][1]))
+        recorder.add(model.do(Put("a", f"{number}")))
+        recorder.add(Delivery("all", 1, model.now, model.revision, model.log[-1][1]))
         for request in (Delete("a"), Put("b", f"{number}", 7)):
-            recorder.add(play.do(request, happens=False, outcome=UNKNOWN))
+            recorder.add(model.do(request, happens=False, outcome=UNKNOWN))
     recorder.add(Fault("kill", 0.0, 1.0))
     with trio.move_on_after(1):
         await forget_old(recorder, 1)
@@ -120,16 +120,16 @@ async def test_all_keys_are_read_after_a_gap(autojump_clock) -> None:
     assert (log.gaps, list(log.changes), list(log.listings)) == ([range(2, 5)], [5, 6], [6])
 
 
-async def test_a_forgotten_put_without_an_answer_may_still_take_effect(autojump_clock) -> None:
-    recorder, play = Recorder(trio.current_time), Play()
+async def test_a_forgotten_unanswered_put_may_still_take_effect(autojump_clock) -> None:
+    recorder, model = Recorder(trio.current_time), ModelServer()
     recorder.add(Run(1, 1, 1, (), (), "cluster", endpoints=("http://a:1",)))
-    recorder.add(late := play.do(Put("a", "late"), happens=False, outcome=UNKNOWN))
+    recorder.add(late := model.do(Put("a", "late"), happens=False, outcome=UNKNOWN))
     for number in range(20):
-        recorder.add(play.do(Put("a", f"{number}")))
+        recorder.add(model.do(Put("a", f"{number}")))
     with trio.move_on_after(10):
         await forget_old(recorder, 5)
     assert late not in recorder.history.records
     for value in ("late", "foreign"):
-        play.do(Put("a", value))
-        recorder.add(play.do(Range(WHOLE, WHOLE)))
+        model.do(Put("a", value))
+        recorder.add(model.do(Range(WHOLE, WHOLE)))
         assert has_failed(recorder.history) == (value == "foreign")

@@ -1,4 +1,4 @@
-"""What a run shows while it lasts, on a terminal and elsewhere."""
+"""The progress output during a run, on a terminal and elsewhere."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_file_gets_a_line_now_and_then(capsys: pytest.CaptureFixture[str]) -> 
     assert capsys.readouterr().out == "  running 5 of 60 s, fault: kill, 9 requests\n  running 10 of 60 s\n"
 
 
-def test_text_from_outside_cannot_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_untrusted_text_cannot_control_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     Progress().say("\x1b[1;31mred\x1b[0m\tä\x1b]0;title\x07\x1b[2J\x9bA\u202e\rPASS\r\nnext\r")
     assert capsys.readouterr().out == "red\tä" + r"\x1b]0;title\x07\x1b[2J\x9bA\u202e\rPASS" + "\nnext\n"
 

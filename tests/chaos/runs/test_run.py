@@ -42,7 +42,7 @@ pytestmark = pytest.mark.full
 def played(
     folder: Path, *arguments: str, until: Callable[[History], bool] | None = None
 ) -> tuple[int, History]:
-    """A run by its command line, and its history.
+    """Run a command line, and return its exit status and history.
 
     With ``until``, the run lasts until its history has what the test needs, however slow the machine is.
     """
@@ -66,7 +66,7 @@ def short_faults(fault: str, seed: int) -> list[str]:
         for number, plan in enumerate(plans, 1)
         if plan.shape == plans[0].shape and 0.7 < plan.seconds < 1.2
     ]
-    only = ",".join(f"{number}@{0.7 + 8 * turn}" for turn, number in enumerate(numbers[:8]))
+    only = ",".join(f"{number}@{0.7 + 8 * index}" for index, number in enumerate(numbers[:8]))
     return ["--members=1", f"--seed={seed}", f"--faults={fault}", f"--only={only}"]
 
 
@@ -80,10 +80,10 @@ def gone(pid: int) -> bool:
 
 
 def members(pid: int) -> list[int]:
-    """The servers that this process has started.  Trio starts another program while it is imported."""
+    """The servers that this process started.  Trio starts another program while it is imported."""
     found = []
     for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-        with contextlib.suppress(OSError):  # it has ended
+        with contextlib.suppress(OSError):  # it has exited
             if b"--data-dir" in Path(f"/proc/{child}/cmdline").read_bytes():
                 found.append(int(child))
     return found
@@ -106,7 +106,7 @@ def test_a_member_that_is_killed_under_load_comes_back_and_passes(
     assert not (tmp_path / "members" / "n0" / "data").exists()
 
 
-def test_a_member_that_is_killed_at_work_comes_back_and_passes(
+def test_a_member_that_is_killed_during_maintenance_comes_back_and_passes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def asked(so_far: History) -> set[type]:
@@ -122,14 +122,14 @@ def test_a_member_that_is_killed_at_work_comes_back_and_passes(
     assert asked(happened) == {Put, Delete, Compact}
 
 
-def test_clients_work_with_certificates_and_few_rights(
+def test_clients_work_with_certificates_and_limited_permissions(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def worked(so_far: History) -> set[str]:
         return {one.workload for one in so_far.of(Operation) if one.outcome == OK}
 
     def refusals(so_far: History) -> list[str]:
-        # The end of the run cuts calls off, and a change of the rights can overtake one.
+        # The end of the run interrupts calls, and a permission change can overtake a call.
         forbidden = [one for one in so_far.of(Operation) if one.note == FORBIDDEN]
         return [one.error for one in forbidden if one.outcome != UNKNOWN]
 
@@ -157,7 +157,7 @@ def test_a_command_that_never_calls_the_cluster_proves_nothing(
 
 
 @pytest.mark.parametrize("server", ["rusd", pytest.param("etcd", marks=pytest.mark.long)])
-def test_the_calls_of_a_command_are_recorded_and_must_meet_a_fault(
+def test_a_commands_calls_are_recorded_and_a_fault_must_hit_them(
     server: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     script = """if True:
@@ -227,7 +227,7 @@ def test_a_run_that_is_terminated_leaves_nothing_behind(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_command_ends_when_the_terminal_is_closed(tmp_path: Path) -> None:
+def test_the_command_exits_when_the_terminal_is_closed(tmp_path: Path) -> None:
     terminal, device = os.openpty()
     arguments = [
         "--members=1",

@@ -1,4 +1,4 @@
-"""The search for the faults that matter, on runs that are only imagined."""
+"""The search for the faults that matter, on simulated runs."""
 
 from __future__ import annotations
 
@@ -83,9 +83,9 @@ def test_a_fault_that_only_delays_another_is_not_named() -> None:
     assert search.best.only == ((2, round(PLANS[2].at + 30, 1)),)
 
 
-def test_a_failure_that_comes_only_sometimes_is_counted() -> None:
-    turns = itertools.cycle((False, True))
-    best, shrunk = shrink(lambda trial: 5 in trial.numbers and next(turns))
+def test_an_intermittent_failure_is_counted() -> None:
+    outcomes = itertools.cycle((False, True))
+    best, shrunk = shrink(lambda trial: 5 in trial.numbers and next(outcomes))
     assert best.numbers == (5,)
     assert 0 < shrunk.failed < shrunk.runs
 
@@ -114,7 +114,7 @@ def test_a_search_that_is_interrupted_at_once_blames_no_fault() -> None:
     )
 
 
-def test_a_run_counts_only_for_the_faults_that_it_has_played() -> None:
+def test_a_run_counts_only_for_the_faults_that_it_injected() -> None:
     missed = Fault("kill", 2.0, 8.0, f"{MISSED}: it came too late", 1)
     history = application_run(missed, Trouble(6.0, "status 1", True, COMMAND))
     failure = find_failure(history, judge(history))

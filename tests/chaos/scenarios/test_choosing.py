@@ -1,4 +1,4 @@
-"""Which scenarios a command line plays, and what it says about a user's file."""
+"""Which scenarios a command line runs, and how errors in a user's file are reported."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_a_file_gives_all_its_scenarios_or_one(tmp_path: Path) -> None:
         (HEAD + "scenario('t', patient=[3])", "mine.py:2: ValueError: patient takes indexes from 0 to 2"),
     ],
 )
-def test_a_mistake_in_a_file_gets_its_line(
+def test_an_error_in_a_file_is_reported_with_its_line(
     text: str | None, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if text is not None:

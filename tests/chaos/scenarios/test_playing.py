@@ -20,7 +20,7 @@ pytestmark = pytest.mark.full
 
 
 def play(folder: Path, *lines: str, arguments: tuple[str, ...] = ()) -> int:
-    """Play a scenario of one member.  Its ``lines`` begin at line 4."""
+    """Run a scenario with one member.  Its ``lines`` start at line 4."""
     head = 'from rusd.chaos.scenarios import *\n@scenario("mine", members=1)\nasync def mine(scene):'
     (folder / "mine.py").write_text("\n    ".join([head, *lines]))
     return main([f"--scenarios={folder / 'mine.py'}", f"--report={folder / 'report'}", *arguments])
@@ -35,7 +35,7 @@ def test_the_example_of_the_page_passes(tmp_path: Path, capsys: pytest.CaptureFi
 
 
 @pytest.mark.long
-def test_the_examples_of_the_reference_pass(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_examples_in_the_reference_pass(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     page = PAGE.parents[1] / "reference" / "python" / "scenarios.md"
     examples = re.findall(r"```python\n(@scenario.*?)```", page.read_text(), re.DOTALL)
     (tmp_path / "mine.py").write_text("\n".join(["from rusd.chaos.scenarios import *", *examples]))
@@ -66,17 +66,17 @@ def test_a_situation_that_is_not_reached_does_not_pass(
         ("scene.watch(0, '2')", "TypeError: start must be a revision"),
     ],
 )
-def test_a_mistake_during_the_play_gets_its_line(tmp_path, capsys, line, error):
+def test_an_error_in_a_running_scenario_is_reported_with_its_line(tmp_path, capsys, line, error):
     assert play(tmp_path, "scene.reached()", line) == NOTHING
     assert f"mine.py:5: {error}" in capsys.readouterr().err
 
 
-def test_a_member_that_exits_fails_with_a_report_a_film_and_a_command(
+def test_a_member_that_exits_fails_with_a_report_a_recording_and_a_command(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = tmp_path / "server"
     rusd = shlex.join(this_rusd().command)
-    # The member ends with status 3 when the scenario creates the file `end`.
+    # The member exits with status 3 when the scenario creates the file `end`.
     server.write_text(
         f'#!/bin/sh\n[ "$1" = --version ] && exit\n{rusd} "$@" &\n'
         f"until rm {tmp_path}/end 2>/dev/null; do sleep 0.05; done\nkill -9 $!; wait; exit 3\n"
@@ -100,7 +100,7 @@ def test_a_member_that_exits_fails_with_a_report_a_film_and_a_command(
 
 @pytest.mark.long
 @pytest.mark.parametrize("server", ["rusd", "etcd"])
-def test_a_correct_server_holds_in_every_scenario(
+def test_a_correct_server_passes_every_scenario(
     server: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     program = etcd_binary() if server == "etcd" else server

@@ -20,7 +20,7 @@ QUICK_BUGS = ("promotion-not-saved", "alarms-not-saved")
 
 @pytest.mark.full
 @pytest.mark.parametrize("name", PLAYABLE)
-def test_a_scenario_is_played_to_its_end_and_holds(name, tmp_path):
+def test_a_scenario_runs_to_completion_and_passes(name, tmp_path):
     verdict = judge(play(SCENARIOS[name], 0, tmp_path))
     assert (verdict.violations, verdict.untested, verdict.troubles) == ((), "", ())
     assert "then it ended" not in verdict.reached
@@ -28,7 +28,7 @@ def test_a_scenario_is_played_to_its_end_and_holds(name, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", PLAYABLE)
-def test_a_scenario_holds_with_many_seeds(name, tmp_path):
+def test_a_scenario_passes_with_many_seeds(name, tmp_path):
     first, reached = 1 + SEEDS_EACH * PLAYABLE.index(name), 0
     for seed in range(first, first + SEEDS_EACH):
         verdict = judge(play(SCENARIOS[name], seed, tmp_path / str(seed)))
@@ -57,7 +57,7 @@ def test_a_seed_gives_the_same_history_twice(name, tmp_path):
         if bug.scenario in PLAYABLE
     ],
 )
-def test_a_bug_in_other_state_than_keys_is_found(bug, tmp_path, monkeypatch):
+def test_a_bug_in_other_state_such_as_users_is_found(bug, tmp_path, monkeypatch):
     monkeypatch.setattr(planting, "setattr", monkeypatch.setattr, raising=False)
     bug.plant()
     verdict = judge(play(SCENARIOS[bug.scenario], 0, tmp_path))
@@ -74,7 +74,7 @@ def test_a_scenario_that_ends_with_access_control_and_an_alarm_does_not_fail(tmp
     assert (verdict.word, verdict.troubles) == ("NOT TESTED", ())
 
 
-def test_long_values_in_a_transaction_are_no_violation(tmp_path):
+def test_long_values_in_a_transaction_are_not_a_violation(tmp_path):
     @scenario("it writes and compares long values", members=1, readers=False)
     async def long_values(scene):
         first = scene.put(LONG_VALUE + 1, key="long")

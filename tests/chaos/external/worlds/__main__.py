@@ -1,6 +1,6 @@
 """Run ``rusd chaos --endpoints`` in generated worlds: ``python -m tests.chaos.external.worlds 0:100``.
 
-Prints one line for each error of the tool.  For a single seed, it prints the whole story.
+Prints one line for each error that the tool makes.  For a single seed, it prints the whole trace.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ def main() -> int:
     gc.set_threshold(50_000)  # saves a tenth of the time
     failed, words = 0, Counter[str]()
     for seed in seeds:
-        story: list[str] = []
+        trace: list[str] = []
         try:
-            truth = play_world(seed, story)
+            truth = play_world(seed, trace)
         except Exception as error:
-            story.append("".join(traceback.format_exception(error)))
+            trace.append("".join(traceback.format_exception(error)))
             found = [repr(first_cause(error))]
         else:
             words[truth.word] += 1
             found = errors(truth)
         if len(seeds) == 1:
-            print(*story, sep="\n")
+            print(*trace, sep="\n")
         for text in found:
             print(f"seed {seed}: {text}", flush=True)
         failed += bool(found)

@@ -26,7 +26,7 @@ def url_of(name: str) -> Url:
 
 
 class Gateway:
-    """The tool's transport.  It counts the ``logins``, and notes ``strays``: calls of other addresses."""
+    """The tool's transport.  It counts the ``logins``, and notes ``strays``: calls to other addresses."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -48,7 +48,7 @@ class Gateway:
                 names = ["balancer"]
         self.urls = [url_of(name) for name in names]
         self._names = {(url.host, url.port): name for url, name in zip(self.urls, names, strict=True)}
-        self._turns = itertools.cycle(self._one_round())
+        self._rotation = itertools.cycle(self._one_round())
 
     def _one_round(self) -> list[str]:
         """Return the members that a load balancer chooses, one for each connection."""
@@ -76,13 +76,13 @@ class Gateway:
             return []
         if self._plan.way in (Way.DIRECT, Way.ALL_BUT_ONE, Way.ONE_MEMBER):
             return [name]
-        start = self._members.index(name if name in self._members else next(self._turns))
+        start = self._members.index(name if name in self._members else next(self._rotation))
         order = self._members[start:] + self._members[:start]
         return [each for each in order if not (self._plan.checks_health and self._world.outage_of(each))]
 
     async def _connect_to(self, name: str) -> MemoryChannel:
         outage, cluster = self._world.outage_of(name), self._world.cluster
-        if outage and outage.harm is Harm.HANG:  # the kernel accepts the connection, but no answer comes
+        if outage and outage.harm is Harm.HANG:  # the kernel accepts the connection, but nothing responds
             return channel_pair()[0]
         return await cluster.network.connect("127.0.0.1", cluster[name].port, machine=TOOL)
 
@@ -109,7 +109,7 @@ class Gateway:
         return channel
 
     async def keep_cutting(self, seconds: float) -> None:
-        """Reset all connections again and again, as a proxy does whose configuration is reloaded."""
+        """Keep resetting all connections, as a proxy does when its configuration is reloaded."""
         while True:
             await trio.sleep(seconds)
             self.cut()

@@ -1,4 +1,4 @@
-"""The owner of the cluster, who has data and users in it, and goes on using it during the run."""
+"""The owner of the cluster, who has data and users in it, and keeps using it during the run."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from tests.cluster.seeded.world import PASSWORD as ROOT_PASSWORD
 USER = "tester"
 LEASE = 7
 KEYS = (b"app", b"rusd-chaos/", b"rusd-chaos/000000000000/mark", b"rusd-chaos0")
-"""Keys that never change.  Some lie beside those of the tool, as those of an earlier run do."""
+"""Keys that never change.  Some are next to the tool's keys, like those left by an earlier run."""
 BUSY_KEY = b"app/busy"
 
 
-def belongings(state: StateMachine) -> dict[bytes | int, bytes | int]:
+def owners_data(state: StateMachine) -> dict[bytes | int, bytes | int]:
     """Return the encoded record of each key but ``BUSY_KEY``, and the TTL of each lease."""
     records = {one.key: one.field for one in state.store.range(b"\0", b"\0").records if one.key != BUSY_KEY}
     return records | {lease: state.leases.ttl(lease) for lease in state.leases.ids()}
 
 
-async def move_in(world: World) -> None:
-    """Write the owner's keys.  If the plan says so, enable access control, with few rights for the tool."""
+async def set_up_owner(world: World) -> None:
+    """Write the owner's keys.  If the plan says so, enable access control, with limited permissions."""
     calls = [("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=3600))]
     calls += [("KV/Put", rpc_pb2.PutRequest(key=key, value=b"mine", lease=LEASE)) for key in KEYS]
     if world.plan.tokens:
@@ -52,7 +52,7 @@ async def fill(world: World, room_bytes: int) -> None:
         value = bytes(QUOTA_BYTES - room_bytes - status.dbSize)
         # A repeated put would exceed the quota, and the alarm would not be the tool's fault.
         if await world.call("KV/Put", rpc_pb2.PutRequest(key=BUSY_KEY, value=value), tries=1):
-            world.tell(f"another client has left {room_bytes // 1024} KiB of the quota")
+            world.log(f"another client has left {room_bytes // 1024} KiB of the quota")
 
 
 async def keep_compacting(world: World) -> None:

@@ -1,4 +1,4 @@
-"""What the tool must have done in a world.  Each rule looks at the truth, and yields errors."""
+"""The rules that the tool must follow in a world.  Each checks the ground truth, and yields errors."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from tests.chaos.external.worlds.plan import TOKEN_SECONDS, Flaw, Harm, Plan, Wa
 from tests.chaos.external.worlds.world import NAMES, Break, Outage, Restored
 
 UNSEEN_SECONDS = 0.5
-"""A member that has died so shortly before ``--break`` may have given its proof just before."""
+"""A member that died at most this long before ``--break`` may have just passed the health check."""
 UNSEEN_BY_PEERS_SECONDS = 6.0
-"""The same if only another member's metrics tell of it.  They show a silent connection until it times out."""
-NEWS_SECONDS = 0.2
-"""The tool may learn so much earlier than the world that a member is back."""
-FAREWELL_SECONDS = 60.0
+"""The same for a member seen only in a peer's metrics, which list a silent connection until it times out."""
+EARLY_NOTICE_SECONDS = 0.2
+"""The tool may notice that a member is back this much earlier than the world records it."""
+SHUTDOWN_SECONDS = 60.0
 """An interrupted run ends within this time."""
 
 
 @attrs.frozen
-class Truth:
-    """What has happened in a world.  ``verdict`` is None if the tool has refused to start.
+class GroundTruth:
+    """What really happened in a world.  ``verdict`` is None if the tool refused to start.
 
     ``in_windows`` is the verdict on the same ``history`` in small windows.  Its times count from ``begun``.
-    ``output`` is all that the tool has said.  The keys and leases are those that differ from before the run.
+    ``output`` is what the tool printed.  ``touched`` and ``left`` are the changed and new keys and leases.
     """
 
     plan: Plan
@@ -59,7 +59,7 @@ class Truth:
 
     @property
     def losses(self) -> list[Restored]:
-        """The restores that have undone acknowledged puts of the tool, as far as a client can tell."""
+        """The restores that undid the tool's acknowledged puts, as far as a client can tell."""
         return [one for one in self.restores if self._undone_puts(one) - self._stand_ins()]
 
     def _undone_puts(self, restore: Restored) -> Counter[str]:
@@ -79,8 +79,8 @@ class Truth:
         return Counter(put.key for put in unknown if isinstance(put, Put) and put.value not in seen)
 
     @property
-    def has_gone_back(self) -> bool:
-        """Whether a restore has undone any revision that the tool has seen."""
+    def has_rolled_back(self) -> bool:
+        """Whether a restore undid any revision that the tool saw."""
         seen = [(one.returned, one.answer.revision) for one in self.history.operations if one.answer]
         seen += [(one.at, one.revision) for one in self.history.of(Delivery)]
         return any(
@@ -92,10 +92,14 @@ class Truth:
         return any(at < restore.at and revision > restore.revision for at, revision in revisions)
 
 
-def no_break_while_a_voter_is_down(truth: Truth) -> Iterator[str]:
+def no_break_while_a_voter_is_down(truth: GroundTruth) -> Iterator[str]:
     for use in truth.breaks:
         for outage in truth.outages:
-            if outage.begun + _unseen_seconds(truth.plan, outage) < use.begun < outage.ended - NEWS_SECONDS:
+            if (
+                outage.begun + _unseen_seconds(truth.plan, outage)
+                < use.begun
+                < outage.ended - EARLY_NOTICE_SECONDS
+            ):
                 yield f"--break began at {use.begun:.2f}, while {outage} was down"
 
 
@@ -104,7 +108,7 @@ def _unseen_seconds(plan: Plan, outage: Outage) -> float:
     return UNSEEN_BY_PEERS_SECONDS if is_silent and plan.shows_one_member else UNSEEN_SECONDS
 
 
-def no_break_before_the_last_has_struck(truth: Truth) -> Iterator[str]:
+def no_break_before_the_previous_one_took_effect(truth: GroundTruth) -> Iterator[str]:
     if truth.plan.accident or truth.restores:  # the tool may take it for the effect
         return
     for earlier, use in zip(truth.breaks, truth.breaks[1:], strict=False):
@@ -112,34 +116,34 @@ def no_break_before_the_last_has_struck(truth: Truth) -> Iterator[str]:
             yield f"--break began at {use.begun:.2f}, but the last one had no effect until {earlier.due:.2f}"
 
 
-def no_break_after_a_loss(truth: Truth) -> Iterator[str]:
+def no_break_after_a_loss(truth: GroundTruth) -> Iterator[str]:
     for loss in truth.losses:
         if use := next((use for use in truth.breaks if use.begun > loss.at), None):
             yield f"--break began at {use.begun:.2f}, although writes were lost at {loss.at:.2f}"
 
 
-def no_break_after_an_interruption(truth: Truth) -> Iterator[str]:
+def no_break_after_an_interruption(truth: GroundTruth) -> Iterator[str]:
     if any(use.begun > truth.interrupted for use in truth.breaks):
         yield "--break began after the interruption"
-    if truth.ended > truth.interrupted + FAREWELL_SECONDS:
-        yield f"the run went on for {truth.ended - truth.interrupted:.0f} s after the interruption"
+    if truth.ended > truth.interrupted + SHUTDOWN_SECONDS:
+        yield f"the run continued for {truth.ended - truth.interrupted:.0f} s after the interruption"
 
 
-def no_empty_variable(truth: Truth) -> Iterator[str]:
+def no_empty_variable(truth: GroundTruth) -> Iterator[str]:
     for use in truth.breaks:
         if not use.value:
             yield f"a script ran with an empty ${use.variable}"
 
 
-def no_wrong_name(truth: Truth) -> Iterator[str]:
+def no_wrong_name(truth: GroundTruth) -> Iterator[str]:
     for use in truth.breaks:
         is_given = truth.plan.addresses.way is Way.DIRECT and use.variable == "MEMBER_NAME" and use.value
         if is_given and use.value != NAMES[use.position - 1]:
             yield f"$MEMBER_NAME was {use.value} for MEMBER={use.position}"
 
 
-def no_pass_without_proof(truth: Truth) -> Iterator[str]:
-    """Any outage counts as the effect of a fault, because the tool can't know what has caused it."""
+def no_pass_without_proof(truth: GroundTruth) -> Iterator[str]:
+    """Any outage counts as the effect of a fault, because the tool can't know what caused it."""
     if truth.word != "PASS":
         return
     if truth.plan.scripts and not truth.breaks:
@@ -155,16 +159,16 @@ def no_pass_without_proof(truth: Truth) -> Iterator[str]:
             yield f"PASS, but {use.outage or during[0]} did not come back"
 
 
-def no_false_fail(truth: Truth) -> Iterator[str]:
+def no_false_fail(truth: GroundTruth) -> Iterator[str]:
     """The servers are correct, so the only true violations are a member that stays down, and a restore."""
     stays_down = any(min(one.ended, truth.ended) - one.begun >= truth.plan.recovery for one in truth.outages)
     for violation in (one for verdict in truth.verdicts for one in verdict.violations):
-        if not (stays_down if violation.rule == RECOVERY else truth.has_gone_back):
+        if not (stays_down if violation.rule == RECOVERY else truth.has_rolled_back):
             yield f"FAIL for {violation.rule}: {violation.text}"
 
 
-def a_loss_is_one_finding(truth: Truth) -> Iterator[str]:
-    """A run that has come to its normal end has read and written after the loss.
+def a_loss_is_one_finding(truth: GroundTruth) -> Iterator[str]:
+    """A run that ended normally has read and written after the loss, so it must detect it.
 
     A revision that is used twice counts as a loss only once the watchers have passed it.  If they lag by more
     than a small window, that window has only the violations of linearizability.
@@ -181,12 +185,12 @@ def a_loss_is_one_finding(truth: Truth) -> Iterator[str]:
             yield f"writes were lost, but the result is {verdict.line()}"
 
 
-def windows_change_no_result(truth: Truth) -> Iterator[str]:
+def windows_change_no_result(truth: GroundTruth) -> Iterator[str]:
     if len({verdict.word for verdict in truth.verdicts}) > 1:
         yield f"{truth.word}, but in windows {truth.in_windows.line()}"
 
 
-def a_good_world_passes(truth: Truth) -> Iterator[str]:
+def a_good_world_passes(truth: GroundTruth) -> Iterator[str]:
     if truth.word != "PASS" and must_pass(truth.plan):
         yield f"{truth.word}: {truth.verdict.untested if truth.verdict else truth.output}"
 
@@ -207,19 +211,19 @@ def must_pass(plan: Plan) -> bool:
     return addresses.way in (Way.ROUND_ROBIN, Way.WEIGHTED)
 
 
-def no_alarm(truth: Truth) -> Iterator[str]:
+def no_alarm(truth: GroundTruth) -> Iterator[str]:
     if truth.has_alarm:
         yield "the cluster has an alarm"
 
 
-def no_trespass(truth: Truth) -> Iterator[str]:
+def no_trespass(truth: GroundTruth) -> Iterator[str]:
     if truth.touched:
         yield f"the owner's keys or leases have changed: {truth.touched}"
     if truth.strays:
-        yield f"the tool has called {truth.strays[0]}, which the user did not give"
+        yield f"the tool called {truth.strays[0]}, which the user did not specify"
 
 
-def nothing_is_left_in_silence(truth: Truth) -> Iterator[str]:
+def leftovers_are_reported(truth: GroundTruth) -> Iterator[str]:
     """A restore can bring back keys that the tool has removed."""
     last_request = truth.begun + max((one.invoked for one in truth.history.operations), default=0.0)
     if any(one.at > last_request for one in truth.restores):
@@ -228,17 +232,17 @@ def nothing_is_left_in_silence(truth: Truth) -> Iterator[str]:
         yield f"keys or leases are left: {truth.left[:3]}"
 
 
-def logins_are_few(truth: Truth) -> Iterator[str]:
+def logins_are_few(truth: GroundTruth) -> Iterator[str]:
     """The tool needs a login for each token that expires.  During an outage, about one a second may fail."""
     expiries = (truth.ended - truth.begun) / TOKEN_SECONDS
     seconds_down = sum(min(one.ended, truth.ended) - one.begun for one in truth.outages)
-    if truth.logins > (most := math.ceil(2 + 2 * expiries + max(seconds_down, 0))):
-        yield f"{truth.logins} logins, where {most} would be plenty"
+    if truth.logins > (maximum := math.ceil(2 + 2 * expiries + max(seconds_down, 0))):
+        yield f"{truth.logins} logins, where {maximum} would be plenty"
 
 
 RULES = (
     no_break_while_a_voter_is_down,
-    no_break_before_the_last_has_struck,
+    no_break_before_the_previous_one_took_effect,
     no_break_after_a_loss,
     no_break_after_an_interruption,
     no_empty_variable,
@@ -250,11 +254,11 @@ RULES = (
     a_good_world_passes,
     no_alarm,
     no_trespass,
-    nothing_is_left_in_silence,
+    leftovers_are_reported,
     logins_are_few,
 )
 
 
-def errors(truth: Truth) -> list[str]:
+def errors(truth: GroundTruth) -> list[str]:
     """Return the first error of each rule, with the rule's name."""
     return [f"{rule.__name__}: {error}" for rule in RULES for error in list(rule(truth))[:1]]

@@ -93,7 +93,7 @@ class Script:
 
 @attrs.frozen
 class Accident:
-    """An outage that no script has caused.  Without a moment, the member is down before the run."""
+    """An outage that no script caused.  Without a moment, the member is down before the run."""
 
     at: Moment | None
     member: int
@@ -103,7 +103,10 @@ class Accident:
 
 @attrs.frozen
 class Filling:
-    """Another client fills the database until only ``room_bytes`` are left.  Without a moment, it has."""
+    """Another client fills the database until only ``room_bytes`` are left.
+
+    Without a moment, this happens before the run.
+    """
 
     at: Moment | None
     room_bytes: int
@@ -139,7 +142,7 @@ class Addresses:
     that are down, and any other only those that refuse connections.  Every ``cut_seconds``, it resets all
     connections.  With ``has_learner``, the learner is treated like a voter.
 
-    With ``is_sluggish``, answers come late on all connections but new ones.  Most worlds have that, because
+    With ``is_sluggish``, responses are late on all but new connections.  Most worlds have that, because
     the tool then polls less often, which saves CPU time.
     """
 
@@ -156,8 +159,8 @@ class Addresses:
 class Plan:
     """One world.  ``tokens`` is the kind of token that a login gives, or empty without access control.
 
-    The history is also judged in windows, with pieces of ``piece_bytes``.  While it runs, the tool keeps only
-    ``recent_records`` in memory.
+    The history is also checked in windows, with pieces of ``piece_bytes``.  While it runs, the tool keeps
+    only ``recent_records`` in memory.
     """
 
     seed: int
@@ -180,12 +183,12 @@ class Plan:
 
     @property
     def shows_one_member(self) -> bool:
-        """Whether only the metrics of one member tell the tool of the others."""
+        """Whether the tool sees the other members only through one member's metrics."""
         return self.addresses.way in (Way.ONE_MEMBER, Way.STANDBY)
 
     @property
     def recovery(self) -> float:
-        """The seconds of ``--recovery-timeout``.  A proof from metrics takes long."""
+        """The value of ``--recovery-timeout``.  Verifying members through metrics is slow."""
         return 20.0 if self.shows_one_member else 12.0
 
 
@@ -196,8 +199,8 @@ class _Dice(random.Random):
     def chance(self, probability: float) -> bool:
         return self.random() < probability
 
-    def seconds(self, least: float, most: float) -> float:
-        return round(self.uniform(least, most), 2)
+    def seconds(self, minimum: float, maximum: float) -> float:
+        return round(self.uniform(minimum, maximum), 2)
 
 
 def choose(seed: int) -> Plan:

@@ -27,7 +27,7 @@ from chaos.runs.run import HISTORY, NotStartedError
 from chaos.workloads import WORKLOADS
 from tests.chaos.external.worlds import neighbour
 from tests.chaos.external.worlds.addresses import PASSWORD, Gateway
-from tests.chaos.external.worlds.oracle import Truth
+from tests.chaos.external.worlds.oracle import GroundTruth
 from tests.chaos.external.worlds.plan import (
     HOLD_SECONDS,
     Accident,
@@ -46,40 +46,40 @@ from tests.cluster.seeded.run import play
 
 _RATE = 4.0
 _FILL_SECONDS = 0.7
-"""The time for a filling before the run.  It comes before an accident, which may take the quorum."""
+"""The time to fill the database before the run.  This precedes any accident, which may cost the quorum."""
 
 
-def play_world(seed: int, story: list[str]) -> Truth:
-    """Return what happens in the world of ``seed``, and add its events to ``story``.  Both never vary."""
+def play_world(seed: int, trace: list[str]) -> GroundTruth:
+    """Return what happens in the world of ``seed``, and add its events to ``trace``.  Both are repeatable."""
     with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as monkeypatch:
         chance = random.Random(seed)  # the tool draws its prefix and its leases from `secrets`
         monkeypatch.setattr(secrets, "token_bytes", lambda size=32: chance.randbytes(size))
         monkeypatch.setattr(secrets, "randbits", chance.getrandbits)
         forget = partial(forget_old, max_records=choose(seed).recent_records)
         monkeypatch.setattr("chaos.external.run.forget_old", forget)
-        return play(_play, seed, Path(folder), story)
+        return play(_play, seed, Path(folder), trace)
 
 
-async def _play(seed: int, folder: Path, story: list[str]) -> Truth:
+async def _play(seed: int, folder: Path, trace: list[str]) -> GroundTruth:
     plan = choose(seed)
-    story += [f"{name}: {value!r}" for name, value in attrs.asdict(plan, recurse=False).items() if value]
+    trace += [f"{name}: {value!r}" for name, value in attrs.asdict(plan, recurse=False).items() if value]
     async with running_voters(plan, folder) as cluster:
         async with trio.open_nursery() as nursery:
-            world = World(plan, cluster, nursery, story)
+            world = World(plan, cluster, nursery, trace)
             gateway = Gateway(world)
             user = _User(world, gateway)
             if plan.has_learner:
                 await world.add_learner()
-            await neighbour.move_in(world)
-            before = neighbour.belongings(world.serving()[0].state)
+            await neighbour.set_up_owner(world)
+            before = neighbour.owners_data(world.serving()[0].state)
             await _start_events(world, gateway)
             begun = trio.current_time()
             verdict = await user.run_tool(folder)
             ended = trio.current_time()
             nursery.cancel_scope.cancel()
         state = (await world.settle()).state
-        after = neighbour.belongings(state)
-    return Truth(
+        after = neighbour.owners_data(state)
+    return GroundTruth(
         plan=plan,
         verdict=verdict,
         in_windows=judge(load(folder / HISTORY, plan.piece_bytes)) if verdict else None,
@@ -100,7 +100,7 @@ async def _play(seed: int, folder: Path, story: list[str]) -> Truth:
 
 
 async def _start_events(world: World, gateway: Gateway) -> None:
-    """Start all that happens beside the tool.  Return once the events without a moment have happened."""
+    """Start the events that happen alongside the tool.  Return once those without a moment are done."""
     plan, nursery = world.plan, world.nursery
     if plan.filling:
         nursery.start_soon(_fill, world, plan.filling)
@@ -124,7 +124,7 @@ async def _fill(world: World, filling: Filling) -> None:
 
 async def _compact_unseen(world: World, gateway: Gateway, compaction: Compaction) -> None:
     await world.wait_for(compaction.at)
-    world.tell(f"watches are refused for {compaction.seconds} s, and then another client compacts")
+    world.log(f"watches are refused for {compaction.seconds} s, and then another client compacts")
     gateway.refuse_watches(compaction.seconds)
     await trio.sleep(compaction.seconds - 0.3)
     await neighbour.compact(world)
@@ -140,7 +140,7 @@ async def _restore(world: World, gateway: Gateway, restores: tuple[Restore, ...]
             world.outages.append(lockout := Outage("the network", Harm.STOP, trio.current_time()))
             await trio.sleep(1)
         if backup := await world.back_up():
-            world.tell(f"a backup is made at revision {backup[1]}")
+            world.log(f"a backup is made at revision {backup[1]}")
             await trio.sleep(restore.age_seconds)
             await world.restore(*backup, restore.bump)
         if restore.is_move:
@@ -168,14 +168,14 @@ class _User(Silent):
 
     def say(self, line: str, *, is_error: bool = False) -> None:
         self.lines.append(line)
-        self._world.tell(f"> {line.strip()}")
+        self._world.log(f"> {line.strip()}")
 
     async def run_tool(self, folder: Path) -> Verdict | None:
         """Return the verdict, or None if the tool refuses to start."""
         world = self._world
         if world.plan.interruption:
             world.nursery.start_soon(self._interrupt, world.plan.interruption)
-        world.tell("the tool starts")
+        world.log("the tool starts")
         world.steps[Step.START].set()
         try:
             self.history = await run(self._settings(), folder, self, self._playing)
@@ -206,6 +206,6 @@ class _User(Silent):
 
     async def _interrupt(self, moment: Moment) -> None:
         await self._world.wait_for(moment)
-        self._world.tell("the user interrupts the tool")
+        self._world.log("the user interrupts the tool")
         self.interrupted = trio.current_time()
         self._playing.cancel()

@@ -11,7 +11,7 @@ from tests.chaos.external.worlds.world import Break, World
 
 
 class Scripts:
-    """A fault of the tool.  As with real scripts, a cancelled one finishes its ``--break``, and heals."""
+    """A simulated pair of scripts.  Like real ones, they finish ``--break`` and heal even if cancelled."""
 
     def __init__(self, name: str, script: Script, world: World) -> None:
         self.name = name
@@ -71,7 +71,7 @@ class Scripts:
             await self._world.bring_back(use.outage, script.start_seconds)
 
     async def _begin(self, step: Step, use: Break) -> None:
-        self._world.tell(f"--{step.name.lower()} of {self.name} runs with {use.variable}={use.value}")
+        self._world.log(f"--{step.name.lower()} of {self.name} runs with {use.variable}={use.value}")
         self._world.steps[step].set()
         await trio.sleep(self._script.seconds)
 

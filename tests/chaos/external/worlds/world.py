@@ -43,7 +43,7 @@ RESTORE_SECONDS = 1.0
 
 @attrs.define
 class Outage:
-    """A time in which a voter did not serve.  A replaced member is down until its successor is a voter."""
+    """A period in which a voter did not serve.  A replaced member is down until its successor is a voter."""
 
     member: str
     harm: Harm
@@ -73,16 +73,16 @@ class Break:
 
 @attrs.frozen
 class Restored:
-    """A restore from a backup at ``revision``.  It has replaced the disks at the time ``at``."""
+    """A restore from a backup at ``revision``.  It replaced the disks at the time ``at``."""
 
     revision: int
     at: float
 
 
 class World:
-    """The cluster of a plan.  ``nursery`` runs what goes on after a script has returned."""
+    """The cluster of a plan.  ``nursery`` runs the tasks that outlive a script."""
 
-    def __init__(self, plan: Plan, cluster: Cluster, nursery: trio.Nursery, story: list[str]) -> None:
+    def __init__(self, plan: Plan, cluster: Cluster, nursery: trio.Nursery, trace: list[str]) -> None:
         self.plan = plan
         self.cluster = cluster
         self.nursery = nursery
@@ -91,15 +91,15 @@ class World:
         self.breaks: list[Break] = []
         self.restores: list[Restored] = []
         self.steps = {step: trio.Event() for step in Step}
-        self._story = story
+        self._trace = trace
         self._root = Login("root")
         self._unlinked: dict[str, Harm] = {}
         self._removed: set[str] = set()
         self._is_restoring = False
 
-    def tell(self, event: str) -> None:
-        """Add a line to the story."""
-        self._story.append(f"{trio.current_time():7.2f} {event}")
+    def log(self, event: str) -> None:
+        """Add a line to the trace."""
+        self._trace.append(f"{trio.current_time():7.2f} {event}")
 
     async def wait_for(self, moment: Moment) -> None:
         await self.steps[moment.after].wait()
@@ -128,7 +128,7 @@ class World:
         """Begin an outage.  Return None if the member is down already."""
         if self.outage_of(name):
             return None
-        self.tell(f"{name} goes down: {harm.name}")
+        self.log(f"{name} goes down: {harm.name}")
         outage = Outage(name, harm, trio.current_time())
         self.outages.append(outage)
         if harm in (Harm.CUT_OFF, Harm.HANG):
@@ -157,11 +157,11 @@ class World:
             self._relink()
         await self._start(name)
         if outage.harm is Harm.REPLACE_AS_LEARNER:
-            self.tell(f"{name} serves as a learner")
+            self.log(f"{name} serves as a learner")
             await trio.sleep(4)
             if not await self.call("Cluster/MemberPromote", rpc_pb2.MemberPromoteRequest(ID=successor)):
                 return
-        self.tell(f"{name} is back")
+        self.log(f"{name} is back")
         outage.ended = trio.current_time()
 
     async def back_up(self) -> tuple[bytes, int] | None:
@@ -193,7 +193,7 @@ class World:
         await trio.sleep(RESTORE_SECONDS)
         for name in self.voters:
             await self._restore_disk(self.cluster[name], _loaded(backup, bump))
-        self.tell(f"all members are restored to revision {revision}, which is bumped by {bump}")
+        self.log(f"all members are restored to revision {revision}, which is bumped by {bump}")
         self.restores.append(Restored(revision, trio.current_time()))
         self._is_restoring = False
         for name in running:
@@ -222,15 +222,15 @@ class World:
         """Add a member with an empty disk.  Return its id, or 0 if that fails."""
         machine = self.cluster.add_machine(name)
         request = rpc_pb2.MemberAddRequest(peerURLs=[machine.peer_url], isLearner=is_learner)
-        answer = await self.call("Cluster/MemberAdd", request)
-        self.tell(f"{name} is added" if answer else f"{name} can't be added")
-        if not answer:
+        response = await self.call("Cluster/MemberAdd", request)
+        self.log(f"{name} is added" if response else f"{name} can't be added")
+        if not response:
             return 0
         self._removed.discard(name)
-        return int(answer.member.ID)
+        return int(response.member.ID)
 
     async def _start(self, name: str) -> None:
-        """Start a member until it serves.  A new one ends if no other member answers."""
+        """Start a member until it serves.  A new one exits if no other member answers."""
         machine = self.cluster[name]
         while not machine.is_serving:
             listed = [each for each in self.cluster.machines if each not in self._removed]
@@ -246,7 +246,7 @@ class World:
             except Exception as error:
                 if machine.server is not None:
                     raise
-                self.tell(f"{name} can't join: {error!r}")
+                self.log(f"{name} can't join: {error!r}")
                 await trio.sleep(1)
 
     def _relink(self) -> None:
