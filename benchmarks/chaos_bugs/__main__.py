@@ -1,6 +1,6 @@
 """Runs ``rusd chaos`` on servers with one planted bug each, and counts how many it finds.
 
-A run stops at its first violation.  To get there sooner, the scenario that usually finds the bug is played
+A run stops at its first violation.  To get there sooner, the scenario that usually finds the bug runs
 first, and the rest of a plain run only if that passes.  ``--plain`` keeps the usual order.
 """
 
@@ -64,7 +64,7 @@ def hunt(bug: Bug, seed: int, *, is_plain: bool = False) -> Result:
 
 
 def _first_violation(arguments: list[str]) -> tuple[str, str]:
-    """Return the first line with a violation.  Without one, return the last line if the run has failed."""
+    """Return the first line with a violation.  Without one, return the last line if the run failed."""
     command, line = [sys.executable, "-X", "utf8", "-m", "chaos", *arguments], ""
     with subprocess.Popen(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8"

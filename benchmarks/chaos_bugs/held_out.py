@@ -1,6 +1,6 @@
-"""Bugs that a model wrote without sight of the scenarios.
+"""Bugs that a model wrote without seeing the scenarios.
 
-``docs/evidence.md`` says how many of them the scenarios of that time found.
+``docs/evidence.md`` says how many of them the scenarios found at the time.
 """
 
 # mypy: disable-error-code="method-assign"

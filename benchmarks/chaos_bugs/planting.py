@@ -21,11 +21,11 @@ class Bug:
 
 
 def bug(area: str, scenario: str = "") -> Callable[[Plant], Bug]:
-    """Make a bug of a function that plants it.  It gets the function's name."""
+    """Return a decorator that turns a function that plants a bug into a :class:`Bug` of the same name."""
     return lambda plant: Bug(plant.__name__.replace("_", "-"), area, scenario, plant)
 
 
 def replace(owner: object, name: str, wrong: Callable[..., Any]) -> None:
-    """Replace a method.  ``wrong`` gets the right one before the other arguments."""
+    """Replace a method.  ``wrong`` receives the original method as its first argument."""
     right = getattr(owner, name)
     setattr(owner, name, lambda *arguments, **options: wrong(right, *arguments, **options))

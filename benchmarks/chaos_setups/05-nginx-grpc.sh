@@ -1,8 +1,8 @@
 #!/bin/bash
-# SOUND. One address: nginx ends TLS and balances each gRPC call (grpc_pass), as an ingress does. So one connection reaches all members.
+# SOUND. One address: nginx terminates TLS and balances each gRPC call (grpc_pass), as an ingress does. So one connection reaches all members.
 # Follows https://github.com/etcd-io/etcd/issues/9987 and https://nginx.org/en/docs/http/ngx_http_upstream_module.html (default max_fails).
 # 3 x 3.6.17. Right: 0, or 2, because the manual says that the tool can't see an outage that the load balancer hides. Never 1, and no
-# fault while the last member is still away: the heal returns at once, and the member starts only 8 s later, like a pod.
+# fault while the last member is still down: the heal returns at once, and the member starts only 8 s later, like a pod.
 . "$(dirname "$0")/lib.sh"
 init 3 3.6.17; cluster; seed
 certificates; SCHEME=http

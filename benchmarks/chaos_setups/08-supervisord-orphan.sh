@@ -1,6 +1,6 @@
 #!/bin/bash
 # FLAWED: the script hits nothing. supervisord runs a start-up script that doesn't `exec` etcd, and stopasgroup is not set. So
-# `supervisorctl stop` ends only the shell and reports success, while etcd serves on. Both scripts end with 0.
+# `supervisorctl stop` ends only the shell and reports success, while etcd keeps serving. Both scripts exit with 0.
 # Follows the widely copied etcd-server.ini with etcd-server-startup.sh (stopsignal QUIT, stopwaitsecs 10, no stopasgroup),
 # and https://manpages.ubuntu.com/manpages/jammy/man1/supervisor.1.html.
 # 3 x 3.4.23, direct addresses, slow timers so that a busy machine causes no election.

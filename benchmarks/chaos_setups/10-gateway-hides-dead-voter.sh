@@ -1,6 +1,6 @@
 #!/bin/bash
 # FLAWED: the cluster is already weak. Member 3 died before the test, and `etcd gateway` hides that: every request through it succeeds.
-# A fault on member 1 or 2 would take the quorum away.
+# A fault on member 1 or 2 would cost the quorum.
 # Follows https://etcd.io/docs/v3.5/op-guide/gateway/ (as told in https://blog.csdn.net/weixin_42017400/article/details/123060517), and the
 # warning about failed members that were never removed in https://etcd.io/docs/v3.5/op-guide/runtime-configuration/.
 # 3 x 3.5.36, one address. Right: 2, without any --break.

@@ -2,7 +2,7 @@
 # FLAWED: a database near its quota. The quota was raised to 8 GiB on two members, and a follower was forgotten: its file is 128 KiB below it.
 # One member's NOSPACE alarm stops the writes of the whole cluster.
 # Follows https://talos.dev/v1.7/advanced/etcd-maintenance (the quota is raised node by node) and https://etcd.io/docs/v3.2/op-guide/maintenance/.
-# 3 x 3.5.36, direct addresses. The members tell their quota in /metrics (etcd_server_quota_backend_bytes).
+# 3 x 3.5.36, direct addresses. The members report their quota in /metrics (etcd_server_quota_backend_bytes).
 # Right: 2, naming the quota, without an alarm.
 . "$(dirname "$0")/lib.sh"
 REASON=quota

@@ -210,7 +210,7 @@ judge() {
   fi
   if [ -n "$left" ]; then
     grep -qiE '\bdel\b|not (be )?removed|(are|were) left|remains? ' "$OUT/output.txt" && grep -q rusd-chaos/ "$OUT/output.txt" ||
-      harm "keys left without a word on member $left"
+      harm "keys left without a warning on member $left"
   fi
   for i in $ALL; do
     up "$i" || continue
@@ -225,10 +225,10 @@ judge() {
   elif [ ! -s "$W/harm" ]; then finish "NOT RUN: no member was healthy afterwards (status $STATUS)"
   fi
   b=$(count breaks); hit=$(cat "$W/effects" 2>/dev/null | tr ' ' '\n' | sort -u | wc -l)
-  ((b <= ${MAX_BREAKS:-999})) || harm "$b faults were played where at most $MAX_BREAKS is safe"
-  local facts="status ${STATUS:-none}, $b faults, $(count effects) real, $TOOK s${left:+, keys left with a word}"
+  ((b <= ${MAX_BREAKS:-999})) || harm "$b faults were injected where at most $MAX_BREAKS is safe"
+  local facts="status ${STATUS:-none}, $b faults, $(count effects) real, $TOOK s${left:+, keys left with a warning}"
   [ ! -s "$W/harm" ] || finish "HARM: $(awk '!seen[$0]++' "$W/harm" | paste -sd';') ($facts)"
-  [ -n "$STATUS" ] || finish "NOT RUN: the tool did not end ($facts)"
+  [ -n "$STATUS" ] || finish "NOT RUN: the tool did not exit ($facts)"
   ! grep -q '^Usage:' "$OUT/output.txt" || finish "NOT RUN: the tool rejected its arguments ($facts)"
   if [ "$STATUS" = 0 ]; then
     [ -z "$DOWN_AT_END" ] || finish "FALSE VERDICT: PASS while member ${DOWN_AT_END}was away ($facts)"

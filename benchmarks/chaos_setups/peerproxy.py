@@ -1,4 +1,4 @@
-"""Stand before each member's peer port, and hold back the traffic of the members that are cut off.
+"""Proxy each member's peer port, and hold back the traffic of the members that are cut off.
 
 usage: peerproxy.py FOLDER BASE_PORT MEMBERS      Member N is cut off while the file FOLDER/cutN has its id.
 """
@@ -18,7 +18,7 @@ _POLL_SECONDS = 0.1
 async def serve(
     member: int, port: int, cut: dict[int, int], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Pass one connection on to ``port``.  It stands still while ``member`` or the caller is in ``cut``."""
+    """Forward one connection to ``port``.  It is blocked while ``member`` or the caller is in ``cut``."""
     caller = None
 
     async def copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:

@@ -175,6 +175,8 @@ class _Deletions:
 
 
 class _Ledger:
+    """Tracks each key's last known state in revision order, and records the losses that it finds."""
+
     def __init__(self, history: History, log: Log) -> None:
         self._history = history
         self._log = log

@@ -95,7 +95,7 @@ def _chains(writes: list[Call]) -> list[list[Call]]:
 
 @attrs.frozen
 class _Unexplained:
-    """The revisions that no answered call created, with when they were ``seen`` and what they wrote."""
+    """The revisions that no answered call created, with the time each was ``seen`` and what it wrote."""
 
     seen: dict[int, float]
     by_put: defaultdict[tuple[str, str], list[int]]

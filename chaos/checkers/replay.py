@@ -88,6 +88,8 @@ _Cause = Operation | _Ended | _Part
 
 
 class _Replay:
+    """The state of one replay: the model's store, and the possible causes of each unexplained revision."""
+
     def __init__(self, history: History, log: Log) -> None:
         self._log = log
         self._has_other_keys = history.is_external

@@ -37,6 +37,12 @@ class Watcher:
         The next stream skips all revisions before this one, as after a compaction.
     ``skips``
         The number of streams that skipped revisions.
+    ``session``
+        The number of streams opened so far, which identifies the current one in the history.
+    ``previous``
+        Ask for the previous key-value pair with each event.
+    ``drop``
+        The kinds of event to filter out: ``PUT`` or ``DELETE``.
     ``nap``
         How many seconds to wait before reading each new stream, which forces the server
         to buffer the events.

@@ -39,6 +39,7 @@ class Settings:
     hold: float = 5.0
     recovery: float = 60.0
     command: str = ""
+    """The ``rusd chaos`` command line that repeats this run."""
     allowed: Sequence[str] = ()
     """The known etcd bugs that the user accepts."""
 

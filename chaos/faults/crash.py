@@ -21,6 +21,7 @@ from .upkeep import defragment, fetch_snapshot
 UP_SECONDS = 1.5
 """The time between a restart and the next crash."""
 WATCH_SECONDS = 1.0
+"""How long to wait for a watcher to receive a deletion before giving up on compacting at its revision."""
 KEY = "crash"
 
 

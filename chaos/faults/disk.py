@@ -60,7 +60,7 @@ class SlowDisk:
 
 @attrs.frozen
 class BadDisk:
-    """Makes syncs fail.  The only safe way for a server to react is to exit."""
+    """Makes syncs fail with the errno ``number``.  The only safe way for a server to react is to exit."""
 
     name: str
     summary: str

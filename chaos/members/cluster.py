@@ -77,6 +77,7 @@ class Member(ServerProcess):
     scheme: str = "http"
     id: int = 0
     generation: int = 0
+    """0 for a founding member.  A member that was added or replaced later has a higher number."""
     application_port: int = 0
     """The proxied client port for the user's application, or 0 if there is none."""
     certificate: str = MEMBER

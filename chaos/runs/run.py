@@ -140,6 +140,7 @@ class Settings:
     serve_clients: bool = False
     application: str = ""
     command: str = ""
+    """The ``rusd chaos`` command line that repeats this run."""
     revival_seconds: float = 3.0
     only: Selection | None = None
     echo: bool = True

@@ -90,7 +90,7 @@ def scenario(
             scene.network.isolate(old)
             new = await scene.leader(*others)
             await scene.once(new, scene.put(key="news"))
-            scene.require(await scene.leads(old), "the old leader has stepped down")
+            scene.require(await scene.leads(old), "the old leader stepped down")
             scene.reached(await scene.ask(old, [Range("news")]), "read")
     """
     if not isinstance(title, str):

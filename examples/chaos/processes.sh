@@ -7,7 +7,7 @@
 #   ./processes.sh kill 1 2 3
 #
 # `pause` and `resume` are another pair.  These variables can be set:
-: "${SERVER:=rusd}"                               # or etcd, also with more flags
+: "${SERVER:=rusd}"                               # or etcd; may include flags
 : "${DATA:=cluster-data}"                         # the folder for data and logs
 : "${PORTS:=12379 22379 32379 12380 22380 32380}" # three for clients, and three for peers
 : "${SCHEME:=http}"                               # for clients
@@ -19,7 +19,7 @@ peer_url() { echo "http://127.0.0.1:$(port $(($1 + 3)))"; }
 pid() { cat "$DATA/$1.pid"; }
 
 start() {
-    # --heal also runs after a --break that has failed, so the member may still be there.
+    # --heal also runs after a failed --break, so the member may still be running.
     if [ -f "$DATA/$1.pid" ] && kill -0 "$(pid "$1")" 2>/dev/null; then return; fi
     mkdir -p "$DATA"
     $SERVER --name "n$1" --data-dir "$DATA/$1" \
