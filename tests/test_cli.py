@@ -1,4 +1,4 @@
-"""The ``rusd`` command as a process: what it prints, what it leaves behind, how it ends."""
+"""The ``rusd`` command as a process: what it prints, what it leaves behind, and how it exits."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def environment(**more: str) -> dict[str, str]:
 
 
 def run(*flags: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    """The command until it ends by itself."""
+    """Run the command until it exits."""
     return subprocess.run(
         [sys.executable, "-m", "rusd", *flags],
         capture_output=True,
@@ -68,7 +68,7 @@ def run(*flags: str, **variables: str) -> subprocess.CompletedProcess[str]:
 def wait_for_ready_file(
     path: Path, process: subprocess.Popen[Any], log_path: Path | None = None
 ) -> dict[str, Any]:
-    """The content of the ready file, once it is there."""
+    """Wait for the ready file, and return its contents."""
     deadline = time.monotonic() + DEADLINE
     while not path.exists():
         log = log_path.read_text() if log_path else ""
@@ -80,7 +80,7 @@ def wait_for_ready_file(
 
 
 class Running:
-    """A started command whose ready file is there."""
+    """A running command that has written its ready file."""
 
     def __init__(
         self, directory: Path, *flags: str, program: Sequence[Any] = MODULE, **variables: str
@@ -111,7 +111,7 @@ class Running:
         return [line for line in lines if line["msg"] == message]
 
     def end(self, number: int) -> int:
-        """Send a signal and return the exit status, as subprocess gives it."""
+        """Send a signal and return the exit status, as subprocess reports it."""
         self.process.send_signal(number)
         return self.process.wait(DEADLINE)
 
@@ -130,7 +130,7 @@ def running(directory: Path, *flags: str, data: str = "", **variables: Any) -> I
 
 
 def fatal(output: str) -> dict[str, Any]:
-    """The one fatal line."""
+    """Return the only fatal log line."""
     lines = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
     (line,) = [line for line in lines if line["level"] == "fatal"]
     return line
@@ -173,7 +173,7 @@ def test_the_version_does_not_import_the_server() -> None:
     assert not {"trio", "attrs", "google.protobuf", "rusd.config", "rusd.server.server"} & set(loaded)
 
 
-def test_help_lists_the_flags_and_is_no_failure() -> None:
+def test_help_lists_the_flags_and_succeeds() -> None:
     done = run("--help")
     assert done.returncode == 0
     assert "--listen-client-urls" in done.stdout
@@ -183,7 +183,7 @@ def test_help_lists_the_flags_and_is_no_failure() -> None:
     assert done.stderr == ""
 
 
-def test_an_unknown_command_shows_the_commands_and_ends_with_1_as_in_etcd() -> None:
+def test_an_unknown_command_shows_the_commands_and_exits_with_1_as_in_etcd() -> None:
     done = run("chaoss")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.startswith("Usage:")
@@ -192,7 +192,7 @@ def test_an_unknown_command_shows_the_commands_and_ends_with_1_as_in_etcd() -> N
 
 @pytest.mark.full
 @pytest.mark.parametrize("flag", ["--no-such-flag", "--heartbeat-interval=soon", "--enable-v2=maybe"])
-def test_a_flag_that_makes_no_sense_ends_with_2(flag: str, tmp_path: Path) -> None:
+def test_an_invalid_flag_exits_with_2(flag: str, tmp_path: Path) -> None:
     done = run(f"--data-dir={tmp_path / 'data'}", flag)
     assert done.returncode == 2
     assert flag.partition("=")[0].lstrip("-") in done.stderr
@@ -210,7 +210,7 @@ def test_a_flag_that_makes_no_sense_ends_with_2(flag: str, tmp_path: Path) -> No
         ["word"],
     ],
 )
-def test_a_configuration_that_cannot_be_used_ends_with_1(flags: list[str], tmp_path: Path) -> None:
+def test_an_unusable_configuration_exits_with_1(flags: list[str], tmp_path: Path) -> None:
     done = run(f"--data-dir={tmp_path / 'data'}", *flags)
     assert done.returncode == 1, done.stderr
     assert "Traceback" not in done.stderr
@@ -218,13 +218,13 @@ def test_a_configuration_that_cannot_be_used_ends_with_1(flags: list[str], tmp_p
     assert not (tmp_path / "data").exists()
 
 
-def test_a_flag_and_its_variable_exclude_each_other(tmp_path: Path) -> None:
+def test_a_flag_and_its_variable_are_mutually_exclusive(tmp_path: Path) -> None:
     done = run(f"--data-dir={tmp_path}", "--name=a", ETCD_NAME="b")
     assert done.returncode == 1
     assert "conflicting environment variable" in done.stderr
 
 
-def test_the_help_can_be_cut_off() -> None:
+def test_the_help_tolerates_a_closed_pipe() -> None:
     command = f"{shlex.quote(sys.executable)} -m rusd --help 2>&1 | head -1"
     done = subprocess.run(
         ["bash", "-c", command], capture_output=True, text=True, env=environment(), check=True, timeout=100
@@ -233,11 +233,11 @@ def test_the_help_can_be_cut_off() -> None:
     assert done.stderr == ""
 
 
-# -- starts that fail ------------------------------------------------------------------------------
+# -- startup failures ------------------------------------------------------------------------------
 
 
 @pytest.mark.full
-def test_a_port_that_is_taken_is_one_clear_line_and_touches_nothing(tmp_path: Path) -> None:
+def test_a_port_in_use_causes_one_clear_line_and_touches_nothing(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -286,7 +286,7 @@ def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write anywhere")
-def test_a_folder_that_may_not_be_written_is_refused(tmp_path: Path) -> None:
+def test_an_unwritable_folder_is_refused(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
     done = run(f"--data-dir={tmp_path / 'data'}", *PORTS)
     assert done.returncode == 1
@@ -303,13 +303,13 @@ def test_etcds_own_data_is_refused_and_left_alone(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.rglob("*")] == ["member", "snap", "db"]
 
 
-# -- a life ---------------------------------------------------------------------------------------------
+# -- from startup to exit -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_in_order_and_the_parent_sees_the_signal(number: int, tmp_path: Path) -> None:
+def test_a_signal_stops_it_gracefully_and_the_parent_sees_the_signal(number: int, tmp_path: Path) -> None:
     with running(tmp_path) as server:
-        assert server.end(number) == -number  # a shell makes 143 and 130 of these
+        assert server.end(number) == -number  # a shell reports these as 143 and 130
         (line,) = server.log("received signal; shutting down")
         assert line["signal"] == {signal.SIGTERM: "terminated", signal.SIGINT: "interrupt"}[number]
         assert server.log("closing etcd server")
@@ -376,7 +376,7 @@ def test_the_process_has_the_name_and_the_arguments_that_it_was_started_with(nam
         process = Path(f"/proc/{server.process.pid}")
         assert (process / "comm").read_text() == f"{name}\n"
         words = [*map(str, server.process.args), ""]
-        can_be_shortened = Path("/proc/sys/kernel/ns_last_pid").exists()  # by the same option of the kernel
+        can_be_shortened = Path("/proc/sys/kernel/ns_last_pid").exists()  # with the same kernel option
         assert (process / "cmdline").read_text().split("\0") == (words[1:] if can_be_shortened else words)
         assert "PYTHONPATH=" in (process / "environ").read_text()
 
@@ -390,10 +390,10 @@ def test_a_second_signal_does_not_wait_for_clients(tmp_path: Path) -> None:
         while not server.log("received signal; shutting down"):
             assert time.monotonic() < deadline
             time.sleep(0.01)
-        assert server.end(signal.SIGINT) == -signal.SIGTERM  # the first one is what it dies by
+        assert server.end(signal.SIGINT) == -signal.SIGTERM  # it is killed by the first signal
 
 
-def test_the_ready_file_tells_who_and_where(tmp_path: Path) -> None:
+def test_the_ready_file_has_the_ids_and_addresses(tmp_path: Path) -> None:
     ports = (f"--listen-client-http-urls={ANY_PORT}", f"--listen-metrics-urls={ANY_PORT}")
     with running(tmp_path, *ports) as server:
         ready = server.ready
@@ -413,14 +413,14 @@ def test_the_ready_file_tells_who_and_where(tmp_path: Path) -> None:
         for url in ready["client_urls"] + ready["peer_urls"]:
             assert re.fullmatch(r"http://127\.0\.0\.1:[1-9]\d*", url)
         for url in ready["client_http_urls"] + ready["metrics_urls"]:
-            with urllib.request.urlopen(url + "/health", timeout=DEADLINE) as answer:
-                assert json.load(answer) == {"health": "true", "reason": ""}
-        with urllib.request.urlopen(ready["peer_urls"][0] + "/members", timeout=DEADLINE) as answer:
-            assert f"{json.load(answer)[0]['id']:x}" == ready["member_id"]
+            with urllib.request.urlopen(url + "/health", timeout=DEADLINE) as response:
+                assert json.load(response) == {"health": "true", "reason": ""}
+        with urllib.request.urlopen(ready["peer_urls"][0] + "/members", timeout=DEADLINE) as response:
+            assert f"{json.load(response)[0]['id']:x}" == ready["member_id"]
         assert [path.name for path in tmp_path.iterdir() if path.suffix == ".tmp"] == []
 
 
-def test_the_ready_file_can_be_the_standard_output() -> None:
+def test_the_ready_file_can_be_standard_output() -> None:
     command = [sys.executable, "-m", "rusd", "--ready-file=-", "--data-dir=:memory:", *PORTS]
     with subprocess.Popen(
         command, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
@@ -435,8 +435,8 @@ def test_the_ready_file_can_be_the_standard_output() -> None:
 
 
 @pytest.mark.full
-def test_a_server_that_writes_to_the_standard_output_ends_with_its_parent() -> None:
-    """Also if that process is killed, as tests are that take too long."""
+def test_a_server_that_writes_to_standard_output_exits_with_its_parent() -> None:
+    """Even if that process is killed, as happens to tests that take too long."""
     command = shlex.join([sys.executable, "-m", "rusd", "--ready-file=-", "--data-dir=:memory:", *PORTS])
     with subprocess.Popen(
         ["sh", "-c", f"{command} & wait"],
@@ -448,7 +448,7 @@ def test_a_server_that_writes_to_the_standard_output_ends_with_its_parent() -> N
         server = json.loads(parent.stdout.readline())["pid"]
         assert server != parent.pid
         parent.kill()
-        assert parent.stdout.read() == b""  # which returns when the server has ended
+        assert parent.stdout.read() == b""  # which returns when the server has exited
 
 
 @pytest.mark.full
@@ -462,7 +462,7 @@ def test_a_refused_start_leaves_the_ready_file_of_the_running_server_alone(tmp_p
 
 
 @pytest.mark.full
-def test_the_ready_file_of_a_process_that_is_gone_is_removed(tmp_path: Path) -> None:
+def test_the_ready_file_of_an_exited_process_is_removed(tmp_path: Path) -> None:
     with running(tmp_path) as server:
         server.kill()
         stale = server.ready_file.read_text()
@@ -476,7 +476,7 @@ def test_the_ready_file_of_a_process_that_is_gone_is_removed(tmp_path: Path) -> 
 
 
 def test_the_ready_file_of_an_earlier_process_with_the_same_id_is_removed(tmp_path: Path) -> None:
-    """In a container, the server is process 1 at every start."""
+    """In a container, the server is PID 1 every time."""
     (tmp_path / "taken").write_text("")
     ready_file = tmp_path / "ready.json"
     rusd = [sys.executable, "-m", "rusd", f"--ready-file={ready_file}", f"--data-dir={tmp_path / 'taken'}"]
@@ -497,7 +497,7 @@ def test_the_token_is_not_written_to_a_file_of_another_user(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["no/ready", "folder"])
-def test_a_ready_file_that_cannot_be_written_is_one_clear_line(name: str, tmp_path: Path) -> None:
+def test_a_ready_file_that_cannot_be_written_causes_one_clear_line(name: str, tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     done = run(f"--ready-file={tmp_path / name}", f"--data-dir={tmp_path / 'data'}", *PORTS)
     assert done.returncode == 1
@@ -506,7 +506,7 @@ def test_a_ready_file_that_cannot_be_written_is_one_clear_line(name: str, tmp_pa
     assert sorted(path.name for path in tmp_path.iterdir()) == ["data", "folder"]
 
 
-def test_a_cluster_without_this_member_is_refused_before_anything_is_made(tmp_path: Path) -> None:
+def test_a_cluster_without_this_member_is_refused_before_anything_is_created(tmp_path: Path) -> None:
     flags = [flag for flag in PORTS if "initial-cluster" not in flag]
     done = run(f"--data-dir={tmp_path / 'data'}", *flags, "--initial-cluster=nobody=http://127.0.0.1:1")
     assert done.returncode == 1
@@ -545,7 +545,7 @@ def test_a_second_start_finds_the_same_member(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_the_log_of_writes_can_have_a_directory_of_its_own(tmp_path: Path) -> None:
+def test_the_write_ahead_log_can_have_its_own_directory(tmp_path: Path) -> None:
     wal_dir = tmp_path / "wal"
     with running(tmp_path, f"--wal-dir={wal_dir}") as server:
         member_id = server.ready["member_id"]
@@ -573,7 +573,7 @@ def test_without_fsync_it_warns(tmp_path: Path) -> None:
 
 @pytest.mark.full
 @pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="only Linux limits another process")
-async def test_a_log_that_cannot_be_written_ends_it_at_once_and_loses_nothing(tmp_path: Path) -> None:
+async def test_a_log_that_cannot_be_written_stops_it_immediately_and_loses_nothing(tmp_path: Path) -> None:
     acknowledged = 0
     with running(tmp_path) as server:
         resource.prlimit(server.process.pid, resource.RLIMIT_FSIZE, (2_000_000, 2_000_000))
@@ -592,8 +592,8 @@ async def test_a_log_that_cannot_be_written_ends_it_at_once_and_loses_nothing(tm
     with running(tmp_path) as server, trio.fail_after(DEADLINE):
         async with connect(real_environment(), *server.address, LOG) as client:
             everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
-            answer = await client.unary("/etcdserverpb.KV/Range", everything.SerializeToString())
-            assert rpc_pb2.RangeResponse.FromString(answer).count >= acknowledged
+            response = await client.unary("/etcdserverpb.KV/Range", everything.SerializeToString())
+            assert rpc_pb2.RangeResponse.FromString(response).count >= acknowledged
 
 
 def test_it_runs_with_standard_output_and_error_closed(tmp_path: Path) -> None:
@@ -603,8 +603,8 @@ def test_it_runs_with_standard_output_and_error_closed(tmp_path: Path) -> None:
     with subprocess.Popen(["sh", "-c", command], env=environment()) as process:
         try:
             url = wait_for_ready_file(ready_file, process)["client_urls"][0]
-            with urllib.request.urlopen(url + "/health", timeout=DEADLINE) as answer:
-                assert json.load(answer)["health"] == "true"
+            with urllib.request.urlopen(url + "/health", timeout=DEADLINE) as response:
+                assert json.load(response)["health"] == "true"
             process.send_signal(signal.SIGTERM)
             assert process.wait(DEADLINE) == -signal.SIGTERM
         finally:
@@ -634,14 +634,14 @@ def test_a_server_that_listens_everywhere_advertises_this_machine(tmp_path: Path
         assert "localhost" not in server.ready[kind][0]
 
 
-def test_a_log_file_that_cannot_be_opened_ends_it_with_1(tmp_path: Path) -> None:
+def test_a_log_file_that_cannot_be_opened_makes_it_exit_with_1(tmp_path: Path) -> None:
     done = run(f"--log-outputs={tmp_path}/no/log", f"--data-dir={tmp_path / 'data'}", *PORTS)
     assert done.returncode == 1
     assert f"open {tmp_path}/no/log: no such file or directory" in done.stderr
     assert not (tmp_path / "data").exists()
 
 
-def test_the_init_daemon_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_init_daemon_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)  # the whole path is too long for a socket on macOS
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
         daemon.bind("notify")
@@ -677,7 +677,7 @@ def test_signals_change_the_log_level(tmp_path: Path) -> None:
     ],
     ids=["new", "old"],
 )
-def test_it_starts_with_the_flags_of_kubeadm_and_answers_its_probes(of_version: str, tmp_path: Path) -> None:
+def test_it_starts_with_kubeadms_flags_and_answers_its_probes(of_version: str, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     own, peer = authority.issue("server"), authority.issue("peer")
     clients, peers, metrics = (f"127.0.0.1:{port}" for port in free_ports(3))
@@ -717,7 +717,7 @@ def test_a_program_that_calls_main_runs_once_in_an_ascii_locale() -> None:
     assert output.count(b"begun") == 1
 
 
-def test_on_a_terminal_a_start_ends_with_where_the_server_listens_and_how_to_compile_it() -> None:
+def test_on_a_terminal_startup_ends_with_where_the_server_listens_and_how_to_compile_it() -> None:
     terminal, device = pty.openpty()
     command = [sys.executable, "-m", "rusd", "--data-dir=:memory:", *PORTS]
     with open(terminal) as screen, subprocess.Popen(command, stderr=device, env=environment()) as process:

@@ -1,4 +1,4 @@
-"""What all subcommands have in common: names, durations, guesses, help, completion, and quiet endings."""
+"""What all subcommands have in common: names, durations, suggestions, help, completion and quiet exits."""
 
 from __future__ import annotations
 
@@ -77,14 +77,14 @@ def test_chaos_runs_the_program_that_is_named(flag, capsys, tmp_path) -> None:
 
 
 @pytest.mark.parametrize("flag", ["--etcd-binary", "--e", "--server"])
-def test_chaos_does_not_take_an_empty_path_for_the_current_folder(flag, capsys) -> None:
+def test_chaos_does_not_mistake_an_empty_path_for_the_current_folder(flag, capsys) -> None:
     with pytest.raises(SystemExit, match="2"):
         chaos.make_parser().parse_args([flag, ""])
     assert "the path is empty" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("30", 30), ("30s", 30), ("5m", 300), ("1m0.5s", 60.5)])
-def test_every_duration_is_written_in_the_same_way(text, seconds) -> None:
+def test_every_duration_has_the_same_syntax(text, seconds) -> None:
     for flag in ("--duration", "--time"):
         assert parsed(f"chaos {flag} {text}")["duration"] == seconds
         assert parsed(f"explore {flag} {text}")["time"] == seconds
@@ -94,7 +94,7 @@ def test_every_duration_is_written_in_the_same_way(text, seconds) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "soon", "5 minutes", "nan", "inf", "1e999", "1m30"])
-def test_a_wrong_duration_is_told_the_right_ones(text) -> None:
+def test_an_invalid_duration_shows_valid_examples(text) -> None:
     with pytest.raises(ValueError, match="such as 30, 30s or 5m"):
         parse_seconds(text)
 
@@ -110,7 +110,7 @@ def test_a_wrong_duration_is_told_the_right_ones(text) -> None:
         "fault-proxy --upstream x --listen y --host-whitelist",
     ],
 )
-def test_a_repeated_list_keeps_its_last_value_and_warns_of_the_others(line, capsys) -> None:
+def test_a_repeated_list_keeps_its_last_value_and_warns_about_the_others(line, capsys) -> None:
     command, *_, flag = line.split()
     assert parsed(f"{line} a {flag}=b,c {flag} d") == parsed(f"{line} d")
     assert capsys.readouterr().err == (
@@ -125,7 +125,7 @@ def test_a_repeated_list_that_loses_nothing_gets_no_warning(first, capsys) -> No
     assert not capsys.readouterr().err
 
 
-# -- guesses ----------------------------------------------------------------------------------------
+# -- suggestions ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -157,15 +157,15 @@ def test_a_repeated_list_that_loses_nothing_gets_no_warning(first, capsys) -> No
         ("rusdutl completion bsh", "bash"),
     ],
 )
-def test_a_mistyped_word_ends_with_a_guess(line, meant, capsys) -> None:
+def test_a_mistyped_word_gets_a_suggestion(line, meant, capsys) -> None:
     assert errors_of(line, capsys).endswith(f"Did you mean {meant}?\n")
 
 
-def test_a_word_that_resembles_nothing_gets_no_guess(capsys) -> None:
+def test_a_word_that_resembles_nothing_gets_no_suggestion(capsys) -> None:
     assert errors_of("lab --xylophone", capsys).endswith("there is no flag --xylophone\n")
 
 
-def test_a_value_that_looks_like_a_flag_is_told_to_use_an_equals_sign(capsys) -> None:
+def test_a_value_that_looks_like_a_flag_gets_advice_to_use_an_equals_sign(capsys) -> None:
     assert errors_of("chaos --flag --pre-vote", capsys).endswith("write --flag=--pre-vote\n")
 
 
@@ -179,7 +179,7 @@ def test_a_value_that_looks_like_a_flag_is_told_to_use_an_equals_sign(capsys) ->
         ("--feature-gates=LeaseCheckpont=true", "invalid value", "--feature-gates=LeaseCheckpoint=true"),
     ],
 )
-def test_a_guess_follows_the_error_of_etcd(word, first, meant) -> None:
+def test_a_suggestion_follows_etcds_error(word, first, meant) -> None:
     with pytest.raises(UsageError) as caught:
         parse([word], {}, str)
     assert caught.value.exit_code == 2
@@ -190,7 +190,7 @@ def test_a_guess_follows_the_error_of_etcd(word, first, meant) -> None:
 # -- help -------------------------------------------------------------------------------------------
 
 
-def test_the_help_of_the_server_ends_with_all_commands() -> None:
+def test_the_servers_help_ends_with_all_commands() -> None:
     with pytest.raises(ExitRequest) as caught:
         parse(["--help"], {}, str)
     last_screen = "\n".join(caught.value.output.splitlines()[-15:])
@@ -199,7 +199,7 @@ def test_the_help_of_the_server_ends_with_all_commands() -> None:
 
 
 @pytest.mark.parametrize("command", cli.MODULES)
-def test_each_command_has_a_help(command) -> None:
+def test_each_command_has_help(command) -> None:
     assert module_of(command).make_parser().format_help().startswith(f"usage: rusd {command} ")
 
 
@@ -249,7 +249,7 @@ def scripts_for(shell, capsys) -> str:
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_the_script_of_each_shell_has_commands_flags_and_names(shell, capsys) -> None:
+def test_each_shells_script_has_commands_flags_and_names(shell, capsys) -> None:
     script = scripts_for(shell, capsys)
     assert [word for word in COMPLETED.values() if word.lstrip("-") not in script] == ["some.pem"]
 
@@ -346,7 +346,7 @@ def test_a_program_that_uses_rusd_keeps_its_keyboard_interrupt(code) -> None:
     subprocess.run(command, env=environment(), timeout=DEADLINE, check=True)
 
 
-def test_a_broken_socket_is_not_taken_for_a_closed_output() -> None:
+def test_a_broken_socket_is_not_mistaken_for_a_closed_output() -> None:
     code = "from rusd.base.endings import quiet_endings\nwith quiet_endings(): raise BrokenPipeError"
     result = subprocess.run(
         [sys.executable, "-c", code], env=environment(), capture_output=True, timeout=DEADLINE, check=False
@@ -354,7 +354,7 @@ def test_a_broken_socket_is_not_taken_for_a_closed_output() -> None:
     assert b"BrokenPipeError" in result.stderr
 
 
-def test_chaos_refuses_the_flags_of_a_run_in_front_of_check(capsys) -> None:
+def test_chaos_refuses_run_flags_before_check(capsys) -> None:
     assert "--tls is for a run" in errors_of("chaos --tls check history.jsonl", capsys)
 
 
@@ -368,7 +368,7 @@ def test_chaos_refuses_the_flags_of_a_run_in_front_of_check(capsys) -> None:
         ("print('x'); raise SystemExit(3)", 3),
     ],
 )
-def test_a_command_ends_quietly_wherever_it_is_hit(work, status) -> None:
+def test_a_command_exits_quietly_whenever_it_is_interrupted(work, status) -> None:
     code = (
         "from rusd.base.endings import quiet_endings\n"
         "class Finalizer:\n    def __del__(self): raise KeyboardInterrupt\n"

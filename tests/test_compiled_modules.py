@@ -35,7 +35,7 @@ def compiled_modules() -> set[Path]:
 
 def test_compiled_modules_follow_the_rules() -> None:
     paths = sorted(compiled_modules())
-    assert [f"{path}:{fault}" for path in paths for fault in faults(path.read_text())] == []
+    assert [f"{path}:{fault}" for path in paths for fault in violations(path.read_text())] == []
 
 
 def test_the_compiler_gets_all_libraries_and_their_types(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,7 +122,7 @@ def compare(a: Point, b: Point, maybe: Point | None, many: list[Point], two: tup
 
 @pytest.mark.full
 def test_compiled_modules_compare_no_attrs_instances(tmp_path: Path) -> None:
-    """The sample shares the run of mypy, which takes some seconds.  Only its wrong lines may be found."""
+    """The sample shares the mypy run, which takes several seconds.  Only its bad lines may be reported."""
     pytest.importorskip("mypy")
     sample = tmp_path / "sample.py"
     sample.write_text(COMPARISONS)
@@ -133,7 +133,7 @@ def test_compiled_modules_compare_no_attrs_instances(tmp_path: Path) -> None:
     assert sorted(int(line.split(":")[1]) for line in found) == wrong
 
 
-def test_each_rule_finds_its_fault() -> None:
+def test_each_rule_finds_its_violation() -> None:
     source = """\
 class Options:
     size: int = 1
@@ -158,7 +158,7 @@ def start(self, context):
     self._log.info("wrong")
     context.log.warn("wrong")
 """
-    assert sorted(fault.partition(":")[0] for fault in faults(source)) == [
+    assert sorted(fault.partition(":")[0] for fault in violations(source)) == [
         "10",
         "11",
         "15",
@@ -169,8 +169,8 @@ def start(self, context):
     ]
 
 
-def faults(source: str) -> Iterator[str]:
-    """Yield the line number and a description of each fault."""
+def violations(source: str) -> Iterator[str]:
+    """Yield the line number and a description of each violation."""
     tree = ast.parse(source)
     yield from _loggers_of_other_modules(tree)
     for node in ast.walk(tree):

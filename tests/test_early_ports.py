@@ -27,7 +27,7 @@ main()
 """
 
 
-def test_a_client_that_comes_before_the_imports_is_served(tmp_path) -> None:
+def test_a_client_that_connects_before_the_imports_finish_is_served(tmp_path) -> None:
     port = free_port()
     (tmp_path / "etcd").write_text(ETCD.format(port=port))
     flags = [*PORTS, "--data-dir=:memory:", f"--listen-client-urls=http://localhost:{port}"]
@@ -49,7 +49,7 @@ def test_a_client_that_comes_before_the_imports_is_served(tmp_path) -> None:
         ("gateway start", False),
     ],
 )
-def test_a_port_is_opened_only_if_the_server_will_want_it(line: str, is_opened: bool) -> None:
+def test_a_port_is_opened_only_if_the_server_will_use_it(line: str, is_opened: bool) -> None:
     port = free_port()
     url = f"http://127.0.0.1:{port}"
     opened = open_ports(line.format(url=url).split(), {"ETCD_LISTEN_CLIENT_URLS": url})

@@ -25,7 +25,7 @@ RECIPES = ROOT / "examples" / "recipes"
 TLS_CLUSTER = ROOT / "examples" / "tls" / "cluster.py"
 ENVIRONMENT = {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
 STEADY_LEADER = {"ETCD_ELECTION_TIMEOUT": "10000", "ETCD_UNSAFE_NO_FSYNC": "true"}
-"""A busy machine or disk must not depose the leader, because an election fails the writes that it meets."""
+"""A busy machine or disk must not depose the leader, because an election fails the writes in flight."""
 
 WORKER = r"(ann|ben|cem)"
 OUTPUTS = {
@@ -88,14 +88,16 @@ def test_the_cluster_with_certificates_serves_alice(tmp_path: Path) -> None:
         ca, key, cert = ((tmp_path / name).read_bytes() for name in ("ca.crt", "alice.key", "alice.crt"))
         with grpc.secure_channel(f"localhost:{port}", grpc.ssl_channel_credentials(ca, key, cert)) as channel:
             request = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
-            answer = channel.unary_unary("/etcdserverpb.KV/Put")(request, timeout=30)
-            assert rpc_pb2.PutResponse.FromString(answer).header.revision == 2
+            response = channel.unary_unary("/etcdserverpb.KV/Put")(request, timeout=30)
+            assert rpc_pb2.PutResponse.FromString(response).header.revision == 2
         program.send_signal(signal.SIGINT)
     assert program.returncode == 0
 
 
 @pytest.mark.full
-def test_the_cluster_with_certificates_ends_if_its_first_member_can_have_no_majority(tmp_path: Path) -> None:
+def test_the_cluster_with_certificates_exits_if_its_first_member_cannot_get_a_majority(
+    tmp_path: Path,
+) -> None:
     port = first_of_six_free_ports()
     command = [sys.executable, str(TLS_CLUSTER), str(tmp_path), str(port)]
     with (

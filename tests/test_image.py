@@ -34,7 +34,7 @@ READY = "ready to serve client requests"
 
 
 class Container(NamedTuple):
-    """``line`` is what its user waits for in the log, and ``data`` the data directory that results."""
+    """``line`` is the log line that its user waits for, and ``data`` is the resulting data directory."""
 
     command: str = " ".join(yaml.safe_load(instruction("CMD")))
     environment: Mapping[str, str] = {}
@@ -53,7 +53,7 @@ MILVUS = {
 
 
 def member(name: str) -> str:
-    """Return the flags that Testcontainers for Go and jetcd give to a member of a cluster."""
+    """Return the flags that Testcontainers for Go and jetcd pass to a cluster member."""
     return (
         f"--name {name} --initial-advertise-peer-urls http://{name}:2380 "
         "--listen-peer-urls http://0.0.0.0:2380 "
@@ -157,18 +157,18 @@ def test_the_server_listens_on_all_addresses_and_has_its_data_in_the_expected_pl
         assert Path(instruction("WORKDIR"), config.directory) == Path(container.data)
 
 
-def test_a_member_that_etcds_image_has_left_in_the_volume_is_used() -> None:
+def test_a_member_that_etcds_image_left_in_the_volume_is_used() -> None:
     assert configure(Container("etcd --name a"), "a.etcd/member").directory == "a.etcd"
     assert configure(Container(), "default.etcd/member", "/var/lib/etcd/member").directory == "/var/lib/etcd"
     assert configure(Container("etcd --data-dir /b"), "default.etcd/member").directory == "/b"
 
 
-def test_a_server_with_any_port_does_not_advertise_the_usual_one() -> None:
+def test_a_server_with_port_0_does_not_advertise_the_default_port() -> None:
     config = configure(Container("rusd --listen-client-urls http://127.0.0.1:0"))
     assert config.advertise_client_urls == config.listen_client_urls
 
 
-def test_a_malformed_default_is_refused_by_its_name() -> None:
+def test_a_malformed_default_is_refused_by_name() -> None:
     with pytest.raises(UsageError, match="RUSD_DEFAULT_MAX_TXN_OPS"):
         configure(Container(environment={"RUSD_DEFAULT_MAX_TXN_OPS": "many"}))
 
@@ -191,7 +191,7 @@ connect() {
 
 
 def start_command(root: Path, host: str, container: Container) -> str:
-    """Create the files of a container below ``root``, and return the line of bash that starts it."""
+    """Create a container's files under ``root``, and return the bash command that starts it."""
     commands = root / "usr/local/bin"
     commands.mkdir(parents=True)
     (commands / "rusd").write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m rusd "$@"\n')
@@ -210,7 +210,7 @@ def start_command(root: Path, host: str, container: Container) -> str:
 
 @pytest.mark.full
 @pytest.mark.parametrize("use", USES)
-def test_the_container_becomes_healthy_and_serves_clients_outside(use: str, tmp_path: Path) -> None:
+def test_the_container_becomes_healthy_and_serves_outside_clients(use: str, tmp_path: Path) -> None:
     unshare = [program("unshare"), "--map-root-user", "--mount", "--net", "--pid", "--fork", "--kill-child"]
     environment = {"PATH": f"{Path(program('ip')).parent}:/usr/bin:/bin", "PYTHONPATH": str(ROOT)}
 

@@ -1,4 +1,4 @@
-"""rusd's own processes take nothing from a user's project, and the user's programs keep all of it."""
+"""rusd's own processes inherit nothing from a user's project, and the user's programs keep all of it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's dyn
 
 @pytest.fixture
 def project(tmp_path: Path) -> dict[str, str]:
-    """The environment of a project whose modules have the names of rusd's."""
+    """The environment of a project whose modules have the same names as rusd's."""
     for name in ("etcdpb", "google", "trio", "secrets", "yaml"):
         (tmp_path / f"{name}.py").write_text(f"raise SystemExit('the {name} of the project')")
     return environment(PYTHONPATH=f"{tmp_path}:{ROOT}", **{PROTOBUF: "cpp"})
@@ -51,7 +51,7 @@ def test_only_the_command_has_the_preloaded_library_and_the_locale_stays_unset()
     assert output(*MODULE, "run", "--members=0", "sh", "-c", script, env=variables) == "0\n1\nunset\n"
 
 
-def test_only_a_server_program_of_the_user_gets_the_project(project, monkeypatch) -> None:
+def test_only_a_users_own_server_program_gets_the_project(project, monkeypatch) -> None:
     foreign = {"PYTHONPATH": project["PYTHONPATH"], PROTOBUF: "cpp", "PYTHONWARNINGS": "error"}
     for name, value in foreign.items():
         monkeypatch.setenv(name, value)
@@ -61,7 +61,7 @@ def test_only_a_server_program_of_the_user_gets_the_project(project, monkeypatch
 
 @ON_LINUX
 @pytest.mark.parametrize(("name", "is_kept"), [("libssl.so.3", False), ("libproject.so", True)])
-def test_the_library_path_goes_if_it_replaces_a_library(name, is_kept, tmp_path, monkeypatch) -> None:
+def test_the_library_path_is_dropped_if_it_shadows_a_library(name, is_kept, tmp_path, monkeypatch) -> None:
     if "LD_LIBRARY_PATH" in os.environ:
         pytest.skip("this Python may need its library path")
     (tmp_path / name).touch()

@@ -38,7 +38,7 @@ def test_each_slow_test_exists() -> None:
         ("b.py::t1", False),
     ],
 )
-def test_a_line_of_the_list_is_the_beginning_of_an_id(test: str, is_listed: bool) -> None:
+def test_a_line_of_the_list_is_a_prefix_of_a_test_id(test: str, is_listed: bool) -> None:
     assert slow.is_listed(f"tests/{test}", ["a.py::test_one", "b.py::*[1]"]) == is_listed
 
 

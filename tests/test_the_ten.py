@@ -66,14 +66,14 @@ def test_kill_9_keeps_every_acknowledged_write(server: Server, client: Client) -
     enough = threading.Event()
 
     def write(writer: int) -> None:
-        """Put until the server is gone, noting what it said was done."""
+        """Put until the server is gone, and record the writes that it acknowledged."""
         with Client(server.target, wait=False) as own:
             for number in range(100_000):
                 key, value = b"%d/%d" % (writer, number % 50), b"%d" % number
-                answer = own.call("KV/Put", rpc_pb2.PutRequest(key=key, value=value))
-                if not answer.ok:
+                response = own.call("KV/Put", rpc_pb2.PutRequest(key=key, value=value))
+                if not response.ok:
                     return
-                acknowledged[key] = value, answer.message.header.revision
+                acknowledged[key] = value, response.message.header.revision
                 if len(acknowledged) >= 150:
                     enough.set()
 
@@ -89,7 +89,7 @@ def test_kill_9_keeps_every_acknowledged_write(server: Server, client: Client) -
 
     found = {kv.key: kv for kv in client.get(**ALL_KEYS).kvs}
     for key, (value, revision) in acknowledged.items():
-        # A write that was under way when the kill came may be there as well: newer, never older.
+        # A write that was in flight during the kill may be there as well: newer, never older.
         assert found[key].mod_revision >= revision, f"{key!r} lost revision {revision}"
         assert int(found[key].value) >= int(value)
         assert client.get(key, revision=revision).kvs[0].value == value
@@ -111,7 +111,7 @@ def test_binary_keys_and_values_survive(server: Server, client: Client) -> None:
     values = {key: every_byte * number for number, key in enumerate(keys)}
     for key, value in values.items():
         client.put(key, value)
-    for _life in range(2):
+    for _run in range(2):
         assert [kv.key for kv in client.get(**ALL_KEYS).kvs] == sorted(keys)
         for key, value in values.items():
             assert client.get(key).kvs[0].value == value
@@ -158,7 +158,7 @@ def test_two_concurrent_compare_and_swaps_never_both_win(server: Server, client:
     start = threading.Barrier(4)
 
     def swap(writer: int) -> list[int]:
-        """Try to take each round; return the rounds won."""
+        """Try to win each round, and return the rounds won."""
         won = []
         with Client(server.target) as own:
             for number in range(rounds):
@@ -202,9 +202,9 @@ def test_a_lease_deletes_exactly_its_keys(client: Client) -> None:
     assert [kv.key for kv in after.kvs] == [b"let go", b"moved away", b"no lease", b"other lease"]
     assert list(after.kvs) == [kv for kv in before.kvs if kv.key not in (b"a", b"b")]
 
-    # The same by the clock: the shortest lease there is runs out by itself, and takes only its own key.
+    # Likewise for expiry: the shortest possible lease expires, and deletes only its own key.
     def has_short_lease() -> bool:
-        """On a slow machine, the lease can run out before it gets its key."""
+        """On a slow machine, the lease can expire before its key is attached."""
         lease = client.ok("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=1)).ID
         return client.call("KV/Put", rpc_pb2.PutRequest(key=b"short", lease=lease)).ok
 
@@ -236,7 +236,7 @@ def test_a_watch_replays_history(server: Server, client: Client) -> None:
 
 
 def test_a_slow_watcher_loses_nothing(client: Client) -> None:
-    # 40 MB wait for a reader that doesn't read: more than any buffer on the way holds.
+    # 40 MB are queued for a client that doesn't read, which is more than any buffer holds.
     value = b"v" * 100_000
     read_on = threading.Event()
     seen: list[int] = []
@@ -266,7 +266,7 @@ def test_a_slow_watcher_loses_nothing(client: Client) -> None:
                 quick.create(b"k")
                 for _ in range(400):
                     last_revision[0] = client.put(b"k", value).header.revision
-                # The neighbour isn't held up by the one who doesn't read.
+                # The client that doesn't read doesn't hold up the other one.
                 quick.wait_for_events(400)
                 read_on.set()
                 reader.result(120)
@@ -282,10 +282,10 @@ def test_a_compacted_revision_is_refused(server: Server, client: Client) -> None
         client.put(b"k", b"%d" % number)
     client.ok("KV/Compact", rpc_pb2.CompactionRequest(revision=6, physical=True))
     compacted = ("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted")
-    for _life in range(2):
+    for _run in range(2):
         for revision in range(1, 6):
-            answer = client.call("KV/Range", rpc_pb2.RangeRequest(key=b"k", revision=revision))
-            assert (answer.code, answer.details) == compacted
+            response = client.call("KV/Range", rpc_pb2.RangeRequest(key=b"k", revision=revision))
+            assert (response.code, response.details) == compacted
         assert client.get(b"k", revision=6).kvs[0].value == b"4"
         again = client.call("KV/Compact", rpc_pb2.CompactionRequest(revision=6))
         assert (again.code, again.details) == compacted

@@ -1,4 +1,4 @@
-"""``/debug/tasks``, and the picture of it in docs/internals/architecture.md."""
+"""``/debug/tasks``, and the diagram of it in docs/internals/architecture.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.test_cli import running
 
 PAGE = Path(__file__).parents[2] / "docs" / "internals" / "architecture.md"
 ONLY_FOR_TESTS = re.compile(r"crash points|SerialQueue\.run|accept at")
-"""The tasks of crash points and of named addresses, which a plain server doesn't have."""
+"""The tasks for crash points and named addresses, which a plain server doesn't have."""
 LEADER_WITH_A_WATCH = """\
 server
 ├─ abandoned lock keys
@@ -77,8 +77,8 @@ server
 
 
 def tasks(url: str) -> str:
-    with urlopen(f"{url}/debug/tasks", timeout=30) as answer:
-        return answer.read().decode()
+    with urlopen(f"{url}/debug/tasks", timeout=30) as response:
+        return response.read().decode()
 
 
 def paths(tree: str) -> set[str]:
@@ -108,7 +108,7 @@ def test_the_tasks_of_a_leader_with_a_watch() -> None:
                 pytest.fail(f"the tree is:\n{tasks(leader.url)}")
 
 
-def test_equal_tasks_share_a_line() -> None:
+def test_identical_tasks_share_a_line() -> None:
     with Etcd(enable_pprof=True) as etcd, Client(etcd.endpoint) as client:
         with client.watch() as one, client.watch() as other:
             one.create(b"a")

@@ -1,4 +1,4 @@
-"""Ways to ask for a configuration, shared by the tests of this folder."""
+"""Fixtures that parse a configuration, shared by the tests in this folder."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def no_file(path: str) -> str:
 
 @pytest.fixture
 def ask() -> Ask:
-    """``ask("--name", "a", environ={...}, file="text")`` → what parse makes of it."""
+    """``ask("--name", "a", environ={...}, file="text")`` returns the result of ``parse``."""
 
     def ask(*argv: str, environ: Mapping[str, str] | None = None, file: str | bytes | None = None) -> Parsed:
         def read(path: str) -> str | bytes:
@@ -34,7 +34,7 @@ def ask() -> Ask:
 
 @pytest.fixture
 def refuse(ask: Ask) -> Refuse:
-    """The same for what must be refused → the error."""
+    """Like ``ask``, but expects a failure and returns the error."""
 
     def refuse(
         *argv: str, environ: Mapping[str, str] | None = None, file: str | bytes | None = None

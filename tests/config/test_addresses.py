@@ -35,7 +35,7 @@ from rusd.config import (
         ("unixs://localhost:2380", Url("unixs", "localhost:2380", 0)),
     ],
 )
-def test_urls_are_read_and_written(text, url) -> None:
+def test_urls_are_parsed_and_formatted(text, url) -> None:
     assert parse_url(text) == url
     assert str(url) == text.strip()
 
@@ -57,13 +57,13 @@ def test_urls_are_read_and_written(text, url) -> None:
         ("HTTP://H:1", "http://H:1", "H:1"),
     ],
 )
-def test_unusual_urls_are_written_as_etcd_advertises_them(text, written, authority) -> None:
+def test_unusual_urls_are_formatted_as_etcd_advertises_them(text, written, authority) -> None:
     url = parse_url(text)
 
     assert (str(url), url.authority) == (written or text, authority)
 
 
-def test_a_url_without_a_port_gets_the_one_that_the_system_has_chosen() -> None:
+def test_a_url_without_a_port_gets_the_port_that_the_system_chose() -> None:
     config = Config(listen_client_urls="http://u@127.0.0.1:")
 
     assert str(with_ports(config, client_ports=[7]).listen_client_urls[0]) == "http://u@127.0.0.1:7"
@@ -85,7 +85,7 @@ def test_a_url_without_a_port_gets_the_one_that_the_system_has_chosen() -> None:
         ("http://u:p@1.1.1.1", 'URL address does not have the form "host:port": http://u:p@1.1.1.1'),
     ],
 )
-def test_other_urls_are_refused_in_etcds_words(text, message) -> None:
+def test_other_urls_are_refused_with_etcds_messages(text, message) -> None:
     with pytest.raises(ValueError, match=r".") as caught:
         parse_url(text)
     assert str(caught.value) == message
@@ -118,7 +118,7 @@ def test_urls_may_be_given_as_text_everywhere() -> None:
     assert Config(log_outputs=["stderr"]).log_outputs == ("stderr",)
 
 
-def test_text_that_is_no_url_is_refused_at_once() -> None:
+def test_text_that_is_not_a_url_is_refused_immediately() -> None:
     with pytest.raises(ValueError, match=r"URL scheme must be http, .*: 127\.0\.0\.1:2379"):
         Config(listen_client_urls="127.0.0.1:2379")
     with pytest.raises(ValueError, match='does not have the form "host:port": http://localhost'):
@@ -130,7 +130,7 @@ def test_empty_parts_of_the_initial_cluster_are_skipped() -> None:
         assert format_initial_cluster(parse_initial_cluster(text)) == "a=http://1:1"
 
 
-def test_the_initial_cluster_is_read_and_written() -> None:
+def test_the_initial_cluster_is_parsed_and_formatted() -> None:
     members = parse_initial_cluster("b=http://2:1,a=http://1:2,a=http://1:1")
 
     assert format_initial_cluster(members) == "a=http://1:1,a=http://1:2,b=http://2:1"
@@ -146,7 +146,7 @@ def test_the_initial_cluster_is_read_and_written() -> None:
         (["--name=a", "--initial-cluster=a=http://1.1.1.1:7"], "a=http://1.1.1.1:7"),
     ],
 )
-def test_the_default_cluster_takes_name_and_addresses_once_there_is_a_name(argv, cluster, ask) -> None:
+def test_the_default_cluster_uses_the_members_name_and_addresses_if_it_has_a_name(argv, cluster, ask) -> None:
     assert ask(*argv).config.initial_cluster == cluster
 
 
@@ -179,7 +179,7 @@ def test_a_new_member_must_be_in_its_own_cluster(argv, message, ask) -> None:
 
 
 def own_urls(config: Config) -> str:
-    """As the initial cluster lists them."""
+    """Return the member's URLs as the initial cluster lists them."""
     return format_urls(listed_members(config)[config.name])
 
 
@@ -192,7 +192,7 @@ def urls(config: Config) -> tuple[str, str, str, str]:
     )
 
 
-def test_bound_ports_take_the_place_of_port_0_everywhere(ask) -> None:
+def test_bound_ports_replace_port_0_everywhere(ask) -> None:
     config = ask("--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0").config
 
     bound = with_ports(config, client_ports=[1111], peer_ports=[2222])
@@ -206,7 +206,7 @@ def test_bound_ports_take_the_place_of_port_0_everywhere(ask) -> None:
     assert bound.initial_cluster == "default=http://localhost:2222"
 
 
-def test_a_configuration_made_in_a_program_needs_no_more_than_port_0() -> None:
+def test_a_configuration_built_in_code_needs_only_port_0() -> None:
     anywhere = (Url("http", "127.0.0.1", 0),)
     config = Config(name="a", listen_client_urls=anywhere, listen_peer_urls=anywhere)
 
@@ -217,7 +217,7 @@ def test_a_configuration_made_in_a_program_needs_no_more_than_port_0() -> None:
     assert own_urls(validate(Config(name="b"), [])) == "http://localhost:2380"
 
 
-def test_explicit_addresses_with_port_0_get_the_port_in_the_same_place(ask) -> None:
+def test_explicit_addresses_with_port_0_get_the_port_of_the_matching_listener(ask) -> None:
     config = ask(
         "--name=a",
         "--listen-client-urls=http://127.0.0.1:0,http://127.0.0.2:0",
@@ -238,14 +238,14 @@ def test_explicit_addresses_with_port_0_get_the_port_in_the_same_place(ask) -> N
     assert bound.initial_cluster == "a=http://x:3"
 
 
-def test_known_ports_stay_as_they_are(ask) -> None:
+def test_fixed_ports_are_unchanged(ask) -> None:
     config = ask("--listen-client-urls=http://127.0.0.1:7", "--advertise-client-urls=http://x:9").config
 
     assert with_ports(config, client_ports=[7], peer_ports=[2380]) == config
     assert with_ports(config, client_ports=[7]) == config
 
 
-def test_addresses_given_for_others_do_not_follow_the_listener(ask) -> None:
+def test_explicitly_advertised_addresses_do_not_follow_the_listener(ask) -> None:
     config = ask(
         "--name=a",
         "--listen-peer-urls=http://127.0.0.1:0",
@@ -258,19 +258,19 @@ def test_addresses_given_for_others_do_not_follow_the_listener(ask) -> None:
     assert bound.initial_cluster == "a=http://10.0.0.1:2380"
 
 
-def test_a_cluster_that_cannot_be_read_is_left_to_the_bootstrap(ask) -> None:
+def test_an_unparsable_cluster_is_left_for_the_bootstrap_to_report(ask) -> None:
     config = ask("--listen-peer-urls=http://127.0.0.1:0", "--initial-cluster=x").config
 
     assert with_ports(config, client_ports=[1], peer_ports=[3]).initial_cluster == "x"
 
 
-def test_a_cluster_of_others_is_left_alone(ask) -> None:
+def test_a_cluster_without_this_member_is_unchanged(ask) -> None:
     config = ask("--listen-peer-urls=http://127.0.0.1:0", "--initial-cluster=b=http://1.1.1.1:1").config
 
     assert with_ports(config, client_ports=[1], peer_ports=[3]).initial_cluster == "b=http://1.1.1.1:1"
 
 
-def test_the_machines_address_is_advertised_for_a_listener_on_all_of_them(ask) -> None:
+def test_the_machines_address_is_advertised_for_a_wildcard_listener(ask) -> None:
     config = ask(
         "--name=a",
         "--listen-peer-urls=http://0.0.0.0:7",

@@ -1,4 +1,4 @@
-"""The command line follows the rules, and uses the words, of Go's flag package."""
+"""The command line follows the rules of Go's flag package, and has the same error messages."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from rusd.config import ExitRequest, UsageError, parse, without_secrets
 @pytest.mark.parametrize(
     "argv", [["-name=a"], ["--name=a"], ["-name", "a"], ["--name", "a"], ["--name=b", "--name", "a"]]
 )
-def test_a_value_follows_its_flag_or_an_equals_sign_and_the_last_one_counts(argv, ask) -> None:
+def test_a_value_follows_its_flag_or_an_equals_sign_and_the_last_one_wins(argv, ask) -> None:
     assert ask(*argv).config.name == "a"
 
 
-def test_a_value_may_look_like_a_flag_or_hold_an_equals_sign(ask) -> None:
+def test_a_value_may_look_like_a_flag_or_contain_an_equals_sign(ask) -> None:
     assert ask("--name", "--data-dir").config.name == "--data-dir"
     assert ask("--initial-cluster-token=a=b").config.initial_cluster_token == "a=b"
 
@@ -47,7 +47,7 @@ def test_a_boolean_stands_alone_or_has_its_value_after_an_equals_sign(word, valu
         ([""], ""),
     ],
 )
-def test_a_word_left_over_is_refused(argv, left, refuse) -> None:
+def test_a_leftover_argument_is_refused(argv, left, refuse) -> None:
     error = refuse(*argv)
 
     assert (error.exit_code, error.message) == (1, f'"{left}" is not a valid flag')
@@ -122,7 +122,7 @@ def test_two_dashes_end_the_flags(ask) -> None:
         ),
     ],
 )
-def test_a_malformed_command_line_gets_gos_words_and_the_usage_and_exit_code_2(argv, message, refuse) -> None:
+def test_a_malformed_command_line_gets_gos_message_the_usage_and_exit_code_2(argv, message, refuse) -> None:
     error = refuse(*argv)
 
     assert (error.exit_code, error.message) == (2, message)
@@ -134,12 +134,12 @@ def test_a_malformed_command_line_gets_gos_words_and_the_usage_and_exit_code_2(a
     ("text", "number"),
     [("250", 250), ("0xfa", 250), ("0o372", 250), ("0372", 250), ("0b11111010", 250), ("2_50", 250)],
 )
-def test_numbers_are_written_as_in_go(text, number, ask) -> None:
+def test_numbers_use_gos_syntax(text, number, ask) -> None:
     assert ask(f"--max-txn-ops={text}").config.max_txn_ops == number
 
 
 @pytest.mark.parametrize("text", ["2__50", "_250", "250_", "08", "0x", "+5", "٣", "1.5", " 5", "1e3"])
-def test_other_numbers_are_not(text, refuse) -> None:
+def test_other_number_formats_are_refused(text, refuse) -> None:
     assert refuse(f"--max-txn-ops={text}").exit_code == 2
 
 
@@ -149,7 +149,7 @@ def test_signed_numbers_may_have_a_sign(ask) -> None:
 
 
 @pytest.mark.parametrize("word", ["--v", "-vv=3", "--snapshot", "--force=what"])
-def test_flags_of_the_past_are_ignored_with_a_warning(word, ask) -> None:
+def test_obsolete_flags_are_ignored_with_a_warning(word, ask) -> None:
     parsed = ask(word)
 
     assert "is no longer supported - ignoring." in parsed.warnings[0]
@@ -180,7 +180,7 @@ WORDS = st.one_of(
 
 
 @given(st.lists(WORDS, max_size=4))
-def test_any_words_give_a_configuration_or_a_clear_error(argv) -> None:
+def test_any_arguments_yield_a_configuration_or_a_clear_error(argv) -> None:
     outcome = outcome_of(argv)
 
     assert not isinstance(outcome, UsageError) or outcome.exit_code in (1, 2)
@@ -210,7 +210,7 @@ def outcome_of(argv) -> object:
         ("data-dir=x", "rusd --data-dir"),
     ],
 )
-def test_a_word_that_is_no_command_gets_the_nearest_one(word, meant, refuse) -> None:
+def test_an_unknown_command_suggests_the_closest_one(word, meant, refuse) -> None:
     error = refuse(word, "--name=a")
 
     assert (error.exit_code, error.notices) == (1, ())

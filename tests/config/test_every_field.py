@@ -1,7 +1,7 @@
-"""Each setting is used by the server, has no effect and says so, or is refused.  None is ignored in silence.
+"""Each setting is used by the server, has no effect and says so, or is refused.  None is silently ignored.
 
-Whether a setting is used is read from the source, so a new flag can't be forgotten: a field is used if a
-module outside of :mod:`rusd.config` reads it from a ``config``, for more than a line in the log.
+These tests inspect the source to see whether a setting is used, so a new flag can't be forgotten.  A field is
+used if a module outside :mod:`rusd.config` reads it from a ``config``, other than to log it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def reads(tree: ast.AST, owners: set[str]) -> Iterator[str]:
 
 @cache
 def used_attributes() -> set[str]:
-    """Everything of a ``Config`` that the server reads, with the fields behind its properties."""
+    """Return all ``Config`` attributes that the server reads, including the fields behind its properties."""
     used = {
         name
         for path in PACKAGE.rglob("*.py")
@@ -53,7 +53,7 @@ def used_attributes() -> set[str]:
 
 
 def other_value(name: str) -> str:
-    """A value for the flag that is not its default."""
+    """Return a value for the flag that is not its default."""
     kind = FLAGS[name].kind
     shown = kind.show(FLAGS[name].default)
     match kind.go_type:
@@ -106,7 +106,7 @@ def test_a_feature_gate_is_used_or_says_that_it_has_no_effect(name: str) -> None
     assert used != bool(GATES[name].no_effect)
 
 
-def test_the_help_marks_them(ask: Ask) -> None:
+def test_the_help_marks_flags_without_effect(ask: Ask) -> None:
     with pytest.raises(Exception) as caught:  # noqa: PT011  (an ExitRequest)
         ask("--help")
 

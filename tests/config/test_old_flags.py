@@ -9,7 +9,7 @@ from rusd.config import parse
 from rusd.config.parsing import variable_of
 
 # From the sources of all releases of 3.4 and 3.5, apart from the flags that 3.6 also has.  Each has a value
-# in YAML, and the present flag with the same effect.
+# in YAML, and the current flag with the same effect.
 DROPPED = [
     ("enable-v2", "true", ""),
     ("experimental-enable-v2v3", "'/v2'", ""),
@@ -32,9 +32,9 @@ DROPPED = [
 ]
 
 
-@pytest.mark.parametrize(("name", "value", "present"), DROPPED)
-def test_an_old_setting_warns_and_has_the_effect_of_its_successor(name, value, present, ask) -> None:
-    text, expected = value.strip("'[]"), attrs.evolve(ask(*present.split()).config, explicit=frozenset())
+@pytest.mark.parametrize(("name", "value", "current"), DROPPED)
+def test_an_old_setting_warns_and_has_the_effect_of_its_successor(name, value, current, ask) -> None:
+    text, expected = value.strip("'[]"), attrs.evolve(ask(*current.split()).config, explicit=frozenset())
     for parsed in (
         ask(f"--{name}={text}"),
         ask(environ={variable_of(name): text}),
@@ -44,7 +44,7 @@ def test_an_old_setting_warns_and_has_the_effect_of_its_successor(name, value, p
         assert any(warning.startswith(f"--{name}") for warning in parsed.warnings)
 
 
-def test_the_warning_says_that_the_v2_api_is_absent(ask) -> None:
+def test_the_warning_says_that_there_is_no_v2_api(ask) -> None:
     assert any("rusd has no v2 API" in warning for warning in ask("--enable-v2").warnings)
 
 
@@ -55,7 +55,9 @@ def test_the_old_defaults_of_discovery_are_accepted(ask) -> None:
 @pytest.mark.parametrize(
     ("name", "text"), [("proxy", "on"), ("proxy", "readonly"), ("discovery", "http://a")]
 )
-def test_a_value_that_would_found_an_unwanted_cluster_is_refused_for_a_new_member(name, text, refuse) -> None:
+def test_a_value_that_would_bootstrap_an_unwanted_cluster_is_refused_for_a_new_member(
+    name, text, refuse
+) -> None:
     for error in (
         refuse(f"--{name}={text}"),
         refuse(environ={variable_of(name): text}),
@@ -76,6 +78,6 @@ def test_a_value_that_would_found_an_unwanted_cluster_is_refused_for_a_new_membe
         ("--enable-pprof", "--enable-pprof"),
     ],
 )
-def test_a_flag_that_lacks_some_of_its_effects_says_so(flag, warning, ask) -> None:
+def test_a_partly_supported_flag_logs_a_warning(flag, warning, ask) -> None:
     assert any(each.startswith(warning) for each in ask(flag).warnings)
     assert not any(each.startswith(warning) for each in ask("--feature-gates=AllAlpha=false").warnings)

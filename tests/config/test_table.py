@@ -1,4 +1,4 @@
-"""The flags are those of etcd 3.7.4, with its defaults, as listed in ``flags.txt``."""
+"""The flags and their defaults match etcd 3.7.4's, as listed in ``flags.txt``."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ RUSDS_OWN = {
 
 
 def etcds_flags() -> dict[str, tuple[str, str]]:
-    """Name → type and default."""
+    """Return each flag's type and default, by name."""
     rows = (Path(__file__).parent / "flags.txt").read_text().splitlines()
     split = [row.split(" ", 2) for row in rows if row and not row.startswith("#")]
     return {row[0]: (row[1], row[2] if len(row) > 2 else "") for row in split}
@@ -50,7 +50,7 @@ def test_each_flag_is_a_field_and_each_field_a_flag() -> None:
 
 
 @pytest.mark.parametrize("name", FLAGS)
-def test_a_default_reads_back_as_itself(name: str) -> None:
+def test_a_formatted_default_parses_back_to_itself(name: str) -> None:
     flag = FLAGS[name]
 
     assert flag.kind.read(flag.kind.show(flag.default)) == flag.default

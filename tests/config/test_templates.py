@@ -1,4 +1,4 @@
-"""Templates serve several versions of etcd, and leave values empty.  etcd 3.7.4 starts with all of these."""
+"""Templates often cover several etcd versions, and leave values empty.  etcd 3.7.4 accepts all of these."""
 
 from __future__ import annotations
 
@@ -42,16 +42,16 @@ def test_an_empty_value_in_a_file_means_the_default(line, ask) -> None:
         "--raft-read-timeout=-1s",
     ],
 )
-def test_an_empty_value_of_a_flag_means_the_default(flags, ask) -> None:
+def test_an_empty_flag_value_means_the_default(flags, ask) -> None:
     assert settings(ask(*flags.split())) == settings(ask())
 
 
-def test_a_server_in_a_program_still_needs_an_address() -> None:
+def test_an_embedded_server_still_needs_an_address() -> None:
     with pytest.raises(UsageError, match="must name at least one address"):
         validate(Config(listen_client_urls=()), [])
 
 
-def test_a_negative_duration_switches_off_or_is_the_minimum(ask) -> None:
+def test_a_negative_duration_disables_the_feature_or_becomes_the_minimum(ask) -> None:
     config = ask("--grpc-keepalive-interval=-1s", "--watch-progress-notify-interval=-1s").config
     assert (config.grpc_keepalive_interval, config.watch_progress_notify_interval) == (0, 0.1)
 
@@ -69,7 +69,7 @@ def test_a_negative_duration_switches_off_or_is_the_minimum(ask) -> None:
         "snapshot: 10000",
     ],
 )
-def test_a_key_that_etcd_does_not_read_never_prevents_the_start(line, ask) -> None:
+def test_a_key_that_etcd_does_not_read_never_prevents_startup(line, ask) -> None:
     parsed = ask(file=line)
     assert settings(parsed) == settings(ask())
     assert ignored(parsed) == [line.partition(":")[0]]
@@ -78,13 +78,13 @@ def test_a_key_that_etcd_does_not_read_never_prevents_the_start(line, ask) -> No
 @pytest.mark.parametrize(
     "environ", [{"ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_TIME": "0s"}, {"ETCD_EXPERIMENTAL_MEMORY_MLOCK": "no"}]
 )
-def test_nor_does_such_a_variable(environ, ask) -> None:
+def test_a_variable_that_etcd_does_not_read_never_prevents_startup(environ, ask) -> None:
     parsed = ask(environ=environ)
     assert settings(parsed) == settings(ask())
     assert len(ignored(parsed)) == 1
 
 
-def test_the_present_name_wins_and_other_old_names_still_work(ask) -> None:
+def test_the_current_name_wins_and_other_old_names_still_work(ask) -> None:
     old = {
         "experimental-compaction-batch-limit": "1",
         "experimental-initial-corrupt-check": "true",
@@ -110,7 +110,7 @@ def test_the_present_name_wins_and_other_old_names_still_work(ask) -> None:
         assert ignored(parsed) == list(old)[:2]
 
 
-def test_a_section_wins_over_a_key_at_the_top_unless_it_is_empty(ask) -> None:
+def test_a_section_wins_over_a_top_level_key_unless_it_is_empty(ask) -> None:
     section = "client-transport-security: {trusted-ca-file: ca, key-file: key, cert-file: ''}"
     config = ask(file=f"trusted-ca-file: ''\nkey-file: other\ncert-file: cert\n{section}").config
     assert (config.trusted_ca_file, config.key_file, config.cert_file) == ("ca", "key", "cert")

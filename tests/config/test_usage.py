@@ -1,4 +1,4 @@
-"""The advice of ``rusd help`` for a word that is no command."""
+"""What ``rusd help`` suggests for a word that is not a command."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ from rusd.config.usage import unknown_topic
         ("qqq", ""),
     ],
 )
-def test_an_unknown_topic_gets_the_command_that_has_this_help(word: str, hint: str) -> None:
+def test_an_unknown_topic_suggests_the_right_help_command(word: str, hint: str) -> None:
     assert unknown_topic(word).endswith(f'"{word}" is not a command.{hint}\n')

@@ -1,4 +1,4 @@
-"""Which settings are refused, corrected or warned of."""
+"""Which settings are refused, corrected or warned about."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ def messages(parsed: Parsed) -> list[str]:
 
 
 @pytest.mark.parametrize("old", RENAMED)
-def test_an_experimental_flag_works_with_a_warning_but_not_beside_its_present_name(old, ask, refuse) -> None:
+def test_an_experimental_flag_works_with_a_warning_but_not_together_with_its_current_name(
+    old, ask, refuse
+) -> None:
     name = RENAMED[old]
     default = FLAGS[name].kind.show(FLAGS[name].default)
 
@@ -133,7 +135,7 @@ def test_an_experimental_flag_works_with_a_warning_but_not_beside_its_present_na
         ),
     ],
 )
-def test_what_makes_no_sense_is_refused_in_one_line_with_exit_code_1(argv, message, refuse) -> None:
+def test_invalid_settings_are_refused_in_one_line_with_exit_code_1(argv, message, refuse) -> None:
     error = refuse(*argv)
 
     assert (error.exit_code, error.message, error.stderr) == (1, message, "")
@@ -145,7 +147,7 @@ def test_log_levels_are_accepted_as_etcd_accepts_them(level, ask) -> None:
     assert ask(f"--log-level={level}").config.log_level == level
 
 
-def test_an_unknown_log_level_is_gos_panic(refuse) -> None:
+def test_an_unknown_log_level_panics_as_in_go(refuse) -> None:
     error = refuse("--log-level=loud")
 
     assert (error.exit_code, error.stderr) == (2, 'panic: unrecognized level: "loud"\n')
@@ -176,7 +178,7 @@ def test_retention_is_hours_or_a_duration_or_a_number_of_revisions(
     assert config.compaction_retention == (seconds, revisions)
 
 
-def test_zero_stands_for_the_default_where_etcd_has_it_so(ask) -> None:
+def test_zero_means_the_default_where_it_does_in_etcd(ask) -> None:
     names = [name for name, flag in FLAGS.items() if flag.zero_is_default]
     zeros = [f"--{name}=0{'s' if FLAGS[name].kind.go_type == 'time.Duration' else ''}" for name in names]
 
@@ -187,7 +189,7 @@ def test_zero_stands_for_the_default_where_etcd_has_it_so(ask) -> None:
         assert getattr(config, FLAGS[name].attribute) == FLAGS[name].default != 0
 
 
-def test_a_configuration_made_in_a_program_is_held_to_the_same_rules() -> None:
+def test_a_configuration_built_in_code_is_validated_too() -> None:
     with pytest.raises(UsageError, match="--heartbeat-interval must be >0"):
         validate(Config(heartbeat_interval=0), [])
 
@@ -198,12 +200,12 @@ def test_no_log_output_means_the_default(ask) -> None:
     assert ask("--log-outputs=").config.log_outputs == ("default",)
 
 
-def test_memory_has_no_directory_for_the_log(ask) -> None:
+def test_an_in_memory_server_has_no_wal_directory(ask) -> None:
     assert ask("--data-dir=:memory:", "--wal-dir=x").config.wal_dir == ""
     assert ask("--data-dir=y", "--wal-dir=x").config.wal_dir == "x"
 
 
-def test_a_negative_quota_is_no_limit(ask, default) -> None:
+def test_a_negative_quota_means_no_limit(ask, default) -> None:
     assert ask("--quota-backend-bytes=-1").config.quota_bytes is None
     assert default.quota_bytes == 2 << 30
 
@@ -217,7 +219,7 @@ def test_a_negative_quota_is_no_limit(ask, default) -> None:
         ("--raft-read-timeout=1s", "raft_read_timeout", 5.0, "raft-read-timeout increased to minimum"),
     ],
 )
-def test_harmless_values_out_of_bounds_are_put_right(word, attribute, value, said, ask) -> None:
+def test_harmless_out_of_range_values_are_corrected(word, attribute, value, said, ask) -> None:
     parsed = ask("--name=a", "--data-dir=d", word)
 
     assert getattr(parsed.config, attribute) == value
@@ -225,7 +227,7 @@ def test_harmless_values_out_of_bounds_are_put_right(word, attribute, value, sai
     assert validate(parsed.config, []) == parsed.config
 
 
-def test_the_default_is_valid_and_warns_of_its_name_and_directory(ask) -> None:
+def test_the_default_is_valid_and_warns_about_its_name_and_directory(ask) -> None:
     parsed = ask()
 
     assert len(parsed.warnings) == 2
@@ -234,7 +236,7 @@ def test_the_default_is_valid_and_warns_of_its_name_and_directory(ask) -> None:
     assert validate(Config(), []) == Config()
 
 
-def test_a_configuration_that_leaves_nothing_open_says_nothing(ask) -> None:
+def test_a_fully_specified_configuration_logs_nothing(ask) -> None:
     assert ask("--name=a", "--data-dir=:memory:").notices == ()
     assert ask("--name=a", "--data-dir=:memory:").config.in_memory
 
@@ -254,7 +256,7 @@ def test_a_configuration_that_leaves_nothing_open_says_nothing(ask) -> None:
         ("--experimental-initial-corrupt-check", "Use '--feature-gates=InitialCorruptCheck=true' instead."),
     ],
 )
-def test_doubtful_values_are_warned_of(word, said, ask) -> None:
+def test_questionable_values_cause_warnings(word, said, ask) -> None:
     assert any(said in warning for warning in ask(word).warnings)
 
 
@@ -278,11 +280,11 @@ def test_doubtful_values_are_warned_of(word, said, ask) -> None:
         ),
     ],
 )
-def test_gates_are_switched_by_name_or_by_stage(text, enabled, ask) -> None:
+def test_gates_are_set_by_name_or_by_stage(text, enabled, ask) -> None:
     assert ask(f"--feature-gates={text}").config.enabled_features == enabled
 
 
-def test_former_flags_switch_gates(ask) -> None:
+def test_old_flags_set_feature_gates(ask) -> None:
     config = ask("--experimental-stop-grpc-service-on-defrag").config
 
     assert "StopGRPCServiceOnDefrag" in config.enabled_features
@@ -294,7 +296,7 @@ def test_a_gate_without_effect_is_accepted_with_a_warning(ask) -> None:
     assert any(warning.startswith("feature gate PriorityRequest has no effect: ") for warning in warnings)
 
 
-def test_defragmentation_at_the_start_is_skipped_in_the_words_that_tests_of_etcd_wait_for(ask) -> None:
+def test_defragmentation_at_startup_is_skipped_with_the_message_that_etcds_tests_wait_for(ask) -> None:
     assert "Skipping defragmentation" in messages(ask("--bootstrap-defrag-threshold-megabytes=200"))
     assert "Skipping defragmentation" not in messages(ask())
 
@@ -355,14 +357,14 @@ def test_discovery_replaces_the_default_initial_cluster(flags, ask) -> None:
     assert validate(config, []) == config
 
 
-def test_the_fields_of_v2_discovery_must_be_empty() -> None:
+def test_the_v2_discovery_fields_must_be_empty() -> None:
     assert validate(Config(discovery="", discovery_proxy=""), []) == Config()
     for config in (Config(discovery="http://a"), Config(discovery_proxy="http://a")):
         with pytest.raises(UsageError, match="use --discovery-endpoints"):
             validate(config, [])
 
 
-def test_the_login_for_discovery_is_not_logged(ask) -> None:
+def test_the_discovery_credentials_are_not_logged(ask) -> None:
     assert "secret" not in str(
         without_secrets(["--discovery-password", "secret", "--discovery-user=a:secret"])
     )
@@ -382,6 +384,6 @@ def test_the_login_for_discovery_is_not_logged(ask) -> None:
         ("tcp://localhost:1", 'no sink found for scheme "tcp"'),
     ],
 )
-def test_a_log_output_that_names_no_local_file_is_refused_in_etcds_words(url, reason, refuse) -> None:
+def test_a_log_output_that_is_not_a_local_file_is_refused_with_etcds_message(url, reason, refuse) -> None:
     error = refuse(f"--log-outputs={url}")
     assert (error.exit_code, error.message) == (1, f'open sink "{url}": {reason.format(url)}')

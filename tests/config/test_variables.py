@@ -48,7 +48,7 @@ def test_a_malformed_variable_is_refused_with_exit_code_1(refuse) -> None:
     )
 
 
-def test_unknown_variables_are_warned_of(ask) -> None:
+def test_unknown_variables_cause_warnings(ask) -> None:
     parsed = ask(environ={"ETCD_FOO": "1", "ETCDCTL_API": "3"})
 
     assert [n.fields for n in parsed.notices if n.msg == "unrecognized environment variable"] == [
@@ -63,5 +63,5 @@ def test_the_version_variable_does_not_ask_for_the_version(ask) -> None:
 @pytest.mark.parametrize(
     "variable", ["ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT", "ETCD_COMPACTION_BATCH_LIMIT"]
 )
-def test_former_names_have_variables_too(variable, ask) -> None:
+def test_old_flag_names_have_variables_too(variable, ask) -> None:
     assert ask(environ={variable: "5"}).config.compaction_batch_limit == 5

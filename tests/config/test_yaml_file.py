@@ -1,4 +1,4 @@
-"""The configuration file: YAML or JSON, alone in what it says."""
+"""The configuration file, which is YAML or JSON and replaces all flags and variables."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_json_is_yaml(ask) -> None:
     ],
 )
 def test_a_file_is_read_as_etcd_reads_it(content, ask) -> None:
-    """etcd 3.7.4 takes the name north from each of them."""
+    """etcd 3.7.4 reads the name "north" from each of these files."""
     assert ask(file=content).config.name == "north"
 
 
@@ -86,7 +86,7 @@ def test_a_section_can_be_merged_into_another(ask) -> None:
     assert ask(file=file).config.peer_key_file == "k"
 
 
-def test_flags_and_variables_are_ignored_beside_a_file(ask) -> None:
+def test_flags_and_variables_are_ignored_if_there_is_a_file(ask) -> None:
     parsed = ask("--max-txn-ops=3", environ={"ETCD_NAME": "b", "ETCD_MAX_REQUEST_BYTES": "x"}, file="name: a")
 
     assert (parsed.config.name, parsed.config.max_txn_ops) == ("a", 128)
@@ -99,7 +99,7 @@ def test_the_environment_can_name_the_file() -> None:
     assert parsed.config.name == "a"
 
 
-def test_the_default_cluster_has_the_name_of_the_file(ask) -> None:
+def test_the_default_cluster_uses_the_name_from_the_file(ask) -> None:
     assert ask(file="name: a").config.initial_cluster == "a=http://localhost:2380"
 
 
@@ -123,7 +123,7 @@ def test_dates_and_the_like_are_strings(text, ask) -> None:
     "text",
     ["1e4", "10000.0", "0x2710", "0X2710", "0o23420", "+10000", "0b10011100010000", "10_000", "023420"],
 )
-def test_whole_numbers_may_be_written_in_any_way(text, ask) -> None:
+def test_whole_numbers_may_be_written_in_any_notation(text, ask) -> None:
     assert ask(file=f"snapshot-count: {text}").config.snapshot_count == 10_000
 
 
@@ -137,7 +137,7 @@ def test_the_type_error_says_what_would_be_right(refuse) -> None:
     )
 
 
-def test_keys_may_have_capitals_and_empty_text_leaves_the_default(ask, default) -> None:
+def test_keys_are_case_insensitive_and_an_empty_string_keeps_the_default(ask, default) -> None:
     file = (
         'Name: a\ncors: ""\ninitial-cluster-state: ""\nlisten-client-urls: ""\nauto-compaction-retention: ""'
     )
@@ -223,7 +223,7 @@ def test_client_urls_need_not_be_advertised_in_a_file(ask) -> None:
     assert [str(url) for url in config.advertise_client_urls] == ["http://localhost:2379"]
 
 
-def test_unknown_keys_are_warned_of(ask) -> None:
+def test_unknown_keys_cause_warnings(ask) -> None:
     parsed = ask(file="no-such-key: a\nraft-read-timeout: 9s\nsocket-options: {x: 1}\nname:")
 
     unknown = [notice.fields["key"] for notice in parsed.notices if notice.msg.startswith("unknown key")]
@@ -286,22 +286,22 @@ def test_bad_files_are_refused_with_exit_code_1_in_one_line(text, message, refus
     assert "\n" not in error.message
 
 
-def test_sections_that_say_nothing_are_fine(ask) -> None:
+def test_empty_sections_are_accepted(ask) -> None:
     client = 'client-transport-security: {cert-file: "", auto-tls: false}'
     peer = "peer-transport-security: {allowed-cn: []}"
 
     assert ask(file=f"{client}\n{peer}").config.cert_file == ""
 
 
-def test_the_addresses_in_certificates_can_be_ignored(ask) -> None:
-    """Those of clients always are, so this key changes nothing for them."""
+def test_address_verification_of_certificates_can_be_skipped(ask) -> None:
+    """Client addresses are never verified, so this key changes nothing for clients."""
     key = "skip-client-san-verification: true"
     config = ask(file=f"client-transport-security: {{{key}}}\npeer-transport-security: {{{key}}}").config
 
     assert config.peer_skip_client_san_verification
 
 
-def test_the_security_sections_have_the_flags_of_tls(ask) -> None:
+def test_the_security_sections_set_the_tls_flags(ask) -> None:
     keys = "cert-file: c, key-file: k, client-cert-auth: true, trusted-ca-file: t, allowed-cn: [x]"
     config = ask(file=f"client-transport-security: {{{keys}}}\npeer-transport-security: {{{keys}}}").config
 
@@ -328,7 +328,7 @@ discovery-config:
 """
 
 
-def test_the_section_of_discovery_has_its_flags(ask) -> None:
+def test_the_discovery_section_sets_the_discovery_flags(ask) -> None:
     flags = (
         "token=t endpoints=127.0.0.1:1,http://127.0.0.1:2 dial-timeout=1s request-timeout=3s "
         "keepalive-time=20s keepalive-timeout=4s cert=c key=k cacert=a server-name=s "
@@ -338,7 +338,7 @@ def test_the_section_of_discovery_has_its_flags(ask) -> None:
     assert ask(file=DISCOVERY).config == ask(*(f"--discovery-{flag}" for flag in flags.split())).config
 
 
-def test_a_flag_of_discovery_outside_its_section_is_ignored_as_in_etcd_but_the_log_says_so(ask) -> None:
+def test_a_discovery_key_outside_its_section_is_ignored_as_in_etcd_but_logged(ask) -> None:
     parsed = ask(file="discovery-user: u")
 
     assert parsed.config.discovery_user == ""
@@ -377,7 +377,7 @@ def fields_of(parsed, message: str) -> list[dict[str, object]]:
         ("client-crl-file: a.crl", "--client-crl-file without a configuration file"),
     ],
 )
-def test_a_key_that_only_rusd_obeys_causes_a_warning(ask, line: str, use: str) -> None:
+def test_a_key_that_only_rusd_honours_causes_a_warning(ask, line: str, use: str) -> None:
     parsed, key = ask(file=line), line.partition(":")[0]
     assert getattr(parsed.config, key.replace("-", "_"))
     assert fields_of(parsed, MISPLACED) == [{"key": key, "use": use}]
@@ -404,17 +404,17 @@ def test_a_file_that_means_the_same_to_etcd_causes_no_such_warning(ask, file: st
         ("log-level: info\u202f", "U+202F"),
     ],
 )
-def test_a_refusal_names_an_invisible_character(refuse, file: str | bytes, advice: str) -> None:
+def test_an_error_names_an_invisible_character(refuse, file: str | bytes, advice: str) -> None:
     error = refuse(file=file)
     assert advice in error.message
     assert advice in (error.stderr or error.notices[-1].fields["error"])
 
 
 @pytest.mark.parametrize("file", ["client-transport-security:\n\xa0\xa0auto-tls: true", "\ndata-dir: a\xa0"])
-def test_an_invisible_character_with_which_etcd_starts_causes_a_warning(ask, file: str) -> None:
+def test_an_invisible_character_that_etcd_tolerates_causes_a_warning(ask, file: str) -> None:
     (fields,) = fields_of(ask(file=file), INVISIBLE)
     assert "rusd.yml, line 2" in str(fields["advice"])
 
 
-def test_comments_tabs_and_a_byte_order_mark_are_no_invisible_characters(ask) -> None:
+def test_comments_tabs_and_a_byte_order_mark_do_not_count_as_invisible_characters(ask) -> None:
     assert not fields_of(ask(file="\ufeff# a\xa0b\nname:\tZoë # \u200b".encode()), INVISIBLE)

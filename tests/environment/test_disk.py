@@ -1,4 +1,4 @@
-"""Syncs of the real disk, also on macOS, whose system calls are replaced here."""
+"""Syncs on the real disk, and on macOS with its system calls faked."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ F_FULLFSYNC = 51
 
 @attrs.define
 class MacOS:
-    """Notes the syncs.  A full sync fails with the error number ``failure``, unless it is 0."""
+    """Records the syncs.  A full sync fails with the error number ``failure``, unless that is 0."""
 
     calls: list[str] = attrs.Factory(list)
     failure: int = 0
@@ -49,7 +49,7 @@ def sync_on(system: MacOS, what: str, folder: Path) -> None:
 
 @pytest.mark.parametrize("what", ["file", "directory"])
 @pytest.mark.parametrize(("failure", "calls"), [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"])])
-def test_a_sync_is_a_full_one_if_the_file_system_has_it(
+def test_a_full_sync_is_used_if_the_file_system_supports_it(
     tmp_path: Path, what: str, failure: int, calls: list[str]
 ) -> None:
     system = MacOS(failure=failure)

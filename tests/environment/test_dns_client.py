@@ -1,4 +1,4 @@
-"""Look-ups by the rules of Go's resolver, at a name server that runs here, on loopback."""
+"""Lookups that follow the rules of Go's resolver, against a name server on loopback."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_the_next_server_is_asked_if_one_fails(name_server, failure) -> None:
     assert servers_of("db", DnsSettings(servers, timeout=NEVER)) == FOUND
 
 
-def test_a_name_that_does_not_exist_is_not_asked_again(name_server) -> None:
+def test_a_name_that_does_not_exist_is_not_retried(name_server) -> None:
     servers = [name_server({}), name_server({"db.": RECORD})]
 
     with pytest.raises(OSError, match=r"^no such host$"):
@@ -102,7 +102,7 @@ def test_the_error_names_a_server_that_does_not_answer(name_server) -> None:
         servers_of("db", DnsSettings([name_server({"db.": SILENT})], timeout=0.01))
 
 
-def test_a_large_answer_comes_over_tcp(name_server) -> None:
+def test_a_large_response_is_fetched_over_tcp(name_server) -> None:
     server = name_server({"db.": ("SRV", *(f"0 0 {port} north.test." for port in range(100)))})
 
     assert len(servers_of("db", DnsSettings([server], timeout=NEVER))) == 100
@@ -142,7 +142,7 @@ def test_resolv_conf_is_read_as_in_go(text, wanted, tmp_path, monkeypatch) -> No
         ("fd00::1", "", ["six"]),
     ],
 )
-def test_an_address_has_all_its_names(name_server, address, sources, names, tmp_path) -> None:
+def test_a_reverse_lookup_returns_all_names(name_server, address, sources, names, tmp_path) -> None:
     host, port = name_server(
         {
             "1.0.0.10.in-addr.arpa.": ("PTR", "one.test."),

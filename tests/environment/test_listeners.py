@@ -1,4 +1,4 @@
-"""Listening sockets of the operating system."""
+"""Real listening sockets."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def test_other_tasks_run_while_many_clients_connect() -> None:
 
 
 @pytest.mark.parametrize("is_waiting", [False, True])
-async def test_closing_a_listener_ends_the_task_that_accepts(is_waiting: bool) -> None:
+async def test_closing_a_listener_ends_the_accepting_task(is_waiting: bool) -> None:
     listener = await SocketTransport().listen("127.0.0.1", 0)
 
     async def accept() -> None:
@@ -53,7 +53,7 @@ async def test_closing_a_listener_ends_the_task_that_accepts(is_waiting: bool) -
 
 
 @pytest.mark.parametrize("wait", ["wait_readable", "wait_writable"])
-async def test_waiting_for_a_closed_channel_says_that_it_is_closed(wait: str) -> None:
+async def test_waiting_on_a_closed_channel_reports_that_it_is_closed(wait: str) -> None:
     transport = SocketTransport()
     with closing(await transport.listen("127.0.0.1", 0)) as listener:
         channel = await transport.connect(*listener.address)
@@ -73,7 +73,7 @@ def has_ipv6() -> bool:
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
 @pytest.mark.parametrize("host", ["0.0.0.0", "::"])
 @pytest.mark.parametrize(("client", "shown"), [("127.0.0.1", "127.0.0.1"), ("::1", "[::1]")])
-async def test_all_addresses_are_those_of_both_versions(host: str, client: str, shown: str) -> None:
+async def test_a_wildcard_address_listens_on_ipv4_and_ipv6(host: str, client: str, shown: str) -> None:
     with closing(await SocketTransport().listen(host, 0)) as listener:
         port = listener.address[1]
         assert (listener.address, listener.name) == ((host, port), f"[::]:{port}")
@@ -82,7 +82,7 @@ async def test_all_addresses_are_those_of_both_versions(host: str, client: str, 
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::"])
-async def test_without_ipv6_all_addresses_are_those_of_ipv4(host: str, monkeypatch: Any) -> None:
+async def test_without_ipv6_a_wildcard_address_listens_on_ipv4(host: str, monkeypatch: Any) -> None:
     class OnlyIpv4(socket.socket):
         def __init__(self, family: int) -> None:
             if family == socket.AF_INET6:

@@ -20,7 +20,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize("kind", ENDS)
-def test_unread_lines_wait_and_then_are_dropped_and_counted(
+def test_unread_lines_are_queued_and_then_dropped_and_counted(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if kind == "terminal" and not os.path.exists("/proc/self/fd"):

@@ -1,4 +1,4 @@
-"""Log files that begin anew when they are full."""
+"""Rotating log files when they are full."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def wait_for_old_files() -> None:
 
 @contextmanager
 def no_more_files() -> Iterator[None]:
-    """Let the process open no more files."""
+    """Prevent the process from opening more files."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, hard))
     try:
@@ -83,7 +83,7 @@ def test_files_are_deleted_by_their_age(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) == 2
 
 
-def test_a_file_of_an_earlier_run_goes_on(tmp_path: Path) -> None:
+def test_a_file_from_an_earlier_run_is_appended_to(tmp_path: Path) -> None:
     for _ in range(2):
         write(tmp_path / "etcd.log", 3, LogRotation(maxsize=1))
     assert numbers((tmp_path / "etcd.log").read_text()) == [0, 1, 2, 0, 1, 2]
@@ -100,7 +100,7 @@ def test_no_line_is_lost_while_no_new_file_can_be_opened(tmp_path: Path) -> None
     assert numbers(current.read_text()) == list(range(15, 20))
 
 
-def test_a_log_goes_on_after_its_file_was_deleted(tmp_path: Path) -> None:
+def test_logging_continues_after_the_file_is_deleted(tmp_path: Path) -> None:
     path = tmp_path / "etcd.log"
     with LogOutputs([str(path)], LogRotation(maxsize=1)) as outputs:
         write_lines(outputs, range(10))
@@ -109,7 +109,7 @@ def test_a_log_goes_on_after_its_file_was_deleted(tmp_path: Path) -> None:
     assert numbers(path.read_text()) == [10, 11]
 
 
-def test_a_line_is_written_although_no_thread_can_be_started(
+def test_a_line_is_written_even_if_no_thread_can_be_started(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(thread: threading.Thread) -> None:
@@ -121,7 +121,7 @@ def test_a_line_is_written_although_no_thread_can_be_started(
 
 
 def test_closing_the_log_does_not_wait_for_old_files(tmp_path: Path) -> None:
-    """A server inside a program closes its log in the event loop."""
+    """An embedded server closes its log in the event loop."""
     endless = tmp_path / "etcd-2020-01-01T00-00-00.000.log"
     os.mkfifo(endless)  # compressing it waits for a writer
     outputs = LogOutputs([str(tmp_path / "etcd.log")], LogRotation(maxsize=1, compress=True))
@@ -146,7 +146,7 @@ def test_closing_the_log_does_not_wait_for_old_files(tmp_path: Path) -> None:
         ('{"compress": 1}', "compress must be true or false"),
     ],
 )
-def test_wrong_options_are_refused(text: str, problem: str) -> None:
+def test_invalid_options_are_refused(text: str, problem: str) -> None:
     with pytest.raises(ValueError, match=re.escape(problem)):
         LogRotation.from_json(text)
 

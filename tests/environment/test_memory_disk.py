@@ -1,4 +1,4 @@
-"""The disk in memory, where it differs from one that can lose power."""
+"""How an in-memory disk with ``can_crash=False`` differs from one that can lose power."""
 
 from __future__ import annotations
 

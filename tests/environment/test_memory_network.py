@@ -9,7 +9,7 @@ import trio.testing
 from rusd.environment.memory_network import MemoryTransport, channel_pair
 
 
-async def test_bytes_arrive_in_order_and_the_end_after_them() -> None:
+async def test_bytes_arrive_in_order_followed_by_the_end_of_the_stream() -> None:
     one, other = channel_pair("a:1", "b:2")
     assert (one.peer, other.peer) == ("b:2", "a:1")
     assert other.try_receive(10) is None
@@ -23,7 +23,7 @@ async def test_bytes_arrive_in_order_and_the_end_after_them() -> None:
     assert other.try_receive(100) == b""
 
 
-async def test_a_full_buffer_takes_nothing_until_it_is_read() -> None:
+async def test_a_full_buffer_accepts_nothing_until_it_is_read() -> None:
     one, other = channel_pair(buffer_bytes=4)
     assert one.try_send(b"abcdef") == 4
     assert one.try_send(b"ef") == 0
@@ -50,7 +50,7 @@ async def test_sending_to_a_closed_end_is_a_broken_pipe() -> None:
         one.try_send(b"x")
 
 
-async def test_closing_wakes_those_who_wait() -> None:
+async def test_closing_wakes_waiting_tasks() -> None:
     one, _ = channel_pair(buffer_bytes=1)
     one.try_send(b"x")
     errors = []
@@ -72,7 +72,7 @@ async def test_closing_wakes_those_who_wait() -> None:
         one.try_send(b"x")
 
 
-async def test_a_reset_breaks_both_ends_and_loses_what_was_on_the_way() -> None:
+async def test_a_reset_breaks_both_ends_and_loses_bytes_in_flight() -> None:
     one, other = channel_pair()
     one.try_send(b"lost")
     one.reset()
@@ -85,7 +85,7 @@ async def test_a_reset_breaks_both_ends_and_loses_what_was_on_the_way() -> None:
             end.try_send(b"x")
 
 
-async def test_ports_are_given_out_and_taken_back() -> None:
+async def test_ports_are_assigned_and_released() -> None:
     network = MemoryTransport()
     first, second = await network.listen("127.0.0.1", 0), await network.listen("localhost", 0)
     assert first.address[1] != second.address[1]
@@ -134,7 +134,7 @@ async def test_closing_a_listener_wakes_its_accept() -> None:
         listener.close()
 
 
-async def test_what_is_sent_over_a_cut_link_waits_until_it_is_healed() -> None:
+async def test_bytes_sent_over_a_cut_link_are_held_until_it_is_healed() -> None:
     network = MemoryTransport()
     server, client = network.machine("server"), network.machine("client")
     listener = await server.listen("127.0.0.1", 0)
@@ -143,7 +143,7 @@ async def test_what_is_sent_over_a_cut_link_waits_until_it_is_healed() -> None:
     network.part([("client", "server")])
     assert here.try_send(b"question") == 8
     assert there.try_receive(100) is None
-    assert there.try_send(b"news") == 4  # the other direction is whole
+    assert there.try_send(b"news") == 4  # the other direction still works
     await here.wait_readable()
     assert here.try_receive(100) == b"news"
     here.close()

@@ -1,4 +1,4 @@
-"""Ports that stay with a server while it is down."""
+"""Ports that stay reserved while a server is down."""
 
 import socket
 
@@ -22,7 +22,7 @@ def test_a_reserved_port_refuses_clients_unless_its_server_listens():
 
 
 @pytest.mark.usefixtures("each_system")
-def test_a_port_that_is_reserved_or_served_is_not_reserved_again():
+def test_a_port_that_is_reserved_or_in_use_is_not_reserved_again():
     port = free_port()
     with reserve_fixed_port(HOST, port), pytest.raises(OSError, match="in use"):
         reserve_fixed_port(HOST, port)

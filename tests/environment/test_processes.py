@@ -1,4 +1,4 @@
-"""Signals for other processes."""
+"""Sending signals to other processes."""
 
 import signal
 import subprocess
@@ -18,7 +18,7 @@ print(signal.SIGUSR1 in signal.sigpending())
 """
 
 
-def test_a_signal_waits_for_the_main_thread_although_another_could_take_it():
+def test_a_signal_waits_for_the_main_thread_even_if_another_thread_could_handle_it():
     command = [sys.executable, "-c", BUSY_MAIN_THREAD]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         process.stdout.readline()

@@ -1,4 +1,4 @@
-"""Unix sockets of the operating system."""
+"""Real Unix sockets."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from rusd.environment.network import SystemResolver
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: Any) -> Path:
-    """The working directory, so that paths of sockets stay below the limit of some 100 characters."""
+    """The working directory, so that socket paths stay below the limit of about 100 characters."""
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
 
-async def test_bytes_travel_both_ways_and_the_file_goes_with_the_listener(folder: Path) -> None:
+async def test_bytes_travel_both_ways_and_closing_the_listener_removes_the_file(folder: Path) -> None:
     transport = SocketTransport()
     listener = await transport.listen_unix("localhost:2379")
     assert (listener.address, listener.name) == (("localhost:2379", 0), "localhost:2379")
@@ -48,13 +48,13 @@ async def test_the_file_of_a_killed_process_is_replaced(folder: Path) -> None:
     listener.close()
 
 
-async def test_the_socket_of_a_living_process_is_not_taken_away(folder: Path) -> None:
+async def test_the_socket_of_a_running_process_is_not_replaced(folder: Path) -> None:
     transport = SocketTransport(backlog=0)
     listener = await transport.listen_unix("a.sock")
     with pytest.raises(OSError, match="Address already in use"):
         await transport.listen_unix("a.sock")
     waiting = [await transport.connect_unix("a.sock")]
-    with pytest.raises(OSError, match="Address already in use"):  # also when its backlog is full
+    with pytest.raises(OSError, match="Address already in use"):  # even when its backlog is full
         await transport.listen_unix("a.sock")
     assert os.path.exists("a.sock")
     for channel in waiting:
@@ -62,7 +62,7 @@ async def test_the_socket_of_a_living_process_is_not_taken_away(folder: Path) ->
     listener.close()
 
 
-async def test_a_file_that_is_no_socket_is_never_removed(folder: Path) -> None:
+async def test_a_file_that_is_not_a_socket_is_never_removed(folder: Path) -> None:
     Path("notes.txt").write_text("precious")
     with pytest.raises(FileExistsError, match="not a socket"):
         await SocketTransport().listen_unix("notes.txt")
@@ -83,7 +83,9 @@ async def test_a_listener_leaves_the_socket_of_its_successor_alone(folder: Path)
     ("path", "reason"),
     [("missing.sock", "No such file"), ("a\0b", "No such file"), ("x" * 200, "too long|No such file")],
 )
-async def test_paths_without_a_listener_are_os_errors(folder: Path, path: str, reason: str) -> None:
+async def test_connecting_to_a_path_without_a_listener_raises_os_error(
+    folder: Path, path: str, reason: str
+) -> None:
     with pytest.raises(OSError, match=reason):
         await SocketTransport().connect_unix(path)
 
@@ -98,7 +100,7 @@ async def test_two_listeners_share_a_port_if_both_agree() -> None:
     second.close()
 
 
-async def test_an_empty_file_is_replaced_but_none_with_content(tmp_path, monkeypatch):
+async def test_an_empty_file_is_replaced_but_a_file_with_content_is_not(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("empty").touch()
     Path("full").write_text("data")

@@ -46,7 +46,7 @@ def read_with(*requests: bytes, force_new_cluster: bool = False) -> StoppedMembe
     return read_member(Database(files["member/snap/db"]), disk, LOGS, force_new_cluster=force_new_cluster)
 
 
-def test_an_entry_that_a_later_leader_has_overwritten_is_not_applied() -> None:
+def test_an_entry_that_a_later_leader_overwrote_is_not_applied() -> None:
     before = read_with()
     after = read_with(put(b"lost"), put(b"kept"), force_new_cluster=True)
     assert after.machine.store.current_revision == before.machine.store.current_revision + 1
@@ -56,7 +56,7 @@ def test_an_entry_that_a_later_leader_has_overwritten_is_not_applied() -> None:
 @pytest.mark.parametrize(
     "data", [content(UNKNOWN, b"x"), content(ROLE_ADD, b"")], ids=["unknown-kind", "role-without-name"]
 )
-def test_a_request_for_which_etcd_might_get_another_result_is_left_to_etcd(data: bytes) -> None:
+def test_a_request_whose_result_might_differ_in_etcd_is_left_to_etcd(data: bytes) -> None:
     with pytest.raises(RefusedError, match="only this etcd can apply the last entries"):
         read_with(data, force_new_cluster=True)
 

@@ -1,4 +1,4 @@
-"""The command ``rusdutl``, on files."""
+"""The ``rusdutl`` command, run on real files."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Rusdutl:
         self.notes: list[list[str]] = []
 
     def __call__(self, *arguments: object) -> str:
-        """Return what the command prints.  It must succeed."""
+        """Run a command that must succeed, and return its output."""
         status, captured = main([str(argument) for argument in arguments]), self._output.readouterr()
         self.notes = [line.split("\t") for line in captured.err.splitlines()]
         assert status == 0
@@ -50,14 +50,14 @@ class Rusdutl:
         return captured.out
 
     async def in_thread(self, *arguments: object) -> str:
-        """Do the same in a test that runs on Trio, because some commands do so, too."""
+        """Like a plain call, but for a test that runs under Trio, because some commands start Trio too."""
         return await trio.to_thread.run_sync(self, *arguments)
 
     def fails(self, *arguments: object) -> str:
-        """Return the error of a command."""
+        """Run a command that must fail, and return its error."""
         try:
             status = main([str(argument) for argument in arguments])
-        except SystemExit as end:  # a wrong command line
+        except SystemExit as end:  # an invalid command line
             status = int(end.code or 0)
         captured = self._output.readouterr()
         assert (status, captured.out) == (1, "")
@@ -72,7 +72,7 @@ def rusdutl(capsys: pytest.CaptureFixture[str]) -> Rusdutl:
 # -- status and hashkv --------------------------------------------------------------------------
 
 
-def test_the_status_looks_as_in_etcdutl(rusdutl: Rusdutl) -> None:
+def test_the_status_output_matches_etcdutls(rusdutl: Rusdutl) -> None:
     status = "snapshot", "status", SAMPLE
     assert rusdutl(*status) == "289b4754, 10, 4, 45 kB, 3.7.0\n"
     assert json.loads(rusdutl(*status, "-w", "json")) == {
@@ -93,7 +93,7 @@ def test_the_status_looks_as_in_etcdutl(rusdutl: Rusdutl) -> None:
     assert "one of simple" in rusdutl.fails(*status, "-w", "xml")
 
 
-def test_the_hash_is_that_of_etcdutl(rusdutl: Rusdutl) -> None:
+def test_the_hash_matches_etcdutls(rusdutl: Rusdutl) -> None:
     assert rusdutl("hashkv", SAMPLE) == f"{HASH_KV}, 10, 4\n"
     assert rusdutl("hashkv", SAMPLE, "--rev=6") == "1616913250, 6, 4\n"
     assert "compacted" in rusdutl.fails("hashkv", SAMPLE, "--rev", "2")
@@ -104,7 +104,7 @@ def test_the_hash_is_that_of_etcdutl(rusdutl: Rusdutl) -> None:
     ("size", "text"),
     [(0, "0 B"), (9, "9 B"), (999, "999 B"), (1000, "1.0 kB"), (20480, "20 kB"), (2_147_483_648, "2.1 GB")],
 )
-def test_sizes_are_shown_as_etcd_does(size: int, text: str) -> None:
+def test_sizes_are_formatted_as_in_etcd(size: int, text: str) -> None:
     assert readable_size(size) == text
 
 
@@ -150,13 +150,13 @@ def test_flags_may_be_anywhere(rusdutl: Rusdutl, tmp_path: Path, line: str) -> N
     ("line", "shown"),
     [("", "hashkv"), ("snapshot", "status"), ("help snapshot restore", "--name"), ("-h hashkv", "--rev")],
 )
-def test_help_is_where_etcdutl_has_it(line: str, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_is_requested_as_in_etcdutl(line: str, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match=r"^0$"):
         main(line.split())
     assert shown in capsys.readouterr().out
 
 
-def test_wrong_command_lines_are_refused(rusdutl: Rusdutl) -> None:
+def test_invalid_command_lines_are_refused(rusdutl: Rusdutl) -> None:
     assert "--data-dir" in rusdutl.fails("--data-dir", "x", "snapshot", "status", SAMPLE)
     assert "expected one argument" in rusdutl.fails("hashkv", SAMPLE, "--rev")
     assert "not a whole number" in rusdutl.fails("--rev", "x", "hashkv", SAMPLE)
@@ -166,34 +166,34 @@ def test_wrong_command_lines_are_refused(rusdutl: Rusdutl) -> None:
 # -- restore ------------------------------------------------------------------------------------
 
 
-async def test_a_snapshot_of_etcd_becomes_a_member(rusdutl: Rusdutl, tmp_path: Path) -> None:
+async def test_an_etcd_snapshot_is_restored_as_a_member(rusdutl: Rusdutl, tmp_path: Path) -> None:
     data = tmp_path / "data"
     restored = await rusdutl.in_thread("snapshot", "restore", SAMPLE, "--data-dir", data)
     assert restored.startswith("restored 4 keys at revision 10")
     async with running(disk=RealDisk(fsync=False), data_dir=str(data)) as etcd:
         root = await log_in(etcd, "root", "pw")
-        answer = await etcd.call("Maintenance/HashKV", rpc_pb2.HashKVRequest(), **root)
-        assert (answer.hash, answer.hash_revision, answer.compact_revision) == (HASH_KV, 10, 4)
+        response = await etcd.call("Maintenance/HashKV", rpc_pb2.HashKVRequest(), **root)
+        assert (response.hash, response.hash_revision, response.compact_revision) == (HASH_KV, 10, 4)
         members = (await etcd.call("Cluster/MemberList", rpc_pb2.MemberListRequest(), **root)).members
         assert [(member.name, *member.peerURLs) for member in members] == [
             ("default", "http://localhost:2380")
         ]
-        answer = await etcd.call("KV/Put", rpc_pb2.PutRequest(key=b"new"), **root)
-        assert answer.header.revision == 11
+        response = await etcd.call("KV/Put", rpc_pb2.PutRequest(key=b"new"), **root)
+        assert response.header.revision == 11
 
 
-async def test_a_bumped_revision_is_higher_than_all_before(rusdutl: Rusdutl, tmp_path: Path) -> None:
+async def test_a_bumped_revision_is_higher_than_all_earlier_ones(rusdutl: Rusdutl, tmp_path: Path) -> None:
     data, flags = tmp_path / "data", ("--bump-revision=1000", "--mark-compacted=true")
     await rusdutl.in_thread("snapshot", "restore", SAMPLE, "--data-dir", data, *flags)
     async with running(disk=RealDisk(fsync=False), data_dir=str(data)) as etcd:
         root = await log_in(etcd, "root", "pw")
         with pytest.raises(StatusError, match="compacted"):
             await etcd.call("KV/Range", rpc_pb2.RangeRequest(key=b"a", revision=1009), **root)
-        answer = await etcd.call("KV/Put", rpc_pb2.PutRequest(key=b"new"), **root)
-        assert answer.header.revision == 1011
+        response = await etcd.call("KV/Put", rpc_pb2.PutRequest(key=b"new"), **root)
+        assert response.header.revision == 1011
 
 
-def test_members_of_a_new_cluster_share_their_beginning(rusdutl: Rusdutl, tmp_path: Path) -> None:
+def test_restored_members_share_their_initial_state(rusdutl: Rusdutl, tmp_path: Path) -> None:
     cluster = "--initial-cluster=a=http://localhost:1,b=http://localhost:2"
     dumps = []
     for number, name in enumerate("ab", 1):
@@ -281,7 +281,7 @@ def test_defrag_leaves_uncommitted_entries_of_a_cluster_in_the_log(rusdutl: Rusd
     assert opened() == (3, [4])
 
 
-def test_defrag_changes_nothing_but_a_member_of_rusd(rusdutl: Rusdutl, tmp_path: Path, capsys) -> None:
+def test_defrag_changes_only_rusd_data_directories(rusdutl: Rusdutl, tmp_path: Path, capsys) -> None:
     assert "Failed to defragment etcd data[" in rusdutl.fails("defrag", "--data-dir", tmp_path / "missing")
     assert not any(tmp_path.iterdir())
     (tmp_path / "member" / "snap").mkdir(parents=True)
@@ -311,7 +311,7 @@ async def test_the_log_is_shown_as_lines(rusdutl: Rusdutl, tmp_path: Path) -> No
     assert "no rusd log" in rusdutl.fails("wal", "dump", tmp_path)
 
 
-async def test_the_dump_of_a_login_has_no_token(rusdutl: Rusdutl, tmp_path: Path) -> None:
+async def test_the_dump_of_a_login_omits_the_token(rusdutl: Rusdutl, tmp_path: Path) -> None:
     async with running(disk=RealDisk(fsync=False), data_dir=str(tmp_path / "data")) as etcd:
         await enable(etcd)
         ((_, token),) = (await log_in(etcd, "root", "r"))["metadata"]
@@ -320,7 +320,7 @@ async def test_the_dump_of_a_login_has_no_token(rusdutl: Rusdutl, tmp_path: Path
     assert token.decode().partition(".")[0] not in text
 
 
-def test_entries_that_can_not_be_shown_do_not_end_the_dump() -> None:
+def test_entries_that_cannot_be_shown_do_not_end_the_dump() -> None:
     request = proposal.DECODERS[RequestKind.TXN](nested_txn(200))
     entry = Entry(1, 1, EntryType.NORMAL, proposal.encode(RequestKind.TXN, 1, 1, 1, request))
     assert describe(entry).startswith("txn nested too deep")
@@ -351,7 +351,7 @@ async def test_nothing_reaches_the_terminal_unescaped(rusdutl: Rusdutl, tmp_path
         assert "a\nb" not in text
 
 
-# -- migrate: tests/interop/test_snapshots.py has it with a real etcd --------------------------------
+# -- migrate (tests/interop/test_snapshots.py tests it with a real etcd) -----------------------------
 
 
 def test_a_larger_cluster_is_not_migrated(rusdutl: Rusdutl, tmp_path: Path) -> None:
@@ -372,7 +372,7 @@ def test_a_stopped_etcd_3_4_is_migrated_and_a_killed_one_is_not(rusdutl: Rusdutl
     assert "start rusd" in rusdutl("migrate", "--data-dir", tmp_path / "stopped", output)
 
 
-async def test_a_source_is_only_read(
+async def test_the_source_is_not_modified(
     rusdutl: Rusdutl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = tmp_path / "source"

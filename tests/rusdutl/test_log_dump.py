@@ -18,12 +18,12 @@ from rusd.rusdutl.log_dump import dump
 
 @pytest.fixture
 def log(tmp_path: Path) -> Iterator[Wal]:
-    """A log in ``tmp_path`` with eight entries for each segment.  The third segment has four."""
+    """A log in ``tmp_path`` with eight entries per segment.  The third segment has four."""
     with closing(
         wal.create(RealDisk(fsync=False), str(tmp_path), b"", segment_bytes=8 * SECTOR_BYTES)
     ) as log:
         append(log, 19)
-        os.truncate(last_segment(tmp_path), 8 * SECTOR_BYTES)  # as a server prepares space
+        os.truncate(last_segment(tmp_path), 8 * SECTOR_BYTES)  # as a server does when it preallocates space
         yield log
 
 
@@ -42,7 +42,7 @@ def indexes(folder: Path) -> list[int]:
 
 
 def before_call(patch: pytest.MonkeyPatch, name: str, number: int, act: Callable[[], None]) -> None:
-    """Call ``act`` before the call of ``os.<name>`` that has this ``number``."""
+    """Call ``act`` just before call number ``number`` of ``os.<name>``."""
     real, calls = getattr(os, name), iter(range(1_000_000))
 
     def call(*arguments):
@@ -54,7 +54,9 @@ def before_call(patch: pytest.MonkeyPatch, name: str, number: int, act: Callable
 
 
 @pytest.mark.parametrize("moment", [*(("open", n) for n in range(3)), *(("pread", n) for n in range(16))])
-def test_a_log_that_grows_and_loses_old_segments_is_not_damaged(log, tmp_path, monkeypatch, moment) -> None:
+def test_a_log_that_grows_and_loses_old_segments_is_not_reported_as_damaged(
+    log, tmp_path, monkeypatch, moment
+) -> None:
     def go_on() -> None:
         append(log, 7)
         log.release(log.last_index)
@@ -65,8 +67,8 @@ def test_a_log_that_grows_and_loses_old_segments_is_not_damaged(log, tmp_path, m
     assert found[-1] >= 19
 
 
-def test_a_batch_that_is_written_during_one_read_is_not_damaged(log, tmp_path, monkeypatch) -> None:
-    """The read has passed the place of a batch before its write, and sees the next one."""
+def test_a_batch_that_is_written_during_a_read_is_not_reported_as_damaged(log, tmp_path, monkeypatch) -> None:
+    """The read passes a batch's position before the batch is written, and then sees the next batch."""
     real, inode, left = os.pread, last_segment(tmp_path).stat().st_ino, 2
 
     def read(fd: int, length: int, offset: int) -> bytes:
@@ -82,7 +84,7 @@ def test_a_batch_that_is_written_during_one_read_is_not_damaged(log, tmp_path, m
 
 
 @pytest.mark.parametrize("moment", range(14))
-def test_a_restart_may_cut_the_segment(log, tmp_path, monkeypatch, moment) -> None:
+def test_a_restart_may_truncate_the_segment(log, tmp_path, monkeypatch, moment) -> None:
     before_call(monkeypatch, "pread", moment, lambda: os.truncate(last_segment(tmp_path), 4 * SECTOR_BYTES))
     assert indexes(tmp_path) == list(range(1, 20))
 

@@ -32,7 +32,7 @@ def busy_machine() -> Iterator[None]:
 
 
 def is_settled(members: Members) -> bool:
-    """Return whether all members have accepted each other.  No refusal can be on its way after that."""
+    """Return whether all members have accepted each other.  No refusal can be in flight after that."""
     for name, server in members.servers.items():
         assert server.running, f"{name} has ended:\n{server.log_tail()}"
     return all(

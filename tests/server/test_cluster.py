@@ -32,7 +32,7 @@ async def test_a_write_through_any_member_is_seen_by_all(autojump_clock: Any) ->
             assert (await cluster[name].call("KV/Range", request)).count == 3
 
 
-async def test_without_its_leader_the_others_go_on_and_it_comes_back(autojump_clock: Any) -> None:
+async def test_the_cluster_continues_without_its_leader_which_later_rejoins(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         first = await cluster.leader()
         await first.put(b"k", b"1")
@@ -45,7 +45,7 @@ async def test_without_its_leader_the_others_go_on_and_it_comes_back(autojump_cl
         assert any(event["msg"] == "restarting local member" for event in first.sink.events())
 
 
-async def test_a_member_takes_entries_larger_than_it_would_accept_from_clients(autojump_clock: Any) -> None:
+async def test_a_member_accepts_larger_entries_from_peers_than_from_clients(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c", max_request_bytes=8_000_000) as cluster:
         restarted = (await cluster.followers())[0]
         await cluster.stop(restarted.name)

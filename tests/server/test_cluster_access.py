@@ -33,7 +33,7 @@ NO_USER = ("INVALID_ARGUMENT", "etcdserver: user name is empty")
         ("Lock/Unlock", v3lock_pb2.UnlockRequest(key=b"own")),
     ],
 )
-async def test_a_token_is_valid_at_once_on_every_member(
+async def test_a_token_is_immediately_valid_on_every_member(
     autojump_clock: Any, name: str, request_: Message
 ) -> None:
     async with running_cluster("a", "b", "c", bcrypt_cost=4) as cluster:
@@ -109,7 +109,7 @@ async def test_a_former_leader_that_has_lost_entries_accepts_new_tokens(autojump
 
 
 @pytest.mark.parametrize("was_disabled", [False, True])
-async def test_a_snapshot_ends_tokens_if_access_control_was_disabled_meanwhile(
+async def test_a_snapshot_invalidates_tokens_if_access_control_was_disabled_in_the_meantime(
     autojump_clock: Any, was_disabled: bool
 ) -> None:
     async with running_cluster(
@@ -137,12 +137,12 @@ async def test_a_snapshot_ends_tokens_if_access_control_was_disabled_meanwhile(
             await behind.call("KV/Range", get, **old)
 
 
-# -- members that lag
+# -- lagging members
 
 
 @asynccontextmanager
 async def deaf_follower(**settings: Any) -> AsyncIterator[tuple[Cluster, Machine, Machine]]:
-    """Yield a cluster with users, its leader, and a follower that hears nothing from now on."""
+    """Yield a cluster with users, its leader, and a follower that receives nothing from now on."""
     async with running_cluster(
         "a", "b", "c", bcrypt_cost=4, strict_reconfig_check=False, **settings
     ) as cluster:
@@ -226,14 +226,14 @@ def member_changes(member: int) -> dict[str, Message]:
     }
 
 
-async def test_a_follower_that_has_missed_auth_enable_needs_a_login(autojump_clock: Any) -> None:
+async def test_a_follower_that_missed_auth_enable_requires_a_login(autojump_clock: Any) -> None:
     async with deaf_follower() as (cluster, leader, behind):
         await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
         requests = HARMLESS | member_changes(leader.id)
         assert await outcomes(cluster, behind, requests) == dict.fromkeys(requests, NO_USER[1])
 
 
-async def test_a_follower_that_has_missed_all_users_keeps_the_members(autojump_clock: Any) -> None:
+async def test_a_follower_that_missed_all_users_refuses_membership_changes(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c", bcrypt_cost=4, strict_reconfig_check=False) as cluster:
         leader, (behind, _) = await cluster.leader(), await cluster.followers()
         deafen(cluster, behind)
@@ -243,7 +243,7 @@ async def test_a_follower_that_has_missed_all_users_keeps_the_members(autojump_c
         assert await outcomes(cluster, behind, requests) == dict.fromkeys(requests, NO_USER[1])
 
 
-async def test_a_follower_that_has_missed_a_new_password_refuses_the_token(autojump_clock: Any) -> None:
+async def test_a_follower_that_missed_a_new_password_refuses_the_token(autojump_clock: Any) -> None:
     async with deaf_follower() as (cluster, leader, behind):
         cluster.heal()
         await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
@@ -256,7 +256,7 @@ async def test_a_follower_that_has_missed_a_new_password_refuses_the_token(autoj
 
 
 @pytest.mark.parametrize("is_signed", [False, True])
-async def test_a_follower_that_has_missed_auth_enable_accepts_a_token(
+async def test_a_follower_that_missed_auth_enable_accepts_a_token(
     autojump_clock: Any, tmp_path: Path, is_signed: bool
 ) -> None:
     (tmp_path / "key").write_bytes(b"secret")
@@ -272,7 +272,7 @@ async def test_a_follower_that_has_missed_auth_enable_accepts_a_token(
         assert found == dict.fromkeys(requests, "")
 
 
-async def test_a_follower_that_has_missed_a_new_right_does_not_deny_it(autojump_clock: Any) -> None:
+async def test_a_follower_that_missed_a_new_permission_does_not_deny_it(autojump_clock: Any) -> None:
     async with deaf_follower() as (cluster, leader, behind):
         cluster.heal()
         await add_user(leader, "late")
@@ -321,7 +321,7 @@ async def test_a_member_without_a_leader_fails_as_if_it_did_not_catch_up(autojum
                 nursery.start_soon(check, name, "etcdserver: no leader")
 
 
-async def test_a_follower_renews_a_lease_while_the_rights_keep_changing(
+async def test_a_follower_renews_a_lease_while_permissions_keep_changing(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     renew, roles = LeaseService._renew_for_peer, ["first", "second", "third"]
@@ -367,16 +367,16 @@ async def test_a_watch_that_began_without_a_quorum_is_checked_again(
             if not is_withdrawn_first:
                 await trio.sleep(5)
                 await withdraw()
-            answer = await stream.receive()
-            assert (answer.canceled, len(answer.events)) == (is_withdrawn_first, not is_withdrawn_first)
-            assert answer.cancel_reason.endswith(DENIED[1]) == is_withdrawn_first
+            response = await stream.receive()
+            assert (response.canceled, len(response.events)) == (is_withdrawn_first, not is_withdrawn_first)
+            assert response.cancel_reason.endswith(DENIED[1]) == is_withdrawn_first
 
 
 @pytest.mark.parametrize(
     ("change", "is_signed"),
     [*product(["withdrawn", "new password", "unrelated"], [False, True]), ("granted", False)],
 )
-async def test_a_later_watch_of_a_stream_starts_at_once_and_gets_no_event_after_a_withdrawal(
+async def test_a_later_watch_on_a_stream_starts_immediately_and_gets_no_event_after_a_revocation(
     autojump_clock: Any, tmp_path: Path, change: str, is_signed: bool
 ) -> None:
     (tmp_path / "key").write_bytes(b"secret")
@@ -412,8 +412,8 @@ async def test_a_later_watch_of_a_stream_starts_at_once_and_gets_no_event_after_
             with trio.fail_after(0.9 if change == "granted" else 0.01):
                 assert not (await stream.receive()).canceled
             cluster.heal()
-            answer = await stream.receive()
-            assert (answer.canceled, len(answer.events)) == (
+            response = await stream.receive()
+            assert (response.canceled, len(response.events)) == (
                 (True, 0) if change in ("withdrawn", "new password") else (False, 1)
             )
 
@@ -446,7 +446,7 @@ async def test_only_the_first_of_a_series_of_denied_watches_wait(autojump_clock:
 
 
 @pytest.mark.parametrize("kind", ["simple", "signed", "of a proxy", "of another cluster"])
-async def test_without_access_control_a_token_makes_no_call_about_the_member_wait(
+async def test_without_access_control_a_token_does_not_delay_calls_about_local_state(
     autojump_clock: Any, tmp_path: Path, kind: str
 ) -> None:
     (tmp_path / "key").write_bytes(b"secret")
@@ -488,7 +488,7 @@ async def test_a_permission_is_lowered_in_one_proposal(autojump_clock: Any) -> N
 
 
 @pytest.mark.parametrize("ignores_mark", [False, True])
-async def test_administrators_can_lower_a_permission_at_once(
+async def test_administrators_can_lower_a_permission_concurrently(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch, ignores_mark: bool
 ) -> None:
     if ignores_mark:  # as a leader of release 0.4.0 does

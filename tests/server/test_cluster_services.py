@@ -43,9 +43,9 @@ async def keep_alive(machine: Machine, lease: int) -> int:
     """Renew a lease and return its TTL."""
     async with machine.open("Lease/LeaseKeepAlive") as stream:
         await stream.send(LeaseKeepAliveRequest(ID=lease))
-        answer = await stream.receive()
-        assert answer.header.member_id == machine.id
-        return int(answer.TTL)
+        response = await stream.receive()
+        assert response.header.member_id == machine.id
+        return int(response.TTL)
 
 
 async def time_to_live(machine: Machine, lease: int) -> Any:
@@ -64,22 +64,26 @@ async def isolate(cluster: Cluster) -> Machine:
 # -- leases ---------------------------------------------------------------------------------------
 
 
-async def test_leases_are_kept_alive_and_looked_at_through_any_member(autojump_clock: Any) -> None:
+async def test_leases_are_renewed_and_queried_through_any_member(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         for machine in cluster.machines.values():
             lease = await grant(machine, 30)
             await machine.put(b"k", lease=lease)
             await trio.sleep(10)
-            answer = await time_to_live(machine, lease)
-            assert (answer.grantedTTL, list(answer.keys), answer.header.member_id) == (30, [b"k"], machine.id)
-            assert 15 < answer.TTL <= 20
+            response = await time_to_live(machine, lease)
+            assert (response.grantedTTL, list(response.keys), response.header.member_id) == (
+                30,
+                [b"k"],
+                machine.id,
+            )
+            assert 15 < response.TTL <= 20
             assert await keep_alive(machine, lease) == 30
             assert 25 < (await time_to_live(machine, lease)).TTL <= 30
             assert await keep_alive(machine, 12345) == 0
             assert (await time_to_live(machine, 12345)).TTL == -1
 
 
-async def test_a_lease_runs_out_for_all_members(autojump_clock: Any) -> None:
+async def test_a_lease_expires_on_all_members(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         follower = (await cluster.followers())[0]
         lease = await grant(follower, 5)
@@ -91,7 +95,7 @@ async def test_a_lease_runs_out_for_all_members(autojump_clock: Any) -> None:
 
 
 @pytest.mark.full
-async def test_a_new_leader_gives_each_lease_its_full_time_again(autojump_clock: Any) -> None:
+async def test_a_new_leader_resets_each_lease_to_its_full_ttl(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader = await cluster.leader()
         lease = await grant(leader, 20)
@@ -105,7 +109,7 @@ async def test_a_new_leader_gives_each_lease_its_full_time_again(autojump_clock:
         assert (await time_to_live(follower, lease)).TTL == -1
 
 
-async def test_what_only_a_leader_answers_is_answered_as_soon_as_there_is_another_one(
+async def test_calls_that_need_a_leader_are_answered_as_soon_as_a_new_one_is_elected(
     autojump_clock: Any,
 ) -> None:
     async with running_cluster("a", "b", "c", strict_reconfig_check=False) as cluster:
@@ -118,10 +122,10 @@ async def test_what_only_a_leader_answers_is_answered_as_soon_as_there_is_anothe
             nursery.start_soon(follower.call, "Cluster/MemberRemove", remove)
             nursery.start_soon(time_to_live, follower, lease)
             assert await keep_alive(follower, lease) == 20
-        assert trio.current_time() - stopped < 5  # two elections at most, less than the time-out of a request
+        assert trio.current_time() - stopped < 5  # two elections at most, less than the request timeout
 
 
-async def test_without_a_leader_lease_calls_say_so_in_the_end(autojump_clock: Any) -> None:
+async def test_without_a_leader_lease_calls_eventually_say_so(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         alone = await isolate(cluster)
         await trio.sleep(3)
@@ -133,7 +137,7 @@ async def test_without_a_leader_lease_calls_say_so_in_the_end(autojump_clock: An
 # -- leadership -----------------------------------------------------------------------------------
 
 
-async def test_leadership_moves_to_the_member_asked_for(autojump_clock: Any) -> None:
+async def test_leadership_moves_to_the_requested_member(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, follower = await cluster.leader(), (await cluster.followers())[0]
         request = MoveLeaderRequest(targetID=follower.id)
@@ -141,13 +145,13 @@ async def test_leadership_moves_to_the_member_asked_for(autojump_clock: Any) -> 
         bad = ("FAILED_PRECONDITION", "etcdserver: bad leader transferee")
         assert await follower.refused("Maintenance/MoveLeader", request) == not_leader
         assert await leader.refused("Maintenance/MoveLeader", MoveLeaderRequest(targetID=1)) == bad
-        answer = await leader.call("Maintenance/MoveLeader", request)
-        assert not answer.HasField("header")
+        response = await leader.call("Maintenance/MoveLeader", request)
+        assert not response.HasField("header")
         assert await cluster.leader() is follower
         await leader.put(b"k", b"v")
 
 
-async def test_a_leader_that_drains_hands_over(autojump_clock: Any) -> None:
+async def test_a_draining_leader_transfers_leadership(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, others = await cluster.leader(), await cluster.followers()
         assert leader.server is not None
@@ -156,7 +160,7 @@ async def test_a_leader_that_drains_hands_over(autojump_clock: Any) -> None:
         assert leader.sink.events("leadership transfer finished")
 
 
-async def test_a_member_without_a_leader_says_so_and_still_reads_what_it_has(autojump_clock: Any) -> None:
+async def test_a_member_without_a_leader_says_so_and_still_serves_local_reads(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         await cluster["a"].put(b"k", b"v")
         alone = await isolate(cluster)
@@ -167,7 +171,7 @@ async def test_a_member_without_a_leader_says_so_and_still_reads_what_it_has(aut
         assert len(await alone.members(linearizable=False)) == 3
 
 
-async def test_writes_made_without_a_leader_end_with_an_error_of_their_own(autojump_clock: Any) -> None:
+async def test_writes_without_a_leader_fail_with_a_distinct_error(autojump_clock: Any) -> None:
     timed_out = ("UNAVAILABLE", "etcdserver: request timed out")
     leaderless = ("DEADLINE_EXCEEDED", "context deadline exceeded")
     async with running_cluster("a", "b", "c") as cluster:
@@ -179,7 +183,7 @@ async def test_writes_made_without_a_leader_end_with_an_error_of_their_own(autoj
         assert await alone.refused("KV/Range", RangeRequest(key=b"k")) == timed_out
 
 
-async def test_streams_that_want_a_leader_end_when_there_is_none_for_long(autojump_clock: Any) -> None:
+async def test_streams_that_require_a_leader_end_after_a_long_time_without_one(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         alone = (await cluster.followers())[0]
         async with (
@@ -206,8 +210,8 @@ async def isolate_from(cluster: Cluster, alone: Machine) -> None:
 # -- corruption -------------------------------------------------------------------------------------
 
 
-def spoil(machine: Machine) -> None:
-    """Make this member store other values than those in the log."""
+def corrupt_member(machine: Machine) -> None:
+    """Make this member store values that differ from those in the log."""
     state: StateMachine = machine.server.components.inputs.member.machine  # type: ignore[union-attr]
     apply = state.apply
 
@@ -229,12 +233,12 @@ async def test_hashes_agree_on_all_members(autojump_clock: Any) -> None:
         hashes = set()
         for machine in cluster.machines.values():
             await machine.value(b"k")
-            answer = await machine.call("Maintenance/HashKV", HashKVRequest(revision=20))
-            hashes.add((answer.hash, answer.compact_revision, answer.hash_revision))
+            response = await machine.call("Maintenance/HashKV", HashKVRequest(revision=20))
+            hashes.add((response.hash, response.compact_revision, response.hash_revision))
         assert len(hashes) == 1
 
 
-async def test_a_leader_that_checks_finds_the_member_that_differs_and_all_are_told(
+async def test_the_leaders_check_finds_the_member_that_differs_and_alerts_all_members(
     autojump_clock: Any,
 ) -> None:
     async with running_cluster("a", "b", "c", corrupt_check_time=5.0) as cluster:
@@ -243,7 +247,7 @@ async def test_a_leader_that_checks_finds_the_member_that_differs_and_all_are_to
         await trio.sleep(6)
         assert leader.sink.events("finished peer corruption check")[-1]["number-of-peers-checked"] == 2
         assert await leader.call("Maintenance/Alarm", AlarmRequest()) is not None
-        spoil(victim)
+        corrupt_member(victim)
         await leader.put(b"l", b"v")
         await trio.sleep(6)
         (alarm,) = (await other.call("Maintenance/Alarm", AlarmRequest())).alarms
@@ -254,7 +258,7 @@ async def test_a_leader_that_checks_finds_the_member_that_differs_and_all_are_to
         assert f"memberID:{victim.id} alarm:CORRUPT" in list((await other.status()).errors)
 
 
-async def test_a_member_that_answers_with_nonsense_is_left_out(autojump_clock: Any) -> None:
+async def test_a_member_that_sends_a_malformed_response_is_skipped(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c", corrupt_check_time=5.0) as cluster:
         leader = await cluster.leader()
 
@@ -268,11 +272,11 @@ async def test_a_member_that_answers_with_nonsense_is_left_out(autojump_clock: A
         await leader.put(b"k")
 
 
-async def test_hashes_of_compactions_tell_who_differs(autojump_clock: Any) -> None:
+async def test_compaction_hashes_identify_the_member_that_differs(autojump_clock: Any) -> None:
     settings = {"feature_gates": {"CompactHashCheck": True}, "compact_hash_check_time": 5.0}
     async with running_cluster("a", "b", "c", **settings) as cluster:
         leader, (victim, _) = await cluster.leader(), await cluster.followers()
-        spoil(victim)
+        corrupt_member(victim)
         await leader.put(b"k", b"v")
         await leader.put(b"l", b"v")
         await leader.call("KV/Compact", rpc_pb2.CompactionRequest(revision=3, physical=True))
@@ -291,7 +295,7 @@ async def test_a_member_whose_history_differs_does_not_start(autojump_clock: Any
         assert restarted.sink.events("initial corruption checking passed; no corruption")
         for machine in cluster.machines.values():
             if machine is not restarted:
-                spoil(machine)
+                corrupt_member(machine)
         await leader.put(b"l", b"v")
         assert await restarted.value(b"l") == b"v"
         await cluster.stop(restarted.name)

@@ -1,4 +1,4 @@
-"""Servers inside a program: ``rusd.serve`` and what a test can own of them."""
+"""Embedded servers: ``rusd.serve``, and the parts of a server that a test can control."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from rusd.testing import (
 )
 from tests.support.calls import connected
 
-NEVER = 120.0  # seconds after which a test that hangs gives up
+NEVER = 120.0  # seconds after which a hanging test gives up
 
 
 async def test_a_server_serves_inside_its_block_and_is_gone_after_it() -> None:
@@ -43,7 +43,7 @@ async def test_a_server_serves_inside_its_block_and_is_gone_after_it() -> None:
             pass
 
 
-async def test_an_unknown_kind_of_token_is_refused_with_the_ones_that_exist() -> None:
+async def test_an_unknown_token_type_is_refused_with_a_list_of_valid_types() -> None:
     with pytest.raises(rusd.StartError, match='unknown kind of token "what": use simple or jwt'):
         async with rusd.serve(local_config(auth_token="what")):
             pytest.fail("the server started")
@@ -59,7 +59,7 @@ async def test_without_an_environment_the_log_goes_where_the_configuration_says(
             pass
 
 
-def test_a_program_on_asyncio_is_told_what_to_do() -> None:
+def test_an_asyncio_program_is_told_what_to_do() -> None:
     async def main() -> None:
         async with rusd.serve(local_config(), make_environment()):
             raise AssertionError("it started")
@@ -68,7 +68,7 @@ def test_a_program_on_asyncio_is_told_what_to_do() -> None:
         asyncio.run(main())
 
 
-async def test_three_servers_live_in_one_loop_and_know_nothing_of_each_other() -> None:
+async def test_three_servers_run_independently_in_one_event_loop() -> None:
     async with (
         rusd.serve(local_config(), one := make_environment(seed=1)) as first,
         rusd.serve(local_config(), two := make_environment(seed=2)) as second,
@@ -83,7 +83,7 @@ async def test_three_servers_live_in_one_loop_and_know_nothing_of_each_other() -
         assert [await etcd.value(b"k") for etcd in (a, b, c)] == [b"a", b"b", None]
 
 
-async def test_a_minute_long_lease_expires_when_the_clock_is_moved() -> None:
+async def test_a_minute_long_lease_expires_when_the_clock_is_advanced() -> None:
     clock = ManualClock()
     environment = make_environment(clock=clock)
     with trio.fail_after(NEVER):
@@ -101,7 +101,7 @@ async def test_a_minute_long_lease_expires_when_the_clock_is_moved() -> None:
     print(f"expired {took * 1000:.1f} ms after the clock was moved")
 
 
-async def test_a_failed_sync_ends_the_server_and_loses_nothing_acknowledged() -> None:
+async def test_a_failed_sync_stops_the_server_and_loses_nothing_acknowledged() -> None:
     memory = MemoryDisk()
     disk = FaultDisk(memory)
     config = local_config(data_dir="/data")
@@ -123,19 +123,19 @@ async def test_a_failed_sync_ends_the_server_and_loses_nothing_acknowledged() ->
                 assert await etcd.value(key) == key
 
 
-async def test_a_power_cut_after_any_answer_loses_nothing_that_was_answered() -> None:
+async def test_a_power_cut_after_any_response_loses_nothing_acknowledged() -> None:
     config = local_config(data_dir="/data")
     disk = MemoryDisk()
     expected: dict[bytes, bytes] = {}
     with trio.fail_after(NEVER):
-        for life in range(5):
+        for run_number in range(5):
             environment = make_environment(disk=disk)
             async with rusd.serve(config, environment) as server, connected(server, environment) as etcd:
                 for key, value in expected.items():
                     assert await etcd.value(key) == value
                 for number in range(10):
-                    key, value = b"key-%d" % number, b"life-%d" % life
-                    assert await etcd.put(key, value) == 2 + 10 * life + number
+                    key, value = b"key-%d" % number, b"life-%d" % run_number
+                    assert await etcd.put(key, value) == 2 + 10 * run_number + number
                     expected[key] = value
                 crashed = disk.crash()
             disk = crashed
@@ -157,10 +157,10 @@ async def test_writes_wait_while_applies_are_held_back() -> None:
             assert await etcd.value(b"k") == b"after"
 
 
-async def test_a_server_whose_state_is_seconds_behind_its_log_is_ready_all_the_same(
+async def test_a_server_whose_state_is_seconds_behind_its_log_still_becomes_ready(
     autojump_clock: object,
 ) -> None:
-    """It tells its name through the log again and again; an earlier try that gets through will do."""
+    """It publishes its name through the log repeatedly, and any attempt that gets through is enough."""
 
     class Late(Hooks):
         def observe(self, replica: Replica) -> None:
@@ -177,7 +177,7 @@ async def test_a_server_whose_state_is_seconds_behind_its_log_is_ready_all_the_s
             assert server.client_urls
 
 
-async def test_a_taken_port_is_one_clear_error_and_leaves_nothing_behind() -> None:
+async def test_a_port_in_use_causes_one_clear_error_and_leaves_nothing_behind() -> None:
     disk = MemoryDisk()
     first = make_environment()
     async with rusd.serve(local_config(), first) as server:
@@ -221,7 +221,7 @@ async def test_ids_and_members_survive_a_restart_on_other_ports() -> None:
         assert (server.member_id, server.cluster_id) == ids
 
 
-async def test_no_error_is_logged_in_a_whole_life() -> None:
+async def test_no_error_is_logged_from_startup_to_shutdown() -> None:
     sink = ListSink()
     environment = make_environment(log_sink=sink)
     async with rusd.serve(local_config(), environment) as server, connected(server, environment) as etcd:
@@ -231,7 +231,7 @@ async def test_no_error_is_logged_in_a_whole_life() -> None:
 
 
 @pytest.mark.parametrize(("data_dir", "has_thread"), [("/data", True), (":memory:", False)])
-async def test_a_log_in_memory_is_written_without_a_thread(data_dir: str, *, has_thread: bool) -> None:
+async def test_an_in_memory_log_is_written_without_a_thread(data_dir: str, *, has_thread: bool) -> None:
     environment = attrs.evolve(make_environment(), log_write_wait=0.001)
     before = set(threading.enumerate())
     async with rusd.serve(local_config(data_dir=data_dir), environment):
@@ -247,7 +247,7 @@ async def test_a_server_needs_no_socket_when_the_transport_is_in_memory() -> Non
             assert await etcd.value(b"k") == b"v"
 
 
-async def test_checkpoints_make_a_restart_remember_how_long_a_lease_had_left() -> None:
+async def test_checkpoints_preserve_a_leases_remaining_ttl_across_a_restart() -> None:
     disk, clock = MemoryDisk(), ManualClock()
     config = local_config(data_dir="/data", feature_gates={"LeaseCheckpoint": True})
     with trio.fail_after(NEVER):
@@ -257,9 +257,9 @@ async def test_checkpoints_make_a_restart_remember_how_long_a_lease_had_left() -
             clock.advance(3000.0)
             while await etcd.remaining(lease) > 601:
                 await trio.lowlevel.checkpoint()
-            # The checkpoint is proposed by a task of its own; it is there once a write after it is.
+            # A separate task proposes the checkpoint.  It has been applied once a later write has.
             await trio.testing.wait_all_tasks_blocked(0.01)
             await etcd.put(b"k", b"v")
         environment = make_environment(disk=disk, clock=clock)
         async with rusd.serve(config, environment) as server, connected(server, environment) as etcd:
-            assert 590 < await etcd.remaining(lease) <= 602  # and an election time-out on top
+            assert 590 < await etcd.remaining(lease) <= 602  # plus an election timeout

@@ -36,8 +36,8 @@ def learner(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         yield members["b"]
 
 
-def answers(client: Client, path: str, request: bytes = b"") -> list[bytes] | None:
-    """Return the answers to one request, or None if the method is refused because this is a learner."""
+def responses_to(client: Client, path: str, request: bytes = b"") -> list[bytes] | None:
+    """Return the responses to one request, or None if the method is refused because this is a learner."""
     try:
         return list(client.channel.unary_stream(path)(request, timeout=CALL_SECONDS))
     except grpc.RpcError as error:
@@ -50,15 +50,15 @@ def test_a_learner_serves_only_its_status_snapshots_and_serializable_ranges(lear
     paths = {name: method.path for name, method in METHODS.items()}
     paths |= {name: f"/grpc.health.v1.{name}" for name in ("Health/Check", "Health/List", "Health/Watch")}
     with Client(learner.target) as client:
-        served = {name for name, path in paths.items() if answers(client, path) is not None}
+        served = {name for name, path in paths.items() if responses_to(client, path) is not None}
         assert served == {"Maintenance/Status", "Maintenance/Snapshot"}
-        assert answers(client, paths["KV/Range"], SERIALIZABLE.SerializeToString())
-        assert answers(client, paths["KV/RangeStream"], SERIALIZABLE.SerializeToString()) is None
+        assert responses_to(client, paths["KV/Range"], SERIALIZABLE.SerializeToString())
+        assert responses_to(client, paths["KV/RangeStream"], SERIALIZABLE.SerializeToString()) is None
 
 
-def test_the_snapshot_of_a_learner_is_complete(learner: Server) -> None:
+def test_a_learners_snapshot_is_complete(learner: Server) -> None:
     with Client(learner.target) as client:
-        parts = answers(client, METHODS["Maintenance/Snapshot"].path) or []
+        parts = responses_to(client, METHODS["Maintenance/Snapshot"].path) or []
     data = b"".join(rpc_pb2.SnapshotResponse.FromString(part).blob for part in parts)
     assert b"in the backup" in data
     assert hashlib.sha256(data[:-32]).digest() == data[-32:]

@@ -40,7 +40,7 @@ Receive = Callable[[], Awaitable[bytes]]
 def call(
     stream_id: int, path: str, request: Any = b"", *extra: tuple[bytes, bytes], end: bool = True
 ) -> bytes:
-    """The frames of a call with one message."""
+    """Return the frames of a call with one message."""
     payload = request if isinstance(request, bytes) else request.SerializeToString()
     fields = [(name, path.encode() if name == b":path" else value) for name, value in FRAMES.request]
     message = struct.pack(">BI", 0, len(payload)) + payload
@@ -63,7 +63,7 @@ def post(path: str, body: bytes) -> bytes:
 
 
 def web_socket(path: str, *messages: bytes) -> bytes:
-    """A request for a WebSocket and short text messages, masked with zeros."""
+    """Return a WebSocket request followed by short text messages, masked with zeros."""
     head = (
         b"GET %s HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: websocket\r\n"
         b"sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
@@ -129,13 +129,13 @@ STATES: dict[str, tuple[bytes, bytes]] = {
 @pytest.fixture(autouse=True)
 def no_collector() -> Iterator[None]:
     gc.collect()
-    gc.freeze()  # so that left() need not look at what earlier tests have made
+    gc.freeze()  # so that leftovers() need not scan what earlier tests created
     gc.disable()
     yield
     gc.enable()
 
 
-def left() -> Counter[str]:
+def leftovers() -> Counter[str]:
     """Count the objects and file descriptors that must not remain."""
     kinds = Counter(map(type, gc.get_objects()))
     found = Counter({kind.__qualname__: number for kind, number in kinds.items() if issubclass(kind, KEPT)})
@@ -143,7 +143,7 @@ def left() -> Counter[str]:
     return found
 
 
-async def come_and_go(port: int, said: bytes, awaited: bytes, *, rudely: bool) -> None:
+async def connect_and_close(port: int, said: bytes, awaited: bytes, *, rudely: bool) -> None:
     sock = trio.socket.socket()
     await sock.connect(("127.0.0.1", port))
     stream = trio.SocketStream(sock)
@@ -162,7 +162,7 @@ async def come_and_go(port: int, said: bytes, awaited: bytes, *, rudely: bool) -
 @pytest.mark.parametrize(
     "rudely", [pytest.param(False, marks=pytest.mark.full), True], ids=["closed", "reset"]
 )
-async def test_nothing_is_left_of_a_connection_that_goes(state: str, rudely: bool) -> None:
+async def test_nothing_is_left_of_a_closed_connection(state: str, rudely: bool) -> None:
     environment = make_environment(clock=RealClock(), log_sink=ListSink())
     async with rusd.serve(local_config(), environment) as server, connected(server, environment) as etcd:
         for number in range(20):
@@ -174,12 +174,12 @@ async def test_nothing_is_left_of_a_connection_that_goes(state: str, rudely: boo
         async def rounds() -> Counter[str]:
             async with trio.open_nursery() as nursery:
                 for _ in range(CONNECTIONS):
-                    nursery.start_soon(lambda: come_and_go(port, *STATES[state], rudely=rudely))
+                    nursery.start_soon(lambda: connect_and_close(port, *STATES[state], rudely=rudely))
             while net.connections > 1 or gateway_calls.calls.open_calls:
                 await trio.lowlevel.checkpoint()
             await trio.testing.wait_all_tasks_blocked()
             await etcd.put(b"w", b"")  # so that no task is still about to wake
-            return left()
+            return leftovers()
 
         with trio.fail_after(GIVE_UP_SECONDS):
             before, after = await rounds(), await rounds()

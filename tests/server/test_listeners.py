@@ -26,7 +26,7 @@ NEVER = 120.0
 
 @pytest.fixture
 def environment() -> Environment:
-    """A network, a disk and a clock of the test's own."""
+    """A private network, disk and clock for the test."""
     return make_environment(clock=TrioClock(), transport=MemoryTransport(), threads=InlineThreads())
 
 
@@ -54,7 +54,7 @@ async def test_clients_reach_a_server_at_a_unix_socket(url: str, tmp_path: Path,
         assert list(tmp_path.iterdir()) == []
 
 
-async def test_a_server_with_unix_sockets_alone_still_advertises_its_default_addresses() -> None:
+async def test_a_server_with_only_unix_sockets_still_advertises_its_default_addresses() -> None:
     config = rusd.Config(
         data_dir=":memory:",
         listen_client_urls=parse_urls("unix:client.sock"),
@@ -96,14 +96,14 @@ async def test_members_reach_each_other_at_unix_sockets(autojump_clock: Any) -> 
                 await a.put(b"k", b"v")
                 await trio.sleep(6)  # the members must know each other for 5 s before one is added
                 request = MemberAddRequest(peerURLs=["unix://localhost:2384"], isLearner=True)
-                answer = await a.call("Cluster/MemberAdd", request)
-                assert answer.member.peerURLs == ["unix://localhost:2384"]
+                response = await a.call("Cluster/MemberAdd", request)
+                assert response.member.peerURLs == ["unix://localhost:2384"]
             async with connected(servers["c"], environments["c"]) as c:
                 assert await c.value(b"k") == b"v"
             nursery.cancel_scope.cancel()
 
 
-# -- ports for one purpose -----------------------------------------------------------------------
+# -- dedicated ports -----------------------------------------------------------------------------
 
 
 async def test_http_urls_take_http_away_from_the_client_urls(
@@ -129,14 +129,14 @@ async def test_metrics_urls_serve_health_to_any_host_and_nothing_else(
     async with rusd.serve(config, environment) as server:
         (url,) = server.metrics_urls
         for path in ("/health", "/livez", "/readyz/linearizable_read"):
-            answer = await ask(environment, url, path)
-            assert answer.status == 200
-            assert "access-control-allow-origin" not in answer.headers
+            response = await ask(environment, url, path)
+            assert response.status == 200
+            assert "access-control-allow-origin" not in response.headers
         assert (await ask(environment, url, "/version")).status == 404
         assert (await ask(environment, url, "/health", "OPTIONS")).status == 405
 
 
-async def test_metrics_urls_tell_that_there_is_no_leader_yet(
+async def test_metrics_urls_report_that_there_is_no_leader_yet(
     environment: Environment, autojump_clock
 ) -> None:
     config = local_config(
@@ -156,8 +156,8 @@ async def test_metrics_urls_tell_that_there_is_no_leader_yet(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run)
             await trio.sleep(1)
-            answer = await ask(environment, "http://127.0.0.1:2381", "/health")
-            assert (answer.status, answer.body) == (503, '{"health":"false","reason":"RAFT NO LEADER"}\n')
+            response = await ask(environment, "http://127.0.0.1:2381", "/health")
+            assert (response.status, response.body) == (503, '{"health":"false","reason":"RAFT NO LEADER"}\n')
             assert (await ask(environment, "http://127.0.0.1:2381", "/livez")).status == 200
             nursery.cancel_scope.cancel()
 
@@ -165,7 +165,7 @@ async def test_metrics_urls_tell_that_there_is_no_leader_yet(
 # -- binding ---------------------------------------------------------------------------------------
 
 
-async def test_an_address_cant_be_for_grpc_alone_and_for_http_alone(
+async def test_an_address_cannot_be_both_grpc_only_and_http_only(
     environment: Environment, autojump_clock
 ) -> None:
     urls = parse_urls("http://127.0.0.1:2379")
@@ -176,7 +176,7 @@ async def test_an_address_cant_be_for_grpc_alone_and_for_http_alone(
 
 
 @pytest.mark.parametrize("taken", ["http://127.0.0.1:9", "unix:taken.sock"])
-async def test_an_address_in_use_frees_all_others(
+async def test_an_address_in_use_releases_all_the_others(
     taken: str, environment: Environment, autojump_clock
 ) -> None:
     url = parse_urls(taken)[0]
@@ -202,17 +202,19 @@ async def errors_of_failed_start(environment: Environment, **flags: Any) -> list
 
 @pytest.mark.parametrize("kind", ["peer", "client", "client-http", "metrics"])
 @pytest.mark.parametrize(
-    ("taken", "place"), [("http://127.0.0.1:9", "port 9"), ("unix:taken.sock", "the socket taken.sock")]
+    ("taken", "address"), [("http://127.0.0.1:9", "port 9"), ("unix:taken.sock", "the socket taken.sock")]
 )
 async def test_an_address_in_use_is_logged_with_its_flag(
-    kind: str, taken: str, place: str, environment: Environment, autojump_clock
+    kind: str, taken: str, address: str, environment: Environment, autojump_clock
 ) -> None:
     url = parse_urls(taken)[0]
     transport = environment.transport
     other = await (transport.listen_unix(url.host) if url.is_unix else transport.listen(url.host, url.port))
     errors = await errors_of_failed_start(environment, **{f"listen_{kind.replace('-', '_')}_urls": (url,)})
     other.close()
-    assert errors == [f"{place} is in use; stop the program that is using it, or change --listen-{kind}-urls"]
+    assert errors == [
+        f"{address} is in use; stop the program that is using it, or change --listen-{kind}-urls"
+    ]
 
 
 async def test_a_port_that_is_given_twice_is_not_blamed_on_another_program(

@@ -1,4 +1,4 @@
-"""The log lines for which scripts wait.  These tests also pass with ``RUSD_TEST_SERVER=etcd``."""
+"""The log lines that scripts wait for.  These tests also pass with ``RUSD_TEST_SERVER=etcd``."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def change_members(
         eventually(lambda: client.call(f"Cluster/{method}", request).ok, method)
 
 
-def test_the_lines_of_a_start_a_stop_and_a_restart(members: Members) -> None:
+def test_startup_shutdown_and_restart_are_logged(members: Members) -> None:
     always = ("starting etcd server", "added remote peer", CONNECTED, "elected leader", "peer became active")
     ready = ("published local member", "grpc service status changed", "serving client traffic insecurely")
     wait_for(

@@ -1,4 +1,4 @@
-"""Which applied entries reach the tokens."""
+"""Which applied entries affect the tokens."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rusd.server.logins import Logins
 from rusd.store.state import RequestKind
 
 
-def test_a_new_password_ends_tokens_although_a_snapshot_has_just_replaced_the_log() -> None:
+def test_a_new_password_invalidates_tokens_even_if_a_snapshot_just_replaced_the_log() -> None:
     tokens, replica = Mock(), Mock(applied_index=7)
     replica.core.node.log = entries = Log([], base_index=5, base_term=2)
     logins = Logins(tokens, replica, Mock(), Mock(), last_replayed=5)

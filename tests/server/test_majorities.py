@@ -1,4 +1,4 @@
-"""A running majority of the listed voters serves, whatever changes of the members came before."""
+"""The cluster is available while a majority of the listed voters is running, after any membership changes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def test_the_leader_dies_during_a_replacement(order, through, autojump_clo
         await accept_writes(await join(cluster, "d", leader, survivor), survivor)
 
 
-async def test_a_member_joins_although_no_survivor_knows_that_its_addition_is_committed(autojump_clock):
+async def test_a_member_joins_even_if_no_survivor_knows_that_its_addition_is_committed(autojump_clock):
     async with running("a", "b") as cluster:
         leader, survivor = await roles(cluster)
         async with trio.open_nursery() as nursery:
@@ -76,7 +76,7 @@ async def test_a_member_joins_although_no_survivor_knows_that_its_addition_is_co
 
 
 @pytest.mark.parametrize("successor", ["c", "f"])
-async def test_a_member_joins_although_the_first_peer_has_an_old_list(successor, autojump_clock):
+async def test_a_member_joins_even_if_the_first_peer_has_a_stale_list(successor, autojump_clock):
     async with running(*"abcde") as cluster:
         await cluster["a"].stop()
         await cluster["c"].stop()
@@ -142,7 +142,7 @@ async def test_two_new_members_and_one_old_one_are_a_majority_of_five(autojump_c
         await accept_writes(*new, survivor)
 
 
-async def test_no_vote_is_given_on_the_word_of_a_connection_that_has_just_gone_silent(autojump_clock):
+async def test_no_vote_is_granted_based_on_a_connection_that_just_went_silent(autojump_clock):
     async with running("a", "b", "c") as cluster:
         leader, _, silent = await roles(cluster)
         await add(cluster, leader, "d")
@@ -169,7 +169,7 @@ async def test_a_leader_that_removes_itself_first_gives_a_waiting_member_its_vot
         await accept_writes(await join(cluster, "d", survivor, other), survivor)
 
 
-async def test_a_leader_that_removes_itself_gives_no_vote_that_would_stop_the_others(autojump_clock):
+async def test_a_leader_that_removes_itself_grants_no_vote_that_would_stall_the_others(autojump_clock):
     async with running("a", "b") as cluster:
         leader, rest = await roles(cluster)
         await add(cluster, leader, "c")
@@ -201,7 +201,7 @@ async def test_a_member_is_removed_before_its_successor_is_started(gone, autojum
         assert len(rest.replica.configuration.voters) == 2
 
 
-async def test_a_change_that_is_refused_moves_no_vote(autojump_clock):
+async def test_a_refused_change_does_not_alter_who_votes(autojump_clock):
     async with running("a", "b", "c") as cluster:
         leader = await cluster.leader()
         await add(cluster, leader, "d")
@@ -210,7 +210,7 @@ async def test_a_change_that_is_refused_moves_no_vote(autojump_clock):
         assert leader.replica.configuration == before
 
 
-async def test_changes_that_come_together_are_made_one_after_the_other(autojump_clock):
+async def test_concurrent_changes_are_made_one_at_a_time(autojump_clock):
     async with running("a", "b", "c") as cluster:
         leader, follower, old = await roles(cluster)
         async with trio.open_nursery() as nursery:
@@ -220,7 +220,7 @@ async def test_changes_that_come_together_are_made_one_after_the_other(autojump_
         assert (len(configuration.voters), len(configuration.learners)) == (3, 0)
 
 
-async def test_members_that_an_earlier_release_has_left_waiting_get_their_votes(autojump_clock):
+async def test_members_that_an_earlier_release_left_waiting_get_their_votes(autojump_clock):
     async with running("a", "b", "c") as cluster:
         leader = await cluster.leader()
         for identity in (1, 2, 3):

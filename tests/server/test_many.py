@@ -1,6 +1,7 @@
-"""Clients have many of something, and all of it ends at once.  No round of the event loop grows with that.
+"""When many streams, watchers or leases end at once, no event loop iteration gets longer.
 
-The tests count the server's function calls in each round, so they don't depend on the machine's speed.
+The tests count the server's function calls in each iteration (*round*), so they don't depend on the machine's
+speed.
 """
 
 import sys
@@ -25,7 +26,7 @@ WANTS_LEADER = [("hasleader", b"true")]
 
 
 class LongestRound(trio.abc.Instrument):
-    """Counts the calls of rusd's functions in each round, without those for the test's client."""
+    """Counts the calls of rusd's functions in each round, excluding those made for the test's client."""
 
     def __init__(self):
         self.longest = self.total = self._calls = 0

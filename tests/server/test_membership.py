@@ -1,4 +1,4 @@
-"""Members that come, are promoted, move and go, in whole clusters."""
+"""Adding, promoting, moving and removing members in whole clusters."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def failure_to_join(cluster: Cluster, name: str, initial_cluster: str) -> 
     return str(error)
 
 
-# -- in ---------------------------------------------------------------------------------------
+# -- adding -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
@@ -79,7 +79,7 @@ async def test_a_learner_is_added_catches_up_and_is_promoted(through: str, autoj
         assert again == ("FAILED_PRECONDITION", "etcdserver: can only promote a learner member")
 
 
-async def test_a_learner_serves_its_status_and_serializable_ranges_alone(autojump_clock: Any) -> None:
+async def test_a_learner_serves_only_its_status_and_serializable_ranges(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         await trio.sleep(HEALTHY_SECONDS)
         machine = cluster.add_machine("d")
@@ -105,7 +105,9 @@ async def test_a_learner_serves_its_status_and_serializable_ranges_alone(autojum
         assert too_many == ("FAILED_PRECONDITION", "etcdserver: too many learner members in cluster")
 
 
-async def test_a_cluster_of_one_takes_in_a_second_voter_that_has_not_started(autojump_clock: Any) -> None:
+async def test_a_single_member_cluster_accepts_a_second_voter_that_has_not_started(
+    autojump_clock: Any,
+) -> None:
     async with running_cluster("a") as cluster:
         machine = cluster.add_machine("b")
         added = await add(cluster["a"], machine.peer_url)
@@ -127,7 +129,7 @@ async def test_a_member_joins_a_leader_whose_peer_url_was_updated(autojump_clock
         await cluster.agree()
 
 
-async def test_a_member_joins_only_a_cluster_of_those_it_lists(autojump_clock: Any) -> None:
+async def test_a_member_joins_only_a_cluster_whose_members_it_lists(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         await trio.sleep(HEALTHY_SECONDS)
         machine = cluster.add_machine("d")
@@ -145,8 +147,8 @@ async def test_a_member_joins_only_a_cluster_of_those_it_lists(autojump_clock: A
         )
 
 
-async def test_founders_that_start_together_are_ready_at_once(autojump_clock: Any) -> None:
-    """None waits for an answer of one that is not founded yet, nor for an election timeout."""
+async def test_founders_that_start_together_are_ready_immediately(autojump_clock: Any) -> None:
+    """No member waits for a response from one that is still bootstrapping, or for an election timeout."""
     start = trio.current_time()
     async with running_cluster("a", "b", "c", "d", "e") as cluster:
         await cluster["a"].put(b"k", b"v")
@@ -154,9 +156,7 @@ async def test_founders_that_start_together_are_ready_at_once(autojump_clock: An
 
 
 @pytest.mark.parametrize("state", ["new", "existing"])
-async def test_a_member_that_lost_its_data_is_refused_with_the_way_out(
-    state: str, autojump_clock: Any
-) -> None:
+async def test_a_member_that_lost_its_data_is_refused_with_advice(state: str, autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         identity = f"{cluster['c'].id:x}"
         await cluster.stop("c")
@@ -188,7 +188,7 @@ async def test_the_advice_for_lost_data_works_without_a_majority(names, wiped, a
 
 
 class Firewall(MemoryTransport):
-    """A network in which calls to the port ``closed`` are refused, or with ``drops`` get no answer."""
+    """A network in which calls to the port ``closed`` are refused, or get no response if ``drops`` is set."""
 
     def __init__(self, *, drops: bool) -> None:
         super().__init__()
@@ -202,11 +202,11 @@ class Firewall(MemoryTransport):
 
 
 @pytest.mark.parametrize("drops", [False, True])
-async def test_a_new_member_that_can_not_be_called_joins_and_votes(drops, autojump_clock):
+async def test_a_new_member_that_cannot_be_dialled_joins_and_votes(drops, autojump_clock):
     network = Firewall(drops=drops)
     async with running_cluster("a", network=network) as cluster:
         await add(cluster["a"], cluster.add_machine("b").peer_url)
-        await cluster.join("b")  # no founder, so the first entries of the log don't name it
+        await cluster.join("b")  # not a founder, so the first log entries don't name it
         await cluster["a"].call("Maintenance/MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=cluster["b"].id))
         await trio.sleep(HEALTHY_SECONDS)
         new = cluster.add_machine("c")
@@ -220,7 +220,7 @@ async def test_a_new_member_that_can_not_be_called_joins_and_votes(drops, autoju
         assert await new.value(b"k") == b"v"
 
 
-async def test_a_new_member_that_can_not_be_called_joins_after_a_restart_without_entries(autojump_clock):
+async def test_a_new_member_that_cannot_be_dialled_joins_after_a_restart_without_entries(autojump_clock):
     network = Firewall(drops=False)
     async with running_cluster("a", "b", network=network) as cluster:
         await trio.sleep(HEALTHY_SECONDS)
@@ -240,7 +240,7 @@ async def test_a_new_member_that_can_not_be_called_joins_after_a_restart_without
 async def test_a_member_that_lost_its_data_is_refused_by_members_that_start_after_it(
     autojump_clock: Any,
 ) -> None:
-    """Otherwise ``b`` and ``c`` could elect a leader that lacks what ``a`` and ``c`` have acknowledged."""
+    """Otherwise ``b`` and ``c`` could elect a leader that is missing entries ``a`` and ``c`` acknowledged."""
     async with running_cluster("a", "b", "c") as cluster:
         await cluster.stop("b")
         await cluster["a"].put(b"k", b"v")
@@ -303,7 +303,7 @@ async def test_a_new_member_stays_if_a_follower_reads_late_that_it_was_blank(
 # -- refused ------------------------------------------------------------------------------------
 
 
-async def test_members_that_make_no_sense_are_refused_in_etcds_words(autojump_clock: Any) -> None:
+async def test_invalid_members_are_refused_with_etcds_messages(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         await trio.sleep(HEALTHY_SECONDS)
         taken = cluster["a"].peer_url
@@ -343,7 +343,7 @@ async def test_changes_that_endanger_the_quorum_are_refused(autojump_clock: Any)
         await cluster["a"].call("Cluster/MemberRemove", MemberRemoveRequest(ID=cluster["c"].id))
 
 
-# -- out, and elsewhere ----------------------------------------------------------------------------
+# -- removing and moving ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("leads", [False, True])
@@ -355,8 +355,8 @@ async def test_a_removed_member_says_so_and_never_comes_back(leads: bool, autoju
         if not leads:
             gone, rest = rest, leader
         identity = gone.id
-        answer = await gone.call("Cluster/MemberRemove", MemberRemoveRequest(ID=identity))
-        assert identity not in [member.ID for member in answer.members]
+        response = await gone.call("Cluster/MemberRemove", MemberRemoveRequest(ID=identity))
+        assert identity not in [member.ID for member in response.members]
         await gone.ended.wait()
         assert isinstance(gone.failure, BaseExceptionGroup)
         assert gone.failure.subgroup(RemovedError)
@@ -378,10 +378,10 @@ async def test_a_member_moves_to_another_address(autojump_clock: Any) -> None:
         await cluster.stop(mover.name)
         new = parse_urls("http://127.0.0.1:29999")
         leader = await cluster.leader()
-        answer = await leader.call(
+        response = await leader.call(
             "Cluster/MemberUpdate", MemberUpdateRequest(ID=identity, peerURLs=[str(new[0])])
         )
-        assert [list(member.peerURLs) for member in answer.members if member.ID == identity] == [
+        assert [list(member.peerURLs) for member in response.members if member.ID == identity] == [
             [str(new[0])]
         ]
         await cluster.start(mover.name, listen_peer_urls=new, initial_advertise_peer_urls=new)
@@ -390,7 +390,7 @@ async def test_a_member_moves_to_another_address(autojump_clock: Any) -> None:
         assert mover.id == identity
 
 
-async def test_the_last_of_a_lost_cluster_goes_on_alone_when_it_is_forced_to(autojump_clock: Any) -> None:
+async def test_the_last_member_of_a_lost_cluster_continues_alone_when_forced(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         await cluster["a"].put(b"k", b"v")
         for name in "abc":

@@ -33,7 +33,7 @@ ARCHIVES = Path(__file__).parent / "older_data"
 MEMBER = 0x9C07489C7561A207
 
 
-async def test_the_data_of_a_3_6_server_are_served_and_its_cluster_goes_up_to_3_7(tmp_path: Path) -> None:
+async def test_data_from_a_3_6_server_is_served_and_its_cluster_upgrades_to_3_7(tmp_path: Path) -> None:
     with zipfile.ZipFile(ARCHIVES / "cluster-version-3.6.zip") as archive:
         archive.extractall(tmp_path)
     async with running(disk=RealDisk(), data_dir=str(tmp_path), name="old") as etcd:
@@ -59,7 +59,7 @@ def unpack(archive: zipfile.ZipFile, member: str, disk: Disk) -> None:
             file.close()
 
 
-async def test_a_cluster_of_0_1_0_opens_with_its_history_leases_and_users(autojump_clock: Any) -> None:
+async def test_a_cluster_from_0_1_0_opens_with_its_history_leases_and_users(autojump_clock: Any) -> None:
     async with running_cluster() as cluster:
         with zipfile.ZipFile(ARCHIVE) as archive:
             written = json.loads(archive.read("written.json"))
@@ -71,8 +71,8 @@ async def test_a_cluster_of_0_1_0_opens_with_its_history_leases_and_users(autoju
         for machine in cluster.machines.values():
             assert len(machine.sink.events("recovered/added member from store")) == 3  # so from a snapshot
             root = [("token", (await machine.call("Auth/Authenticate", LOGIN)).token.encode())]
-            answers = [content(await machine.call(*question, metadata=root)) for question in QUESTIONS]
-            assert answers == written["answers"]
+            responses = [content(await machine.call(*question, metadata=root)) for question in QUESTIONS]
+            assert responses == written["answers"]
             compacted = await machine.refused("KV/Range", RangeRequest(key=b"k", revision=4), metadata=root)
             assert "compacted" in compacted[1]
             for lease, name in ((1, "early"), (2, "late")):

@@ -1,4 +1,4 @@
-"""A server that runs as a process of its own."""
+"""A server that runs as a standalone process."""
 
 from __future__ import annotations
 

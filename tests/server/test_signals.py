@@ -1,4 +1,4 @@
-"""How the commands end at a signal, also as process 1 of a container.  The server's statuses are etcd's."""
+"""How the commands exit on a signal, even as PID 1 in a container.  The server's statuses match etcd's."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def at_stage(stage: str, folder: Path, wrapper: list[str]) -> Iterator[subproces
         ("proxy", SIGINT, 130),
     ],
 )
-def test_process_1_ends_at_a_signal(stage: str, number: int, status: int, tmp_path: Path) -> None:
+def test_pid_1_exits_on_a_signal(stage: str, number: int, status: int, tmp_path: Path) -> None:
     unshare = [program("unshare"), "--user", "--map-root-user", "--pid", "--fork", "--kill-child"]
     if subprocess.run([*unshare, "true"], capture_output=True, check=False, timeout=100).returncode:
         pytest.skip("this system does not allow namespaces")
@@ -105,7 +105,7 @@ def test_process_1_ends_at_a_signal(stage: str, number: int, status: int, tmp_pa
 
 
 @pytest.mark.parametrize(("number", "status"), [(SIGTERM, -SIGTERM), (SIGQUIT, 2)])
-def test_a_server_that_has_not_started_yet_ends_as_etcd_does(
+def test_a_server_that_has_not_started_yet_exits_as_etcd_does(
     number: int, status: int, tmp_path: Path
 ) -> None:
     with at_stage("reads its settings", tmp_path, []) as process:

@@ -1,7 +1,7 @@
 """Requests that are served while a server works on a large one.
 
-Turns are very short in these tests, so a few hundred keys take many of them.  Between two slices of an entry,
-the test sends requests of its own.
+Time slices are very short in these tests, so a few hundred keys need many of them.  Between two slices of an
+entry, the test sends its own requests.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SIZE = 400
 
 
 class MidApply(Scaled):
-    """Cuts work as if twenty records were many, and calls ``look`` before each further slice of an entry."""
+    """Splits work as if twenty records were many, and calls ``probe`` between the slices of an entry."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -37,7 +37,7 @@ class MidApply(Scaled):
             sample_every=8,
             page=20,
         )
-        self.look: Callable[[], Awaitable[None]] | None = None
+        self.probe: Callable[[], Awaitable[None]] | None = None
         self.slices = 0
         self._index = 0
 
@@ -45,11 +45,11 @@ class MidApply(Scaled):
         replica.apply_budget = 40
 
     async def before_apply(self, first_index: int, last_index: int) -> None:
-        goes_on = first_index == self._index
+        is_same_entry = first_index == self._index
         self._index = first_index
-        if goes_on and self.look is not None:
+        if is_same_entry and self.probe is not None:
             self.slices += 1
-            await self.look()
+            await self.probe()
 
 
 @pytest.fixture
@@ -65,12 +65,12 @@ async def fill(etcd: Etcd, *, size: int = SIZE, value: bytes = b"v", lease: int 
             rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k%06d" % n, value=value, lease=lease))
             for n in range(first, min(first + 100, size))
         ]
-        answer = await etcd.call("KV/Txn", rpc_pb2.TxnRequest(success=puts))
-    return int(answer.header.revision)
+        response = await etcd.call("KV/Txn", rpc_pb2.TxnRequest(success=puts))
+    return int(response.header.revision)
 
 
-async def picture(etcd: Etcd) -> list[Any]:
-    """Return the answers to all kinds of reads."""
+async def read_everything(etcd: Etcd) -> list[Any]:
+    """Return the responses to all kinds of reads."""
     everything = await etcd.get(b"\0", b"\0")
     return [
         everything,
@@ -112,30 +112,30 @@ REQUESTS = {
 @pytest.mark.full
 @pytest.mark.usefixtures("short_lists")
 @pytest.mark.parametrize("name", REQUESTS)
-async def test_readers_see_the_revision_before_until_all_of_a_large_entry_is_there(name: str) -> None:
+async def test_readers_see_the_previous_revision_until_a_large_entry_is_fully_applied(name: str) -> None:
     hooks = MidApply()
     disk = MemoryDisk()
     async with running(hooks=hooks, disk=disk, snapshot_count=5) as etcd:
         await etcd.grant(600, 7)
         await fill(etcd, lease=7)
-        before = await picture(etcd)
+        before = await read_everything(etcd)
         after: list[Any] = []
         async with etcd.open("Watch/Watch") as watch:
             create = rpc_pb2.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=True)
             await watch.send(rpc_pb2.WatchRequest(create_request=create))
             await watch.receive()
 
-            async def look() -> None:
-                seen = await picture(etcd)
+            async def probe() -> None:
+                seen = await read_everything(etcd)
                 if seen[0].header.revision == before[0].header.revision:
                     assert seen == before
                 else:
                     after.append(seen)
 
-            hooks.look = look
+            hooks.probe = probe
             answer = await etcd.call(*REQUESTS[name])
-            hooks.look = None
-            last = await picture(etcd)
+            hooks.probe = None
+            last = await read_everything(etcd)
             deleted = len(before[0].kvs) - sum(kv.key < b"z" for kv in last[0].kvs)
             events: list[Any] = []
             while len(events) < deleted:
@@ -149,13 +149,13 @@ async def test_readers_see_the_revision_before_until_all_of_a_large_entry_is_the
         assert [event.kv.key for event in events] == [kv.key for kv in gone]
         assert [event.prev_kv for event in events] == gone
     async with running(disk=disk.crash(), snapshot_count=5) as etcd:
-        again = await picture(etcd)
+        again = await read_everything(etcd)
         assert [kv.key for kv in again[0].kvs] == [kv.key for kv in last[0].kvs]
         assert again[7].hash == last[7].hash
 
 
 @pytest.mark.usefixtures("short_lists")
-async def test_a_server_that_stops_within_a_large_entry_has_all_of_it_after_a_restart() -> None:
+async def test_a_server_that_stops_during_a_large_entry_has_all_of_it_after_a_restart() -> None:
     hooks = MidApply()
     disk = MemoryDisk()
     reached = trio.Event()
@@ -166,7 +166,7 @@ async def test_a_server_that_stops_within_a_large_entry_has_all_of_it_after_a_re
 
     async with running(hooks=hooks, disk=disk) as etcd:
         await fill(etcd)
-        hooks.look = stay
+        hooks.probe = stay
         async with trio.open_nursery() as nursery:
 
             async def delete() -> None:
@@ -201,8 +201,8 @@ async def test_others_are_served_while_a_large_range_is_answered(fields: dict[st
             done = trio.Event()
 
             async def ask() -> None:
-                answer = await etcd.get(b"k", b"l", **fields)
-                assert (answer.kvs, answer.count, answer.more) == (
+                response = await etcd.get(b"k", b"l", **fields)
+                assert (response.kvs, response.count, response.more) == (
                     expected.kvs,
                     expected.count,
                     expected.more,
@@ -217,7 +217,7 @@ async def test_others_are_served_while_a_large_range_is_answered(fields: dict[st
 
 
 @pytest.mark.usefixtures("short_lists")
-async def test_a_large_transaction_that_only_reads_sees_one_revision() -> None:
+async def test_a_large_read_only_transaction_sees_one_revision() -> None:
     ranges = [
         rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k", range_end=b"l")),
         rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k000000")),
@@ -227,10 +227,10 @@ async def test_a_large_transaction_that_only_reads_sees_one_revision() -> None:
         await fill(etcd)
         async with trio.open_nursery() as nursery:
             done = trio.Event()
-            answers: list[Any] = []
+            responses: list[Any] = []
 
             async def ask() -> None:
-                answers.append(await etcd.call("KV/Txn", rpc_pb2.TxnRequest(success=ranges)))
+                responses.append(await etcd.call("KV/Txn", rpc_pb2.TxnRequest(success=ranges)))
                 done.set()
 
             nursery.start_soon(ask)
@@ -240,7 +240,7 @@ async def test_a_large_transaction_that_only_reads_sees_one_revision() -> None:
                 await etcd.delete(b"k000000")
                 await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
                 number += 1
-    (answer,) = answers
+    (answer,) = responses
     listed, single, counted = (response.response_range for response in answer.responses)
     assert number > 3
     assert len(listed.kvs) == listed.count == counted.count
@@ -250,18 +250,18 @@ async def test_a_large_transaction_that_only_reads_sees_one_revision() -> None:
 
 # -- with real sizes ------------------------------------------------------------------------------
 
-LONGEST_TURN_SECONDS = 0.25
+MAX_STEP_SECONDS = 0.25
 """Far above the 5 to 10 ms that are intended, because a test must not depend on the speed of the machine."""
 
 
 class Longest(trio.abc.Instrument):
-    """Measures the longest turn of any task, in processor time."""
+    """Measures the longest step of any task, in CPU time."""
 
     def __init__(self) -> None:
         self.begin()
 
     def begin(self) -> None:
-        """Start anew.  This is called within a turn."""
+        """Start over.  This is called during a task step."""
         self.seconds = 0.0
         self.task = ""
         self._start = time.thread_time()
@@ -276,7 +276,7 @@ class Longest(trio.abc.Instrument):
 
 
 @pytest.mark.long
-async def test_no_turn_is_long_whatever_the_request(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_no_request_causes_a_long_task_step(capsys: pytest.CaptureFixture[str]) -> None:
     size = 300_000
     longest = Longest()
     collector = Collector()
@@ -286,21 +286,21 @@ async def test_no_turn_is_long_whatever_the_request(capsys: pytest.CaptureFixtur
     async def watched(name: str, call: Callable[[], Awaitable[Any]]) -> Any:
         longest.begin()
         trio.lowlevel.add_instrument(longest)
-        answer = await call()
+        response = await call()
         trio.lowlevel.remove_instrument(longest)
         lines.append(f"{name}: {longest.seconds * 1000:.1f} ms in {longest.task}")
-        assert longest.seconds < LONGEST_TURN_SECONDS, lines[-1]
-        return answer
+        assert longest.seconds < MAX_STEP_SECONDS, lines[-1]
+        return response
 
     everything = {"key": b"k", "range_end": b"l"}
     try:
         with trio.fail_after(600):
-            # One batch for the compaction, because the clock for its pauses stands still.
+            # One batch for the compaction, because the clock for its pauses is frozen.
             async with running(quota_backend_bytes=-1, compaction_batch_limit=10**9, seconds=600) as etcd:
                 await etcd.grant(6000, 7)
                 await watched("load", lambda: fill(etcd, size=size, value=bytes(100), lease=7))
                 revision = (await etcd.get(b"k000000")).header.revision
-                unary = etcd.client.unary  # don't parse the answers, which are large
+                unary = etcd.client.unary  # don't parse the responses, which are large
 
                 def ask(method: str, request: Any) -> Callable[[], Awaitable[bytes]]:
                     return lambda: unary(method, request.SerializeToString())

@@ -1,4 +1,4 @@
-"""Warnings about requests that take long."""
+"""Warnings about slow requests."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ MESSAGE = "apply request took too long"
 
 
 class SlowMachine:
-    """A state machine whose requests take as many seconds as their leases say."""
+    """A state machine in which a request's lease id is the number of seconds that it takes."""
 
     def __init__(self, clock: ManualClock) -> None:
         self._clock = clock
@@ -111,7 +111,9 @@ def test_a_refused_request_is_logged_with_its_error(machine: TimedMachine, sink:
     assert line["error"] == "etcdserver: mvcc: database space exceeded"
 
 
-def test_the_time_of_a_request_in_steps_counts_until_its_end(machine: TimedMachine, sink: ListSink) -> None:
+def test_a_request_that_is_applied_in_steps_is_timed_until_its_last_step(
+    machine: TimedMachine, sink: ListSink
+) -> None:
     steps: Any = machine.apply(RequestKind.TXN, decoded(TxnRequest()), TimeBudget())
     assert sink.lines == []
     assert finish(steps) == "done in steps"
@@ -119,8 +121,8 @@ def test_the_time_of_a_request_in_steps_counts_until_its_end(machine: TimedMachi
     assert (line["took"], line["request"]) == ("3s", "txn:{}")
 
 
-def test_a_write_between_the_two_limits_is_not_put_into_words(clock: ManualClock, sink: ListSink) -> None:
-    """That takes longer than the write, so a busy server would fall further behind."""
+def test_a_write_between_the_two_limits_is_not_formatted(clock: ManualClock, sink: ListSink) -> None:
+    """Formatting takes longer than the write, so a busy server would fall further behind."""
     slow_calls = log_slow_calls(make_logger(sink, clock), clock, limit=3, read_limit=1)
     request = decoded(PutRequest(key=b"k"))
     request.encoded = b"not to be decoded"
@@ -143,14 +145,14 @@ def test_a_summary_names_everything_but_values() -> None:
     assert summary(LeaseGrantRequest(TTL=5)) == "TTL:5"
 
 
-def test_a_summary_of_a_huge_request_is_cut_off() -> None:
+def test_a_summary_of_a_huge_request_is_truncated() -> None:
     put = RequestOp(request_put=PutRequest(key=b"k" * 100))
     text = summary(TxnRequest(success=[put] * 10_000))
     assert text.startswith('success:{request_put:{key:"kkk')
     assert len(text) < 5000
 
 
-def test_a_summary_of_a_huge_key_looks_only_at_its_beginning() -> None:
+def test_a_summary_of_a_huge_key_reads_only_its_beginning() -> None:
     request = PutRequest(key=b"\xff" * 1_000_000)
     tracemalloc.start()
     try:
@@ -165,30 +167,30 @@ def test_a_summary_of_a_huge_key_looks_only_at_its_beginning() -> None:
 # -- calls -----------------------------------------------------------------------------------------
 
 
-def test_the_answer_of_a_slow_read_is_decoded_once(
+def test_the_response_to_a_slow_read_is_decoded_once(
     clock: ManualClock, sink: ListSink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A large answer keeps the event loop busy for long."""
-    answers = []
+    """Decoding a large response blocks the event loop for a long time."""
+    responses = []
 
     def decode(data: bytes) -> RangeResponse:
-        answers.append(data)
+        responses.append(data)
         return RangeResponse.FromString(data)
 
     monkeypatch.setattr(rpc_pb2, "RangeResponse", SimpleNamespace(FromString=decode))
-    answer = RangeResponse(kvs=[{"key": b"k"}], count=7).SerializeToString()
+    response = RangeResponse(kvs=[{"key": b"k"}], count=7).SerializeToString()
     request = decoded(RangeRequest(key=b"k"))
     call: Any = SimpleNamespace(failure="", request=request, peer="10.0.0.1:5", path="/etcdserverpb.KV/Range")
     slow_calls = log_slow_calls(make_logger(sink, clock), clock, limit=1, read_limit=1)
-    slow_calls.report(call, 2.0, len(answer), answer)
-    assert answers == [answer]
+    slow_calls.report(call, 2.0, len(response), response)
+    assert responses == [response]
     (read,), (stats,) = sink.events(MESSAGE), sink.events("request stats")
-    assert read["response"] == f"range_response_count:1 size:{len(answer)}"
+    assert read["response"] == f"range_response_count:1 size:{len(response)}"
     assert stats["response count"] == 7
 
 
 async def slow_put(etcd: Etcd, gate: ApplyGate, seconds: float, **options: Any) -> None:
-    """Put a key, which takes that many seconds."""
+    """Put a key, and make the call take the given number of seconds."""
 
     async def put() -> None:
         with contextlib.suppress(StatusError):
@@ -202,7 +204,7 @@ async def slow_put(etcd: Etcd, gate: ApplyGate, seconds: float, **options: Any) 
         gate.open()
 
 
-async def test_a_call_over_the_limit_is_logged_with_what_it_asked_for() -> None:
+async def test_a_call_over_the_limit_is_logged_with_its_request() -> None:
     gate = ApplyGate()
     async with running(hooks=gate, warning_unary_request_duration=2) as etcd:
         await slow_put(etcd, gate, 2)
@@ -225,7 +227,7 @@ async def test_a_call_over_the_limit_is_logged_with_what_it_asked_for() -> None:
         }
 
 
-async def test_a_call_that_the_client_gives_up_is_logged_too() -> None:
+async def test_a_call_that_the_client_cancels_is_logged_too() -> None:
     gate = ApplyGate()
     async with running(hooks=gate, warning_unary_request_duration=2) as etcd:
         await slow_put(etcd, gate, 3, timeout=2.5)
@@ -234,7 +236,7 @@ async def test_a_call_that_the_client_gives_up_is_logged_too() -> None:
 
 
 async def test_reads_are_logged_as_slow_requests_and_as_slow_calls() -> None:
-    """Every read is slower than no time at all."""
+    """With a limit of 0, every read is slow."""
     sink = ListSink()
     config = local_config(warning_apply_duration=1e-9, warning_unary_request_duration=1e-9)
     environment = make_environment(log_sink=sink)
@@ -260,13 +262,13 @@ async def test_reads_are_logged_as_slow_requests_and_as_slow_calls() -> None:
         assert (stats["request count"], stats["response size"], stats["request content"]) == (-1, -1, "")
 
 
-async def test_an_answer_sent_in_parts_is_measured_when_it_begins() -> None:
+async def test_a_response_sent_in_parts_is_measured_when_it_begins() -> None:
     """How fast a client reads says nothing about the server."""
     async with running(warning_unary_request_duration=2, log_level="debug") as etcd:
         for number in range(20):
             await etcd.put(b"%d" % number, bytes(100_000))
         etcd.sink.lines.clear()
-        answer = await etcd.get(b"0", b"\xff")
+        response = await etcd.get(b"0", b"\xff")
         (line,) = etcd.sink.events("request stats")
         assert line["level"] == "debug"
-        assert (line["response count"], line["response size"]) == (-1, answer.ByteSize())
+        assert (line["response count"], line["response size"]) == (-1, response.ByteSize())

@@ -1,4 +1,4 @@
-"""What clients see of a server that stops in order.  Its clock stands still, so no deadline ends a wait."""
+"""What clients see during a graceful shutdown.  The server's clock is frozen, so no deadline ends a wait."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rusd.rpc.grpc import Code, StatusError
 from rusd.testing import ApplyGate, ManualClock, local_config, make_environment
 from tests.support.calls import connected
 
-NEVER = 120.0  # seconds after which a test that hangs gives up
+NEVER = 120.0  # seconds after which a hanging test gives up
 STOPPED = ("UNAVAILABLE", "etcdserver: server stopped")
 
 LEASE = 7
@@ -24,7 +24,7 @@ STREAMS = {
 
 
 @pytest.mark.parametrize("name", STREAMS)
-async def test_streams_without_an_end_do_not_delay_the_stop(name: str) -> None:
+async def test_open_ended_streams_do_not_delay_shutdown(name: str) -> None:
     """They end with UNAVAILABLE, after which etcd's clients open them again on another member."""
     environment = make_environment(clock=ManualClock())
     with trio.fail_after(NEVER):
@@ -43,7 +43,7 @@ async def test_streams_without_an_end_do_not_delay_the_stop(name: str) -> None:
     assert (caught.value.code.name, caught.value.message) == STOPPED
 
 
-async def test_waiting_for_a_lock_does_not_delay_the_stop() -> None:
+async def test_waiting_for_a_lock_does_not_delay_shutdown() -> None:
     environment = make_environment(clock=ManualClock())
     door = v3lock_pb2.LockRequest(name=b"door")
     refusals = []
@@ -61,7 +61,7 @@ async def test_waiting_for_a_lock_does_not_delay_the_stop() -> None:
     assert refusals == [STOPPED]
 
 
-async def test_a_write_under_way_is_answered_before_the_stop() -> None:
+async def test_a_write_in_flight_is_answered_before_shutdown() -> None:
     gate = ApplyGate()
     environment = make_environment(clock=ManualClock(), hooks=gate)
     revisions = []

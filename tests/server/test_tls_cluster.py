@@ -31,7 +31,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 @pytest.fixture(scope="module")
 def mutual(authority: Authority) -> Mapping[str, Any]:
-    """All members have the same certificate, and accept only those of their CA."""
+    """All members have the same certificate, and accept only certificates from their CA."""
     trust = {"peer_client_cert_auth": True, "peer_trusted_ca_file": str(authority.cert)}
     return settings(authority.issue("member")) | trust
 
@@ -77,7 +77,7 @@ async def test_a_member_with_a_wrong_certificate_can_neither_take_part_nor_vote(
         (["127.0.0.1"], {"peer_cert_allowed_hostname": "b.c"}, "client certificate authentication failed"),
     ],
 )
-async def test_a_certificate_of_the_right_ca_is_not_enough(
+async def test_a_certificate_from_the_right_ca_is_not_enough(
     autojump_clock: Any,
     mutual: Mapping[str, Any],
     authority: Authority,
@@ -155,7 +155,7 @@ async def test_a_member_that_listens_with_and_without_tls_gets_tls_when_its_url_
         assert [server.connections for server in b.components.peer_servers] == [0, 2]
 
 
-async def test_generated_certificates_need_no_set_up(autojump_clock: Any, tmp_path: Path) -> None:
+async def test_generated_certificates_need_no_setup(autojump_clock: Any, tmp_path: Path) -> None:
     generated = {"peer_cert_file": "", "peer_auto_tls": True, "data_dir": str(tmp_path)}
     async with running_cluster("a", "b", "c", **generated) as cluster:
         leader = await cluster.leader()
@@ -166,10 +166,10 @@ async def test_generated_certificates_need_no_set_up(autojump_clock: Any, tmp_pa
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
-async def test_members_that_listen_for_both_versions_of_ip_form_a_cluster(
+async def test_members_that_listen_on_ipv4_and_ipv6_form_a_cluster(
     mutual: Mapping[str, Any], tmp_path: Path
 ) -> None:
-    """Their sockets report the address of a peer as ::ffff:127.0.0.1, and its certificate has 127.0.0.1."""
+    """Their sockets report a peer's address as ::ffff:127.0.0.1, but its certificate has 127.0.0.1."""
     ports = dict(zip("ab", free_ports(2), strict=True))
     urls = {name: f"https://127.0.0.1:{port}" for name, port in ports.items()}
     ready: list[str] = []
@@ -183,7 +183,7 @@ async def test_members_that_listen_for_both_versions_of_ip_form_a_cluster(
             initial_cluster=",".join(map("=".join, urls.items())),
             **mutual,
         )
-        async with rusd.serve(config):  # it is ready once a write has had the votes of both
+        async with rusd.serve(config):  # it is ready once both members have acknowledged a write
             ready.append(name)
             if len(ready) == len(ports):
                 nursery.cancel_scope.cancel()

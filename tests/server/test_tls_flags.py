@@ -1,4 +1,4 @@
-"""Flags for TLS that contradict each other, have no effect, or name files that can't be used."""
+"""TLS flags that contradict each other, have no effect, or name files that can't be used."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ async def test_the_server_says_what_is_wrong(
     assert reason in str(caught.value)
 
 
-async def test_a_list_of_cipher_suites_may_name_those_that_only_go_has(
+async def test_cipher_suites_that_only_go_supports_may_be_listed(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(folder)
@@ -111,7 +111,7 @@ async def warnings_of_start(**flags: Any) -> list[dict[str, Any]]:
         "peer-crl-file",
     ],
 )
-async def test_a_rule_for_certificates_that_are_never_asked_for_is_a_warning(
+async def test_a_rule_for_certificates_that_are_never_requested_causes_a_warning(
     flag: str, more: dict[str, Any], advice: str | None, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(folder)
@@ -147,7 +147,7 @@ async def test_a_generated_certificate_that_has_expired_is_kept_with_a_warning(
     assert (kept / "cert.pem").read_bytes() == before
 
 
-async def test_a_generated_certificate_that_is_damaged_is_named(tmp_path: Path) -> None:
+async def test_a_damaged_generated_certificate_is_named_in_the_error(tmp_path: Path) -> None:
     kept = tmp_path / "fixtures" / "client"
     kept.mkdir(parents=True)
     make_certificate(str(kept), ["127.0.0.1"], time.time(), 1)

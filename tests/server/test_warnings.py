@@ -1,4 +1,4 @@
-"""The warnings for which runbooks search the log.  Texts and fields are those of etcd 3.7.4."""
+"""The warnings that runbooks search the log for.  Messages and fields match etcd 3.7.4's."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.cluster import running_cluster
 
 
 def warnings(machine: Any, text: str = "") -> list[dict[str, Any]]:
-    """Return the fields of the lines above the level info whose message has ``text``."""
+    """Return the fields of the lines above info level whose message contains ``text``."""
     return [
         {name: value for name, value in event.items() if name not in ("level", "ts", "caller", "msg")}
         for event in machine.sink.events()
@@ -38,7 +38,7 @@ async def test_a_healthy_cluster_logs_no_warning(autojump_clock) -> None:
         assert [warnings(machine) for machine in machines] == [[], [], []]
 
 
-async def test_a_leader_warns_of_each_heartbeat_that_takes_more_than_two_intervals(autojump_clock) -> None:
+async def test_a_leader_warns_about_each_heartbeat_that_takes_more_than_two_intervals(autojump_clock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, followers = await cluster.leader(), await cluster.followers()
         for machine, seconds in ((followers[0], 0.5), (leader, 0.09), (leader, 0.15)):
@@ -61,12 +61,12 @@ async def test_the_only_member_sends_no_heartbeats_that_could_be_late(autojump_c
         assert not warnings(cluster["a"], "heartbeat")
 
 
-async def test_a_member_that_is_cut_off_warns_of_its_reads_and_its_peers(autojump_clock) -> None:
+async def test_a_partitioned_member_warns_about_its_reads_and_its_peers(autojump_clock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         follower = (await cluster.followers())[0]
         cluster.isolate(follower)
         async with trio.open_nursery() as nursery:
-            for _ in range(20):  # more reads don't make more lines
+            for _ in range(20):  # more reads don't cause more lines
                 nursery.start_soon(follower.refused, "KV/Range", RangeRequest(key=b"k"))
                 await trio.sleep(0.2)
         slow = warnings(follower, "waiting for ReadIndex response took too long, retrying")
@@ -81,7 +81,7 @@ async def test_a_member_that_is_cut_off_warns_of_its_reads_and_its_peers(autojum
         assert all(line["error"] for line in warnings(follower, "prober"))
 
 
-async def test_a_read_index_that_comes_after_the_timeout_is_out_of_date(autojump_clock) -> None:
+async def test_a_read_index_that_arrives_after_the_timeout_is_out_of_date(autojump_clock) -> None:
     settings = {"election_timeout": 10_000, "raft_read_timeout": 100.0, "heartbeat_interval": 1000}
     async with running_cluster("a", "b", "c", **settings) as cluster:
         leader, follower = await cluster.leader(), (await cluster.followers())[0]
@@ -91,7 +91,7 @@ async def test_a_read_index_that_comes_after_the_timeout_is_out_of_date(autojump
         await cluster.until(lambda: bool(warnings(follower, "ignored out-of-date read index response")))
 
 
-async def test_the_member_whose_clock_is_ahead_warns_of_the_drift(autojump_clock, monkeypatch) -> None:
+async def test_the_member_whose_clock_is_ahead_warns_about_the_drift(autojump_clock, monkeypatch) -> None:
     async with running_cluster("a", "b") as cluster:
         clock = cluster["a"].environment.clock
         monkeypatch.setattr(clock, "time", lambda real=clock.time: real() + 3)
@@ -136,7 +136,7 @@ async def test_a_snapshot_that_the_client_does_not_read_is_logged_every_30_secon
         assert [line["size"] for line in lines] == ["8.4 MB"] * 2
 
 
-async def test_a_lease_that_is_missing_or_can_not_be_revoked_is_logged(autojump_clock) -> None:
+async def test_a_lease_that_is_missing_or_cannot_be_revoked_is_logged(autojump_clock) -> None:
     async with running_cluster("a", "b") as cluster:
         leader = await cluster.leader()
         await leader.refused("Lease/LeaseRevoke", LeaseRevokeRequest(ID=1))

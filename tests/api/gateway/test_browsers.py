@@ -1,4 +1,4 @@
-"""``--host-whitelist`` and ``--cors``: which requests of web pages are answered."""
+"""``--host-whitelist`` and ``--cors``: which requests from web pages are served."""
 
 from __future__ import annotations
 
@@ -34,22 +34,22 @@ def cors_headers(answer: Answer) -> dict[str, str]:
 async def test_a_host_that_is_not_in_the_whitelist_is_misdirected(method: str) -> None:
     async with running(host_whitelist=("good.example", "::1")) as etcd:
         for host in ("evil.example", "evil.example:2379", "GOOD.example", ""):
-            answer = await request(etcd, method, host=host)
-            assert answer.status == 421
+            response = await request(etcd, method, host=host)
+            assert response.status == 421
             name = host.partition(":")[0]
-            assert f'--host-whitelist="{name}"' in answer.body
-            assert cors_headers(answer) == {}
+            assert f'--host-whitelist="{name}"' in response.body
+            assert cors_headers(response) == {}
             message = "rejecting HTTP request to prevent DNS rebinding attacks"
             assert etcd.sink.events(message)[-1]["host"] == name
         for host in ("good.example", "good.example:1", "[::1]:2379"):
             assert (await request(etcd, method, host=host)).status != 421
 
 
-async def test_grpc_and_the_peer_port_take_any_host() -> None:
+async def test_grpc_and_the_peer_port_accept_any_host() -> None:
     async with running(host_whitelist=("good.example",)) as etcd:
         assert await etcd.put(b"k")
-        answer = await request(etcd, host="evil.example", url=etcd.server.peer_urls[0])
-        assert answer.status == 200
+        response = await request(etcd, host="evil.example", url=etcd.server.peer_urls[0])
+        assert response.status == 200
 
 
 async def test_with_tls_any_host_is_served() -> None:
@@ -65,16 +65,16 @@ async def test_with_tls_any_host_is_served() -> None:
         assert response.status == status
 
 
-async def test_only_listed_origins_may_read_the_answers() -> None:
+async def test_only_listed_origins_may_read_responses() -> None:
     async with running(cors=(PAGE, "https://other.example:8443")) as etcd:
         for method in ("GET", "OPTIONS"):
-            answer = await request(etcd, method, origin=PAGE)
-            assert answer.status == 200
-            assert cors_headers(answer) == {**CORS, "access-control-allow-origin": PAGE}
+            response = await request(etcd, method, origin=PAGE)
+            assert response.status == 200
+            assert cors_headers(response) == {**CORS, "access-control-allow-origin": PAGE}
             for origin in ("http://evil.example:80", "http://page.example", None):
-                answer = await request(etcd, method, origin=origin)
-                assert answer.status == 200
-                assert cors_headers(answer) == {}
+                response = await request(etcd, method, origin=origin)
+                assert response.status == 200
+                assert cors_headers(response) == {}
 
 
 @pytest.mark.parametrize(
@@ -107,8 +107,8 @@ async def test_only_listed_origins_may_open_a_websocket(origin: str | None, stat
 @pytest.mark.parametrize("origins", [("*",), ("*", PAGE), ()])
 async def test_a_star_allows_any_origin(origins: tuple[str, ...]) -> None:
     async with running(cors=origins) as etcd:
-        answer = await request(etcd, origin="http://evil.example:80")
-        assert cors_headers(answer) == {**CORS, "access-control-allow-origin": "*"}
+        response = await request(etcd, origin="http://evil.example:80")
+        assert cors_headers(response) == {**CORS, "access-control-allow-origin": "*"}
 
 
 @pytest.mark.parametrize(
@@ -124,5 +124,5 @@ async def test_a_star_allows_any_origin(origins: tuple[str, ...]) -> None:
         ("", ""),
     ],
 )
-def test_the_host_of_an_authority_is_found_as_in_go(authority: str, host: str) -> None:
+def test_the_host_is_split_from_the_port_as_in_go(authority: str, host: str) -> None:
     assert host_name(authority) == host

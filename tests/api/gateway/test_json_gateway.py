@@ -1,4 +1,4 @@
-"""The JSON gateway, where no other server can be compared."""
+"""JSON gateway behaviour that can't be compared with etcd's."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ TOO_MANY = (
 )
 async def test_a_request_that_would_take_seconds_to_read_is_refused(path: str, body: bytes) -> None:
     async with running() as etcd:
-        answer = await ask(etcd.environment, etcd.server.client_urls[0], path, "POST", body)
-        assert answer.status == 429
-        assert TOO_MANY in answer.body
+        response = await ask(etcd.environment, etcd.server.client_urls[0], path, "POST", body)
+        assert response.status == 429
+        assert TOO_MANY in response.body
 
 
 @pytest.mark.parametrize("raised", [{"max_txn_ops": 1000}, {"max_request_bytes": 4 << 20}])
-async def test_the_limits_of_json_grow_with_those_of_requests(raised: Any) -> None:
+async def test_json_limits_scale_with_the_request_limits(raised: Any) -> None:
     body = b'{"key":"aw==","unknown":[%s"%s"]}' % (b"null," * MAX_VALUES, b"x" * (4 << 20))
     async with running(**raised) as etcd:
-        answer = await ask(etcd.environment, etcd.server.client_urls[0], "/v3/kv/put", "POST", body)
-        assert answer.status == 200
+        response = await ask(etcd.environment, etcd.server.client_urls[0], "/v3/kv/put", "POST", body)
+        assert response.status == 200
 
 
 @pytest.mark.parametrize(
@@ -59,9 +59,9 @@ async def test_the_limits_of_json_grow_with_those_of_requests(raised: Any) -> No
 async def test_transactions_may_be_as_deep_as_over_grpc(levels: int, status: int, text: str) -> None:
     body = b'{"success":[{"request_txn":' * levels + b"{}" + b"}]}" * levels
     async with running(max_txn_ops=10_000) as etcd:
-        answer = await ask(etcd.environment, etcd.server.client_urls[0], "/v3/kv/txn", "POST", body)
-        assert answer.status == status
-        assert text in answer.body
+        response = await ask(etcd.environment, etcd.server.client_urls[0], "/v3/kv/txn", "POST", body)
+        assert response.status == status
+        assert text in response.body
 
 
 async def test_large_requests_are_read_like_small_ones() -> None:
@@ -70,8 +70,8 @@ async def test_large_requests_are_read_like_small_ones() -> None:
         key, value = b64encode(b"k").decode(), b64encode(b"v" * 100 * SMALL_REQUEST_BYTES).decode()
         put = json.dumps({"key": key, "value": value}).encode()
         assert (await ask(etcd.environment, url, "/v3/kv/put", "POST", put)).status == 200
-        answer = await ask(etcd.environment, url, "/v3/kv/range", "POST", b'{"key":"%s"}' % key.encode())
-        assert json.loads(answer.body)["kvs"][0]["value"] == value
+        response = await ask(etcd.environment, url, "/v3/kv/range", "POST", b'{"key":"%s"}' % key.encode())
+        assert json.loads(response.body)["kvs"][0]["value"] == value
         wrong = await ask(etcd.environment, url, "/v3/kv/put", "POST", put[:-1] + b',"lease":"x"}')
         assert wrong.status == 400
         assert "invalid value for int64 field lease" in wrong.body
@@ -124,13 +124,13 @@ async def test_a_stopping_server_ends_watches_and_refuses_new_calls(gateway):
     assert json.loads((await gateway.post("watch")).body) == stopped
 
 
-async def test_the_connection_of_earlier_releases_reaches_the_same_handlers(gateway):
+async def test_the_in_memory_client_from_earlier_releases_reaches_the_same_handlers(gateway):
     gateway.on_put(lambda _call, request: request.key)
     async with gateway.calls.client() as client:
         assert await client.unary("/etcdserverpb.KV/Put", PutRequest(key=b"k").SerializeToString()) == b"k"
 
 
-async def test_responses_are_taken_before_the_handler_has_read_all_requests(gateway):
+async def test_responses_are_delivered_before_the_handler_has_read_all_requests(gateway):
     padding = b"\x7a\xff\x3f" + bytes(8191)  # an unknown field
 
     async def answer_each(_call, requests, responses):
@@ -144,7 +144,7 @@ async def test_responses_are_taken_before_the_handler_has_read_all_requests(gate
     assert gateway.server.budget.total == 0
 
 
-async def test_a_call_that_waits_is_given_up_when_its_client_leaves(gateway):
+async def test_a_waiting_call_is_cancelled_when_its_client_disconnects(gateway):
     given_up, left = [], trio.Event()
 
     class Waiting(PendingAnswer):
@@ -195,7 +195,7 @@ async def test_a_stream_is_closed_if_its_request_is_cancelled_as_it_begins(gatew
     assert not gateway.calls.calls.open_calls
 
 
-async def test_a_stream_that_is_not_read_counts_for_the_limit_on_memory(gateway):
+async def test_an_unread_stream_counts_towards_the_memory_limit(gateway):
     async def flood(_call, _requests, responses):
         await responses.send(b"")
         while True:
@@ -244,7 +244,7 @@ async def test_requests_are_answered_while_the_body_is_open(gateway):
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 7, 1000])
-async def test_an_open_body_is_cut_only_between_objects(step):
+async def test_an_open_body_is_split_only_between_objects(step):
     objects = [b'{"a":"}\\"{\\\\"}', b'{"b":[{},{"c":"\\u007d"}]}', b"{}"]
     text = b"\n".join(objects) + b'{"unfinished'
     pieces, held = [text[start : start + step] for start in range(0, len(text), step)], []

@@ -1,4 +1,4 @@
-"""The HTTP paths of the peer port, asked as tools and members of etcd do."""
+"""The peer port's HTTP endpoints, called the way tools and etcd members call them."""
 
 from __future__ import annotations
 
@@ -29,11 +29,13 @@ def cluster_of(machine: Machine) -> str:
     return f"{machine.server.cluster_id:x}"
 
 
-async def trouble(cluster: Cluster, *targets: tuple[Machine, str, str, bytes]) -> list[tuple[int, str]]:
-    """Status and text of answers that are errors."""
-    answers = [await peer(machine, target, method, body) for machine, target, method, body in targets]
-    assert all(answer.headers["content-type"] == TEXT for answer in answers)
-    return [(answer.status, answer.body) for answer in answers]
+async def status_and_text(
+    cluster: Cluster, *targets: tuple[Machine, str, str, bytes]
+) -> list[tuple[int, str]]:
+    """Return the status and text of an error response."""
+    responses = [await peer(machine, target, method, body) for machine, target, method, body in targets]
+    assert all(response.headers["content-type"] == TEXT for response in responses)
+    return [(response.status, response.body) for response in responses]
 
 
 @pytest.mark.parametrize(
@@ -52,9 +54,9 @@ async def test_each_path_has_one_method(
     target: str, method: str, allowed: str | None, autojump_clock: Any
 ) -> None:
     async with running_cluster("a") as cluster:
-        answer = await peer(cluster["a"], target, method)
-        assert (answer.status, answer.body) == (405, "Method Not Allowed\n")
-        assert answer.headers.get("allow") == allowed
+        response = await peer(cluster["a"], target, method)
+        assert (response.status, response.body) == (405, "Method Not Allowed\n")
+        assert response.headers.get("allow") == allowed
         for unknown in ("/leases/", "/members/", "/downgrade", "/raft"):
             assert (await peer(cluster["a"], unknown, method)).status == 404
 
@@ -66,18 +68,18 @@ def renewal(lease: int) -> bytes:
     return rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString()
 
 
-def question(lease: int, *, keys: bool = False) -> bytes:
+def time_to_live_request(lease: int, *, keys: bool = False) -> bytes:
     asked = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=keys)
     return rusd_pb2.LeaseInternalRequest(LeaseTimeToLiveRequest=asked).SerializeToString()
 
 
-async def test_the_leader_renews_leases_and_tells_how_long_they_have(autojump_clock: Any) -> None:
+async def test_the_leader_renews_leases_and_reports_their_remaining_time(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader = await cluster.leader()
         lease = (await leader.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=30))).ID
         await leader.put(b"k", lease=lease)
         await trio.sleep(10)
-        left = await peer(leader, "/leases/internal", "POST", question(lease, keys=True))
+        left = await peer(leader, "/leases/internal", "POST", time_to_live_request(lease, keys=True))
         found = rusd_pb2.LeaseInternalResponse.FromString(left.raw).LeaseTimeToLiveResponse
         assert (found.ID, found.grantedTTL, list(found.keys)) == (lease, 30, [b"k"])
         assert 18 <= found.TTL <= 20
@@ -89,21 +91,21 @@ async def test_the_leader_renews_leases_and_tells_how_long_they_have(autojump_cl
         assert rpc_pb2.LeaseKeepAliveResponse.FromString(renewed.raw) == rpc_pb2.LeaseKeepAliveResponse(
             ID=lease, TTL=30
         )
-        left = await peer(leader, "/leases/internal", "POST", question(lease))
+        left = await peer(leader, "/leases/internal", "POST", time_to_live_request(lease))
         found = rusd_pb2.LeaseInternalResponse.FromString(left.raw).LeaseTimeToLiveResponse
         assert found.TTL >= 29
         assert not found.keys
 
 
-async def test_malformed_requests_about_leases_are_refused(autojump_clock: Any) -> None:
+async def test_malformed_lease_requests_are_refused(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, follower = await cluster.leader(), (await cluster.followers())[0]
-        assert await trouble(
+        assert await status_and_text(
             cluster,
             (leader, "/leases", "POST", renewal(77)),
-            (leader, "/leases/internal", "POST", question(77)),
+            (leader, "/leases/internal", "POST", time_to_live_request(77)),
             (follower, "/leases", "POST", renewal(77)),
-            (follower, "/leases/internal", "POST", question(77)),
+            (follower, "/leases/internal", "POST", time_to_live_request(77)),
             (leader, "/leases", "POST", b"\xff"),
             (leader, "/leases/internal", "POST", b"\xff"),
             (leader, "/leases/internal", "POST", b""),
@@ -135,20 +137,20 @@ async def test_any_member_can_be_asked_to_promote_a_learner(through: str, autoju
         request = rpc_pb2.MemberAddRequest(peerURLs=[machine.peer_url], isLearner=True)
         learner = (await asked.call("Cluster/MemberAdd", request)).member.ID
         target = f"/members/promote/{learner}"
-        assert await trouble(cluster, (asked, target, "POST", b"")) == [
+        assert await status_and_text(cluster, (asked, target, "POST", b"")) == [
             (412, "etcdserver: can only promote a learner member which is in sync with leader\n")
         ]
         await cluster.start(
             "d", initial_cluster=cluster.initial_cluster(*"abcd"), initial_cluster_state="existing"
         )
-        answer = await peer(asked, target, "POST")
-        assert (answer.status, answer.headers["content-type"]) == (200, "application/json")
-        assert answer.headers["x-etcd-cluster-id"] == cluster_of(asked)
-        members = {member["id"]: member for member in json.loads(answer.body)}
+        response = await peer(asked, target, "POST")
+        assert (response.status, response.headers["content-type"]) == (200, "application/json")
+        assert response.headers["x-etcd-cluster-id"] == cluster_of(asked)
+        members = {member["id"]: member for member in json.loads(response.body)}
         assert len(members) == 4
         assert members[learner]["peerURLs"] == [machine.peer_url]
         assert "isLearner" not in members[learner]
-        assert await trouble(
+        assert await status_and_text(
             cluster,
             (asked, target, "POST", b""),
             (asked, "/members/promote/1", "POST", b""),
@@ -162,13 +164,13 @@ async def test_any_member_can_be_asked_to_promote_a_learner(through: str, autoju
         ]
 
 
-async def test_a_promotion_that_fails_otherwise_is_an_error_of_the_server(autojump_clock: Any) -> None:
+async def test_any_other_promotion_failure_is_an_internal_server_error(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         alone = (await cluster.followers())[0]
         for name in [machine.name for machine in cluster.machines.values() if machine is not alone]:
             await cluster.stop(name)
-        answer = await peer(alone, "/members/promote/7", "POST")
-        assert (answer.status, answer.body) == (500, '{"message":"Internal Server Error"}')
+        response = await peer(alone, "/members/promote/7", "POST")
+        assert (response.status, response.body) == (500, '{"message":"Internal Server Error"}')
 
 
 async def test_a_json_web_token_that_the_member_has_not_seen_permits_a_promotion(
@@ -189,7 +191,7 @@ async def test_a_json_web_token_that_the_member_has_not_seen_permits_a_promotion
 # -- history, and versions ----------------------------------------------------------------------------
 
 
-async def test_a_hash_over_http_is_the_one_over_grpc(autojump_clock: Any) -> None:
+async def test_the_hash_over_http_matches_the_hash_over_grpc(autojump_clock: Any) -> None:
     async with running_cluster("a") as cluster:
         machine = cluster["a"]
         for value in (b"1", b"2", b"3"):
@@ -197,17 +199,19 @@ async def test_a_hash_over_http_is_the_one_over_grpc(autojump_clock: Any) -> Non
         for revision in (0, 3):
             expected = await machine.call("Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision))
             body = json.dumps({"revision": revision}).encode()
-            answer = await peer(machine, "/members/hashkv", body=body, X_Etcd_Cluster_ID=cluster_of(machine))
-            assert answer.status == 200
-            assert answer.headers["x-etcd-cluster-id"] == cluster_of(machine)
-            assert json.loads(answer.body) == {
+            response = await peer(
+                machine, "/members/hashkv", body=body, X_Etcd_Cluster_ID=cluster_of(machine)
+            )
+            assert response.status == 200
+            assert response.headers["x-etcd-cluster-id"] == cluster_of(machine)
+            assert json.loads(response.body) == {
                 "header": {"revision": 4},
                 "hash": expected.hash,
                 "compact_revision": -1,
                 "hash_revision": revision or 4,
             }
         await machine.call("KV/Compact", rpc_pb2.CompactionRequest(revision=3))
-        assert await trouble(
+        assert await status_and_text(
             cluster,
             (machine, "/members/hashkv", "GET", b'{"revision":1}'),
             (machine, "/members/hashkv", "GET", b'{"revision":9}'),
@@ -225,24 +229,24 @@ async def test_a_hash_over_http_is_the_one_over_grpc(autojump_clock: Any) -> Non
         assert (other.status, other.body) == (412, "cluster ID mismatch\n")
 
 
-async def test_whether_a_downgrade_is_enabled_is_told_linearizably(autojump_clock: Any) -> None:
+async def test_the_downgrade_status_is_read_linearizably(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         enable = rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.ENABLE, version="3.6")
         follower = (await cluster.followers())[0]
         for body in ("false", "true"):
             for machine in cluster.machines.values():
-                answer = await peer(machine, "/downgrade/enabled")
-                assert (answer.status, answer.body) == (200, body)
-                assert answer.headers["content-type"] == "text/plain"
-                assert answer.headers["x-etcd-cluster-id"] == cluster_of(machine)
+                response = await peer(machine, "/downgrade/enabled")
+                assert (response.status, response.body) == (200, body)
+                assert response.headers["content-type"] == "text/plain"
+                assert response.headers["x-etcd-cluster-id"] == cluster_of(machine)
             if body == "false":
                 await follower.call("Maintenance/Downgrade", enable)
         for name in [machine.name for machine in cluster.machines.values() if machine is not follower]:
             await cluster.stop(name)
         await trio.sleep(3)
-        answer = await peer(follower, "/downgrade/enabled")
-        assert answer.status == 500
-        assert answer.body.startswith("failed linearized read: etcdserver: ")
+        response = await peer(follower, "/downgrade/enabled")
+        assert response.status == 500
+        assert response.body.startswith("failed linearized read: etcdserver: ")
 
 
 async def test_a_new_member_cannot_join_during_a_downgrade(autojump_clock: Any) -> None:
@@ -261,7 +265,7 @@ async def test_a_new_member_cannot_join_during_a_downgrade(autojump_clock: Any) 
     ("method", "target"),
     [("PRI", "/*"), ("POST", "/rusdpb.Peer/Messages"), ("GET", "/raft/stream/message/1")],
 )
-async def test_a_stream_over_http1_is_logged_once_with_the_remedy(
+async def test_a_stream_over_http1_is_logged_once_with_advice(
     method: str, target: str, autojump_clock: Any
 ) -> None:
     async with running_cluster("a") as cluster:

@@ -1,4 +1,4 @@
-"""``/metrics``: the names, types and labels of etcd, and numbers that follow what happens."""
+"""``/metrics`` has etcd's names, types and labels, and its values track what the server does."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _LABEL = re.compile(r'(\w+)="([^"]*)"(?:,|$)')
 
 
 class Scrape:
-    """The parsed answer of one request."""
+    """The parsed response to one scrape."""
 
     def __init__(self, text: str) -> None:
         self.types = dict(_TYPE.findall(text))
@@ -59,7 +59,7 @@ class Scrape:
         return self.values[name, frozenset()]
 
     def of(self, name: str, *labels: str) -> float:
-        """Return the value whose labels have these values among others."""
+        """Return the value of the sample that has at least these labels."""
         (value,) = [
             value for (each, has), value in self.values.items() if each == name and has.issuperset(labels)
         ]
@@ -75,14 +75,14 @@ async def scrape_machine(machine: Machine) -> Scrape:
 
 
 async def scrape_url(environment: Environment, url: str) -> Scrape:
-    answer = await http.ask(environment, url, "/metrics")
-    assert answer.status == 200
-    assert answer.headers["content-type"].startswith("text/plain; version=0.0.4")
-    return Scrape(answer.body)
+    response = await http.ask(environment, url, "/metrics")
+    assert response.status == 200
+    assert response.headers["content-type"].startswith("text/plain; version=0.0.4")
+    return Scrape(response.body)
 
 
 @needs_psutil
-async def test_each_metric_of_etcd_is_there_or_the_docs_say_why_not() -> None:
+async def test_each_etcd_metric_exists_or_the_docs_say_why_not() -> None:
     page, _, missing = PAGE.read_text().partition("\n## Which metrics exist\n")
     first_column = "".join(re.findall(r"^\| ([^|]+) \| [^|]+ \|$", missing, re.MULTILINE))
     left_out = set(re.findall(r"`([\w*]+)`", first_column))
@@ -110,7 +110,7 @@ async def test_each_defined_metric_exists_unless_it_has_a_condition() -> None:
     assert {name for name in found.types if METRICS[name].only != "on Linux"} == always
 
 
-async def test_the_numbers_follow_what_clients_do() -> None:
+async def test_metrics_track_client_requests() -> None:
     async with running() as etcd:
         before = await scrape(etcd)
         await etcd.put(b"k", b"v")
@@ -140,7 +140,7 @@ async def test_the_numbers_follow_what_clients_do() -> None:
     assert during.of("etcd_server_apply_duration_seconds_count", "Put", "true") == 1
 
 
-async def test_the_numbers_follow_what_an_operator_does() -> None:
+async def test_metrics_track_operator_actions() -> None:
     async with running() as etcd:
         for value in range(3):
             await etcd.put(b"k", b"%d" % value)
@@ -201,7 +201,7 @@ async def test_health_checks_are_counted() -> None:
 
 
 @needs_psutil
-async def test_each_metric_of_etcds_dashboard_and_alerts_exists(autojump_clock: MockClock) -> None:
+async def test_each_metric_used_by_etcds_dashboard_and_alerts_exists(autojump_clock: MockClock) -> None:
     names = {name for name in USED.read_text().splitlines() if not name.startswith("#")}
     async with running_cluster("a", "b", "c", metrics="extensive") as cluster:
         leader, (gone, _) = await cluster.leader(), await cluster.followers()
@@ -236,7 +236,7 @@ async def test_snapshots_between_members_are_counted(autojump_clock: MockClock) 
         assert sent["etcd_snap_fsync_duration_seconds_count"] >= 1
 
 
-async def test_no_counter_falls_after_a_snapshot_from_the_leader(autojump_clock: MockClock) -> None:
+async def test_no_counter_decreases_after_a_snapshot_from_the_leader(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c", snapshot_count=20, snapshot_catchup_entries=10) as cluster:
         leader, (slow, _) = await cluster.leader(), await cluster.followers()
         operations = [
@@ -253,7 +253,7 @@ async def test_no_counter_falls_after_a_snapshot_from_the_leader(autojump_clock:
         assert before["etcd_mvcc_txn_total"] == 1
 
         cluster.isolate(slow)
-        await trio.sleep(30)  # the simulated time in which the leader gives up its connections
+        await trio.sleep(30)  # the simulated time that the leader takes to drop its connections
         for _ in range(100):
             await leader.put(b"k")
         cluster.network.heal()
@@ -293,7 +293,7 @@ async def test_each_description_can_be_understood_alone() -> None:
     ]
 
 
-async def test_metrics_have_an_address_of_their_own() -> None:
+async def test_metrics_can_be_served_on_a_separate_address() -> None:
     from rusd.config import Url
 
     async with running(listen_metrics_urls=(Url("http", "127.0.0.1", 0),)) as etcd:

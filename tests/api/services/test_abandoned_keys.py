@@ -1,4 +1,4 @@
-"""A Lock or Campaign that has ended leaves no key, and takes none away from another call."""
+"""A Lock or Campaign call that fails leaves no key behind, and never deletes another call's key."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def test_the_first_write_commits_after_the_call_has_ended(autojump_clock, 
         assert (queue(leader), bugs(leader)) == ([], ["LEFTOVER_KEY"])
 
 
-async def test_a_lost_write_does_not_pass_for_that_of_the_holder(autojump_clock):
+async def test_a_lost_write_is_not_mistaken_for_the_holders_write(autojump_clock):
     async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:
         leader, cut_off, _ = await roles(cluster)
         cluster.isolate(cut_off)
@@ -89,7 +89,7 @@ async def test_a_lost_write_does_not_pass_for_that_of_the_holder(autojump_clock)
 
 @both_queues
 @pytest.mark.parametrize("loss", ["token", "permission", "no login"])
-async def test_a_waiter_leaves_although_it_has_lost_its_access(autojump_clock, method, loss):
+async def test_a_waiter_leaves_the_queue_even_after_losing_access(autojump_clock, method, loss):
     async with (
         running_cluster("a", bcrypt_cost=4, auth_token_ttl=2) as cluster,
         trio.open_nursery() as nursery,
@@ -116,7 +116,7 @@ async def test_a_waiter_leaves_although_it_has_lost_its_access(autojump_clock, m
 
 
 @pytest.mark.parametrize("fault", ["leader dies", "no quorum"])
-async def test_the_deletion_is_repeated_until_it_succeeds(autojump_clock, fault):
+async def test_the_deletion_is_retried_until_it_succeeds(autojump_clock, fault):
     async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:
         leader, member, _ = await roles(cluster)
         await contend(nursery, member, 1)
@@ -133,7 +133,7 @@ async def test_the_deletion_is_repeated_until_it_succeeds(autojump_clock, fault)
 
 @both_queues
 @pytest.mark.parametrize("ending", ["wins", "gives up", "gives up as the first"])
-async def test_a_retry_at_another_member_takes_the_key_over(autojump_clock, method, ending):
+async def test_a_retry_on_another_member_takes_over_the_key(autojump_clock, method, ending):
     async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:
         leader, one, other = await roles(cluster)
         await contend(nursery, leader, 1, method)
@@ -155,7 +155,7 @@ async def test_a_retry_at_another_member_takes_the_key_over(autojump_clock, meth
         assert (retry.outcome == "granted") == (ending == "wins")
 
 
-async def test_a_retry_that_gives_up_deletes_the_key_of_a_killed_member(autojump_clock):
+async def test_a_retry_that_gives_up_deletes_the_key_left_by_a_killed_member(autojump_clock):
     async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:
         leader, killed, other = await roles(cluster)
         await contend(nursery, leader, 1)
@@ -180,18 +180,18 @@ async def test_a_shared_key_that_may_be_held_through_an_older_release_stays(auto
         assert queue(leader) == [b"job/2"]
 
 
-async def test_a_call_that_wins_after_its_deadline_leaves(autojump_clock):
+async def test_a_call_that_wins_after_its_deadline_leaves_the_queue(autojump_clock):
     async with running_cluster("a") as cluster, trio.open_nursery() as nursery:
         (etcd,) = await roles(cluster)
         await contend(nursery, etcd, 1)
         waiter = await contend(nursery, etcd, 2, timeout=5)
-        etcd.pause(6)  # the timer of the deadline has yet to notice that
+        etcd.pause(6)  # the deadline timer has not fired yet
         await etcd.delete(b"job/1")
         await cluster.until(lambda: waiter.outcome != "waits" and not queue(etcd))
 
 
 @pytest.mark.parametrize("stopped", [0, 1], ids=["leader", "follower"])
-async def test_a_member_that_stops_deletes_the_keys_of_its_waiters_first(autojump_clock, stopped):
+async def test_a_stopping_member_first_deletes_its_waiters_keys(autojump_clock, stopped):
     leases = range(1, 50)  # more than are deleted at once
     async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:
         machines = await roles(cluster, leases)
@@ -206,7 +206,7 @@ async def test_a_member_that_stops_deletes_the_keys_of_its_waiters_first(autojum
         assert queue(other) == [b"job/1"]
 
 
-async def test_many_calls_leave_a_few_at_a_time(autojump_clock):
+async def test_many_abandoned_keys_are_deleted_a_few_at_a_time(autojump_clock):
     leases = range(1, 101)
     async with running_cluster("a") as cluster:
         (etcd,) = await roles(cluster, leases)

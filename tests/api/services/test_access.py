@@ -1,4 +1,4 @@
-"""Who sends a call: by token, or by client certificate."""
+"""Identifying a call's user by token or by client certificate."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TOKEN = b"abcdefghijklmnop.5"
 
 
 def make_access(**settings: Any) -> Access:
-    """Return the access of a member that knows the token of bob."""
+    """Return the ``Access`` of a member that knows bob's token."""
     machine = StateMachine()
     machine.auth.add_user(rpc_pb2.AuthUserAddRequest(name="root", options={"no_password": True}))
     machine.auth.grant_role(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
@@ -45,16 +45,16 @@ def call_with(*headers: tuple[bytes, bytes], certificate: str | None = None) -> 
         (call_with((b"grpcgateway-accept", b"*/*"), certificate="alice"), None),
     ],
 )
-def test_a_token_comes_before_a_certificate(call: Call, user: str | None) -> None:
+def test_a_token_takes_precedence_over_a_certificate(call: Call, user: str | None) -> None:
     access = make_access(trusts_certificates=True)
     expected = None if user is None else Identity(user, access.machine.auth.revision)
     assert access.identify(call) == expected
 
 
-def test_a_certificate_counts_only_if_the_server_demands_one() -> None:
+def test_a_certificate_counts_only_if_the_server_requires_one() -> None:
     assert make_access().identify(call_with(certificate="alice")) is None
 
 
-def test_an_invalid_token_is_not_replaced_by_a_certificate() -> None:
+def test_an_invalid_token_does_not_fall_back_to_the_certificate() -> None:
     with pytest.raises(StatusError, match="invalid auth token"):
         make_access(trusts_certificates=True).identify(call_with((b"token", b"x"), certificate="alice"))

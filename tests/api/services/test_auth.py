@@ -26,7 +26,7 @@ NO_USER = ("INVALID_ARGUMENT", "etcdserver: user name is empty")
 INVALID_TOKEN = ("UNAUTHENTICATED", "etcdserver: invalid auth token")
 
 
-async def test_logging_in_is_refused_in_the_words_that_clients_know() -> None:
+async def test_a_login_is_refused_with_the_message_that_clients_expect() -> None:
     async with running() as etcd:
         login = rpc_pb2.AuthenticateRequest(name="u", password="p")
         refused = await etcd.refused("Auth/Authenticate", login)
@@ -49,10 +49,12 @@ async def test_the_status_says_that_access_control_is_off() -> None:
         ("RoleList", rpc_pb2.AuthRoleListRequest()),
     ],
 )
-async def test_there_are_no_users_and_roles_and_nothing_to_switch_off(name: str, request_: Message) -> None:
+async def test_a_new_server_has_no_users_or_roles_and_nothing_to_disable(
+    name: str, request_: Message
+) -> None:
     async with running() as etcd:
-        answer = await etcd.call(f"Auth/{name}", request_)
-        assert [field.name for field, _ in answer.ListFields()] == ["header"]
+        response = await etcd.call(f"Auth/{name}", request_)
+        assert [field.name for field, _ in response.ListFields()] == ["header"]
 
 
 # -- users and roles ---------------------------------------------------------------------------
@@ -82,7 +84,7 @@ async def test_each_change_increases_the_auth_revision() -> None:
         assert (await etcd.call("Auth/AuthStatus", rpc_pb2.AuthStatusRequest())).authRevision == 5
 
 
-async def test_a_deleted_role_is_taken_from_its_users() -> None:
+async def test_a_deleted_role_is_removed_from_its_users() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await add_role(etcd, "r")
         await add_user(etcd, "u", roles=("r",))
@@ -107,7 +109,7 @@ async def test_access_control_needs_root() -> None:
 # -- logging in ----------------------------------------------------------------------------------
 
 
-async def test_only_the_right_password_gives_a_token() -> None:
+async def test_only_the_right_password_gets_a_token() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await add_user(etcd, "u", "right")
         await add_user(etcd, "certificate", "")
@@ -124,7 +126,7 @@ async def test_only_the_right_password_gives_a_token() -> None:
         )
 
 
-async def test_a_new_password_ends_the_logins_with_the_old_one() -> None:
+async def test_changing_a_password_invalidates_existing_tokens() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await add_user(etcd, "u", "old")
         await enable(etcd)
@@ -135,7 +137,7 @@ async def test_a_new_password_ends_the_logins_with_the_old_one() -> None:
         await log_in(etcd, "u", "new")
 
 
-async def test_tokens_that_nobody_got_are_refused() -> None:
+async def test_tokens_that_were_never_issued_are_refused() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await enable(etcd)
         for token in (b"", b"x", b"abcdefghijklmnop.1", b"abcdefghijklmnop.999999999"):
@@ -176,7 +178,7 @@ def delete(key: bytes, range_end: bytes = b"", **fields: Any) -> tuple[str, Mess
 
 
 def txn(compare: Sequence[bytes] = (), **branches: Sequence[tuple[str, Message]]) -> tuple[str, Message]:
-    """A transaction.  The branches are called ``success`` and ``failure``."""
+    """Build a transaction with the branches ``success`` and ``failure``."""
     fields = {
         "KV/Put": "request_put",
         "KV/Range": "request_range",
@@ -220,7 +222,7 @@ def txn(compare: Sequence[bytes] = (), **branches: Sequence[tuple[str, Message]]
         (True, txn()),
     ],
 )
-async def test_permissions_decide_about_keys(allowed: bool, request_: tuple[str, Message]) -> None:
+async def test_permissions_control_access_to_keys(allowed: bool, request_: tuple[str, Message]) -> None:
     async with running(bcrypt_cost=4) as etcd:
         await add_role(etcd, "r1", (READ, b"read", b""), (WRITE, b"write", b""), (READ, b"a", b"c"))
         await add_role(etcd, "r2", (READWRITE, b"both", b""), (READ, b"ns/", b"ns0"), (READ, b"~", b"\0"))
@@ -276,7 +278,7 @@ async def test_only_root_may_manage_the_cluster(name: str, request_: Message) ->
         assert await etcd.refused(name, request_, **await log_in(etcd, "u")) == DENIED
 
 
-async def test_clients_without_a_login_can_not_have_endless_lists_parsed() -> None:
+async def test_unauthenticated_clients_cannot_make_the_server_parse_unbounded_lists() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await enable(etcd)
         request = rpc_pb2.MemberAddRequest(peerURLs=["http://a:1"] * 101)
@@ -307,7 +309,7 @@ async def test_users_may_see_themselves_and_their_roles() -> None:
         ("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=1, keys=True)),
     ],
 )
-async def test_any_user_may_look_at_the_cluster(name: str, request_: Message) -> None:
+async def test_any_user_may_inspect_the_cluster(name: str, request_: Message) -> None:
     async with running(bcrypt_cost=4) as etcd:
         await add_user(etcd, "u")
         await enable(etcd)
@@ -315,7 +317,7 @@ async def test_any_user_may_look_at_the_cluster(name: str, request_: Message) ->
         await etcd.call(name, request_, **await log_in(etcd, "u"))
 
 
-async def test_root_can_not_be_locked_out() -> None:
+async def test_root_cannot_be_locked_out() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await add_role(etcd, "root")
         await enable(etcd)
@@ -332,7 +334,7 @@ async def test_root_can_not_be_locked_out() -> None:
 # -- leases, watches and locks ------------------------------------------------------------------------
 
 
-async def test_a_lease_belongs_to_those_who_may_write_its_keys() -> None:
+async def test_using_a_lease_requires_write_access_to_its_keys() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await add_role(etcd, "r", (READWRITE, b"own", b""))
         await add_user(etcd, "u", roles=("r",))
@@ -376,16 +378,16 @@ async def test_a_stream_outlasts_the_json_web_tokens_of_many_other_clients(tmp_p
 
 
 class Checks(trio.abc.Instrument):
-    """Counts permission checks, and remembers how many there were in one step of a task."""
+    """Counts permission checks, and records how many ran in a single task step."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.most = 0
+        self.max_per_step = 0
         self._count = 0
         check_read = AuthStore.check_read
 
         def counted(*arguments: Any) -> None:
             self._count += 1
-            self.most = max(self.most, self._count)
+            self.max_per_step = max(self.max_per_step, self._count)
             check_read(*arguments)
 
         monkeypatch.setattr(AuthStore, "check_read", counted)
@@ -394,7 +396,7 @@ class Checks(trio.abc.Instrument):
         self._count = 0
 
 
-async def test_the_many_keys_of_a_lease_are_checked_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lease_with_many_keys_is_checked_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running(bcrypt_cost=4, hooks=Scaled(large_records=30, page=20, turn_records=40)) as etcd:
         await add_role(etcd, "r", (READ, b"own", b"owo"))
         await add_user(etcd, "u", roles=("r",))
@@ -403,16 +405,16 @@ async def test_the_many_keys_of_a_lease_are_checked_in_steps(monkeypatch: pytest
             await etcd.put(b"own%d" % number, lease=lease)
         await enable(etcd)
         root, user = await log_in(etcd, "root", "r"), await log_in(etcd, "u")
-        look = ("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))
+        time_to_live = ("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))
         list_all = ("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
         checks = Checks(monkeypatch)
         trio.lowlevel.add_instrument(checks)
-        assert len((await etcd.call(*look, **user)).keys) == 300
+        assert len((await etcd.call(*time_to_live, **user)).keys) == 300
         assert [found.ID for found in (await etcd.call(*list_all, **user)).leases] == [lease]
         trio.lowlevel.remove_instrument(checks)
-        assert 0 < checks.most <= 60
+        assert 0 < checks.max_per_step <= 60
         await etcd.call(*put(b"secret", lease=lease), **root)
-        for request in (look, list_all):
+        for request in (time_to_live, list_all):
             assert await etcd.refused(*request, **user) == DENIED
 
 
@@ -429,14 +431,14 @@ async def test_a_key_that_is_attached_while_a_client_waits_is_not_shown() -> Non
         async def attach() -> None:
             await etcd.call(*put(b"secret", lease=lease), **root)
 
-        async def look() -> None:
+        async def time_to_live() -> None:
             request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
             refused.append(await etcd.refused("Lease/LeaseTimeToLive", request, **user))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(attach)
             await gate.waiting.wait()
-            nursery.start_soon(look)
+            nursery.start_soon(time_to_live)
             await trio.testing.wait_all_tasks_blocked()
             assert not refused
             gate.open()
@@ -469,7 +471,7 @@ async def test_a_refused_watch_leaves_the_stream_open() -> None:
             assert not (await stream.receive()).canceled
 
 
-async def test_a_watch_survives_its_token_but_no_new_one_can_begin() -> None:
+async def test_a_watch_outlives_its_token_but_no_new_watch_can_start() -> None:
     async with running(bcrypt_cost=4) as etcd:
         await enable(etcd)
         user = await log_in(etcd, "root", "r")
@@ -515,7 +517,7 @@ async def test_users_survive_a_restart_but_tokens_do_not() -> None:
         ("Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name="u" * 10_000)),
     ],
 )
-async def test_clients_without_a_login_can_not_fill_the_log(name: str, request_: Message) -> None:
+async def test_unauthenticated_clients_cannot_fill_the_log(name: str, request_: Message) -> None:
     async with running(bcrypt_cost=4) as etcd:
         await enable(etcd)
         root = await log_in(etcd, "root", "r")

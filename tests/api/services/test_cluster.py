@@ -20,8 +20,8 @@ async def members(etcd: Etcd, *, linearizable: bool = False) -> Any:
 @pytest.mark.parametrize("linearizable", [False, True])
 async def test_the_list_names_this_member_with_its_real_ports(*, linearizable: bool) -> None:
     async with running(name="me", initial_cluster="me=http://127.0.0.1:0") as etcd:
-        answer = await members(etcd, linearizable=linearizable)
-        (member,) = answer.members
+        response = await members(etcd, linearizable=linearizable)
+        (member,) = response.members
         assert member.ID == etcd.server.member_id
         assert (member.name, member.isLearner) == ("me", False)
         assert list(member.peerURLs) == etcd.server.advertised_peer_urls
@@ -48,7 +48,7 @@ async def test_a_default_member_has_the_ids_that_etcd_gives_it() -> None:
         assert f"{etcd.server.cluster_id:x}" == "cdf818194e3a8c32"
 
 
-async def test_a_name_and_urls_that_change_are_published_anew() -> None:
+async def test_a_changed_name_and_urls_are_republished() -> None:
     disk = MemoryDisk()
     urls = parse_urls("http://localhost:4444")
     settings = {"initial_cluster": "default=http://127.0.0.1:0"}
@@ -60,7 +60,7 @@ async def test_a_name_and_urls_that_change_are_published_anew() -> None:
         assert (after.ID, after.name, list(after.clientURLs)) == (before.ID, "renamed", list(map(str, urls)))
 
 
-async def test_a_linearizable_list_waits_for_what_is_committed() -> None:
+async def test_a_linearizable_list_waits_for_committed_entries() -> None:
     gate = ApplyGate()
     async with running(hooks=gate) as etcd:
         gate.close()
@@ -80,7 +80,7 @@ async def test_a_linearizable_list_waits_for_what_is_committed() -> None:
             gate.open()
 
 
-async def test_simultaneous_changes_end_while_the_clock_stands_still() -> None:
+async def test_concurrent_changes_finish_while_the_clock_is_frozen() -> None:
     async with running(max_learners=3) as etcd:
         async with trio.open_nursery() as nursery:
             for port in (1, 2, 3):

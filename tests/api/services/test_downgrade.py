@@ -1,4 +1,4 @@
-"""Going back to an older version: what may be asked for, and what comes of it."""
+"""Downgrades: which requests are valid, and what they do."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ def request(action: str, version: str = "") -> DowngradeRequest:
 
 
 async def downgrade(machine: Machine, action: str, version: str = "") -> str:
-    answer = await machine.call("Maintenance/Downgrade", request(action, version))
-    assert answer.header.revision
-    assert answer.header.member_id == machine.id
-    return str(answer.version)
+    response = await machine.call("Maintenance/Downgrade", request(action, version))
+    assert response.header.revision
+    assert response.header.member_id == machine.id
+    return str(response.version)
 
 
 async def refusal(machine: Machine, action: str, version: str = "") -> tuple[str, str]:
@@ -51,7 +51,7 @@ async def seen_by(machine: Machine) -> tuple[bool, str, str]:
         ("three", WRONG),
     ],
 )
-async def test_only_one_minor_version_back_can_be_gone(
+async def test_only_the_previous_minor_version_is_a_valid_target(
     version: str, answer: tuple[str, str] | None, autojump_clock: Any
 ) -> None:
     async with running_cluster("a") as cluster:
@@ -63,14 +63,14 @@ async def test_only_one_minor_version_back_can_be_gone(
         assert await seen_by(cluster["a"]) == (False, "", "3.7.0")
 
 
-async def test_an_action_that_is_none_is_refused(autojump_clock: Any) -> None:
+async def test_an_unknown_action_is_refused(autojump_clock: Any) -> None:
     async with running_cluster("a") as cluster:
         odd = DowngradeRequest(action=7)  # type: ignore[arg-type]
         refused = await cluster["a"].refused("Maintenance/Downgrade", odd)
         assert refused == ("UNKNOWN", "etcdserver: unknown method")
 
 
-async def test_the_cluster_goes_down_a_version_and_up_again_when_that_is_called_off(
+async def test_a_downgrade_lowers_the_cluster_version_and_cancelling_restores_it(
     autojump_clock: Any,
 ) -> None:
     async with running_cluster("a", "b", "c") as cluster:
@@ -96,14 +96,14 @@ async def test_the_cluster_goes_down_a_version_and_up_again_when_that_is_called_
         assert await seen_by(follower) == (False, "", "3.7.0")
 
 
-async def test_calling_off_what_was_never_begun_is_no_error(autojump_clock: Any) -> None:
+async def test_cancelling_without_a_downgrade_is_not_an_error(autojump_clock: Any) -> None:
     async with running_cluster("a") as cluster:
         assert await downgrade(cluster["a"], "CANCEL") == "3.7"
         (line,) = cluster["a"].sink.events("failed to cancel downgrade")
         assert line["error"] == "etcdserver: no inflight downgrade job"
 
 
-async def test_it_ends_by_itself_when_all_members_run_the_older_version(
+async def test_a_downgrade_ends_when_all_members_run_the_older_version(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_cluster("a") as cluster:

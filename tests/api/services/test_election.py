@@ -1,4 +1,4 @@
-"""The Election service: campaigns, proclamations, resignations, and who watches them."""
+"""The Election service: Campaign, Proclaim, Resign and Observe."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MISSING = ("UNKNOWN", '"leader" field must be provided')
 
 
 class Candidate:
-    """A task that campaigns; ``won`` is its answer."""
+    """A task that campaigns.  ``won`` is its response."""
 
     def __init__(self, etcd: Etcd, lease: int, value: bytes) -> None:
         self.etcd = etcd
@@ -43,7 +43,9 @@ class Candidate:
         return self.won.leader
 
 
-async def stand(etcd: Etcd, nursery: trio.Nursery, lease: int, value: bytes | None = None) -> Candidate:
+async def start_campaign(
+    etcd: Etcd, nursery: trio.Nursery, lease: int, value: bytes | None = None
+) -> Candidate:
     await etcd.grant(600, lease)
     candidate = Candidate(etcd, lease, b"%d" % lease if value is None else value)
     nursery.start_soon(candidate.run)
@@ -52,26 +54,26 @@ async def stand(etcd: Etcd, nursery: trio.Nursery, lease: int, value: bytes | No
 
 
 async def leader_value(etcd: Etcd) -> bytes:
-    answer = await etcd.call("Election/Leader", LeaderRequest(name=b"name"))
-    return bytes(answer.kv.value)
+    response = await etcd.call("Election/Leader", LeaderRequest(name=b"name"))
+    return bytes(response.kv.value)
 
 
 async def observed(stream: Stream) -> tuple[bytes, bytes, int]:
-    answer = await stream.receive()
-    return answer.kv.key, answer.kv.value, answer.header.revision
+    response = await stream.receive()
+    return response.kv.key, response.kv.value, response.header.revision
 
 
 async def test_the_first_candidate_leads_and_the_others_follow_in_order() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
         assert await etcd.refused("Election/Leader", LeaderRequest(name=b"name")) == NO_LEADER
-        one, two, three = [await stand(etcd, nursery, lease) for lease in (1, 2, 3)]
+        one, two, three = [await start_campaign(etcd, nursery, lease) for lease in (1, 2, 3)]
         assert one.won is not None
         assert one.leader == LeaderKey(name=b"name", key=b"name/1", rev=2, lease=1)
         assert one.won.header.revision == 2
         assert (two.won, three.won) == (None, None)
         assert await leader_value(etcd) == b"1"
-        answer = await etcd.call("Election/Resign", ResignRequest(leader=one.leader))
-        assert answer.header.revision == 5
+        response = await etcd.call("Election/Resign", ResignRequest(leader=one.leader))
+        assert response.header.revision == 5
         await trio.testing.wait_all_tasks_blocked()
         assert two.leader.rev == 3
         assert await leader_value(etcd) == b"2"
@@ -82,7 +84,7 @@ async def test_the_first_candidate_leads_and_the_others_follow_in_order() -> Non
 
 async def test_campaigning_again_changes_the_value() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
-        one = await stand(etcd, nursery, 1)
+        one = await start_campaign(etcd, nursery, 1)
         request = CampaignRequest(name=b"name", lease=1, value=b"new")
         again = await etcd.call("Election/Campaign", request)
         assert again.leader == one.leader
@@ -92,16 +94,16 @@ async def test_campaigning_again_changes_the_value() -> None:
         assert (await etcd.get(b"x")).header.revision == before  # nothing was written
 
 
-async def test_without_a_lease_the_server_makes_one() -> None:
+async def test_without_a_lease_the_server_grants_one() -> None:
     async with running() as etcd:
-        answer = await etcd.call("Election/Campaign", CampaignRequest(name=b"name", value=b"v"))
-        assert answer.leader.lease > 0
-        assert answer.leader.key == b"name/%x" % answer.leader.lease
+        response = await etcd.call("Election/Campaign", CampaignRequest(name=b"name", value=b"v"))
+        assert response.leader.lease > 0
+        assert response.leader.key == b"name/%x" % response.leader.lease
 
 
-async def test_a_candidate_who_gives_up_leaves_the_queue() -> None:
+async def test_a_candidate_that_gives_up_leaves_the_queue() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
-        one, two, three = [await stand(etcd, nursery, lease) for lease in (1, 2, 3)]
+        one, two, three = [await start_campaign(etcd, nursery, lease) for lease in (1, 2, 3)]
         two.scope.cancel()
         await trio.testing.wait_all_tasks_blocked()
         assert (await etcd.get(b"name/2")).count == 0
@@ -112,9 +114,9 @@ async def test_a_candidate_who_gives_up_leaves_the_queue() -> None:
 
 async def test_only_the_leader_proclaims() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
-        one = await stand(etcd, nursery, 1)
-        answer = await etcd.call("Election/Proclaim", ProclaimRequest(leader=one.leader, value=b"new"))
-        assert answer.header.revision == 3
+        one = await start_campaign(etcd, nursery, 1)
+        response = await etcd.call("Election/Proclaim", ProclaimRequest(leader=one.leader, value=b"new"))
+        assert response.header.revision == 3
         assert await leader_value(etcd) == b"new"
         assert (await etcd.get(b"name/1")).kvs[0].lease == 1
         other = LeaderKey(name=b"name", key=b"name/1", rev=99, lease=1)
@@ -125,16 +127,16 @@ async def test_only_the_leader_proclaims() -> None:
         assert await etcd.refused("Election/Proclaim", gone) == NOT_LEADER
 
 
-async def test_resigning_what_one_is_not_does_nothing() -> None:
+async def test_resigning_does_nothing_unless_the_caller_is_the_leader() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
-        await stand(etcd, nursery, 1)
+        await start_campaign(etcd, nursery, 1)
         other = LeaderKey(name=b"name", key=b"name/1", rev=99, lease=1)
         assert (await etcd.call("Election/Resign", ResignRequest(leader=other))).header.revision == 2
         assert await leader_value(etcd) == b"1"
         assert await etcd.refused("Election/Resign", ResignRequest()) == MISSING
 
 
-async def test_errors_of_the_store_are_unknown_errors() -> None:
+async def test_store_errors_have_the_code_unknown() -> None:
     async with running() as etcd:
         refused = await etcd.refused("Election/Campaign", CampaignRequest(name=b"name", lease=5))
         assert refused == ("UNKNOWN", "etcdserver: requested lease not found")
@@ -144,9 +146,9 @@ async def test_an_observer_sees_every_value_of_every_leader() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
         async with etcd.open("Election/Observe", LeaderRequest(name=b"name")) as stream:
             assert await stream.is_silent()  # there is no leader yet
-            one = await stand(etcd, nursery, 1)
+            one = await start_campaign(etcd, nursery, 1)
             assert await observed(stream) == (b"name/1", b"1", 2)
-            two = await stand(etcd, nursery, 2)
+            two = await start_campaign(etcd, nursery, 2)
             await etcd.call("Election/Proclaim", ProclaimRequest(leader=one.leader, value=b"x"))
             assert await observed(stream) == (b"name/1", b"x", 4)
             await etcd.call("Election/Resign", ResignRequest(leader=one.leader))
@@ -156,13 +158,13 @@ async def test_an_observer_sees_every_value_of_every_leader() -> None:
             assert await observed(stream) == (b"name/2", b"y", 6)
             await etcd.call("Election/Resign", ResignRequest(leader=two.leader))
             assert await stream.is_silent()
-            await stand(etcd, nursery, 3)
+            await start_campaign(etcd, nursery, 3)
             assert await observed(stream) == (b"name/3", b"3", 8)
 
 
-async def test_an_observer_who_comes_late_sees_the_present_leader() -> None:
+async def test_a_late_observer_sees_the_current_leader() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
-        await stand(etcd, nursery, 1)
+        await start_campaign(etcd, nursery, 1)
         await etcd.put(b"unrelated")
         async with etcd.open("Election/Observe", LeaderRequest(name=b"name")) as stream:
             assert await observed(stream) == (b"name/1", b"1", 3)

@@ -1,4 +1,4 @@
-"""Answers written by hand are byte for byte what protobuf writes."""
+"""Hand-encoded responses match protobuf's output byte for byte."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def inner(revision: int) -> rpc_pb2.ResponseHeader:
     return rpc_pb2.ResponseHeader(revision=revision)
 
 
-# -- the same answers through protobuf ---------------------------------------------------
+# -- the same responses, built with protobuf ---------------------------------------------
 
 
 def kv(record: Record, *, with_value: bool = True) -> kv_pb2.KeyValue:
@@ -107,47 +107,47 @@ def txn_message(header: rpc_pb2.ResponseHeader, result: TxnResult) -> rpc_pb2.Tx
 
 @given(ranges)
 @settings(max_examples=60)
-def test_a_range_is_encoded_as_protobuf_does(result: RangeResult) -> None:
+def test_a_range_encoding_matches_protobuf(result: RangeResult) -> None:
     encoded = range_response(writer().at(result.revision), result)
     assert encoded == range_message(full(result.revision), result).SerializeToString()
 
 
 @given(puts)
 @settings(max_examples=60)
-def test_a_put_is_encoded_as_protobuf_does(result: PutResult) -> None:
+def test_a_put_encoding_matches_protobuf(result: PutResult) -> None:
     encoded = put_response(writer().at(result.revision), result)
     assert encoded == put_message(full(result.revision), result).SerializeToString()
 
 
 @given(deletes)
 @settings(max_examples=60)
-def test_a_delete_is_encoded_as_protobuf_does(result: DeleteResult) -> None:
+def test_a_delete_encoding_matches_protobuf(result: DeleteResult) -> None:
     encoded = delete_response(writer().at(result.revision), result)
     assert encoded == delete_message(full(result.revision), result).SerializeToString()
 
 
 @given(txns)
 @settings(max_examples=60)
-def test_a_transaction_is_encoded_as_protobuf_does(result: TxnResult) -> None:
+def test_a_transaction_encoding_matches_protobuf(result: TxnResult) -> None:
     encoded = txn_response(writer().at(result.revision), result)
     assert encoded == txn_message(full(result.revision), result).SerializeToString()
 
 
 @pytest.mark.parametrize("size", [16_370, 16_384, 2_097_000, 2_097_152])
-def test_large_values_have_longer_lengths(size: int) -> None:
+def test_large_values_have_longer_length_prefixes(size: int) -> None:
     record = put_record(b"k", 2, 3, 0, 2, b"v" * size, 9)
     result = TxnResult(4, True, [RangeResult([record], 1, False, 4), PutResult(4, record, record)])
     assert txn_response(writer().at(4), result) == txn_message(full(4), result).SerializeToString()
 
 
-def test_an_operation_without_content_is_an_empty_answer() -> None:
+def test_an_empty_operation_has_an_empty_response() -> None:
     result = TxnResult(5, True, [None])
     encoded = txn_response(writer().at(5), result)
     assert encoded == txn_message(full(5), result).SerializeToString()
 
 
 @given(int64s, st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1))
-def test_a_header_is_encoded_as_protobuf_does(revision: int, cluster: int, member: int, term: int) -> None:
+def test_a_header_encoding_matches_protobuf(revision: int, cluster: int, member: int, term: int) -> None:
     header = rpc_pb2.ResponseHeader(cluster_id=cluster, member_id=member, revision=revision, raft_term=term)
     encoded = HeaderWriter(cluster, member, lambda: revision, lambda: term).now()
     assert encoded == rpc_pb2.PutResponse(header=header).SerializeToString()

@@ -1,4 +1,4 @@
-"""Where etcd breaks a promise, rusd keeps it, and says so once."""
+"""Where etcd breaks a promise, rusd keeps it, and logs one warning."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_the_documentation_lists_each_bug():
         [WIPE, *[nested(*[get(b"m")] * 100)] * 6, KEEP],
     ],
 )
-async def test_a_put_can_not_keep_what_its_transaction_has_deleted(branch):
+async def test_a_put_cannot_keep_what_its_transaction_deleted(branch):
     async with running(log_level="warn", bcrypt_cost=4) as etcd:
         revision = await etcd.put(b"m", b"precious")
         await add_role(etcd, "role", (READWRITE, b"b", b"\0"))
@@ -70,7 +70,7 @@ async def test_a_put_can_not_keep_what_its_transaction_has_deleted(branch):
         ([KEEP, WIPE], None, []),
     ],
 )
-async def test_other_puts_beside_an_open_delete_work(branch, value, bugs):
+async def test_other_puts_alongside_an_open_delete_work(branch, value, bugs):
     async with running(log_level="warn") as etcd:
         await etcd.put(b"m", b"old")
         await etcd.call("KV/Txn", TxnRequest(success=branch))
@@ -87,9 +87,9 @@ async def test_a_nested_delete_counts_only_if_it_is_reached(keep, more):
     async with running() as etcd:
         await etcd.put(b"m", b"precious")
         assert (await etcd.refused("KV/Txn", request(success=[WIPE])))[1] == "etcdserver: key not found"
-        answers = (await etcd.call("KV/Txn", request(failure=[WIPE]))).responses
-        assert len(answers) == 2 + len(more)
-        assert len(answers[-1].response_txn.responses) == len(keep.request_txn.success)
+        responses = (await etcd.call("KV/Txn", request(failure=[WIPE]))).responses
+        assert len(responses) == 2 + len(more)
+        assert len(responses[-1].response_txn.responses) == len(keep.request_txn.success)
         assert await etcd.value(b"m") == b"precious"
 
 
@@ -148,7 +148,7 @@ async def test_ranges_warn_only_if_etcd_would_answer_them_wrongly():
         ([READ, READWRITE], [READ, READWRITE]),  # as in etcd, because it does no harm
     ],
 )
-async def test_a_permission_is_replaced_behind_another_one_with_its_key(granted, listed):
+async def test_a_permission_is_replaced_even_if_an_earlier_one_has_the_same_key(granted, listed):
     async with running(log_level="warn") as etcd:
         await add_role(etcd, "role", (READ, b"a", b""), *[(kind, b"a", b"c") for kind in granted])
         role = await etcd.call("Auth/RoleGet", rpc_pb2.AuthRoleGetRequest(role="role"))
@@ -214,7 +214,7 @@ async def test_members_still_compare_a_revision_without_keys(autojump_clock):
 
 
 class Contender:
-    """A call of Lock or Campaign.  ``outcome`` is "waits", "granted", or the text of its error."""
+    """A Lock or Campaign call.  ``outcome`` is "waits", "granted", or the text of its error."""
 
     def __init__(self, machine, method, lease):
         self._machine, self._method, self._lease = machine, method, lease
@@ -245,7 +245,7 @@ both_queues = pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign
 
 @both_queues
 @pytest.mark.parametrize("comes_again", [False, True])
-async def test_a_call_whose_key_was_deleted_has_lost_its_place(autojump_clock, method, comes_again):
+async def test_a_call_whose_key_was_deleted_loses_its_place(autojump_clock, method, comes_again):
     async with running_cluster("a") as cluster, trio.open_nursery() as nursery:
         etcd = cluster["a"]
         _, lost, third = [

@@ -1,4 +1,4 @@
-"""A call that waits for a quorum keeps no memory once its client has given up."""
+"""A call that is waiting for a quorum holds no memory once its client has cancelled it."""
 
 from __future__ import annotations
 
@@ -39,19 +39,19 @@ def running_pair():
     return running_cluster("a", "b", max_txn_ops=1000, heartbeat_interval=500, election_timeout=5000)
 
 
-async def call_in_vain(calls, name, request):
+async def call_and_cancel(calls, name, request):
     with suppress(StatusError):
         await calls.call(name, request)
 
 
 async def copies_kept(machine, name, request, *, closes):
-    """Give up some calls that wait.  Return how many copies of each request the server keeps."""
+    """Cancel some waiting calls.  Return how many copies of each request the server keeps."""
     async with connected(machine.server, machine.environment) as calls:
         tracemalloc.start()
         try:
             async with trio.open_nursery() as nursery:
                 for _ in range(CALLS):
-                    nursery.start_soon(call_in_vain, calls, name, request)
+                    nursery.start_soon(call_and_cancel, calls, name, request)
                 await trio.sleep(0.1)
                 assert machine.replica.core.pending_calls == CALLS
                 if closes:
@@ -74,7 +74,7 @@ async def test_a_read_is_dropped(autojump_clock, kind, closes):
         assert leader.replica.core.pending_calls == 0
 
 
-def test_giving_up_a_relayed_answer_gives_up_its_source():
+def test_giving_up_a_relayed_response_gives_up_its_source():
     class Source(PendingAnswer):
         def give_up(self):
             self.settle(b"dropped")

@@ -1,4 +1,4 @@
-"""The KV service over a whole server: answers, headers, refusals, streams, compaction."""
+"""The KV service on a whole server: responses, headers, errors, streams and compaction."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def get(key: bytes, end: bytes = b"", **more: object) -> RequestOp:
 # -- headers ------------------------------------------------------------------------------
 
 
-async def test_each_answer_has_the_revision_that_etcd_gives_it() -> None:
+async def test_each_response_has_the_same_revision_as_in_etcd() -> None:
     async with running() as etcd:
         assert (await etcd.get(b"k")).header.revision == 1
         assert await etcd.put(b"k", b"1") == 2
@@ -50,28 +50,28 @@ async def test_each_answer_has_the_revision_that_etcd_gives_it() -> None:
         assert (await etcd.get(b"k", revision=2)).header.revision == 3  # not the historical one
         assert (await etcd.delete(b"none")).header.revision == 3
         assert (await etcd.delete(b"k")).header.revision == 4
-        answer = await etcd.call("KV/Compact", CompactionRequest(revision=3))
-        assert answer.header.revision == 4
-        assert answer.header.member_id == etcd.server.member_id
-        assert answer.header.cluster_id == etcd.server.cluster_id
-        assert answer.header.raft_term == 2
+        response = await etcd.call("KV/Compact", CompactionRequest(revision=3))
+        assert response.header.revision == 4
+        assert response.header.member_id == etcd.server.member_id
+        assert response.header.cluster_id == etcd.server.cluster_id
+        assert response.header.raft_term == 2
 
 
-async def test_answers_inside_a_transaction_have_headers_of_their_own() -> None:
+async def test_responses_inside_a_transaction_have_their_own_headers() -> None:
     async with running() as etcd:
         await etcd.put(b"a")
         inner = RequestOp(request_txn=TxnRequest(success=[get(b"a")]))
         delete = RequestOp(request_delete_range=DeleteRangeRequest(key=b"none"))
         request = TxnRequest(success=[get(b"a"), delete, put(b"b"), get(b"b"), delete, inner])
-        answer = await etcd.call("KV/Txn", request)
-        assert answer.header.revision == 3
+        response = await etcd.call("KV/Txn", request)
+        assert response.header.revision == 3
         revisions = [
             getattr(op, op.WhichOneof("response")).header.revision
-            for op in answer.responses  # type: ignore[arg-type]
+            for op in response.responses  # type: ignore[arg-type]
         ]
         assert revisions == [2, 2, 3, 3, 3, 0]
-        assert answer.responses[5].response_txn.responses[0].response_range.header.revision == 3
-        assert answer.responses[0].response_range.header.member_id == 0
+        assert response.responses[5].response_txn.responses[0].response_range.header.revision == 3
+        assert response.responses[0].response_range.header.member_id == 0
 
 
 # -- ranges ----------------------------------------------------------------------------------
@@ -91,7 +91,7 @@ async def test_history_can_be_read_until_it_is_compacted() -> None:
         assert (await etcd.get(b"k", revision=-1)).kvs[0].value == b"5"
 
 
-async def test_what_is_wrong_with_a_request_is_said_before_it_is_logged() -> None:
+async def test_an_invalid_request_is_refused_before_it_reaches_the_log() -> None:
     async with running() as etcd:
         for name, request in (
             ("KV/Range", RangeRequest()),
@@ -105,7 +105,7 @@ async def test_what_is_wrong_with_a_request_is_said_before_it_is_logged() -> Non
         assert (await etcd.call("Maintenance/Status", rpc_pb2.StatusRequest())).raftIndex == status.raftIndex
 
 
-async def test_a_put_is_refused_for_its_lease_before_its_key() -> None:
+async def test_a_puts_lease_is_checked_before_its_key() -> None:
     async with running() as etcd:
         request = PutRequest(key=b"none", ignore_value=True, lease=5)
         no_lease = ("NOT_FOUND", "etcdserver: requested lease not found")
@@ -117,8 +117,8 @@ async def test_a_put_is_refused_for_its_lease_before_its_key() -> None:
 
 
 @pytest.mark.parametrize("size", [1_572_864 - 17, 1_572_864 - 16])
-async def test_a_request_may_be_as_large_as_the_flag_says(size: int) -> None:
-    """The limit holds for etcd's log entry, which has 17 more bytes for this member's id."""
+async def test_a_request_may_be_as_large_as_max_request_bytes(size: int) -> None:
+    """The limit applies to etcd's log entry, which is 17 bytes larger with this member's id."""
     peer = parse_urls("http://localhost:2380")
     settings = {
         "initial_advertise_peer_urls": peer,
@@ -136,18 +136,18 @@ async def test_a_request_may_be_as_large_as_the_flag_says(size: int) -> None:
             assert await etcd.refused("KV/Put", request) == too_large
 
 
-async def test_a_transaction_that_only_reads_takes_no_place_in_the_log() -> None:
+async def test_a_read_only_transaction_adds_no_log_entry() -> None:
     async with running() as etcd:
         await etcd.put(b"k", b"v")
         before = (await etcd.call("Maintenance/Status", rpc_pb2.StatusRequest())).raftIndex
-        answer = await etcd.call("KV/Txn", TxnRequest(success=[get(b"k")], failure=[get(b"z")]))
-        assert answer.responses[0].response_range.kvs[0].value == b"v"
+        response = await etcd.call("KV/Txn", TxnRequest(success=[get(b"k")], failure=[get(b"z")]))
+        assert response.responses[0].response_range.kvs[0].value == b"v"
         assert (await etcd.call("KV/Txn", TxnRequest())).succeeded
         after = (await etcd.call("Maintenance/Status", rpc_pb2.StatusRequest())).raftIndex
         assert after == before
 
 
-async def test_linearizable_reads_wait_for_what_is_committed_and_serializable_ones_do_not() -> None:
+async def test_only_linearizable_reads_wait_for_committed_entries() -> None:
     gate = ApplyGate()
     async with running(hooks=gate) as etcd:
         await etcd.put(b"k", b"old")
@@ -155,8 +155,8 @@ async def test_linearizable_reads_wait_for_what_is_committed_and_serializable_on
         seen: list[bytes] = []
 
         async def read(name: str, request: object) -> None:
-            answer = await etcd.call(name, request)  # type: ignore[arg-type]
-            kvs = answer.kvs if name == "KV/Range" else answer.responses[0].response_range.kvs
+            response = await etcd.call(name, request)  # type: ignore[arg-type]
+            kvs = response.kvs if name == "KV/Range" else response.responses[0].response_range.kvs
             seen.append(kvs[0].value)
 
         async with trio.open_nursery() as nursery:
@@ -173,7 +173,7 @@ async def test_linearizable_reads_wait_for_what_is_committed_and_serializable_on
         assert seen[2:] == [b"new", b"new"]
 
 
-async def test_writes_and_reads_that_wait_too_long_are_given_up() -> None:
+async def test_writes_and_reads_that_wait_too_long_time_out() -> None:
     gate = ApplyGate()
     async with running(hooks=gate) as etcd:
         gate.close()
@@ -203,13 +203,13 @@ async def test_writes_and_reads_that_wait_too_long_are_given_up() -> None:
 async def stream(etcd: Etcd, **fields: object) -> list[rpc_pb2.RangeResponse]:
     chunks = []
     request = RangeRequest(key=ALL, range_end=ALL, **fields)  # type: ignore[arg-type]
-    async with etcd.open("KV/RangeStream", request) as answers:
-        while (answer := await answers.receive()) is not None:
-            chunks.append(answer.range_response)
+    async with etcd.open("KV/RangeStream", request) as responses:
+        while (response := await responses.receive()) is not None:
+            chunks.append(response.range_response)
     return chunks
 
 
-async def test_a_streamed_range_is_the_range_in_pieces() -> None:
+async def test_a_streamed_range_returns_the_range_in_chunks() -> None:
     async with running() as etcd:
         for number in range(100):
             await etcd.put(b"k%03d" % number, b"v" * 10)
@@ -223,7 +223,7 @@ async def test_a_streamed_range_is_the_range_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("limit", [1, 9, 10, 11, 30, 99, 100, 101])
-async def test_a_streamed_range_knows_its_limit(limit: int) -> None:
+async def test_a_streamed_range_respects_its_limit(limit: int) -> None:
     async with running() as etcd:
         await fill(etcd, 100)
         whole = await etcd.get(ALL, ALL, limit=limit)
@@ -248,7 +248,7 @@ async def test_a_streamed_range_knows_its_limit(limit: int) -> None:
         {"revision": 60},
     ],
 )
-async def test_a_streamed_range_takes_the_options_of_a_range(fields: dict[str, int]) -> None:
+async def test_a_streamed_range_accepts_the_range_options(fields: dict[str, int]) -> None:
     async with running() as etcd:
         await fill(etcd, 60, shuffled=True)
         whole = await etcd.get(ALL, ALL, **fields)
@@ -261,16 +261,16 @@ async def test_a_streamed_range_does_not_see_later_writes() -> None:
     async with running() as etcd:
         await fill(etcd, 25)
         request = RangeRequest(key=ALL, range_end=ALL)
-        async with etcd.open("KV/RangeStream", request) as answers:
-            first = (await answers.receive()).range_response
+        async with etcd.open("KV/RangeStream", request) as responses:
+            first = (await responses.receive()).range_response
             await etcd.put(b"zzz")
             keys = [kv.key for kv in first.kvs]
-            while (answer := await answers.receive()) is not None:
-                keys += [kv.key for kv in answer.range_response.kvs]
+            while (response := await responses.receive()) is not None:
+                keys += [kv.key for kv in response.range_response.kvs]
         assert len(keys) == 25
 
 
-async def test_a_streamed_range_of_the_past_goes_on_where_many_keys_came_later() -> None:
+async def test_a_streamed_range_at_an_old_revision_continues_past_many_newer_keys() -> None:
     async with running() as etcd:
         await fill(etcd, 15)
         revision = (await etcd.get(ALL)).header.revision
@@ -282,7 +282,7 @@ async def test_a_streamed_range_of_the_past_goes_on_where_many_keys_came_later()
         assert (chunks[-1].count, chunks[-1].more) == (15, False)
 
 
-async def test_a_streamed_range_is_refused_as_a_range_is() -> None:
+async def test_a_streamed_range_has_the_same_errors_as_a_range() -> None:
     async with running() as etcd:
         for fields in ({"revision": 9}, {"sort_order": 2}, {"sort_order": 9}):
             with pytest.raises(StatusError):
@@ -290,7 +290,7 @@ async def test_a_streamed_range_is_refused_as_a_range_is() -> None:
 
 
 async def fill(etcd: Etcd, count: int, *, shuffled: bool = False) -> None:
-    """``count`` keys in one transaction each hundred."""
+    """Put ``count`` keys, a hundred per transaction."""
     numbers = [(number * 37) % count if shuffled else number for number in range(count)]
     for number in dict.fromkeys(numbers):
         await etcd.put(b"k%03d" % number, b"v")
@@ -299,7 +299,7 @@ async def fill(etcd: Etcd, count: int, *, shuffled: bool = False) -> None:
 # -- compaction ------------------------------------------------------------------------------------
 
 
-async def test_a_compaction_is_between_the_last_one_and_now() -> None:
+async def test_a_compaction_must_be_between_the_last_one_and_the_current_revision() -> None:
     async with running() as etcd:
         await etcd.put(b"k")
         assert await etcd.refused("KV/Compact", CompactionRequest(revision=3)) == FUTURE
@@ -309,7 +309,7 @@ async def test_a_compaction_is_between_the_last_one_and_now() -> None:
         assert await etcd.refused("KV/Compact", CompactionRequest(revision=2)) == COMPACTED
 
 
-async def test_a_physical_compaction_answers_when_the_old_is_gone() -> None:
+async def test_a_physical_compaction_responds_once_the_history_is_removed() -> None:
     async with running() as etcd:
         for _ in range(50):
             await etcd.put(b"k", b"v" * 4096)
@@ -322,7 +322,7 @@ async def test_a_physical_compaction_answers_when_the_old_is_gone() -> None:
         assert await etcd.refused("KV/Compact", request) == COMPACTED
 
 
-async def test_a_physical_compaction_keeps_to_the_batches_and_their_pauses(autojump_clock) -> None:
+async def test_a_physical_compaction_respects_the_batch_size_and_pauses(autojump_clock) -> None:
     async with running_cluster("a", compaction_batch_limit=2, compaction_sleep_interval=0.5) as cluster:
         for _ in range(15):
             revision = await cluster["a"].put(b"k")
@@ -332,14 +332,14 @@ async def test_a_physical_compaction_keeps_to_the_batches_and_their_pauses(autoj
         assert not cluster["a"].state.store.compactions
 
 
-async def test_a_physical_compaction_ends_while_the_clock_stands_still() -> None:
+async def test_a_physical_compaction_finishes_while_the_clock_is_frozen() -> None:
     async with running(compaction_batch_limit=2, compaction_sleep_interval=0.001) as etcd:
         for _ in range(15):
             revision = await etcd.put(b"k")
         await etcd.call("KV/Compact", CompactionRequest(revision=revision, physical=True))
 
 
-async def test_a_logical_compaction_is_carried_out_in_the_background() -> None:
+async def test_a_logical_compaction_runs_in_the_background() -> None:
     async with running() as etcd:
         for _ in range(50):
             await etcd.put(b"k", b"v" * 4096)
@@ -372,19 +372,19 @@ async def status(etcd: Etcd) -> rpc_pb2.StatusResponse:
 # -- many at once --------------------------------------------------------------------------------------
 
 
-async def test_of_concurrent_compare_and_swaps_one_wins() -> None:
+async def test_exactly_one_concurrent_compare_and_swap_wins() -> None:
     async with running() as etcd:
         won: list[int] = []
 
         async def swap(number: int) -> None:
-            answer = await etcd.call(
+            response = await etcd.call(
                 "KV/Txn",
                 TxnRequest(
                     compare=[Compare(key=b"k", target=Compare.VERSION, version=0)],
                     success=[put(b"k", b"%d" % number)],
                 ),
             )
-            if answer.succeeded:
+            if response.succeeded:
                 won.append(number)
 
         async with trio.open_nursery() as nursery:
@@ -394,7 +394,7 @@ async def test_of_concurrent_compare_and_swaps_one_wins() -> None:
         assert await etcd.value(b"k") == b"%d" % won[0]
 
 
-async def test_concurrent_puts_have_revisions_of_their_own() -> None:
+async def test_concurrent_puts_get_distinct_revisions() -> None:
     async with running() as etcd:
         revisions: list[int] = []
 
@@ -409,14 +409,14 @@ async def test_concurrent_puts_have_revisions_of_their_own() -> None:
 
 @pytest.mark.parametrize("keys", [1, 1100])
 async def test_the_deepest_transaction_is_applied_answered_and_logged(keys: int) -> None:
-    """The answer with many keys is encoded in steps.  At level debug, each request is logged."""
+    """The response with many keys is encoded in steps.  At debug level, each request is logged."""
     async with running(max_txn_ops=2000, log_level="debug") as etcd:
         await etcd.call("KV/Txn", TxnRequest(success=[put(b"%d" % number) for number in range(keys)]))
         request = nested_txn(MAX_DEPTH, TxnRequest(success=[put(b"z"), get(b"0", b"a")]).SerializeToString())
-        answer = parse(rpc_pb2.TxnResponse, await etcd.client.unary("/etcdserverpb.KV/Txn", request))
+        response = parse(rpc_pb2.TxnResponse, await etcd.client.unary("/etcdserverpb.KV/Txn", request))
         for _ in range(MAX_DEPTH):
-            answer = answer.responses[0].response_txn
-        assert len(answer.responses[1].response_range.kvs) == keys
+            response = response.responses[0].response_txn
+        assert len(response.responses[1].response_range.kvs) == keys
         assert (await etcd.get(b"z")).count == 1
         logged = [line for line in etcd.events() if line.get("response type") == "/etcdserverpb.KV/Txn"]
         assert logged[1]["request content"].startswith("success:{request_txn:{" * 100)

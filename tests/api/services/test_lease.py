@@ -1,4 +1,4 @@
-"""Leases: made, kept alive, looked at, expired by a clock that a test moves."""
+"""Granting, renewing, querying and expiring leases, with a clock that the test advances."""
 
 from __future__ import annotations
 
@@ -34,25 +34,25 @@ async def time_to_live(etcd: Etcd, lease: int, *, keys: bool = False) -> Any:
 
 
 async def leases(etcd: Etcd) -> list[int]:
-    answer = await etcd.call("Lease/LeaseLeases", LeaseLeasesRequest())
-    return [status.ID for status in answer.leases]
+    response = await etcd.call("Lease/LeaseLeases", LeaseLeasesRequest())
+    return [status.ID for status in response.leases]
 
 
 # -- granting and revoking -----------------------------------------------------------------------
 
 
-async def test_a_grant_answers_the_id_and_the_time_it_really_has() -> None:
+async def test_a_grant_returns_the_id_and_the_actual_ttl() -> None:
     async with running() as etcd:
-        answer = await etcd.call("Lease/LeaseGrant", LeaseGrantRequest(ID=7, TTL=60))
-        assert (answer.ID, answer.TTL, answer.error, answer.header.revision) == (7, 60, "", 1)
+        response = await etcd.call("Lease/LeaseGrant", LeaseGrantRequest(ID=7, TTL=60))
+        assert (response.ID, response.TTL, response.error, response.header.revision) == (7, 60, "", 1)
         for asked in (1, 0, -5):
-            answer = await etcd.call("Lease/LeaseGrant", LeaseGrantRequest(TTL=asked))
-            assert answer.TTL == 2
-            assert 0 < answer.ID < 2**63
+            response = await etcd.call("Lease/LeaseGrant", LeaseGrantRequest(TTL=asked))
+            assert response.TTL == 2
+            assert 0 < response.ID < 2**63
         assert (await etcd.call("Lease/LeaseGrant", LeaseGrantRequest(ID=-9, TTL=60))).ID == -9
 
 
-async def test_a_grant_is_refused_as_etcd_refuses_it() -> None:
+async def test_a_grant_is_refused_as_in_etcd() -> None:
     async with running() as etcd:
         await etcd.grant(60, 7)
         exists = ("FAILED_PRECONDITION", "etcdserver: lease already exists")
@@ -82,14 +82,14 @@ async def test_revoking_deletes_the_keys_in_one_revision_and_in_order() -> None:
         assert (await etcd.get(b"kept")).count == 1
 
 
-async def test_revoking_a_lease_without_keys_makes_no_revision() -> None:
+async def test_revoking_a_lease_without_keys_creates_no_revision() -> None:
     async with running() as etcd:
         lease = await etcd.grant(60)
-        answer = await etcd.call("Lease/LeaseRevoke", LeaseRevokeRequest(ID=lease))
-        assert answer.header.revision == 1
+        response = await etcd.call("Lease/LeaseRevoke", LeaseRevokeRequest(ID=lease))
+        assert response.header.revision == 1
 
 
-async def test_a_key_follows_its_last_put() -> None:
+async def test_a_key_has_the_lease_of_its_last_put() -> None:
     async with running() as etcd:
         one, two = await etcd.grant(60), await etcd.grant(60)
         await etcd.put(b"moved", lease=one)
@@ -102,7 +102,7 @@ async def test_a_key_follows_its_last_put() -> None:
         assert list((await time_to_live(etcd, two, keys=True)).keys) == [b"moved"]
 
 
-# -- looking ----------------------------------------------------------------------------------------
+# -- querying ---------------------------------------------------------------------------------------
 
 
 async def test_time_to_live_counts_down_in_whole_seconds() -> None:
@@ -111,20 +111,20 @@ async def test_time_to_live_counts_down_in_whole_seconds() -> None:
         await etcd.put(b"b", lease=lease)
         await etcd.put(b"a", lease=lease)
         await etcd.pass_time(10.4)
-        answer = await time_to_live(etcd, lease)
-        assert (answer.ID, answer.TTL, answer.grantedTTL, list(answer.keys)) == (lease, 49, 60, [])
-        assert answer.header.revision == 3
+        response = await time_to_live(etcd, lease)
+        assert (response.ID, response.TTL, response.grantedTTL, list(response.keys)) == (lease, 49, 60, [])
+        assert response.header.revision == 3
         assert sorted((await time_to_live(etcd, lease, keys=True)).keys) == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("lease", [0, 12345])
-async def test_a_lease_that_is_not_there_has_a_time_of_minus_one(lease: int) -> None:
+async def test_a_missing_lease_has_a_ttl_of_minus_one(lease: int) -> None:
     async with running() as etcd:
-        answer = await time_to_live(etcd, lease, keys=True)
-        assert (answer.ID, answer.TTL, answer.grantedTTL) == (lease, -1, 0)
+        response = await time_to_live(etcd, lease, keys=True)
+        assert (response.ID, response.TTL, response.grantedTTL) == (lease, -1, 0)
 
 
-async def test_leases_are_listed_the_next_to_expire_first() -> None:
+async def test_leases_are_listed_in_expiry_order() -> None:
     async with running() as etcd:
         for ttl, lease in ((300, 1), (100, 2), (200, 3)):
             await etcd.grant(ttl, lease)
@@ -134,15 +134,15 @@ async def test_leases_are_listed_the_next_to_expire_first() -> None:
 # -- keeping alive ------------------------------------------------------------------------------------
 
 
-async def test_a_lease_that_is_kept_alive_has_its_whole_time_again() -> None:
+async def test_a_renewal_restores_the_full_ttl() -> None:
     async with running() as etcd, etcd.open("Lease/LeaseKeepAlive") as stream:
         lease = await etcd.grant(60)
         await etcd.put(b"k", lease=lease)
         for _ in range(3):
             await etcd.pass_time(50)
             await stream.send(LeaseKeepAliveRequest(ID=lease))
-            answer = await stream.receive()
-            assert (answer.ID, answer.TTL, answer.header.revision) == (lease, 60, 2)
+            response = await stream.receive()
+            assert (response.ID, response.TTL, response.header.revision) == (lease, 60, 2)
         assert (await time_to_live(etcd, lease)).TTL == 60
         await etcd.pass_time(61)
         assert await etcd.value(b"k") is None
@@ -162,12 +162,12 @@ async def test_renewals_have_no_task_until_one_has_to_wait() -> None:
             assert sum(name.startswith("leasekeepalive stream") for name in all_names) == tasks
 
 
-async def test_keeping_alive_what_is_not_there_answers_zero() -> None:
+async def test_renewing_a_missing_lease_returns_zero() -> None:
     async with running() as etcd, etcd.open("Lease/LeaseKeepAlive") as stream:
         for lease in (0, 99):
             await stream.send(LeaseKeepAliveRequest(ID=lease))
-            answer = await stream.receive()
-            assert (answer.ID, answer.TTL) == (lease, 0)
+            response = await stream.receive()
+            assert (response.ID, response.TTL) == (lease, 0)
         stream.end()
         assert await stream.receive() is None
 
@@ -191,7 +191,7 @@ async def test_a_renewal_waits_for_other_requests_only_if_the_lease_is_unknown()
         assert (await stream.receive()).TTL == 30
 
 
-async def test_a_lease_that_is_out_of_time_cannot_be_saved_while_it_is_revoked() -> None:
+async def test_an_expired_lease_cannot_be_renewed_while_it_is_being_revoked() -> None:
     gate = ApplyGate()
     async with running(hooks=gate) as etcd, etcd.open("Lease/LeaseKeepAlive") as stream:
         lease = await etcd.grant(2)
@@ -211,7 +211,7 @@ async def test_a_lease_that_is_out_of_time_cannot_be_saved_while_it_is_revoked()
 # -- expiring ------------------------------------------------------------------------------------------
 
 
-async def test_a_lease_takes_its_keys_along_when_its_time_is_up() -> None:
+async def test_an_expiring_lease_deletes_its_keys() -> None:
     async with running() as etcd:
         lease = await etcd.grant(60)
         await etcd.put(b"k", lease=lease)
@@ -232,7 +232,7 @@ async def test_many_leases_expire_together_without_waiting_for_more_time() -> No
         assert await leases(etcd) == []
 
 
-async def test_a_restart_gives_leases_their_whole_time_again() -> None:
+async def test_a_restart_resets_leases_to_their_full_ttl() -> None:
     disk = MemoryDisk()
     async with running(disk=disk) as etcd:
         await etcd.put(b"k", lease=await etcd.grant(60, 5))
@@ -245,7 +245,7 @@ async def test_a_restart_gives_leases_their_whole_time_again() -> None:
         assert await etcd.value(b"k") is None
 
 
-async def test_checkpoints_make_a_restart_remember_how_long_was_left() -> None:
+async def test_checkpoints_preserve_the_remaining_ttl_across_a_restart() -> None:
     disk = MemoryDisk()
     gates = {"LeaseCheckpoint": True, "LeaseCheckpointPersist": True}
     async with running(disk=disk, feature_gates=gates) as etcd:
@@ -261,7 +261,7 @@ async def test_checkpoints_make_a_restart_remember_how_long_was_left() -> None:
         assert (await time_to_live(etcd, 5)).TTL >= 1000
 
 
-async def test_a_lease_revoked_while_another_revocation_is_under_way_is_gone_once() -> None:
+async def test_a_lease_revoked_during_another_revocation_is_removed_once() -> None:
     gate = ApplyGate()
     async with running(hooks=gate) as etcd:
         lease = await etcd.grant(2)
@@ -291,15 +291,15 @@ async def test_a_grant_costs_quota() -> None:
 
 
 @given(st.integers(-(2**63), 2**63 - 1))
-def test_any_id_of_a_renewal_is_decoded(lease_id: int) -> None:
+def test_a_renewal_with_any_id_is_decoded(lease_id: int) -> None:
     assert decode_renewal(LeaseKeepAliveRequest(ID=lease_id).SerializeToString()).lease_id == lease_id
 
 
 @given(st.binary(max_size=11))
-@example(b"\x01\x08\x02")  # the field is there twice
+@example(b"\x01\x08\x02")  # the field appears twice
 @example(b"\x81\x00")  # an overlong number
 @example(b"\x81")
-def test_an_unusual_renewal_is_decoded_or_refused_as_protobuf_does(rest: bytes) -> None:
+def test_an_unusual_renewal_is_decoded_or_refused_like_protobuf(rest: bytes) -> None:
     data = b"\x08" + rest
     try:
         expected = LeaseKeepAliveRequest.FromString(data).ID

@@ -33,20 +33,20 @@ class Waiter:
     async def run(self) -> None:
         with self.scope:
             try:
-                answer = await self.etcd.call("Lock/Lock", LockRequest(name=b"name", lease=self.lease))
-                self.key = answer.key
+                response = await self.etcd.call("Lock/Lock", LockRequest(name=b"name", lease=self.lease))
+                self.key = response.key
             except StatusError as error:
                 self.error = error
 
 
 async def queue(etcd: Etcd) -> list[bytes]:
-    """Return the keys of all clients that have the lock or wait for it, oldest first."""
-    answer = await etcd.get(PREFIX, b"name0")
-    return [kv.key for kv in sorted(answer.kvs, key=lambda kv: kv.create_revision)]
+    """Return the keys of all clients that hold the lock or are waiting for it, oldest first."""
+    response = await etcd.get(PREFIX, b"name0")
+    return [kv.key for kv in sorted(response.kvs, key=lambda kv: kv.create_revision)]
 
 
 async def enqueue(etcd: Etcd, nursery: trio.Nursery, count: int) -> list[Waiter]:
-    """Waiters with leases 1 to ``count``, in this order."""
+    """Start waiters with leases 1 to ``count``, in that order."""
     waiters = []
     for lease in range(1, count + 1):
         await etcd.grant(600, lease)
@@ -56,37 +56,37 @@ async def enqueue(etcd: Etcd, nursery: trio.Nursery, count: int) -> list[Waiter]
     return waiters
 
 
-async def test_a_free_lock_is_taken_at_once() -> None:
+async def test_a_free_lock_is_acquired_immediately() -> None:
     async with running() as etcd:
         lease = await etcd.grant(60, 0xABC)
-        answer = await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=lease))
-        assert answer.key == b"name/abc"
-        assert answer.header.revision == 2
-        kv = (await etcd.get(answer.key)).kvs[0]
+        response = await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=lease))
+        assert response.key == b"name/abc"
+        assert response.header.revision == 2
+        kv = (await etcd.get(response.key)).kvs[0]
         assert (kv.value, kv.lease, kv.create_revision) == (b"", lease, 2)
         again = await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=lease))
-        assert again.key == answer.key
+        assert again.key == response.key
         assert again.header.revision == 2  # nothing was written
 
 
-async def test_without_a_lease_the_server_makes_one_of_a_minute() -> None:
+async def test_without_a_lease_the_server_grants_a_one_minute_lease() -> None:
     async with running() as etcd:
-        answer = await etcd.call("Lock/Lock", LockRequest(name=b"name"))
-        lease = (await etcd.get(answer.key)).kvs[0].lease
-        assert answer.key == b"name/%x" % lease
+        response = await etcd.call("Lock/Lock", LockRequest(name=b"name"))
+        lease = (await etcd.get(response.key)).kvs[0].lease
+        assert response.key == b"name/%x" % lease
         left = await etcd.call("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest(ID=lease))
         assert left.grantedTTL == 60
         await etcd.pass_time(61)  # the lease is not renewed
         assert await queue(etcd) == []
 
 
-async def test_a_negative_lease_is_written_as_go_writes_it() -> None:
+async def test_a_negative_lease_id_is_formatted_as_in_go() -> None:
     async with running() as etcd:
         await etcd.grant(60, -17)
         assert (await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=-17))).key == b"name/-11"
 
 
-async def test_the_lock_goes_from_one_to_the_next_in_order() -> None:
+async def test_waiters_get_the_lock_in_order() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
         waiters = await enqueue(etcd, nursery, 4)
         for position, waiter in enumerate(waiters):
@@ -97,14 +97,14 @@ async def test_the_lock_goes_from_one_to_the_next_in_order() -> None:
         assert await queue(etcd) == []
 
 
-async def test_locks_of_other_names_are_free() -> None:
+async def test_locks_with_other_names_are_free() -> None:
     async with running() as etcd:
         for number, name in enumerate((b"name", b"nam", b"name0", b"name/x", b"")):
             await etcd.grant(60, number + 1)
             assert (await etcd.call("Lock/Lock", LockRequest(name=name, lease=number + 1))).key
 
 
-async def test_who_gives_up_waiting_leaves_the_queue_and_wakes_nobody() -> None:
+async def test_a_waiter_that_gives_up_leaves_the_queue_and_wakes_no_other_waiter() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
         first, second, third = await enqueue(etcd, nursery, 3)
         second.scope.cancel()
@@ -116,7 +116,7 @@ async def test_who_gives_up_waiting_leaves_the_queue_and_wakes_nobody() -> None:
         assert third.key == b"name/3"
 
 
-async def test_who_waits_past_the_deadline_leaves_the_queue() -> None:
+async def test_a_waiter_past_its_deadline_leaves_the_queue() -> None:
     async with running() as etcd:
         await etcd.grant(600, 1)
         await etcd.grant(600, 2)
@@ -137,7 +137,7 @@ async def test_who_waits_past_the_deadline_leaves_the_queue() -> None:
         assert await queue(etcd) == [b"name/1"]
 
 
-async def test_who_waits_with_a_lease_that_ends_is_told_so() -> None:
+async def test_a_waiter_whose_lease_ends_gets_an_error() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
         first, second = await enqueue(etcd, nursery, 2)
         await etcd.call("Lease/LeaseRevoke", LeaseRevokeRequest(ID=2))
@@ -149,7 +149,7 @@ async def test_who_waits_with_a_lease_that_ends_is_told_so() -> None:
         assert (second.error.code, second.error.message) == (Code.UNKNOWN, "mutex: session is expired")
 
 
-async def test_nobody_in_the_queue_keeps_a_server_whose_disk_failed_from_ending(
+async def test_waiters_do_not_keep_a_server_from_stopping_after_a_disk_failure(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     disk, begun = FaultDisk(MemoryDisk()), 0.0
@@ -162,7 +162,7 @@ async def test_nobody_in_the_queue_keeps_a_server_whose_disk_failed_from_ending(
     assert trio.current_time() == begun
 
 
-async def test_a_holder_whose_lease_ends_makes_room() -> None:
+async def test_the_lock_is_released_when_the_holders_lease_ends() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
         first, second = await enqueue(etcd, nursery, 2)
         assert first.key
@@ -171,13 +171,13 @@ async def test_a_holder_whose_lease_ends_makes_room() -> None:
         assert second.key == b"name/2"
 
 
-async def test_a_lease_that_is_not_there_is_an_unknown_error() -> None:
+async def test_a_missing_lease_is_an_unknown_error() -> None:
     async with running() as etcd:
         refused = await etcd.refused("Lock/Lock", LockRequest(name=b"name", lease=5))
         assert refused == ("UNKNOWN", "etcdserver: requested lease not found")
 
 
-async def test_unlocking_deletes_that_key_whatever_it_is() -> None:
+async def test_unlock_deletes_any_key_that_it_is_given() -> None:
     async with running() as etcd:
         await etcd.put(b"plain")
         assert (await etcd.call("Lock/Unlock", UnlockRequest(key=b"plain"))).header.revision == 3
@@ -188,7 +188,7 @@ async def test_unlocking_deletes_that_key_whatever_it_is() -> None:
         )
 
 
-async def test_a_server_that_stops_while_somebody_waits_stops_cleanly() -> None:
+async def test_a_server_stops_cleanly_while_a_client_is_waiting() -> None:
     async with trio.open_nursery() as nursery:
         async with running() as etcd:
             waiters = await enqueue(etcd, nursery, 3)
@@ -197,7 +197,7 @@ async def test_a_server_that_stops_while_somebody_waits_stops_cleanly() -> None:
     assert [event for event in etcd.sink.events() if event["level"] != "warn"] == []
 
 
-async def test_a_waiter_passes_keys_that_were_deleted_or_created_again() -> None:
+async def test_a_waiter_skips_keys_that_were_deleted_or_recreated() -> None:
     async with running(hooks=Scaled(turn_records=1, page=1)) as etcd, trio.open_nursery() as nursery:
         waiters = await enqueue(etcd, nursery, 5)
         for waiter in waiters[1:4]:
@@ -211,20 +211,20 @@ async def test_a_waiter_passes_keys_that_were_deleted_or_created_again() -> None
 
 
 @pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
-async def test_simultaneous_calls_all_get_their_turns(method: str) -> None:
-    """The releases come on the same connection."""
+async def test_concurrent_calls_all_get_the_lock(method: str) -> None:
+    """The unlock requests arrive on the same connection."""
     holders: list[bytes] = []
 
-    async def take_turn() -> None:
-        answer = await etcd.call(method, METHODS[method].request(name=b"name"))  # type: ignore[call-arg]
-        holders.append(answer.key if method == "Lock/Lock" else answer.leader.key)
+    async def lock_and_unlock() -> None:
+        response = await etcd.call(method, METHODS[method].request(name=b"name"))  # type: ignore[call-arg]
+        holders.append(response.key if method == "Lock/Lock" else response.leader.key)
         await etcd.get(holders[0])
         assert len(holders) == 1
         await etcd.call("Lock/Unlock", UnlockRequest(key=holders.pop()))
 
     async with running() as etcd, trio.open_nursery() as nursery:
         for _ in range(300):
-            nursery.start_soon(take_turn)
+            nursery.start_soon(lock_and_unlock)
 
 
 @pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])

@@ -38,8 +38,8 @@ GET = RequestOp(request_range=RangeRequest(key=b"t"))
 
 async def alarm(etcd: Etcd, action: Any, kind: Any = NOSPACE, member: int = 7) -> list[tuple[int, int]]:
     request = AlarmRequest(action=action, memberID=member, alarm=kind)
-    answer = await etcd.call("Maintenance/Alarm", request)
-    return [(entry.memberID, entry.alarm) for entry in answer.alarms]
+    response = await etcd.call("Maintenance/Alarm", request)
+    return [(entry.memberID, entry.alarm) for entry in response.alarms]
 
 
 async def status(etcd: Etcd) -> rpc_pb2.StatusResponse:
@@ -62,14 +62,14 @@ async def test_alarms_are_raised_listed_and_disarmed() -> None:
         assert await alarm(etcd, AlarmRequest.GET, NONE) == [(8, CORRUPT)]
 
 
-async def test_an_alarm_of_type_none_is_no_alarm_and_unknown_actions_do_nothing() -> None:
+async def test_an_alarm_of_type_none_and_unknown_actions_do_nothing() -> None:
     async with running() as etcd:
         assert await alarm(etcd, AlarmRequest.ACTIVATE, NONE) == []
         assert await alarm(etcd, 9) == []
         assert await alarm(etcd, AlarmRequest.GET, NONE) == []
 
 
-async def test_a_full_member_takes_reads_deletes_and_nothing_that_adds() -> None:
+async def test_a_full_member_accepts_reads_and_deletes_but_nothing_that_adds_data() -> None:
     async with running() as etcd:
         await etcd.put(b"k")
         lease = await etcd.grant(60)
@@ -92,7 +92,7 @@ async def test_a_full_member_takes_reads_deletes_and_nothing_that_adds() -> None
         await etcd.put(b"k")
 
 
-async def test_a_corrupt_cluster_takes_reads_only() -> None:
+async def test_a_corrupt_cluster_accepts_only_reads() -> None:
     async with running() as etcd:
         await etcd.put(b"k")
         lease = await etcd.grant(60)
@@ -165,44 +165,44 @@ async def test_alarms_survive_a_restart_from_the_log_and_from_a_snapshot() -> No
 # -- status -------------------------------------------------------------------------------------
 
 
-async def test_status_tells_who_and_where_this_member_is() -> None:
+async def test_status_reports_the_members_identity_and_position() -> None:
     async with running() as etcd:
         await etcd.put(b"k", b"v")
-        answer = await status(etcd)
-        assert answer.version == "3.7.4"
-        assert answer.storageVersion == "3.7.0"
-        assert answer.leader == answer.header.member_id == etcd.server.member_id
-        assert answer.header.revision == 2
-        assert answer.raftTerm == answer.header.raft_term == 2
-        assert answer.raftIndex == answer.raftAppliedIndex > 1
-        assert answer.dbSizeQuota == 2 * 1024**3
-        assert answer.dbSize >= answer.dbSizeInUse > 0
-        assert answer.HasField("downgradeInfo")
-        assert not answer.downgradeInfo.enabled
-        assert not answer.isLearner
-        assert list(answer.errors) == []
+        response = await status(etcd)
+        assert response.version == "3.7.4"
+        assert response.storageVersion == "3.7.0"
+        assert response.leader == response.header.member_id == etcd.server.member_id
+        assert response.header.revision == 2
+        assert response.raftTerm == response.header.raft_term == 2
+        assert response.raftIndex == response.raftAppliedIndex > 1
+        assert response.dbSizeQuota == 2 * 1024**3
+        assert response.dbSize >= response.dbSizeInUse > 0
+        assert response.HasField("downgradeInfo")
+        assert not response.downgradeInfo.enabled
+        assert not response.isLearner
+        assert list(response.errors) == []
 
 
-async def test_status_shows_an_alarm_of_nobody_without_its_member() -> None:
+async def test_status_omits_the_member_id_of_a_cluster_wide_alarm() -> None:
     async with running() as etcd:
         await alarm(etcd, AlarmRequest.ACTIVATE, member=0)
         assert list((await status(etcd)).errors) == ["alarm:NOSPACE"]
 
 
-async def test_defragmentation_gives_space_back_and_answers_without_a_header() -> None:
+async def test_defragmentation_reclaims_space_and_responds_without_a_header() -> None:
     async with running() as etcd:
         for _ in range(20):
             await etcd.put(b"k", b"v" * 10_000)
         await etcd.call("KV/Compact", CompactionRequest(revision=21, physical=True))
         before = await status(etcd)
         assert before.dbSize > before.dbSizeInUse
-        answer = await etcd.call("Maintenance/Defragment", DefragmentRequest())
-        assert not answer.HasField("header")
+        response = await etcd.call("Maintenance/Defragment", DefragmentRequest())
+        assert not response.HasField("header")
         after = await status(etcd)
         assert after.dbSize == after.dbSizeInUse == before.dbSizeInUse
 
 
-async def test_a_defragmentation_right_after_a_compaction_gives_all_space_back() -> None:
+async def test_a_defragmentation_right_after_a_compaction_reclaims_all_space() -> None:
     async with running() as etcd:
         for _ in range(20):
             await etcd.put(b"k", b"v" * 100_000)
@@ -214,7 +214,7 @@ async def test_a_defragmentation_right_after_a_compaction_gives_all_space_back()
 # -- hashes -----------------------------------------------------------------------------------------
 
 
-async def test_equal_histories_have_equal_hashes_and_others_have_not() -> None:
+async def test_only_equal_histories_have_equal_hashes() -> None:
     async def history(*, last: bytes) -> tuple[Any, Any]:
         async with running() as etcd:
             for number in range(30):
@@ -243,7 +243,7 @@ async def test_a_hash_at_a_revision_that_cannot_be_read_is_refused() -> None:
         assert refused == ("OUT_OF_RANGE", "etcdserver: mvcc: required revision is a future revision")
 
 
-async def test_the_hash_over_everything_sees_leases_too() -> None:
+async def test_the_hash_of_the_whole_state_includes_leases() -> None:
     async with running() as etcd:
         first = await etcd.call("Maintenance/Hash", HashRequest())
         await etcd.grant(60, 5)
@@ -254,7 +254,7 @@ async def test_the_hash_over_everything_sees_leases_too() -> None:
 
 
 @pytest.mark.parametrize("revision", [0, 400])
-async def test_a_hash_may_be_given_up_halfway_and_compaction_goes_on(revision: int) -> None:
+async def test_compaction_continues_after_a_hash_is_cancelled_halfway(revision: int) -> None:
     async with running() as etcd:
         for number in range(500):
             await etcd.put(b"k%d" % (number % 3))

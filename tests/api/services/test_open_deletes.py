@@ -1,4 +1,4 @@
-"""A Txn is refused exactly if it reaches a delete without an end, and then a put that keeps a deleted key."""
+"""A Txn is refused exactly when it reaches an open-ended delete, then a put that keeps a deleted key."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def generated(chance: random.Random, unused: list[bytes], depth: int) -> list[Re
 
 
 def model(branch, flags: dict[bytes, bytes], data: dict[bytes, bytes]) -> list:
-    """Change ``data``, and return the shape of the answer.  Raises KeyError if there is nothing to keep."""
+    """Change ``data``, and return the shape of the response.  Raises KeyError if there is nothing to keep."""
     shape = []
     for op in branch:
         if op.HasField("request_txn"):
@@ -75,7 +75,7 @@ def shape_of(answer: TxnResponse) -> list:
 
 
 @pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.long)])
-async def test_generated_transactions_do_what_a_plain_model_does(count):
+async def test_generated_transactions_match_a_simple_model(count):
     """In half of them, the compared keys change between the member's prediction and the Txn's entry."""
     outcomes = set()
     async with running(seconds=1000) as etcd:
@@ -146,8 +146,8 @@ async def test_the_guards_need_no_newer_format_and_no_other_permission(autojump_
         await add_user(member, "user", roles=("role",))
         await enable(member)
         user = await log_in(member, "user")
-        answer = await member.client.unary("/etcdserverpb.KV/Txn", request.SerializeToString(), **user)
-        assert parse(TxnResponse, answer).succeeded
+        response = await member.client.unary("/etcdserverpb.KV/Txn", request.SerializeToString(), **user)
+        assert parse(TxnResponse, response).succeeded
 
 
 async def test_a_valid_transaction_succeeds_while_another_client_toggles_the_compared_key():

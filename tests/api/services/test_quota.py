@@ -1,4 +1,4 @@
-"""The space quota: what requests cost, and the size that is imitated."""
+"""The space quota: what requests cost, and the emulated database size."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_put_costs_its_key_its_value_and_256() -> None:
     assert put_cost(PutRequest(key=b"abc", value=b"12345")) == 256 + 3 + 5
 
 
-def test_a_transaction_costs_what_its_dearer_branch_puts() -> None:
+def test_a_transaction_costs_as_much_as_its_more_expensive_branch() -> None:
     assert txn_cost(decoded(TxnRequest(success=[put(b"a"), put(b"b")], failure=[put(b"c")]))) == 2 * 257
     assert txn_cost(decoded(TxnRequest(success=[put(b"a")], failure=[put(b"ccc"), put(b"d")]))) == 259 + 257
 
@@ -54,7 +54,7 @@ def test_nested_puts_count() -> None:
     assert txn_cost(decoded(TxnRequest(success=[put(b"x"), inner]))) == 257 + 2 * 257
 
 
-def test_what_fits_must_stay_below_the_limit() -> None:
+def test_a_request_fits_only_if_the_size_stays_below_the_limit() -> None:
     quota = Quota(100_000, Size())
     room = 100_000 - quota.size
     assert quota.admits(room - 1)
@@ -68,13 +68,13 @@ def test_zero_means_the_default(configured: int) -> None:
     assert not quota.admits(DEFAULT_QUOTA_BYTES)
 
 
-def test_a_negative_limit_is_none() -> None:
+def test_a_negative_limit_disables_the_quota() -> None:
     quota = Quota(-1, Size(1 << 50))
     assert quota.admits(1 << 60)
     assert quota.limit == -1
 
 
-def test_what_is_removed_stays_in_the_file_until_it_is_defragmented() -> None:
+def test_removed_data_counts_until_a_defragmentation() -> None:
     size = Size(1_000_000)
     quota = Quota(0, size)
     quota.about_to_shrink()

@@ -1,4 +1,4 @@
-"""Which changes endanger the quorum."""
+"""Which membership changes endanger the quorum."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LONG_AGO, JUST_NOW = NOW - 60, NOW - 1
 
 
 def membership(started: int, not_started: int = 0, learners: int = 0) -> Members:
-    """Members 1, 2, … in that order."""
+    """Return members with the ids 1, 2, … in that order."""
     members = Members()
     for number in range(1, started + not_started + learners + 1):
         learner = number > started + not_started
@@ -29,7 +29,7 @@ def membership(started: int, not_started: int = 0, learners: int = 0) -> Members
 
 
 def check(active: Mapping[int, float] | None = None, *, strict: bool = True) -> StrictCheck:
-    """Make the check of member 1.  ``active`` has the time since which it has heard of each member."""
+    """Return member 1's check.  ``active`` has the time since which each member has been reachable."""
     clock = ManualClock(start=NOW)
     times = dict.fromkeys(range(2, 9), LONG_AGO) if active is None else active
     return StrictCheck(1, times.get, clock, make_logger(ListSink(), clock), strict=strict)
@@ -52,7 +52,7 @@ def check(active: Mapping[int, float] | None = None, *, strict: bool = True) -> 
         (membership(3, 0, 1), {2: LONG_AGO, 3: LONG_AGO}, False, None),
     ],
 )
-def test_what_may_be_added(
+def test_which_members_may_be_added(
     members: Members, active: Mapping[int, float] | None, learner: bool, refusal: str | None
 ) -> None:
     if refusal is None:
@@ -78,7 +78,7 @@ def test_what_may_be_added(
         (membership(3, 0, 1), {2: LONG_AGO}, 4, None),
     ],
 )
-def test_what_may_be_removed(
+def test_which_members_may_be_removed(
     members: Members, active: Mapping[int, float] | None, member: int, refusal: str | None
 ) -> None:
     if refusal is None:
@@ -90,7 +90,7 @@ def test_what_may_be_removed(
     check(active, strict=False).may_remove(members, member)
 
 
-def test_a_learner_may_be_promoted_among_enough_that_have_started() -> None:
+def test_a_learner_may_be_promoted_if_enough_members_have_started() -> None:
     check().may_promote(membership(3, 0, 1))
     check().may_promote(membership(1, 1, 1))
     with pytest.raises(StatusError, match="not enough started members"):

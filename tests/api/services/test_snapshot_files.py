@@ -36,7 +36,7 @@ async def save(etcd: Etcd) -> StateMachine:
     return load(content)
 
 
-async def test_the_messages_are_those_of_etcd() -> None:
+async def test_the_messages_match_etcds() -> None:
     async with running() as etcd:
         await etcd.put(b"k", bytes(3 * BLOB_BYTES))
         sent = [message async for message in messages(etcd)]
@@ -50,7 +50,7 @@ async def test_the_messages_are_those_of_etcd() -> None:
     assert {message.version for message in sent} == {"3.7.0"}
 
 
-async def test_a_snapshot_has_everything() -> None:
+async def test_a_snapshot_contains_the_whole_state() -> None:
     async with running() as etcd:
         await etcd.grant(60, lease=7)
         await etcd.put(b"a", b"1", lease=7)
@@ -66,7 +66,7 @@ async def test_a_snapshot_has_everything() -> None:
 
 
 @pytest.mark.full
-async def test_a_snapshot_is_of_one_revision_while_others_write_and_compact() -> None:
+async def test_a_snapshot_reflects_one_revision_despite_concurrent_writes_and_compactions() -> None:
     async with running(hooks=Scaled(turn_records=1)) as etcd:
         for number in range(1500):
             await etcd.put(b"k%d" % (number % 700), b"%d" % number)
@@ -104,7 +104,7 @@ async def test_a_snapshot_needs_no_disk() -> None:
         assert disk.counts["create"] == created
 
 
-async def test_a_slow_client_holds_back_no_compaction_and_gets_what_it_dropped() -> None:
+async def test_a_slow_client_does_not_block_a_compaction_and_still_gets_the_compacted_history() -> None:
     async with running() as etcd:
         for number in range(8):  # more than a connection's window
             await etcd.put(b"k", bytes([number]) * 1_000_000)
@@ -132,7 +132,7 @@ async def test_many_clients_take_turns() -> None:
     served: set[Reader] = set()
     readers = [Reader() for _ in range(8)]
     async with running() as etcd, trio.open_nursery() as nursery:
-        # Without threads, no call is on its way when all tasks are blocked.
+        # Without threads, no call is in flight when all tasks are blocked.
         files = SnapshotFiles(etcd.server.components.context, threads=InlineThreads(), max_files=2)
         for reader in readers:
             nursery.start_soon(files.send, reader)
@@ -143,7 +143,7 @@ async def test_many_clients_take_turns() -> None:
             await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_clients_that_do_not_read_can_not_fill_the_memory() -> None:
+async def test_clients_that_do_not_read_cannot_exhaust_memory() -> None:
     class Stalled:
         writable = False
 

@@ -1,4 +1,4 @@
-"""Checks of requests before they reach the log: etcd's rules, in etcd's order."""
+"""Request validation before the log: etcd's rules, in etcd's order."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def txn(*success: RequestOp, failure: tuple[RequestOp, ...] = (), limit: int = 1
         (RangeRequest(key=b"k", limit=-1, revision=-1), None),
     ],
 )
-def test_a_range_needs_a_key_and_sort_options_that_exist(
+def test_a_range_needs_a_key_and_valid_sort_options(
     request_: RangeRequest, expected: tuple[str, str] | None
 ) -> None:
     assert outcome(validate.check_range, request_) == expected
@@ -79,7 +79,7 @@ def test_a_range_needs_a_key_and_sort_options_that_exist(
         (PutRequest(ignore_value=True, value=b"v"), KEY),
     ],
 )
-def test_a_put_needs_a_key_and_nothing_that_it_says_to_ignore(
+def test_a_put_needs_a_key_and_must_not_provide_what_it_ignores(
     request_: PutRequest, expected: tuple[str, str] | None
 ) -> None:
     assert outcome(validate.check_put, request_) == expected
@@ -129,13 +129,13 @@ class Unread:
         return 100_000
 
 
-def test_too_many_comparisons_are_refused_without_a_look_at_them() -> None:
-    """Looking at 100,000 of them would block the event loop for 30 ms."""
+def test_too_many_comparisons_are_refused_without_reading_them() -> None:
+    """Reading 100,000 of them would block the event loop for 30 ms."""
     request = SimpleNamespace(compare=Unread(), success=[], failure=[], depth=0)
     assert outcome(validate.check_txn, request, 128) == TOO_MANY
 
 
-def test_a_nested_transaction_has_what_its_parent_leaves() -> None:
+def test_a_nested_transaction_gets_the_rest_of_its_parents_limit() -> None:
     inside = nested(get(b"a"), get(b"b"))
     assert txn(inside, limit=3) is None
     assert txn(inside, limit=2) == TOO_MANY
@@ -145,7 +145,7 @@ def test_a_nested_transaction_has_what_its_parent_leaves() -> None:
     assert txn(nested(nested(nested(get(b"a")))), limit=3) == TOO_MANY
 
 
-def test_the_count_comes_before_the_compares_and_these_before_the_operations() -> None:
+def test_the_count_is_checked_first_then_compares_then_operations() -> None:
     empty = Compare()
     assert outcome(validate.check_txn, TxnRequest(compare=[empty] * 3), 2) == TOO_MANY
     assert outcome(validate.check_txn, TxnRequest(compare=[empty], success=[RequestOp()]), 2) == KEY
@@ -153,7 +153,7 @@ def test_the_count_comes_before_the_compares_and_these_before_the_operations() -
     assert txn(put(b"a"), put(b"a"), put(b"")) == KEY  # duplicates come last
 
 
-def test_every_operation_is_checked_as_if_it_stood_alone() -> None:
+def test_every_operation_is_checked_like_a_standalone_request() -> None:
     assert txn(RequestOp()) == NOT_FOUND
     assert txn(put(b"")) == KEY
     assert txn(delete(b"")) == KEY
@@ -167,21 +167,21 @@ def test_every_operation_is_checked_as_if_it_stood_alone() -> None:
     assert txn(inside) == KEY
 
 
-def test_compares_of_unknown_kind_are_let_through() -> None:
+def test_compares_of_unknown_kind_are_accepted() -> None:
     odd = Compare(key=b"k", result=9, target=9)  # type: ignore[arg-type]
     assert outcome(validate.check_txn, TxnRequest(compare=[odd]), 128) is None
 
 
-# -- what may not be changed twice ---------------------------------------------------------------
+# -- duplicate keys ------------------------------------------------------------------------------
 
 
-def test_a_key_is_put_once_in_a_branch() -> None:
+def test_a_key_may_be_put_only_once_in_a_branch() -> None:
     assert txn(put(b"a"), put(b"b")) is None
     assert txn(put(b"a"), get(b"a"), put(b"a")) == DUPLICATE
     assert txn(put(b"a"), failure=(put(b"a"),)) is None
 
 
-def test_a_put_inside_a_deleted_range_is_refused_wherever_it_stands() -> None:
+def test_a_put_inside_a_deleted_range_is_refused_in_any_position() -> None:
     for first, second in ((put(b"b"), delete(b"a", b"c")), (delete(b"a", b"c"), put(b"b"))):
         assert txn(first, second) == DUPLICATE
     assert txn(put(b"b"), delete(b"b")) == DUPLICATE
@@ -209,7 +209,7 @@ def test_an_empty_range_deletes_nothing() -> None:
     assert txn(delete(b"b", b"b"), put(b"b")) is None
 
 
-def test_a_delete_from_a_key_on_is_overlooked_as_in_etcd() -> None:
+def test_an_open_ended_delete_is_overlooked_as_in_etcd() -> None:
     assert txn(delete(b"a", b"\0"), put(b"b")) is None
 
 
@@ -243,7 +243,7 @@ def test_a_nested_delete_counts_for_puts_after_and_around_it() -> None:
     assert txn(nested(delete(b"a")), put(b"a")) == DUPLICATE
     assert txn(nested(failure=(delete(b"a", b"c"),)), put(b"b")) == DUPLICATE
     assert txn(nested(delete(b"a")), nested(put(b"a"))) == DUPLICATE
-    assert txn(nested(put(b"a")), nested(delete(b"a"))) is None  # etcd looks at them in order
+    assert txn(nested(put(b"a")), nested(delete(b"a"))) is None  # etcd checks them in order
 
 
 def changes_by_pairs(operations: Sequence[RequestOp]) -> tuple[set[bytes], list[DeleteRangeRequest]]:
@@ -279,7 +279,7 @@ operations = st.recursive(
 
 @pytest.mark.full
 @given(st.lists(operations, max_size=3))
-def test_duplicates_are_those_that_a_comparison_of_all_pairs_finds(branch: list[RequestOp]) -> None:
+def test_duplicate_detection_matches_a_comparison_of_all_pairs(branch: list[RequestOp]) -> None:
     try:
         changes_by_pairs(branch)
     except KeyError:
@@ -290,7 +290,7 @@ def test_duplicates_are_those_that_a_comparison_of_all_pairs_finds(branch: list[
 
 @pytest.mark.parametrize("make", [put, delete])
 @pytest.mark.parametrize("is_deep", [False, True])
-def test_many_changes_are_not_checked_again_for_each_transaction_beside_or_around_them(
+def test_many_changes_are_not_rechecked_for_each_sibling_or_enclosing_transaction(
     make: Callable[[bytes], RequestOp], is_deep: bool
 ) -> None:
     branch = [nested(*[nested(*[make(b"%d-%d" % (i, j)) for j in range(30)]) for i in range(30)])]
@@ -303,6 +303,6 @@ def test_many_changes_are_not_checked_again_for_each_transaction_beside_or_aroun
     assert work.calls < 40 * request.size
 
 
-def test_the_enums_here_are_those_of_the_api() -> None:
+def test_the_enum_constants_match_the_api() -> None:
     assert max(rpc_pb2.RangeRequest.SortOrder.values()) == validate._LAST_SORT_ORDER
     assert max(rpc_pb2.RangeRequest.SortTarget.values()) == validate._LAST_SORT_TARGET

@@ -16,7 +16,7 @@ def subsets(members):
 
 
 def all_states():
-    """Yield what leader 1 can know about up to six listed voters, while its cluster serves."""
+    """Yield each view that leader 1 can have of up to six listed voters, while its cluster is available."""
     for listed in range(1, 7):
         for voting in range(1, listed + 1):
             voters, waiting = frozenset(range(1, voting + 1)), frozenset(range(voting + 1, listed + 1))
@@ -46,7 +46,7 @@ def test_the_rule_is_restored_whenever_a_majority_of_the_listed_voters_is_presen
         assert not after.waiting & after.present
 
 
-def test_the_others_still_serve_after_the_vote_that_a_leaving_leader_gives():
+def test_the_cluster_stays_available_after_a_leaving_leader_admits_a_voter():
     for votes in all_states():
         member = votes.to_admit_before_leaving(1)
         could_leave = has_majority(votes.voting - {1}, votes.present) or len(votes.voting) == 1

@@ -1,4 +1,4 @@
-"""The Watch service: what reaches a client, when, and what its requests do to others."""
+"""The Watch service: what a client receives and when, and how its requests affect other clients."""
 
 from __future__ import annotations
 
@@ -44,22 +44,22 @@ PROGRESS = WatchRequest(progress_request=WatchProgressRequest())
 
 
 async def watch(stream: Stream, *arguments: Any, **fields: Any) -> rpc_pb2.WatchResponse:
-    """Create a watch and return the answer to that."""
+    """Create a watch and return the response."""
     await stream.send(create(*arguments, **fields))
-    answer: rpc_pb2.WatchResponse = await stream.receive()
-    assert answer.created
-    return answer
+    response: rpc_pb2.WatchResponse = await stream.receive()
+    assert response.created
+    return response
 
 
 async def values(stream: Stream, count: int) -> list[bytes]:
-    """The values of the next ``count`` events."""
+    """Return the values of the next ``count`` events."""
     found: list[bytes] = []
     while len(found) < count:
         found += [event.kv.value for event in (await stream.receive()).events]
     return found
 
 
-async def test_events_come_with_the_revision_that_made_them() -> None:
+async def test_events_carry_the_revision_that_created_them() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         answer = await watch(stream, prev_kv=True)
         assert (answer.watch_id, answer.header.revision) == (0, 1)
@@ -78,7 +78,7 @@ async def test_events_come_with_the_revision_that_made_them() -> None:
         assert deleted.prev_kv.value == b"2"
 
 
-async def test_events_leave_with_the_answer_that_caused_them() -> None:
+async def test_events_are_sent_together_with_the_response_to_their_write() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream)
         await etcd.put(b"k", b"v")
@@ -86,7 +86,7 @@ async def test_events_leave_with_the_answer_that_caused_them() -> None:
 
 
 @pytest.mark.full
-async def test_a_watch_replays_history_and_goes_on_live() -> None:
+async def test_a_watch_replays_history_and_then_continues_live() -> None:
     async with running() as etcd:
         for number in range(1500):
             await etcd.put(b"k", b"%d" % number)
@@ -96,7 +96,7 @@ async def test_a_watch_replays_history_and_goes_on_live() -> None:
             assert await values(stream, 1501) == [b"%d" % number for number in range(1501)]
 
 
-async def test_a_watch_of_the_future_waits_for_it() -> None:
+async def test_a_watch_at_a_future_revision_waits_for_it() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream, start_revision=4)
         await etcd.put(b"k", b"2")
@@ -116,7 +116,7 @@ async def test_a_transaction_is_one_response() -> None:
         assert {event.kv.mod_revision for event in response.events} == {2}
 
 
-async def test_many_watches_share_a_stream_and_filters_are_theirs() -> None:
+async def test_many_watches_share_a_stream_and_have_their_own_filters() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         ids = {}
         for name, filters in (("all", []), ("puts", [1]), ("deletes", [0]), ("odd", [7])):
@@ -148,29 +148,29 @@ async def test_a_watch_that_is_refused_leaves_the_stream_open(fields: dict[str, 
         assert await values(stream, 1) == [b"v"]
 
 
-async def test_a_cancelled_watch_says_so_and_is_silent() -> None:
+async def test_a_cancelled_watch_is_confirmed_and_gets_no_more_events() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream)
         await watch(stream, b"other")
         await stream.send(cancel(0))
-        answer = await stream.receive()
-        assert (answer.canceled, answer.watch_id, answer.cancel_reason) == (True, 0, "")
+        response = await stream.receive()
+        assert (response.canceled, response.watch_id, response.cancel_reason) == (True, 0, "")
         await stream.send(cancel(0))  # no more
         await etcd.put(b"k")
         await etcd.put(b"other", b"v")
         assert await values(stream, 1) == [b"v"]
 
 
-async def test_a_compaction_ends_watches_of_older_history_and_no_others() -> None:
+async def test_a_compaction_cancels_only_watches_that_need_older_history() -> None:
     async with running() as etcd:
         for _ in range(9):
             await etcd.put(b"k")
         await etcd.call("KV/Compact", CompactionRequest(revision=8))
         async with etcd.open("Watch/Watch") as stream:
             assert not (await watch(stream, start_revision=3)).canceled
-            answer = await stream.receive()
-            assert (answer.canceled, answer.compact_revision, answer.watch_id) == (True, 8, 0)
-            assert (answer.header.revision, answer.cancel_reason) == (0, "")
+            response = await stream.receive()
+            assert (response.canceled, response.compact_revision, response.watch_id) == (True, 8, 0)
+            assert (response.header.revision, response.cancel_reason) == (0, "")
             await watch(stream, start_revision=8)
             assert len((await stream.receive()).events) == 3
 
@@ -198,19 +198,19 @@ async def test_an_oversized_response_is_split_if_the_client_asked_for_that() -> 
 # -- progress ---------------------------------------------------------------------------------
 
 
-async def test_progress_on_request_is_one_answer_for_the_stream() -> None:
+async def test_a_progress_request_gets_one_response_for_the_stream() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
-        await stream.send(PROGRESS)  # no watch yet: no answer
+        await stream.send(PROGRESS)  # no watch yet, so no response
         await watch(stream)
         await watch(stream, b"other")
         await etcd.put(b"unseen")
         await stream.send(PROGRESS)
-        answer = await stream.receive()
-        assert (answer.watch_id, answer.header.revision, len(answer.events)) == (-1, 2, 0)
+        response = await stream.receive()
+        assert (response.watch_id, response.header.revision, len(response.events)) == (-1, 2, 0)
         assert await stream.is_silent()
 
 
-async def test_progress_on_request_comes_after_the_events_it_speaks_of() -> None:
+async def test_a_progress_response_follows_the_events_that_it_covers() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream)
         async with trio.open_nursery() as nursery:
@@ -223,7 +223,7 @@ async def test_progress_on_request_comes_after_the_events_it_speaks_of() -> None
         assert response.header.revision == last
 
 
-async def test_an_idle_watch_is_told_now_and_then_how_far_it_is() -> None:
+async def test_an_idle_watch_gets_periodic_progress_notifications() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream, progress_notify=True)
         await watch(stream, b"silent")
@@ -231,14 +231,14 @@ async def test_an_idle_watch_is_told_now_and_then_how_far_it_is() -> None:
         await etcd.pass_time(INTERVAL * 0.99)
         assert await stream.is_silent()
         await etcd.pass_time(INTERVAL * 0.12)  # with the jitter
-        answer = await stream.receive()
-        assert (answer.watch_id, answer.header.revision, len(answer.events)) == (0, 2, 0)
+        response = await stream.receive()
+        assert (response.watch_id, response.header.revision, len(response.events)) == (0, 2, 0)
         await etcd.pass_time(INTERVAL * 1.11)
         assert (await stream.receive()).watch_id == 0
         assert await stream.is_silent()
 
 
-async def test_a_busy_watch_is_left_out_once() -> None:
+async def test_a_busy_watch_skips_one_progress_notification() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream, progress_notify=True)
         await etcd.put(b"k")
@@ -249,7 +249,7 @@ async def test_a_busy_watch_is_left_out_once() -> None:
         assert not (await stream.receive()).events
 
 
-async def test_a_stream_that_opens_later_has_an_interval_of_its_own() -> None:
+async def test_a_stream_that_opens_later_has_its_own_interval() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as first:
         await watch(first, progress_notify=True)
         await etcd.pass_time(INTERVAL * 0.5)
@@ -262,7 +262,7 @@ async def test_a_stream_that_opens_later_has_an_interval_of_its_own() -> None:
             assert not (await second.receive()).events
 
 
-async def test_the_interval_is_the_flags() -> None:
+async def test_the_flag_sets_the_progress_interval() -> None:
     async with running(watch_progress_notify_interval=1.0) as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream, progress_notify=True)
         await etcd.pass_time(1.11)
@@ -272,7 +272,7 @@ async def test_the_interval_is_the_flags() -> None:
 # -- streams that end, and slow ones ---------------------------------------------------------------
 
 
-async def test_a_client_that_has_nothing_more_to_ask_still_gets_events() -> None:
+async def test_a_client_that_stops_sending_requests_still_gets_events() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await watch(stream)
         stream.end()
@@ -281,7 +281,7 @@ async def test_a_client_that_has_nothing_more_to_ask_still_gets_events() -> None
         assert await values(stream, 1) == [b"v"]
 
 
-async def test_a_stream_that_ends_takes_its_watches_along() -> None:
+async def test_closing_a_stream_removes_its_watches() -> None:
     async with running() as etcd:
         for _ in range(3):
             async with etcd.open("Watch/Watch") as stream:
@@ -292,14 +292,14 @@ async def test_a_stream_that_ends_takes_its_watches_along() -> None:
         assert etcd.events() == []
 
 
-async def test_requests_that_ask_for_nothing_are_ignored() -> None:
+async def test_empty_requests_are_ignored() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         await stream.send(WatchRequest())
         await stream.send(cancel(77))
         assert (await watch(stream)).watch_id == 0
 
 
-async def test_a_slow_watcher_loses_nothing_and_holds_nobody_up() -> None:
+async def test_a_slow_watcher_loses_nothing_and_blocks_no_other_client() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as slow, etcd.open("Watch/Watch") as quick:
         await watch(slow)
         await watch(quick)
@@ -311,7 +311,7 @@ async def test_a_slow_watcher_loses_nothing_and_holds_nobody_up() -> None:
 
 
 @pytest.mark.full
-async def test_a_client_that_asks_faster_than_it_reads_gets_every_answer() -> None:
+async def test_a_client_that_sends_faster_than_it_reads_gets_every_response() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         async with trio.open_nursery() as nursery:
 
@@ -324,12 +324,12 @@ async def test_a_client_that_asks_faster_than_it_reads_gets_every_answer() -> No
                 assert (await stream.receive()).canceled
 
 
-# -- what goes wrong in one stream -----------------------------------------------------------------
+# -- failures in one stream ------------------------------------------------------------------------
 
 
 @pytest.fixture
 def services(monkeypatch: pytest.MonkeyPatch) -> list[WatchService]:
-    """The services made during the test: one for each server."""
+    """The services created during the test, one for each server."""
     made = []
     original = WatchService.__init__
 
@@ -341,7 +341,7 @@ def services(monkeypatch: pytest.MonkeyPatch) -> list[WatchService]:
     return made
 
 
-def spoil(service: WatchService, monkeypatch: pytest.MonkeyPatch, method: str) -> WatchStream:
+def break_method(service: WatchService, monkeypatch: pytest.MonkeyPatch, method: str) -> WatchStream:
     """Make ``method`` raise for the stream that has a watch with id 13."""
     [victim] = [stream for stream in service.context.hub.streams if 13 in stream.watchers]
     original = getattr(WatchStream, method)
@@ -369,26 +369,26 @@ async def assert_failed(etcd: Etcd, service: WatchService, stream: Stream) -> No
     assert hub.stream_count == hub.watcher_count == 1
 
 
-async def test_a_bug_in_the_output_of_one_stream_ends_that_stream_alone(
+async def test_a_bug_in_one_streams_output_ends_only_that_stream(
     services: list[WatchService], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as broken, etcd.open("Watch/Watch") as sound:
         await watch(broken, watch_id=13)
         await watch(sound)
-        spoil(services[0], monkeypatch, "pull")
+        break_method(services[0], monkeypatch, "pull")
         assert await etcd.put(b"k", b"1") == 2
         await assert_failed(etcd, services[0], broken)
         assert await etcd.put(b"k", b"2") == 3
         assert await values(sound, 2) == [b"1", b"2"]
 
 
-async def test_a_stream_that_fails_in_the_turn_of_another_does_not_end_that_one(
+async def test_a_stream_that_fails_in_another_streams_handler_does_not_end_that_stream(
     services: list[WatchService], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as broken, etcd.open("Watch/Watch") as sound:
         await watch(broken, watch_id=13)
-        victim = spoil(services[0], monkeypatch, "pull")
-        victim.request_progress()  # now it waits for a turn, which the other stream's request gives it
+        victim = break_method(services[0], monkeypatch, "pull")
+        victim.request_progress()  # now it is queued, and the other stream's request serves it
         await watch(sound)
         await assert_failed(etcd, services[0], broken)
         await etcd.put(b"k", b"v")
@@ -402,7 +402,7 @@ async def test_a_stream_that_failed_sends_nothing_more(
         await watch(broken, watch_id=13)
         await watch(sound)
         with monkeypatch.context() as patch:
-            victim = spoil(services[0], patch, "pull")
+            victim = break_method(services[0], patch, "pull")
             victim.request_progress()
             services[0].pump()
         victim.woken = False
@@ -413,13 +413,13 @@ async def test_a_stream_that_failed_sends_nothing_more(
         assert await values(sound, 1) == [b"v"]
 
 
-async def test_periodic_progress_that_fails_for_one_stream_reaches_the_others(
+async def test_periodic_progress_that_fails_for_one_stream_still_reaches_the_others(
     services: list[WatchService], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as broken, etcd.open("Watch/Watch") as sound:
         await watch(broken, watch_id=13, progress_notify=True)
         await watch(sound, progress_notify=True)
-        spoil(services[0], monkeypatch, "tick_progress")
+        break_method(services[0], monkeypatch, "tick_progress")
         await etcd.pass_time(INTERVAL * 1.11)
         await assert_failed(etcd, services[0], broken)
         for _ in range(2):
@@ -427,7 +427,7 @@ async def test_periodic_progress_that_fails_for_one_stream_reaches_the_others(
             await etcd.pass_time(INTERVAL * 1.11)
 
 
-async def test_streams_that_must_wait_for_a_turn_get_all_events() -> None:
+async def test_streams_that_must_wait_for_a_time_slice_get_all_events() -> None:
     async with running(hooks=Scaled(pump_microseconds=2)) as etcd, contextlib.AsyncExitStack() as stack:
         streams = [await stack.enter_async_context(etcd.open("Watch/Watch")) for _ in range(7)]
         for stream in streams:
@@ -453,14 +453,20 @@ async def test_a_burst_of_requests_is_answered_in_order_and_takes_several_passes
         nursery.start_soon(count_watchers)
         for number in range(1, 301):
             nursery.start_soon(stream.send, create(start_revision=revision, watch_id=number))
-        answers = [await stream.receive() for _ in range(600)]
+        responses = [await stream.receive() for _ in range(600)]
         for number in range(1, 301):
-            own = [(answer.created, len(answer.events)) for answer in answers if answer.watch_id == number]
+            own = [
+                (response.created, len(response.events))
+                for response in responses
+                if response.watch_id == number
+            ]
             assert own == [(True, 0), (False, 1)]
     assert max(after - before for before, after in itertools.pairwise(counts)) < 200
 
 
-async def test_each_progress_request_of_a_burst_has_its_own_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_progress_request_of_a_burst_has_its_own_time_slice(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     passes = 0
     carried_out: list[int] = []
     original = OpenStream._handle_request
@@ -481,7 +487,7 @@ async def test_each_progress_request_of_a_burst_has_its_own_turn(monkeypatch: py
 
 
 class Draining:
-    """Responses that can't take another message until :meth:`drain`."""
+    """Responses that can't accept another message until :meth:`drain`."""
 
     def __init__(self) -> None:
         self.writable = True
@@ -503,9 +509,11 @@ class Draining:
 
 
 @pytest.mark.full
-async def test_streams_that_read_history_get_the_same_number_of_turns(services: list[WatchService]) -> None:
-    one_turn_in_each_pass = Scaled(pump_microseconds=1, catch_up_steps=100, batch_revisions=10)
-    async with running(hooks=one_turn_in_each_pass) as etcd:
+async def test_streams_that_read_history_get_the_same_number_of_time_slices(
+    services: list[WatchService],
+) -> None:
+    one_slice_per_pass = Scaled(pump_microseconds=1, catch_up_steps=100, batch_revisions=10)
+    async with running(hooks=one_slice_per_pass) as etcd:
         for number in range(3000):
             await etcd.put(b"k", b"%d" % number)
         [service] = services
@@ -523,16 +531,16 @@ async def test_streams_that_read_history_get_the_same_number_of_turns(services: 
             client.stream.close()
 
 
-# -- the memory of all watchers ------------------------------------------------------------------
+# -- the memory limit for all watchers -----------------------------------------------------------
 
 LONG_KEY = b"k" * 30_000
 
 
-async def test_at_the_limit_a_watch_is_refused_and_the_others_go_on() -> None:
+async def test_at_the_limit_a_new_watch_is_refused_and_the_others_continue() -> None:
     async with running(max_watch_bytes=100_000) as etcd, etcd.open("Watch/Watch") as stream:
-        answers = [await watch(stream, LONG_KEY + b"%d" % number) for number in range(4)]
-        assert [answer.canceled for answer in answers] == [False, False, False, True]
-        assert "--max-watch-bytes" in answers[-1].cancel_reason
+        responses = [await watch(stream, LONG_KEY + b"%d" % number) for number in range(4)]
+        assert [response.canceled for response in responses] == [False, False, False, True]
+        assert "--max-watch-bytes" in responses[-1].cancel_reason
         await etcd.put(LONG_KEY + b"0")
         assert len((await stream.receive()).events) == 1
         await stream.send(cancel(0))
@@ -540,7 +548,7 @@ async def test_at_the_limit_a_watch_is_refused_and_the_others_go_on() -> None:
         assert not (await watch(stream, LONG_KEY)).canceled
 
 
-async def test_the_heaviest_stream_ends_when_another_needs_the_room() -> None:
+async def test_the_largest_stream_is_closed_when_another_needs_the_memory() -> None:
     async with running(max_watch_bytes=100_000) as etcd:
         async with etcd.open("Watch/Watch") as greedy, etcd.open("Watch/Watch") as modest:
             for _ in range(3):
@@ -553,7 +561,7 @@ async def test_the_heaviest_stream_ends_when_another_needs_the_room() -> None:
             assert len((await modest.receive()).events) == 1
 
 
-async def test_the_watchers_of_a_stream_that_ends_are_removed_in_several_turns() -> None:
+async def test_a_closed_streams_watchers_are_removed_in_several_time_slices() -> None:
     async with running() as etcd:
         components = etcd.server.components
         hub, counts = components.context.hub, set()
@@ -567,7 +575,7 @@ async def test_the_watchers_of_a_stream_that_ends_are_removed_in_several_turns()
         assert hub.watcher_count == components.services.watch.budget.total == 0
 
 
-async def test_streams_share_the_room_for_large_backlogs() -> None:
+async def test_streams_share_the_memory_for_large_backlogs() -> None:
     async def first_response(stream: Stream) -> int:
         await watch(stream, start_revision=1)
         return len((await stream.receive()).events)

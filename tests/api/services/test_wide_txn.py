@@ -1,4 +1,4 @@
-"""A transaction with thousands of operations is handled in steps, with the same answers as a small one."""
+"""A transaction with thousands of operations is handled in steps, with the same responses as a small one."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def many(make, count=600):
 
 
 class LongestStep(trio.abc.Instrument):
-    """Finds the most function calls in one step of a task."""
+    """Records the largest number of function calls in a single task step."""
 
     def __init__(self, work: Work) -> None:
         self.calls = 0
@@ -40,14 +40,14 @@ class LongestStep(trio.abc.Instrument):
         *[pytest.param(make, marks=pytest.mark.long) for make in (get, delete, lambda key: nested(put(key)))],
     ],
 )
-async def test_no_member_handles_all_operations_in_one_turn(autojump_clock, make):
+async def test_no_member_handles_all_operations_in_one_time_slice(autojump_clock, make):
     request = TxnRequest(success=many(make, 6000))
     async with running_cluster("a", "b", max_txn_ops=10_000) as cluster:
         with counted() as work:
             trio.lowlevel.add_instrument(longest := LongestStep(work))
-            answer = await cluster["a"].call("KV/Txn", request)
+            response = await cluster["a"].call("KV/Txn", request)
             await cluster["b"].get(b"k")
-        assert len(answer.responses) == 6000
+        assert len(response.responses) == 6000
         assert longest.calls < 30_000
 
 
@@ -69,8 +69,8 @@ async def test_the_last_operation_is_checked_like_the_first():
         ):
             assert text in (await etcd.refused("KV/Txn", request, **user))[1]
         assert (await etcd.call("KV/Txn", TxnRequest(success=many(put)), **user)).header.revision == 2
-        answer = await etcd.call("KV/Txn", TxnRequest(success=many(get)), **user)
-        assert [each.response_range.kvs[0].key for each in answer.responses] == many(bytes)
+        response = await etcd.call("KV/Txn", TxnRequest(success=many(get)), **user)
+        assert [each.response_range.kvs[0].key for each in response.responses] == many(bytes)
 
 
 async def test_the_quota_and_its_alarm_refuse_only_puts():

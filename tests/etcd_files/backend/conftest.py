@@ -1,4 +1,4 @@
-"""A snapshot of etcd 3.7.4, and snapshots of a state machine."""
+"""A snapshot from etcd 3.7.4, and helpers that load and save snapshots."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def sample() -> bytes:
 
 
 def load(content: bytes, *, bump_revision: int = 0) -> StateMachine:
-    """Return the state in a file of etcd."""
+    """Return the state in an etcd database file."""
     machine = StateMachine()
     backend.load(machine, Backend(Database(content)), bump_revision=bump_revision)
     machine.check()
@@ -35,7 +35,7 @@ def load(content: bytes, *, bump_revision: int = 0) -> StateMachine:
 
 
 def save(machine: StateMachine, *, storage_version: str = "3.7.0") -> bytes:
-    """Return a state as a file of etcd."""
+    """Return a state as an etcd database file."""
     members = machine.members.all()
     voters = [member.id for member in members if not member.is_learner]
     learners = [member.id for member in members if member.is_learner]

@@ -1,4 +1,4 @@
-"""The state as a file of etcd, and back."""
+"""Converting the state to an etcd database file, and back."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def machine() -> StateMachine:
     return machine
 
 
-def test_a_snapshot_of_etcd_is_read(sample: bytes) -> None:
+def test_an_etcd_snapshot_is_read(sample: bytes) -> None:
     machine = load(sample)
     assert machine.store.current_revision == 10
     assert history_hash(machine) == SAMPLE_HASH_KV
@@ -71,7 +71,7 @@ def test_a_snapshot_of_etcd_is_read(sample: bytes) -> None:
     assert len(machine.leases) == 2
 
 
-def test_a_snapshot_of_etcd_is_written_byte_for_byte(sample: bytes) -> None:
+def test_an_etcd_snapshot_is_reproduced_byte_for_byte(sample: bytes) -> None:
     ours, theirs = buckets(save(load(sample))), buckets(sample)
     # The position in the log isn't part of the state: the test chooses it.
     for name in (b"consistent_index", b"term"):
@@ -80,7 +80,7 @@ def test_a_snapshot_of_etcd_is_written_byte_for_byte(sample: bytes) -> None:
     assert ours == theirs
 
 
-def test_everything_survives(machine: StateMachine) -> None:
+def test_the_whole_state_survives_a_round_trip(machine: StateMachine) -> None:
     again = load(save(machine))
     assert again.store.current_revision == machine.store.current_revision
     assert again.store.compact_revision == 20
@@ -97,7 +97,7 @@ def test_everything_survives(machine: StateMachine) -> None:
     assert (again.cluster_version, again.downgrade_target) == ("3.7.0", "3.6.0")
 
 
-def test_an_empty_state_survives() -> None:
+def test_an_empty_state_survives_a_round_trip() -> None:
     content = save(StateMachine(), storage_version="")
     again = load(content)
     assert (again.store.current_revision, again.store.compact_revision) == (1, -1)
@@ -143,7 +143,7 @@ def test_a_revision_without_changes_survives(sample: bytes) -> None:
     assert load(save(machine)).store.current_revision == 500
 
 
-def test_a_compaction_that_etcd_had_begun_is_finished(sample: bytes) -> None:
+def test_a_compaction_that_etcd_started_is_finished(sample: bytes) -> None:
     marked = buckets(sample)
     marked[b"meta"][b"scheduledCompactRev"] = (9).to_bytes(8, "big") + b"_" + bytes(8)
     machine = load(write_file({name: sorted(entries.items()) for name, entries in marked.items()}))
@@ -151,7 +151,7 @@ def test_a_compaction_that_etcd_had_begun_is_finished(sample: bytes) -> None:
     assert not machine.store.compactions
 
 
-def test_a_key_stays_although_its_lease_is_missing(machine: StateMachine) -> None:
+def test_a_key_is_kept_even_if_its_lease_is_missing(machine: StateMachine) -> None:
     """As in etcd, which only logs it."""
     changed = buckets(save(machine))
     changed[b"lease"].clear()
@@ -167,7 +167,7 @@ def test_missing_buckets_are_empty() -> None:
     assert (machine.store.current_revision, machine.store.key_count) == (1, 0)
 
 
-def test_the_status_is_that_of_etcdutl(sample: bytes) -> None:
+def test_the_status_matches_etcdutls(sample: bytes) -> None:
     status = backend.examine(Database(sample))
     assert status == backend.Status(0x289B4754, revision=10, keys=4, size=45056, version="3.7.0")
 
@@ -194,12 +194,12 @@ REVISION = (2).to_bytes(8, "big") + b"_" + bytes(8)
         (b"meta", b"finishedCompactRev", b"3"),
     ],
 )
-def test_damaged_data_gives_a_clear_error(bucket: bytes, key: bytes, value: bytes) -> None:
+def test_damaged_data_causes_a_clear_error(bucket: bytes, key: bytes, value: bytes) -> None:
     with pytest.raises(DatabaseError, match="use another copy"):
         load(write_file({bucket: [(key, value)]}))
 
 
-def test_a_removed_member_that_etcd_has_left_in_the_file_is_ignored(machine: StateMachine) -> None:
+def test_a_removed_member_that_etcd_left_in_the_file_is_ignored(machine: StateMachine) -> None:
     changed = buckets(save(machine))
     changed[b"members_removed"][b"c"] = b"removed"
     again = load(write_file({name: sorted(entries.items()) for name, entries in changed.items()}))
@@ -207,8 +207,8 @@ def test_a_removed_member_that_etcd_has_left_in_the_file_is_ignored(machine: Sta
     assert again.members.removed() == [12, 13]
 
 
-def test_a_lease_message_has_the_fields_of_etcd() -> None:
-    """etcd's ``leasepb.Lease``: 1 is the id, 2 the TTL, 3 what is left of it."""
+def test_the_lease_message_has_the_same_fields_as_etcds() -> None:
+    """In etcd's ``leasepb.Lease``, field 1 is the id, 2 is the TTL, and 3 is the remaining TTL."""
     assert rusd_pb2.Lease(id=1, ttl=2, remaining_ttl=3).SerializeToString() == b"\x08\x01\x10\x02\x18\x03"
 
 
@@ -224,7 +224,7 @@ def test_a_lease_message_has_the_fields_of_etcd() -> None:
         [0, 1300, 4000, 7] * 300,
     ],
 )
-def test_a_dry_run_finds_the_beginning_and_the_size_of_the_file(lengths: Iterable[int]) -> None:
+def test_a_dry_run_computes_the_meta_pages_and_the_file_size(lengths: Iterable[int]) -> None:
     machine = StateMachine()
     for number, length in enumerate(lengths):
         apply(machine, RequestKind.PUT, rpc_pb2.PutRequest(key=b"k", value=bytes(length)))

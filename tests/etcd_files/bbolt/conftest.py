@@ -1,4 +1,4 @@
-"""Files made in memory."""
+"""Fixtures that build bbolt files in memory."""
 
 from __future__ import annotations
 
@@ -26,5 +26,5 @@ def write_file(buckets: Buckets, page_bytes: int = PAGE_BYTES) -> bytes:
 
 @pytest.fixture
 def write() -> Callable[..., bytes]:
-    """Return a function that makes a file of ``{bucket name: sorted entries}``."""
+    """Return a function that builds a file from ``{bucket name: sorted entries}``."""
     return write_file

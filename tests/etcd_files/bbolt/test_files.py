@@ -1,4 +1,4 @@
-"""Files that are written and read again, and files that are damaged."""
+"""Writing and rereading bbolt files, and reading damaged ones."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def read(content: bytes) -> dict[bytes, list[tuple[bytes, bytes]]]:
 
 
 def pages(content: bytes, page_bytes: int = PAGE) -> Iterator[tuple[int, int, int]]:
-    """Yield number, kind and count of elements of each page."""
+    """Yield each page's number, kind and element count."""
     offset = 0
     while offset < len(content):
         number, kind, count, further_pages = struct.unpack_from("<QHHI", content, offset)
@@ -41,7 +41,7 @@ entries = st.dictionaries(st.binary(min_size=1, max_size=300), st.binary(max_siz
 @given(
     st.dictionaries(st.binary(min_size=1, max_size=20), entries, max_size=5), st.sampled_from([1024, 4096])
 )
-def test_a_file_has_what_was_written(buckets: dict[bytes, dict[bytes, bytes]], page_bytes: int) -> None:
+def test_a_file_contains_what_was_written(buckets: dict[bytes, dict[bytes, bytes]], page_bytes: int) -> None:
     expected = {name: sorted(buckets[name].items()) for name in sorted(buckets)}
     content = write_file({name: sorted(entries.items()) for name, entries in buckets.items()}, page_bytes)
     assert read(content) == expected
@@ -67,12 +67,12 @@ def test_a_large_value_takes_several_pages(write: Write) -> None:
 
 
 @pytest.mark.parametrize("bucket", [[(b"b", b""), (b"a", b"")], [(b"a", b""), (b"a", b"")], [(b"", b"")]])
-def test_keys_must_come_in_order(bucket: list[tuple[bytes, bytes]]) -> None:
+def test_keys_must_be_added_in_order(bucket: list[tuple[bytes, bytes]]) -> None:
     with pytest.raises(ValueError, match="must be unique and in ascending order"):
         Writer().begin_bucket(b"key").put(bucket)
 
 
-def test_a_bucket_is_written_once() -> None:
+def test_a_bucket_can_be_written_only_once() -> None:
     writer = Writer()
     writer.begin_bucket(b"key").end()
     with pytest.raises(ValueError, match="already"):
@@ -99,7 +99,7 @@ def test_other_files_are_refused(content: bytes) -> None:
         Database(content)
 
 
-def test_a_file_that_is_cut_off_is_refused(write: Write) -> None:
+def test_a_truncated_file_is_refused(write: Write) -> None:
     content = write({b"key": numbered(100)}, PAGE)
     with pytest.raises(DatabaseError, match="truncated"):
         Database(content[:-1])
@@ -117,7 +117,7 @@ def test_a_file_that_is_cut_off_is_refused(write: Write) -> None:
         (16 + 22 * 16 + 28, b"\x00", "out of order"),
     ],
 )
-def test_a_damaged_page_is_named(write: Write, offset: int, data: bytes, problem: str) -> None:
+def test_the_error_names_the_damaged_page(write: Write, offset: int, data: bytes, problem: str) -> None:
     content = changed(write({b"key": numbered(100)}, PAGE), 2 * PAGE + offset, data)
     with pytest.raises(DatabaseError, match=f"page 2: .*{problem}"):
         read(content)
@@ -125,13 +125,13 @@ def test_a_damaged_page_is_named(write: Write, offset: int, data: bytes, problem
 
 def test_pages_that_overlap_are_refused(write: Write) -> None:
     content = write({b"key": numbered(100)}, PAGE)
-    for number in range(2, 5):  # as if each ran on into the next ones
+    for number in range(2, 5):  # as if each page overflowed into the next ones
         content = changed(content, number * PAGE + 12, b"\x03")
     with pytest.raises(DatabaseError, match="overlaps with other pages"):
         read(content)
 
 
-def test_a_page_in_two_places_is_refused(write: Write) -> None:
+def test_a_page_that_appears_twice_is_refused(write: Write) -> None:
     content = write({b"key": numbered(100)}, PAGE)
     branch = next(number for number, kind, _ in pages(content) if kind == BRANCH)
     with pytest.raises(DatabaseError, match=r"twice|out of order"):

@@ -14,9 +14,9 @@ HOUR = 3600.0
 
 
 def due_at(schedule: PeriodicSchedule, minutes: int, revision_of: object) -> dict[int, int]:
-    """Return the minutes at which a schedule compacts, with the revisions it compacts to.
+    """Return the minutes at which a schedule compacts, with the revisions that it compacts to.
 
-    ``revision_of`` returns the revision of the store at a minute.
+    ``revision_of`` returns the store's revision at a given minute.
     """
     found = {}
     step = round(schedule.interval / MINUTE)
@@ -33,7 +33,7 @@ def due_at(schedule: PeriodicSchedule, minutes: int, revision_of: object) -> dic
 # -- schedules -----------------------------------------------------------------------------------
 
 
-def test_an_hour_is_kept_and_looked_at_every_six_minutes() -> None:
+def test_an_hour_is_kept_and_sampled_every_six_minutes() -> None:
     schedule = PeriodicSchedule(HOUR, 0.0)
     assert schedule.interval == 6 * MINUTE
     # The first compaction comes after one hour, to the revision at the beginning of that hour.
@@ -46,17 +46,17 @@ def test_a_longer_period_is_compacted_every_hour() -> None:
     assert due_at(schedule, 310, lambda minute: minute + 1) == {180: 1, 240: 55, 300: 115}
 
 
-def test_a_short_period_is_compacted_as_often_as_it_is_long() -> None:
+def test_a_short_period_is_compacted_once_per_period() -> None:
     schedule = PeriodicSchedule(10 * MINUTE, 0.0)
     assert schedule.interval == MINUTE
     assert due_at(schedule, 31, lambda minute: minute + 1) == {10: 1, 20: 10, 30: 20}
 
 
-def test_a_store_that_does_not_move_is_not_compacted_twice() -> None:
+def test_an_unchanged_store_is_not_compacted_twice() -> None:
     assert due_at(PeriodicSchedule(HOUR, 0.0), 400, lambda _minute: 5) == {60: 5}
 
 
-def test_a_compaction_that_failed_is_tried_at_the_next_look() -> None:
+def test_a_failed_compaction_is_retried_at_the_next_check() -> None:
     schedule = PeriodicSchedule(10 * MINUTE, 0.0)
     for minute in range(10):
         schedule.sample(minute + 1)
@@ -66,7 +66,7 @@ def test_a_compaction_that_failed_is_tried_at_the_next_look() -> None:
 
 
 @pytest.mark.parametrize("period", [0.3, 0.7, 1.1, 90.0, 5400.0, 86400.0])
-def test_samples_reach_back_one_period_in_spite_of_rounding(period: float) -> None:
+def test_samples_cover_one_period_despite_rounding(period: float) -> None:
     schedule = PeriodicSchedule(period, 0.0)
     samples_per_period = round(period / schedule.interval)
     for revision in range(1, 3 * samples_per_period):
@@ -102,7 +102,7 @@ async def compacted_below(etcd: Etcd, revision: int) -> bool:
     return refused == ("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted")
 
 
-async def test_revisions_beyond_the_retention_are_given_up_every_five_minutes() -> None:
+async def test_revisions_beyond_the_retention_are_compacted_every_five_minutes() -> None:
     async with running(auto_compaction_mode="revision", auto_compaction_retention="10") as etcd:
         for _ in range(30):
             await etcd.put(b"k")
@@ -116,16 +116,16 @@ async def test_revisions_beyond_the_retention_are_given_up_every_five_minutes() 
         assert await compacted_below(etcd, 26)
 
 
-async def test_history_older_than_the_period_is_given_up() -> None:
+async def test_history_older_than_the_period_is_compacted() -> None:
     async with running(auto_compaction_mode="periodic", auto_compaction_retention="10m") as etcd:
         for _ in range(10):
-            await etcd.put(b"k")  # one a minute
+            await etcd.put(b"k")  # one per minute
             await etcd.pass_time(MINUTE)
         await etcd.get(b"k", revision=2)  # the store was at 1 when the period began
         for _ in range(10):
             await etcd.put(b"k")
             await etcd.pass_time(MINUTE)
-        assert await compacted_below(etcd, 10)  # where it was after nine minutes: a tenth is kept on top
+        assert await compacted_below(etcd, 10)  # the revision after nine minutes; an extra tenth is kept
 
 
 async def test_a_compaction_by_a_client_does_no_harm() -> None:
@@ -141,7 +141,7 @@ async def test_a_compaction_by_a_client_does_no_harm() -> None:
         assert etcd.events() == []
 
 
-async def test_while_data_are_corrupt_the_server_goes_on_without_compactions() -> None:
+async def test_the_server_skips_compactions_while_the_data_is_corrupt() -> None:
     async with running(auto_compaction_mode="revision", auto_compaction_retention="10") as etcd:
         for _ in range(30):
             await etcd.put(b"k")

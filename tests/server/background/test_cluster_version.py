@@ -21,7 +21,7 @@ from rusd.version import downgrade_target, parse_version, storage_version, versi
         ("3.7.0", ["3.7.4", "3.6.9"], None),
     ],
 )
-def test_it_is_the_oldest_members_and_only_rises(
+def test_the_version_is_the_oldest_members_and_only_increases(
     current: str, servers: list[str | None], wanted: str | None
 ) -> None:
     assert decide(current, servers) == wanted
@@ -37,7 +37,7 @@ def test_it_is_the_oldest_members_and_only_rises(
         ("", ["3.7.4", "3.6.1"], "3.6.0", "3.6.0"),
     ],
 )
-def test_while_a_downgrade_is_enabled_it_is_that_ones_target(
+def test_during_a_downgrade_the_version_is_its_target(
     current: str, servers: list[str | None], target: str, wanted: str | None
 ) -> None:
     assert decide(current, servers, target) == wanted
@@ -51,21 +51,21 @@ def test_while_a_downgrade_is_enabled_it_is_that_ones_target(
         (["3.7.4", "3.6.1"], "3.6.0", "minimal-server-version"),
     ],
 )
-def test_a_target_that_is_not_one_minor_below_is_not_followed(
+def test_a_target_that_is_not_the_previous_minor_version_is_not_used(
     servers: list[str | None], target: str, what: str
 ) -> None:
     with pytest.raises(InvalidTargetError, match=what):
         decide("3.7.0", servers, target)
 
 
-def test_a_downgrade_is_done_when_all_run_its_version() -> None:
+def test_a_downgrade_is_done_when_all_members_run_its_version() -> None:
     assert all_run("3.6.0", ["3.6.1", "3.6.13"])
     assert not all_run("3.6.0", ["3.6.1", "3.7.4"])
     assert not all_run("3.6.0", ["3.6.1", None])
     assert not all_run("nonsense", ["3.6.1"])
 
 
-def test_versions_are_numbers() -> None:
+def test_versions_are_parsed_as_numbers() -> None:
     assert parse_version("3.7.4") == (3, 7, 4)
     assert parse_version("3.8.0-alpha.0") == (3, 8, 0)
     assert parse_version("3.8.0-rc.1+a-b") == (3, 8, 0)
@@ -83,12 +83,12 @@ def test_versions_are_numbers() -> None:
     assert [parse_version(text) for text in nonsense] == [None] * len(nonsense)
 
 
-def test_clusters_of_3_0_to_3_7_are_joined_and_those_that_come_down_from_the_next() -> None:
+def test_a_server_joins_clusters_of_3_0_to_3_7_and_those_downgrading_from_the_next_version() -> None:
     assert versions_to_join() == ((3, 0, 0), (3, 7, 0))
     assert versions_to_join(downgrading=True) == ((3, 8, 0), (3, 8, 0))
     assert [downgrade_target(text) for text in ("3.7.0", "3.6.0", "")] == ["3.6.0", "3.5.0", ""]
 
 
-def test_what_is_stored_has_a_version_once_the_cluster_has_one_of_its_own() -> None:
+def test_there_is_a_storage_version_once_the_cluster_version_is_decided() -> None:
     texts = ("", "3.0.0", "3.6.0", "3.7.0")
     assert [storage_version(text) for text in texts] == ["", "", "3.6.0", "3.7.0"]

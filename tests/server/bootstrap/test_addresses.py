@@ -1,4 +1,4 @@
-"""URLs that mean the same addresses, and host names that become known late."""
+"""URLs that refer to the same addresses, and host names that take a while to appear in DNS."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from rusd.testing import ListSink, TrioClock
 
 
 class Names:
-    """Host names that are known ``after`` so many seconds.  Other hosts are their own address."""
+    """Host names that start to resolve ``after`` a number of seconds.  Other hosts resolve to themselves."""
 
     def __init__(self, *, after: float = 0.0, **names: str) -> None:
         self._after = after
@@ -88,7 +88,7 @@ async def test_each_address_of_a_host_counts(
     assert (not await addresses.difference(one, other)) == is_equal
 
 
-async def test_equal_texts_need_no_names_and_each_host_is_looked_up_once(autojump_clock: Any) -> None:
+async def test_identical_urls_need_no_lookup_and_each_host_is_looked_up_once(autojump_clock: Any) -> None:
     names = Names(a="10.0.0.1")
     addresses, sink = made(names)
     assert not await addresses.difference(["http://a:1"], ["http://a:1"])
@@ -99,7 +99,7 @@ async def test_equal_texts_need_no_names_and_each_host_is_looked_up_once(autojum
     assert sink.events("resolved URL Host")[0]["resolved-addr"] == "10.0.0.1:1"
 
 
-async def test_a_name_that_is_not_known_yet_is_waited_for(autojump_clock: Any) -> None:
+async def test_a_name_that_does_not_resolve_yet_is_retried(autojump_clock: Any) -> None:
     began = trio.current_time()
     addresses, sink = made(Names(after=began + 10, a="10.0.0.1"))
     assert not await addresses.difference(["http://a:1"], ["http://10.0.0.1:1"])
@@ -107,16 +107,16 @@ async def test_a_name_that_is_not_known_yet_is_waited_for(autojump_clock: Any) -
     assert len(sink.events("failed to resolve URL Host")) == 10
 
 
-async def test_but_not_for_ever(autojump_clock: Any) -> None:
+async def test_lookups_are_not_retried_forever(autojump_clock: Any) -> None:
     began = trio.current_time()
     addresses, _ = made(Names(after=float("inf"), a="10.0.0.1"))
-    for _ in range(2):  # the second time there is no patience left
+    for _ in range(2):  # the second time, the deadline has already passed
         found = await addresses.difference(["http://a:1"], ["http://10.0.0.1:1"])
         assert found == 'failed to resolve "http://a:1" (lookup a: no such file or directory)'
     assert trio.current_time() - began < 31
 
 
-async def test_the_system_knows_addresses_and_says_what_is_no_name() -> None:
+async def test_the_system_resolver_accepts_addresses_and_rejects_invalid_names() -> None:
     resolver = SystemResolver()
     assert await resolver.address("127.0.0.1") == "127.0.0.1"
     assert await resolver.address("0:0::1") == "::1"

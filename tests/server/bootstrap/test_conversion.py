@@ -1,4 +1,4 @@
-"""Starting on the data directory of an etcd.  tests/interop/test_snapshots.py does it with a real one."""
+"""Starting on an etcd data directory.  tests/interop/test_snapshots.py does the same with a real etcd."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def has_files(disk: MemoryDisk, directory: str, files: dict[str, bytes]) -> bool
     return all(disk.exists(path) and disk.open(path).read_at(0, 1 << 20) == paths[path] for path in paths)
 
 
-async def test_a_stopped_etcd_is_continued_and_its_files_are_kept() -> None:
+async def test_a_stopped_etcd_is_converted_and_its_files_are_kept() -> None:
     disk = disk_with(files_of("stopped"))
     async with running(disk=disk) as etcd:
         assert etcd.server.member_id == MEMBER
@@ -68,20 +68,20 @@ async def test_a_stopped_etcd_is_continued_and_its_files_are_kept() -> None:
         assert not any("convert" in line for line in etcd.sink.lines)
 
 
-async def test_a_request_that_etcd_has_denied_stays_denied() -> None:
+async def test_a_request_that_etcd_denied_stays_denied() -> None:
     async with running(disk=disk_with(files_of("auth"))) as etcd:
         root = await log_in(etcd, "root", "r")
         assert (await etcd.call("KV/Range", rpc_pb2.RangeRequest(key=b"k"), **root)).kvs[0].value == b"v"
 
 
 @pytest.mark.parametrize(("name", "warns"), [("never-written", False), ("v2", True)])
-async def test_only_keys_of_the_v2_api_are_left_out(name: str, *, warns: bool) -> None:
+async def test_only_v2_keys_are_left_out(name: str, *, warns: bool) -> None:
     async with running(disk=disk_with(files_of(name))) as etcd:
         await etcd.put(b"k")
         assert any("v2 API" in line for line in etcd.sink.lines) == warns
 
 
-async def test_keys_of_the_v2_api_are_noticed_if_only_a_snapshot_has_them() -> None:
+async def test_v2_keys_are_detected_if_only_a_snapshot_has_them() -> None:
     damaged = {f"member/snap/{9:016x}-{9:016x}.snap": b"\xff"}
     with_key = files_of("stopped") | files_of("v2-snapshot")
     for files, warns in (files_of("auth"), False), (with_key, True):
@@ -107,13 +107,13 @@ def test_any_member_can_be_forced_to_continue_alone(name: str) -> None:
     assert member.node.configuration_at(member.snapshot_index).members == {member.member_id}
 
 
-def test_a_write_that_only_an_old_etcd_allows_is_not_dropped_by_force() -> None:
+def test_forcing_does_not_drop_a_write_that_only_an_old_etcd_allows() -> None:
     with pytest.raises(FormatError, match="start it once with --force-new-cluster"):
         start(disk_with(files_of("killed-after-txn")), force_new_cluster=True)
 
 
-def test_entries_that_a_received_snapshot_has_replaced_are_not_applied_by_force() -> None:
-    """etcd notes the snapshot in its log first, and can be killed before it has replaced its database."""
+def test_forcing_does_not_apply_entries_that_a_received_snapshot_replaced() -> None:
+    """etcd records the snapshot in its log first, and can be killed before it replaces its database."""
     files = files_of("last-of-three")
     log = read_log("/data/member/wal", disk=disk_with(files))
     snapshot = bytes([0x08, log.last_index, 0x10, log.last_term + 1])
@@ -207,7 +207,9 @@ def empty(disk: MemoryDisk, *directories: str) -> None:
 
 
 @pytest.mark.parametrize("wal_dir", ["", "/logs"])
-def test_a_member_begins_anew_whenever_snap_and_wal_are_emptied_but_not_without_its_log(wal_dir: str) -> None:
+def test_a_member_starts_empty_whenever_snap_and_wal_are_emptied_but_not_without_its_log(
+    wal_dir: str,
+) -> None:
     before, after = layout(wal_dir)
     disk, logs = disk_with(before), wal_dir or "/data/member/wal"
     start(disk, wal_dir=wal_dir)
@@ -235,7 +237,7 @@ def test_fixtures_can_be_put_back_and_each_is_kept_once(tmp_path: Path) -> None:
         assert {path: (member / folder / path).read_bytes() for path in files_of(name)} == files_of(name)
 
 
-def test_a_fixture_among_the_files_of_rusd_is_refused() -> None:
+def test_a_fixture_mixed_with_rusds_files_is_refused() -> None:
     disk = disk_with(files_of("stopped"))
     start(disk)
     put_files(disk, "/data", files_of("auth"))
@@ -243,7 +245,7 @@ def test_a_fixture_among_the_files_of_rusd_is_refused() -> None:
         start(disk)
 
 
-def test_a_fixture_is_not_deleted_as_the_rest_of_an_interrupted_conversion() -> None:
+def test_a_fixture_is_not_deleted_as_a_leftover_of_an_interrupted_conversion() -> None:
     disk = disk_with(files_of("auth") | {"member/wal/rusd-is-converting.wal": b""})
     put_files(disk, KEPT, files_of("stopped"))
     with pytest.raises(FormatError, match=r"delete /data/member/wal/rusd-is-converting\.wal"):
@@ -255,7 +257,7 @@ def test_a_fixture_is_not_deleted_as_the_rest_of_an_interrupted_conversion() -> 
 
 
 @pytest.mark.parametrize("ending", ["wal.bak", "old.wal", "1.wal", "02.wal", "9999999999.wal"])
-def test_a_renamed_mark_does_not_hold_up_a_start(ending: str) -> None:
+def test_a_renamed_marker_does_not_block_startup(ending: str) -> None:
     disk = disk_with(files_of("stopped"))
     member_id = start(disk).member_id
     put_files(disk, "/data", {f"member/wal/rusd-is-converting.{ending}": b""})
@@ -265,7 +267,7 @@ def test_a_renamed_mark_does_not_hold_up_a_start(ending: str) -> None:
     assert disk.exists(f"/data/member/wal/rusd-is-converting.{ending}") != is_mark
 
 
-def test_the_kept_folders_have_the_owner_and_mode_of_etcds(tmp_path: Path) -> None:
+def test_the_backup_folders_have_the_same_owner_and_mode_as_etcds(tmp_path: Path) -> None:
     put_files(RealDisk(fsync=False), tmp_path, files_of("stopped"))
     owner = (12345, 12346) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
     for path in tmp_path.rglob("*"):
@@ -288,7 +290,7 @@ def test_a_file_in_both_places_of_an_interrupted_conversion_is_not_overwritten()
     assert has_files(disk, KEPT, {name: b"another log"})
 
 
-def test_the_target_of_a_link_in_place_of_the_kept_folder_keeps_its_mode(tmp_path: Path) -> None:
+def test_a_backup_folder_that_is_a_symlink_keeps_its_targets_mode(tmp_path: Path) -> None:
     data, target = tmp_path / "data", tmp_path / "target"
     put_files(RealDisk(fsync=False), data, files_of("stopped"))
     target.mkdir()
@@ -304,7 +306,7 @@ def test_the_target_of_a_link_in_place_of_the_kept_folder_keeps_its_mode(tmp_pat
 
 
 def layout(wal_dir: str) -> tuple[dict[str, bytes], dict[str, bytes]]:
-    """Return the files before and after the conversion.  The snapshot has the name that rusd's will have."""
+    """Return the files before and after the conversion.  The snapshot has the same name as rusd's will."""
     files = files_of("restored-a") | {f"member/wal/{1:016x}-{3:016x}.wal": bytes(512)}
     if not wal_dir:
         return files, files
@@ -315,7 +317,7 @@ def layout(wal_dir: str) -> tuple[dict[str, bytes], dict[str, bytes]]:
 
 
 def interrupted(disk: MemoryDisk, wal_dir: str, **settings: object) -> Iterator[MemoryDisk]:
-    """Yield the disk of a start that was killed, for each of its changes."""
+    """Yield the disk as it would be if the startup were killed at each of its changes."""
     for nth in itertools.count(1):
         faults = FaultDisk(memory := disk.copy())
         faults.stop_after(None, nth, written=100)
@@ -373,13 +375,13 @@ def test_a_crash_in_a_forced_conversion_loses_nothing() -> None:
         assert has_files(after, KEPT, files_of("last-of-three"))
 
 
-def test_a_start_without_the_wal_dir_never_begins_anew() -> None:
+def test_a_start_without_the_wal_dir_never_creates_an_empty_member() -> None:
     for disk in interrupted(disk_with(layout("/logs")[0]), "/logs"):
         with pytest.raises((FormatError, MissingLogError), match="--wal-dir"):
             start(disk.crash())
 
 
-def test_a_full_disk_leaves_the_directory_to_etcd() -> None:
+def test_after_a_full_disk_etcd_can_still_use_the_directory() -> None:
     memory = disk_with(files_of("restored-a"))
     disk = FaultDisk(memory)
     disk.fail("write", error=disk_error(errno.ENOSPC))

@@ -1,4 +1,4 @@
-"""Members that find each other by DNS or by another etcd.  Both services run here, on loopback."""
+"""Members that find each other through DNS or another etcd.  Both services run on loopback."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ RETRY = "retry connecting to discovery service"
 
 
 class Hosts:
-    """A resolver that asks no server."""
+    """A resolver that needs no DNS server."""
 
     async def addresses(self, host: str) -> Sequence[str]:
         if host not in ("localhost", "127.0.0.1"):
@@ -102,7 +102,7 @@ def founder(name: str, url: str, world: Mapping[str, Any], **settings: Any) -> F
     return Founder(config, attrs.evolve(environment, resolver=Hosts(), **world), sink)
 
 
-async def assert_they_found_a_cluster(founders: Sequence[Founder]) -> list[rusd.Server]:
+async def assert_they_form_a_cluster(founders: Sequence[Founder]) -> list[rusd.Server]:
     with trio.fail_after(NEVER):
         async with trio.open_nursery() as nursery:
             servers = await gather(partial(nursery.start, each.run) for each in founders)
@@ -120,16 +120,16 @@ async def assert_they_found_a_cluster(founders: Sequence[Founder]) -> list[rusd.
 
 @pytest.fixture
 def world() -> dict[str, Any]:
-    """A network in memory, and Trio's clock, so that ``autojump_clock`` skips all waiting."""
+    """An in-memory network and Trio's clock, so that ``autojump_clock`` skips all waiting."""
     return {"clock": TrioClock(), "transport": MemoryTransport(), "threads": InlineThreads()}
 
 
-# -- by DNS -----------------------------------------------------------------------------------------
+# -- through DNS ------------------------------------------------------------------------------------
 
 
 @asynccontextmanager
 async def dns_server(records: Mapping[str, Sequence[str]]) -> AsyncIterator[DnsServiceRecords]:
-    """Serve SRV ``records``, each like ``"2380 host."``, and yield what asks this server."""
+    """Serve SRV ``records``, each like ``"2380 host."``, and yield a client for this server."""
 
     async def answer() -> None:
         while True:
@@ -163,7 +163,7 @@ class Records:
         return [("localhost", port) for port in self.ports[service]]
 
 
-async def test_three_members_found_a_cluster_by_dns() -> None:
+async def test_three_members_bootstrap_a_cluster_through_dns() -> None:
     ports = free_ports(3)
     records = [*(f"{port} localhost." for port in ports), "2380 gone.cluster.test.", "0 ."]
     async with dns_server({f"_etcd-server-blue._tcp.{DOMAIN}.": records}) as resolver:
@@ -172,7 +172,7 @@ async def test_three_members_found_a_cluster_by_dns() -> None:
             founder(name, f"http://localhost:{port}", {"service_records": resolver}, **settings)
             for name, port in zip("ab0", ports, strict=True)  # 0 is also the first name for the others
         ]
-        await assert_they_found_a_cluster(founders)
+        await assert_they_form_a_cluster(founders)
 
     lines = founders[0].sink.events("got bootstrap from DNS for etcd-server")
     assert len(lines) == 3
@@ -191,7 +191,7 @@ async def test_three_members_found_a_cluster_by_dns() -> None:
         ),
     ],
 )
-async def test_a_member_that_is_not_in_the_dns_is_refused(records: Mapping[str, Any], message: str) -> None:
+async def test_a_member_that_is_not_in_dns_is_refused(records: Mapping[str, Any], message: str) -> None:
     async with dns_server({f"{name}._tcp.{DOMAIN}.": each for name, each in records.items()}) as resolver:
         world = {"service_records": resolver, "transport": MemoryTransport()}
         refusal = await founder("a", "http://localhost:2380", world, discovery_srv=DOMAIN).refusal()
@@ -202,7 +202,7 @@ async def test_a_member_that_is_not_in_the_dns_is_refused(records: Mapping[str, 
 
 @attrs.frozen
 class Zone:
-    """Hosts with several addresses, each of which has an SRV record.  Each answer has another order."""
+    """Hosts with several addresses, each of which has an SRV record.  The order differs in each response."""
 
     hosts: Mapping[str, list[str]]
 
@@ -240,12 +240,12 @@ async def test_a_restart_needs_no_dns(autojump_clock: Any, world: dict[str, Any]
     alone = founder(
         "a", "http://localhost:1", world | {"service_records": Records(ports)}, discovery_srv=DOMAIN
     )
-    await assert_they_found_a_cluster([alone])
+    await assert_they_form_a_cluster([alone])
     ports.clear()
-    await assert_they_found_a_cluster([alone])
+    await assert_they_form_a_cluster([alone])
 
 
-async def test_members_with_https_and_with_http_found_one_cluster(
+async def test_https_and_http_members_bootstrap_one_cluster(
     autojump_clock: Any, world: dict[str, Any], tmp_path: Path
 ) -> None:
     authority = Authority(tmp_path)
@@ -259,7 +259,7 @@ async def test_members_with_https_and_with_http_found_one_cluster(
     world["service_records"] = Records({"_etcd-server-ssl": [1], "_etcd-server": [2, 3]})
     urls = {"a": "https://localhost:1", "b": "http://localhost:2", "c": "http://localhost:3"}
 
-    await assert_they_found_a_cluster([founder(name, url, world, **settings) for name, url in urls.items()])
+    await assert_they_form_a_cluster([founder(name, url, world, **settings) for name, url in urls.items()])
 
 
 async def test_without_a_ca_of_their_own_new_peers_must_have_a_certificate_for_the_domain(
@@ -271,12 +271,12 @@ async def test_without_a_ca_of_their_own_new_peers_must_have_a_certificate_for_t
     settings = {"discovery_srv": DOMAIN, "peer_cert_file": str(issued.cert), "peer_key_file": str(issued.key)}
     world["service_records"] = Records({"_etcd-server-ssl": [1, 2]})
 
-    await assert_they_found_a_cluster(
+    await assert_they_form_a_cluster(
         [founder(name, f"https://localhost:{port}", world, **settings) for name, port in (("a", 1), ("b", 2))]
     )
 
 
-# -- by another etcd --------------------------------------------------------------------------------
+# -- through another etcd ---------------------------------------------------------------------------
 
 SERVICE = "127.0.0.1:2379"
 
@@ -297,7 +297,7 @@ def registering(name: str, port: int, world: Mapping[str, Any], **settings: Any)
     return founder(name, f"http://127.0.0.1:{port}", world, **settings)
 
 
-async def test_three_members_found_a_cluster_by_another_etcd() -> None:
+async def test_three_members_bootstrap_a_cluster_through_another_etcd() -> None:
     closed, port, *ports = free_ports(5)
     endpoints = f"127.0.0.1:{closed},http://127.0.0.1:{port}"
     async with service({}, b"3", listen_client_urls=f"http://127.0.0.1:{port}") as calls:
@@ -305,7 +305,7 @@ async def test_three_members_found_a_cluster_by_another_etcd() -> None:
             registering(name, each, {}, discovery_endpoints=endpoints)
             for name, each in zip("abc", ports, strict=True)
         ]
-        servers = await assert_they_found_a_cluster(founders)
+        servers = await assert_they_form_a_cluster(founders)
 
         for each, server in zip(founders, servers, strict=True):
             assert server.member_id == member_id((each.url,), "t")
@@ -315,20 +315,20 @@ async def test_three_members_found_a_cluster_by_another_etcd() -> None:
             )
 
 
-async def test_a_member_too_many_is_refused_and_a_restart_needs_no_service(
+async def test_an_extra_member_is_refused_and_a_restart_needs_no_service(
     autojump_clock: Any, world: dict[str, Any]
 ) -> None:
     first = registering("a", 1, world)
     async with service(world, b"1") as calls:
         await calls.put(MEMBERS + b"/junk", b"no member")
-        await assert_they_found_a_cluster([first])
+        await assert_they_form_a_cluster([first])
         refusal = await registering("b", 2, world).refusal()
         assert (await calls.get(MEMBERS, MEMBERS + b"0")).count == 2
 
     assert refusal.startswith(
         "failed to join discovery cluster (discovery: cluster is full); use a new token"
     )
-    await assert_they_found_a_cluster([first])
+    await assert_they_form_a_cluster([first])
     assert first.sink.events(
         "discovery token is ignored since cluster already initialized; valid logs are found"
     )
@@ -383,21 +383,21 @@ async def test_a_member_waits_for_a_service_that_starts_late_and_restarts(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_member_that_has_lost_its_data_does_not_found_the_cluster_again(
+async def test_a_member_that_lost_its_data_does_not_bootstrap_the_cluster_again(
     autojump_clock: Any, world: dict[str, Any]
 ) -> None:
     async with service(world, b"2"), trio.open_nursery() as nursery:
         nursery.start_soon(registering("a", 1, world).run)
-        async with trio.open_nursery() as first_life:
-            await first_life.start(registering("b", 2, world).run)
+        async with trio.open_nursery() as first_run:
+            await first_run.start(registering("b", 2, world).run)
             await trio.sleep(1)
-            first_life.cancel_scope.cancel()
+            first_run.cancel_scope.cancel()
         assert "has already been bootstrapped" in await registering("b", 2, world).refusal()
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("login", ["password", "user:password", "token"])
-async def test_a_member_logs_in_at_the_service(
+async def test_a_member_logs_in_to_the_service(
     login: str, autojump_clock: Any, world: dict[str, Any]
 ) -> None:
     async with service(world, b"1") as calls:
@@ -410,16 +410,16 @@ async def test_a_member_logs_in_at_the_service(
         }[login]
 
         assert "authentication failed" in await registering("a", 1, world, discovery_user="root:x").refusal()
-        await assert_they_found_a_cluster([registering("a", 1, world, **settings)])
+        await assert_they_form_a_cluster([registering("a", 1, world, **settings)])
 
 
 async def test_a_login_is_harmless_without_access_control(autojump_clock: Any, world: dict[str, Any]) -> None:
     async with service(world, b"1"):
-        await assert_they_found_a_cluster([registering("a", 1, world, discovery_user="root:r")])
+        await assert_they_form_a_cluster([registering("a", 1, world, discovery_user="root:r")])
 
 
 @pytest.mark.parametrize("trust", ["name", "skip", "none"])
-async def test_the_service_can_have_tls(
+async def test_the_service_can_use_tls(
     trust: str, autojump_clock: Any, world: dict[str, Any], tmp_path: Path
 ) -> None:
     authority = Authority(tmp_path)
@@ -447,5 +447,5 @@ async def test_the_service_can_have_tls(
             (line,) = await member.logged("failed to get cluster size from discovery service")
             assert "failed to verify certificate" in line["error"]
         else:
-            await assert_they_found_a_cluster([member])
+            await assert_they_form_a_cluster([member])
         nursery.cancel_scope.cancel()

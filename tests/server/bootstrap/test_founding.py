@@ -1,4 +1,4 @@
-"""New members: their ids and first entries, and the questions that they ask their peers."""
+"""New members: their ids, their first entries, and their queries to their peers."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Others:
 
 
 class Names:
-    """Host names and their addresses.  Other hosts are their own address."""
+    """Host names and their addresses.  Other hosts resolve to themselves."""
 
     def __init__(self, **names: str) -> None:
         self._names = names
@@ -98,8 +98,8 @@ def test_all_founders_begin_with_the_same_entries_and_each_with_its_own_id() -> 
     assert other.identity.cluster_id != beginnings[0].identity.cluster_id
 
 
-def test_the_ids_are_those_that_etcd_computes() -> None:
-    # Those of a real etcd 3.5.1 with the same flags and the token "tok".
+def test_the_ids_match_etcds() -> None:
+    # From a real etcd 3.5.1 with the same flags and the token "tok".
     members = ",".join(f"m{i}=http://127.0.0.1:{42001 + 10 * i}" for i in (1, 2, 3))
     own = parse_urls("http://127.0.0.1:42011")
     settings = {"initial_cluster": members, "initial_cluster_token": "tok"}
@@ -108,7 +108,7 @@ def test_the_ids_are_those_that_etcd_computes() -> None:
     assert f"{beginning.identity.cluster_id:x}" == "d0d51da1704cce02"
 
 
-async def test_a_founder_asks_the_others_whether_it_has_been_there_before() -> None:
+async def test_a_founder_asks_the_others_whether_it_has_run_before() -> None:
     own = found(config("a")).identity.member_id
     fresh = Member(own, ("http://10.0.0.1:2380",))
     started = attrs.evolve(fresh, name="a", client_urls=("http://10.0.0.1:2379",))
@@ -128,7 +128,7 @@ RUNNING = [
 ]
 
 
-async def test_who_joins_finds_itself_by_its_urls_and_begins_with_nothing() -> None:
+async def test_a_joining_member_finds_itself_by_its_urls_and_starts_empty() -> None:
     joining = config("c", initial_cluster_state="existing")
     beginning = await start(joining, Others({"http://10.0.0.2:2380": RUNNING}))
     assert (beginning.identity.cluster_id, beginning.identity.member_id) == (0xC1, 3)
@@ -141,7 +141,7 @@ async def test_a_peer_that_has_not_applied_the_addition_yet_does_not_stop_the_ne
     assert beginning.identity.member_id == 3
 
 
-async def test_a_member_that_lost_its_data_can_t_join_its_own_cluster_again() -> None:
+async def test_a_member_that_lost_its_data_cannot_rejoin_its_cluster() -> None:
     """It would vote although it has forgotten what it acknowledged."""
     lost = config("a", initial_cluster_state="existing")
     told = await refusal(lost, Others({"http://10.0.0.2:2380": RUNNING}))
@@ -150,7 +150,7 @@ async def test_a_member_that_lost_its_data_can_t_join_its_own_cluster_again() ->
 
 
 @pytest.mark.parametrize("state", ["new", "existing"])
-async def test_silent_peers_are_asked_at_the_same_time(state: str, autojump_clock: Any) -> None:
+async def test_silent_peers_are_queried_concurrently(state: str, autojump_clock: Any) -> None:
     class Silent(Others):
         async def fetch_members(self, url: str, timeout: float) -> tuple[int, Sequence[Member]]:
             await trio.sleep(timeout)
@@ -185,18 +185,20 @@ async def test_silent_peers_are_asked_at_the_same_time(state: str, autojump_cloc
         ),
     ],
 )
-async def test_who_can_t_join_is_told_why(members: list[Member] | None, version: str, words: str) -> None:
+async def test_a_member_that_cannot_join_is_told_why(
+    members: list[Member] | None, version: str, words: str
+) -> None:
     others = Others({} if members is None else {"http://10.0.0.1:2380": members}, version)
     assert words in await refusal(config("c", initial_cluster_state="existing"), others)
 
 
-async def test_only_the_next_newer_server_joins_a_cluster_that_is_on_its_way_down() -> None:
+async def test_only_the_next_newer_server_joins_a_cluster_that_is_being_downgraded() -> None:
     joining = config("c", initial_cluster_state="existing")
     others = Others({"http://10.0.0.1:2380": RUNNING}, downgrading=True)
     assert await refusal(joining, others) == "incompatible with current running cluster"
 
 
-async def test_who_joins_must_be_listed_and_nobody_twice() -> None:
+async def test_a_joining_member_must_be_listed_and_duplicates_are_refused() -> None:
     others = Others({"http://10.0.0.2:2380": RUNNING})
     elsewhere = {"initial_cluster_state": "existing", "initial_advertise_peer_urls": parse_urls("http://x:1")}
     assert (await start(config("c", **elsewhere), others)).identity.member_id == 3
@@ -205,7 +207,7 @@ async def test_who_joins_must_be_listed_and_nobody_twice() -> None:
     assert "has duplicate url" in await refusal(twice, others)
 
 
-async def test_who_joins_may_name_hosts_that_the_cluster_knows_by_address() -> None:
+async def test_a_joining_member_may_name_hosts_that_the_cluster_knows_by_address() -> None:
     listed = CLUSTER.replace("10.0.0.3", "three").replace("10.0.0.2", "two")
     others = Others({"http://10.0.0.1:2380": RUNNING})
     joining = config("c", initial_cluster_state="existing", initial_cluster=listed)
@@ -215,7 +217,7 @@ async def test_who_joins_may_name_hosts_that_the_cluster_knows_by_address() -> N
         await start(joining, others, Names(two="10.0.0.7", three="10.0.0.3"))
 
 
-# Texts as a real etcd has them; what stands in parentheses is 3.6's.
+# These are a real etcd's messages.  The text in parentheses is from 3.6.
 @pytest.mark.parametrize(
     ("advertised", "listed", "message"),
     [
@@ -240,9 +242,7 @@ async def test_who_joins_may_name_hosts_that_the_cluster_knows_by_address() -> N
         ),
     ],
 )
-async def test_urls_advertised_and_listed_must_be_the_same(
-    advertised: str, listed: str, message: str
-) -> None:
+async def test_advertised_and_listed_urls_must_match(advertised: str, listed: str, message: str) -> None:
     founder = config("a", initial_advertise_peer_urls=parse_urls(advertised), initial_cluster=listed)
     assert await refusal(founder, Others()) == message
 
@@ -252,7 +252,7 @@ async def test_a_founder_may_advertise_a_name_for_its_address() -> None:
     assert await start(named, Others(), Names(one="10.0.0.1")) == found(config("a"))
 
 
-# -- by force ----------------------------------------------------------------------------------
+# -- --force-new-cluster -----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("role", ["voter", "learner", "stranger"])

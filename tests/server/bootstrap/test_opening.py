@@ -1,4 +1,4 @@
-"""Opening the data directory of a member."""
+"""Opening a member's data directory."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from rusd.testing import local_config, make_environment
 from tests.support.inprocess import running
 
 
-async def test_the_environment_is_told_when_the_state_was_loaded() -> None:
-    """The garbage collector must not look at a large state, because that takes long."""
+async def test_the_environment_is_notified_once_the_state_is_loaded() -> None:
+    """The garbage collector must not scan a large state, because that is slow."""
     disk = MemoryDisk()
     async with running(disk=disk, snapshot_count=5, log_level="info") as etcd:
         for _ in range(20):

@@ -1,4 +1,4 @@
-"""The address that calls to other members come from."""
+"""The source address and timeouts of calls to other members."""
 
 from __future__ import annotations
 
@@ -50,5 +50,5 @@ async def test_connections_come_from_the_local_address():
         assert accepted.peer.startswith("127.0.0.7:")
 
 
-def test_the_time_to_connect_is_one_second_more_than_the_election_timeout():
+def test_the_connect_timeout_is_one_second_more_than_the_election_timeout():
     assert peer_timing(local_config(election_timeout=10_000)).connect_timeout == 11

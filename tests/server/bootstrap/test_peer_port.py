@@ -19,7 +19,7 @@ PORT = 2380
 
 
 @asynccontextmanager
-async def unfounded_member() -> AsyncIterator[Environment]:
+async def member_without_cluster() -> AsyncIterator[Environment]:
     environment = make_environment(clock=TrioClock(), transport=MemoryTransport())
     listener = await environment.transport.listen("127.0.0.1", PORT)
     async with trio.open_nursery() as nursery:
@@ -34,8 +34,8 @@ async def ends(channel: Channel) -> None:
         await channel.wait_readable()
 
 
-async def test_it_says_at_once_that_there_is_no_cluster(autojump_clock: Any) -> None:
-    async with unfounded_member() as environment:
+async def test_it_responds_immediately_that_there_is_no_cluster(autojump_clock: Any) -> None:
+    async with member_without_cluster() as environment:
         start = trio.current_time()
         with pytest.raises(PeerError, match="unexpected http status 503"):
             await fetch_members(environment, [f"http://127.0.0.1:{PORT}"])
@@ -43,16 +43,16 @@ async def test_it_says_at_once_that_there_is_no_cluster(autojump_clock: Any) -> 
 
 
 @pytest.mark.parametrize("sent", [PREFACE, b"\x16\x03\x01", b""])
-async def test_it_closes_what_is_no_http_request(sent: bytes, autojump_clock: Any) -> None:
-    async with unfounded_member() as environment:
+async def test_it_closes_connections_that_do_not_speak_http(sent: bytes, autojump_clock: Any) -> None:
+    async with member_without_cluster() as environment:
         channel = await environment.transport.connect("127.0.0.1", PORT)
         channel.try_send(sent)
         with trio.fail_after(REQUEST_SECONDS + 1):
             await ends(channel)
 
 
-async def test_silent_connections_don_t_keep_others_waiting_for_long(autojump_clock: Any) -> None:
-    async with unfounded_member() as environment:
+async def test_silent_connections_do_not_keep_others_waiting_for_long(autojump_clock: Any) -> None:
+    async with member_without_cluster() as environment:
         silent = [await environment.transport.connect("127.0.0.1", PORT) for _ in range(MAX_CONNECTIONS)]
         with pytest.raises(PeerError, match="503"):
             await fetch_members(environment, [f"http://127.0.0.1:{PORT}"], timeout=REQUEST_SECONDS + 1)

@@ -39,7 +39,7 @@ QUESTIONS: list[tuple[str, Message]] = [
 
 
 def content(answer: Message) -> dict[str, Any]:
-    """Return an answer without the parts of its header that differ between members and starts."""
+    """Return a response without the header fields that differ between members and restarts."""
     fields = MessageToDict(answer)
     return fields | {"header": fields["header"].get("revision")}
 
@@ -67,16 +67,16 @@ def changes(name: str, lease: int, compaction: int) -> list[tuple[str, Message]]
 
 
 def fill(members: Members, client: Client) -> list[dict[str, Any]]:
-    """Make the history, and return the answers to :data:`QUESTIONS`."""
+    """Create the history, and return the responses to :data:`QUESTIONS`."""
     client.ok("Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name="root", password="root"))
     client.ok("Auth/UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
     client.ok("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
     token = client.ok("Auth/Authenticate", LOGIN).token
 
     def ask(method: str, request: Message) -> Any:
-        answer = client.call(method, request, metadata=[("token", token)])
-        assert answer.ok, answer
-        return answer.message
+        response = client.call(method, request, metadata=[("token", token)])
+        assert response.ok, response
+        return response.message
 
     for method, request in changes("early", lease=1, compaction=3):
         ask(method, request)
@@ -94,11 +94,13 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, member_processes(Path(folder), "abc", *flags) as members:
         members.start(**dict.fromkeys("abc", released_program(RELEASES[0], Path(folder))))
         with Client(members["a"].target) as client:
-            answers = fill(members, client)
+            responses = fill(members, client)
         for server in members.servers.values():
             server.kill()
         with zipfile.ZipFile(ARCHIVE, "w", zipfile.ZIP_DEFLATED, compresslevel=9) as archive:
-            archive.writestr("written.json", json.dumps({"peer_urls": members.peer_urls, "answers": answers}))
+            archive.writestr(
+                "written.json", json.dumps({"peer_urls": members.peer_urls, "answers": responses})
+            )
             for name, server in members.servers.items():
                 for path in sorted(server.data_dir.rglob("*")):
                     if path.is_file():
