@@ -51,8 +51,8 @@ class CallOptions:
 
 def call_variants(bench: Bench, deadline: str = "5s") -> tuple[CallOptions, ...]:
     """Return the options for minimal calls, and for calls with a deadline and a token like real clients'."""
-    dressed: dict[str, Flag] = {"deadline": deadline, "header": f"token:{_TOKEN}"}
-    real = CallOptions(REAL_CLIENTS, dressed)
+    flags: dict[str, Flag] = {"deadline": deadline, "header": f"token:{_TOKEN}"}
+    real = CallOptions(REAL_CLIENTS, flags)
     return (CallOptions("", {}), real) if bench.sizes.minimal_calls else (real,)
 
 

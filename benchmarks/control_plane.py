@@ -28,7 +28,7 @@ from rusd.testing.ports import free_port
 from rusd.testing.process import GUARD
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-PATIENCE_SECONDS = 180.0
+TIMEOUT_SECONDS = 180.0
 POLL_SECONDS = 0.05
 HOST = "127.0.0.1"
 
@@ -71,16 +71,14 @@ class Api:
 
     def __init__(self, port: int, authority: Path, token: str) -> None:
         tls = ssl.create_default_context(cafile=authority)
-        self._connect = partial(
-            http.client.HTTPSConnection, HOST, port, timeout=PATIENCE_SECONDS, context=tls
-        )
+        self._connect = partial(http.client.HTTPSConnection, HOST, port, timeout=TIMEOUT_SECONDS, context=tls)
         self._connection = self._connect()
         self._token = token
 
     def request(self, method: str, path: str, body: Object | None = None) -> bytes:
         """Send one request, and return the response's body."""
-        with self._answer(self._connection, method, path, body) as answer:
-            return answer.read()
+        with self._response(self._connection, method, path, body) as response:
+            return response.read()
 
     def find(self, path: str) -> Object | None:
         """Return an object, or ``None`` if it does not exist."""
@@ -96,9 +94,9 @@ class Api:
         """Yield the type and the object of each event.  Existing objects come first, as ``ADDED``."""
         with (
             contextlib.closing(self._connect()) as connection,
-            self._answer(connection, "GET", f"{path}?watch=true", None) as answer,
+            self._response(connection, "GET", f"{path}?watch=true", None) as response,
         ):
-            for line in answer:
+            for line in response:
                 event = json.loads(line)
                 if event["type"] == "ERROR":
                     raise ApiError(event["object"]["code"], f"watch {path}: {event['object']['message']}")
@@ -109,17 +107,17 @@ class Api:
         self._connection.close()
 
     @contextlib.contextmanager
-    def _answer(
+    def _response(
         self, connection: http.client.HTTPConnection, method: str, path: str, body: Object | None
     ) -> Iterator[http.client.HTTPResponse]:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": kind}
         try:
             connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
-            with connection.getresponse() as answer:
-                if answer.status >= http.HTTPStatus.BAD_REQUEST:
-                    raise ApiError(answer.status, f"{method} {path}: {answer.read().decode()}")
-                yield answer
+            with connection.getresponse() as response:
+                if response.status >= http.HTTPStatus.BAD_REQUEST:
+                    raise ApiError(response.status, f"{method} {path}: {response.read().decode()}")
+                yield response
         except (OSError, http.client.HTTPException, json.JSONDecodeError) as error:
             connection.close()  # the next request opens it again
             raise ApiError(0, f"{method} {path}: {error!r}") from error
@@ -147,7 +145,7 @@ class Kubelet(threading.Thread):
         """Stop the thread.  Stop the API server first, because that closes the watch."""
         self._stopping.set()
         if self.is_alive():
-            self.join(PATIENCE_SECONDS)
+            self.join(TIMEOUT_SECONDS)
 
     def _handle(self, kind: str, pod: Object) -> None:
         metadata = pod["metadata"]
@@ -239,7 +237,7 @@ class ControlPlane:
 
     def wait_until(self, goal: str, attempt: Callable[[], T | None]) -> T:
         """Call ``attempt`` until its result is true, and return it.  ``goal`` is for the error message."""
-        deadline, failure = time.monotonic() + PATIENCE_SECONDS, "no request failed"
+        deadline, failure = time.monotonic() + TIMEOUT_SECONDS, "no request failed"
         while time.monotonic() < deadline:
             self._check_processes()
             try:
@@ -248,7 +246,7 @@ class ControlPlane:
             except ApiError as error:
                 failure = str(error)
             time.sleep(POLL_SECONDS)
-        raise BenchmarkError(f"timed out after {PATIENCE_SECONDS:.0f} s waiting until {goal}; {failure}")
+        raise BenchmarkError(f"timed out after {TIMEOUT_SECONDS:.0f} s waiting until {goal}; {failure}")
 
     def _wait_for_rollout(self, namespace: str) -> None:
         path = f"{_deployments(namespace)}/web"

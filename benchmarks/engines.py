@@ -32,7 +32,7 @@ HOST = "127.0.0.1"
 ALTERNATIONS = 5
 
 
-class FixedAnswer(rpc_grpc.KVServicer):
+class FixedResponse(rpc_grpc.KVServicer):
     """A KV service that stores nothing."""
 
     async def Put(self, request: Any) -> rpc_pb2.PutResponse:  # noqa: N802 - the name in etcd's API
@@ -42,7 +42,7 @@ class FixedAnswer(rpc_grpc.KVServicer):
 
 async def serve_with_purerpc(report: Connection) -> None:
     """Do what ``purerpc.Server.serve_async`` does, but listen only on the loopback interface."""
-    service = FixedAnswer().service
+    service = FixedResponse().service
     listener = await anyio.create_tcp_listener(local_host=HOST)
     report.send(listener.extra(anyio.abc.SocketAttribute.local_port))
     await listener.serve(purerpc.server.ConnectionHandler({service.name: service}, purerpc.Server()))
@@ -51,7 +51,7 @@ async def serve_with_purerpc(report: Connection) -> None:
 async def serve_with_rusd(report: Connection) -> None:
     """Serve the same servicer through the adapter."""
     registry, environment = Registry(), rusd.real_environment()
-    add_service(registry, FixedAnswer().service)
+    add_service(registry, FixedResponse().service)
     listener = await environment.transport.listen(HOST, 0)
     report.send(listener.address[1])
     log = make_logger(environment.log_sink, environment.clock, level="error")

@@ -128,9 +128,9 @@ class Generator:
         """Launch the server, and return the seconds until its first response."""
         began = time.time_ns()
         server.launch()
-        return self.first_answer(server, began)
+        return self.first_response(server, began)
 
-    def first_answer(self, server: Server, since: int) -> float:
+    def first_response(self, server: Server, since: int) -> float:
         """Wait for the first response to a linearizable read, and return the seconds since ``since``.
 
         ``since`` is in nanoseconds since 1970.  Raises :class:`BenchmarkError` if the server exits or takes

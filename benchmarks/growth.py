@@ -87,7 +87,7 @@ def _kill_and_start(bench: Bench, server: Server, keys: int) -> float:
     killed = time.time_ns()
     server.kill()
     server.launch()
-    answered = bench.generator.first_answer(server, killed)
+    answered = bench.generator.first_response(server, killed)
     bench.generator.run(server, "count", expect=keys, calls=1)
     return answered
 

@@ -48,8 +48,8 @@ def _reads(bench: Bench, server: Server, nghttpd: Subject) -> Iterator[Reading]:
     bench.generator.fill(server, GET_KEYS, value=VALUE_BYTES)
     calls = bench.calls(READS[READERS])
     flags: dict[str, Flag] = {"keys": GET_KEYS, "connections": READERS.connections}
-    with _FixedAnswer(nghttpd, server.folder / "nghttpd") as fixed:
-        fixed.write_answer()
+    with _FixedResponse(nghttpd, server.folder / "nghttpd") as fixed:
+        fixed.write_response()
         bench.generator.start(fixed)
         limit = _rate(bench, fixed, "get", 2 * calls, **flags)
     yield from _beside(f"GET {READERS}", _rate(bench, server, "get", calls, **flags), "nghttpd", limit)
@@ -116,15 +116,15 @@ def find_nghttpd() -> str | None:
     return found
 
 
-class _FixedAnswer(Server):
+class _FixedResponse(Server):
     """nghttpd, set up to answer each Range call with the same file and a gRPC trailer."""
 
-    def write_answer(self) -> None:
+    def write_response(self) -> None:
         """Write a gRPC message that looks like the response to a GET."""
-        answer = rpc_pb2.RangeResponse(count=1)
-        answer.header.revision = 2
-        answer.kvs.add(key=b"key/00000000", value=bytes(VALUE_BYTES), create_revision=2, mod_revision=2)
-        message = answer.SerializeToString()
+        response = rpc_pb2.RangeResponse(count=1)
+        response.header.revision = 2
+        response.kvs.add(key=b"key/00000000", value=bytes(VALUE_BYTES), create_revision=2, mod_revision=2)
+        message = response.SerializeToString()
         path = self.data_dir / "etcdserverpb.KV" / "Range"
         path.parent.mkdir(parents=True)
         path.write_bytes(b"\0" + len(message).to_bytes(4) + message)

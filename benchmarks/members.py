@@ -130,7 +130,9 @@ async def status(member: Server, timeout: float = 1.0) -> Status | None:
     request = rpc_pb2.StatusRequest().SerializeToString()
     try:
         async with client_of(member) as client:
-            answer = rpc_pb2.StatusResponse.FromString(await client.unary(_STATUS, request, timeout=timeout))
+            response = rpc_pb2.StatusResponse.FromString(
+                await client.unary(_STATUS, request, timeout=timeout)
+            )
     except (StatusError, OSError):
         return None
-    return Status(answer.header.member_id, answer.leader, answer.raftAppliedIndex, answer.raftTerm)
+    return Status(response.header.member_id, response.leader, response.raftAppliedIndex, response.raftTerm)

@@ -97,13 +97,13 @@ def _in_words(row: str) -> str:
 def _panel(axis: Any, rows: Mapping[str, Series], subjects: Sequence[str]) -> None:
     height = 0.8 / len(subjects)
     for number, (subject, colour) in enumerate(zip(subjects, COLOURS, strict=False)):
-        for place, series in enumerate(rows.values()):
+        for position, series in enumerate(rows.values()):
             values = [value for value in series.values.get(subject, ()) if value is not None]
             if not values:
                 continue
-            middle = place + (number - (len(subjects) - 1) / 2) * height
+            middle = position + (number - (len(subjects) - 1) / 2) * height
             median = series.median(subject) or 0
-            label = subject if place == 0 else None
+            label = subject if position == 0 else None
             axis.barh(middle, median, height=height, color=colour, label=label)
             axis.hlines(middle, min(values), max(values), color="black", linewidth=0.8)
             axis.text(max(values), middle, f" {significant(median)}", fontsize=6, va="center")

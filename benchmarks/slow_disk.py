@@ -35,18 +35,18 @@ def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
 
 
 async def _on_slow_disk(bench: Bench, server: Server) -> Outcome:
-    gate = syscalls.SyncInterceptor()
-    gate.delay = SYNC_SECONDS
-    server.launch(prepare=gate.prepare())
+    interceptor = syscalls.SyncInterceptor()
+    interceptor.delay = SYNC_SECONDS
+    server.launch(prepare=interceptor.prepare())
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(gate.serve)
+        nursery.start_soon(interceptor.serve)
         outcome = await trio.to_thread.run_sync(_write_and_read, bench, server, abandon_on_cancel=True)
-        gate.close()
+        interceptor.close()
     return outcome
 
 
 def _write_and_read(bench: Bench, server: Server) -> Outcome:
-    bench.generator.first_answer(server, 0)
+    bench.generator.first_response(server, 0)
     calls = bench.calls(3_000)
     return bench.generator.run(
         server, "put", connections=WRITERS, calls=calls, keys=calls, value=VALUE_BYTES, probe="2ms"

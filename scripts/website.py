@@ -35,7 +35,7 @@ from rusd.teaching.learn.lesson import NO_RULE, Lesson, lessons
 from rusd.teaching.learn.player import Piece, play
 from rusd.teaching.learn.recording import record
 from rusd.teaching.learn.terminal import Painter
-from rusd.teaching.viewer import page as film_page
+from rusd.teaching.viewer import page as animation_page
 
 CHECKOUT = Path(__file__).resolve().parent.parent
 SETTINGS = "docs/site"
@@ -125,10 +125,10 @@ class Source:
                 self._write(self._place(path), (CHECKOUT / path).read_bytes())
         for lesson in lessons().values():
             self._write(f"lessons/{lesson.name}.md", lesson_page(lesson))
-            self._write(f"films/{lesson.name}.html", film_page(record(lesson)))
+            self._write(f"films/{lesson.name}.html", animation_page(record(lesson)))
             if lesson.rule is not NO_RULE:
                 without = record(lesson, lesson.rule.broken)
-                self._write(f"films/{lesson.name}-without.html", film_page(without))
+                self._write(f"films/{lesson.name}-without.html", animation_page(without))
         while missing := [path for path in self._shown if not (self._folder / self._shown[path]).exists()]:
             for path in missing:
                 self._write(self._shown[path], self._source_page(path))
@@ -199,7 +199,7 @@ def definitions(module: Path) -> dict[str, int]:
     """Return the lines in which a module defines functions, classes, constants and ``Class.method``."""
     found: dict[str, int] = {}
 
-    def look(nodes: list[ast.stmt], prefix: str) -> None:
+    def visit(nodes: list[ast.stmt], prefix: str) -> None:
         for node in nodes:
             match node:
                 case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
@@ -207,9 +207,9 @@ def definitions(module: Path) -> dict[str, int]:
                 case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
                     found[prefix + name] = node.lineno
             if isinstance(node, ast.ClassDef):
-                look(node.body, f"{prefix}{node.name}.")
+                visit(node.body, f"{prefix}{node.name}.")
 
-    look(ast.parse(module.read_text()).body, "")
+    visit(ast.parse(module.read_text()).body, "")
     return found
 
 

@@ -3,7 +3,7 @@
 // Its loads follow lease-keepalive, watch-get and put of etcd's tools/benchmark.  Unlike ../load, it needs about as
 // much CPU time as a server, so it shows what a Go program on the same machine gains.
 //
-// The result is one JSON object on standard output.  After a wrong answer, the process exits with status 1.
+// The result is one JSON object on standard output.  After a wrong response, the process exits with status 1.
 package main
 
 import (
@@ -97,9 +97,9 @@ func pastWatcher(ctx context.Context, client *clientv3.Client) call {
 	}
 	return func(int) {
 		next := firstRevision
-		for answer := range client.Watch(ctx, "watched", clientv3.WithRev(next)) {
-			check(answer.Err())
-			for _, event := range answer.Events {
+		for response := range client.Watch(ctx, "watched", clientv3.WithRev(next)) {
+			check(response.Err())
+			for _, event := range response.Events {
 				if event.Kv.ModRevision != next {
 					check(fmt.Errorf("an event of revision %d, expected %d", event.Kv.ModRevision, next))
 				}
@@ -109,7 +109,7 @@ func pastWatcher(ctx context.Context, client *clientv3.Client) call {
 				return
 			}
 		}
-		check(fmt.Errorf("a watch has ended before revision %d", next))
+		check(fmt.Errorf("a watch ended before revision %d", next))
 	}
 }
 

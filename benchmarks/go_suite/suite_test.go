@@ -68,12 +68,12 @@ func put(t *testing.T, endpoints []string) {
 	defer client.Close()
 	for attempt := int64(1); attempt <= putAttempts; attempt++ {
 		ctx, cancel := context.WithTimeout(t.Context(), putTimeout)
-		var answer *clientv3.PutResponse
-		answer, err = client.Put(ctx, "greeting", "hello")
+		var response *clientv3.PutResponse
+		response, err = client.Put(ctx, "greeting", "hello")
 		cancel()
 		if err == nil {
-			if answer.Header.Revision > 1+attempt {
-				t.Fatalf("the server is not new: the put got revision %d", answer.Header.Revision)
+			if response.Header.Revision > 1+attempt {
+				t.Fatalf("the server is not new: the put got revision %d", response.Header.Revision)
 			}
 			return
 		}

@@ -1,6 +1,6 @@
 package main
 
-// Closed loops: each client has a fixed number of calls in flight, and every answer starts the next call.
+// Closed loops: each client has a fixed number of calls in flight, and every response starts the next call.
 
 import (
 	"fmt"
@@ -21,7 +21,7 @@ type meter struct {
 	finished int
 	started  int64         // the time when the measurement began
 	cpu      time.Duration // the CPU time used until then
-	ended    int64         // the time of the last answer
+	ended    int64         // the time of the last response
 	over     bool          // no more requests are sent
 }
 
@@ -52,7 +52,7 @@ func (m *meter) take() (int, bool) {
 	return m.issued - 1, true
 }
 
-// done counts one answer, and returns whether its latency is part of the measurement.
+// done counts one response, and returns whether its latency is part of the measurement.
 func (m *meter) done() bool {
 	m.finished++
 	if m.finished == m.warmup {
@@ -93,7 +93,7 @@ type unaryLoop struct {
 	path       string
 	samples    *[]int64
 	request    []byte
-	answer     answer
+	response   response
 	failed     func(error)
 }
 
@@ -108,9 +108,9 @@ func (l *unaryLoop) next() {
 }
 
 func (l *unaryLoop) message(call *call, body []byte) {
-	if err := parseAnswer(body, &l.answer); err != nil {
+	if err := parseResponse(body, &l.response); err != nil {
 		l.failed(err)
-	} else if err := l.work.check(call.slot, &l.answer); err != nil {
+	} else if err := l.work.check(call.slot, &l.response); err != nil {
 		l.failed(fmt.Errorf("%s: %w", l.path, err))
 	}
 	call.slot = answered
@@ -151,14 +151,14 @@ func runUnary(
 	return meter.outcome(samples)
 }
 
-// keepAliveLoop renews one lease over one stream.  It sends the next request after each answer.
+// keepAliveLoop renews one lease over one stream.  It sends the next request after each response.
 type keepAliveLoop struct {
 	connection *connection
 	meter      *meter
 	request    []byte
 	sent       int64
 	samples    *[]int64
-	answer     answer
+	response   response
 	failed     func(error)
 }
 
@@ -171,9 +171,9 @@ func (l *keepAliveLoop) next(call *call) {
 }
 
 func (l *keepAliveLoop) message(call *call, body []byte) {
-	err := parseAnswer(body, &l.answer)
-	if err == nil && l.answer.ints[3] == 0 {
-		err = fmt.Errorf("a lease has expired")
+	err := parseResponse(body, &l.response)
+	if err == nil && l.response.ints[3] == 0 {
+		err = fmt.Errorf("a lease expired")
 	}
 	if err != nil {
 		l.failed(err)
@@ -216,17 +216,17 @@ func runKeepAlive(
 	return meter.outcome(samples)
 }
 
-// single is one call whose answer is kept.
+// single is one call whose response is kept.
 type single struct {
-	work   work
-	answer answer
-	err    error
-	done   bool
+	work     work
+	response response
+	err      error
+	done     bool
 }
 
 func (s *single) message(call *call, body []byte) {
-	if s.err = parseAnswer(body, &s.answer); s.err == nil {
-		s.err = s.work.check(call.slot, &s.answer)
+	if s.err = parseResponse(body, &s.response); s.err == nil {
+		s.err = s.work.check(call.slot, &s.response)
 	}
 }
 
@@ -246,13 +246,13 @@ func (s *single) start(connection *connection) {
 	connection.flush()
 }
 
-// ask makes one call, runs the event loop until it has ended, and returns the answer.
-func ask(loop *eventLoop, connection *connection, work work, failed func(error)) answer {
+// ask makes one call, runs the event loop until it has ended, and returns the response.
+func ask(loop *eventLoop, connection *connection, work work, failed func(error)) response {
 	waiting := &single{work: work}
 	waiting.start(connection)
 	loop.until(func() bool { return waiting.done })
 	if waiting.err != nil {
 		failed(fmt.Errorf("%s: %w", work.path(), waiting.err))
 	}
-	return waiting.answer
+	return waiting.response
 }

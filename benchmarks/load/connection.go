@@ -3,7 +3,7 @@ package main
 // An HTTP/2 connection with gRPC calls, which sends the same frames as a Go client.  It compresses headers
 // with HPACK's dynamic table, respects flow control, and answers settings and pings.
 //
-// A receiver may start the next call while it handles an answer.  All frames written while one read is
+// A receiver may start the next call while it handles a response.  All frames written while one read is
 // parsed are sent with a single system call.
 
 import (
@@ -31,7 +31,7 @@ const (
 	dialTimeout      = 5 * time.Second
 )
 
-// receiver handles the answer to a call.
+// receiver handles the response to a call.
 type receiver interface {
 	// message receives a complete message.  The bytes are valid until it returns.
 	message(call *call, body []byte)

@@ -2,7 +2,7 @@ package main
 
 // The event loop.  It serves all connections in one thread, without further goroutines.
 //
-// Go's own network poller wakes and parks a goroutine for each answer, and a monitor thread wakes up whenever a
+// Go's own network poller wakes and parks a goroutine for each response, and a monitor thread wakes up whenever a
 // system call takes longer than 20 µs.  With one call in flight, this costs more than everything else.  So this
 // loop uses epoll directly, through raw system calls, which the monitor thread doesn't watch.
 
@@ -71,7 +71,7 @@ func (l *eventLoop) every(interval time.Duration, f func()) {
 	l.tick, l.interval, l.nextTick = f, int64(interval), now()
 }
 
-// until runs the loop until a condition holds.  If that takes too long, it ends the process.
+// until runs the loop until a condition holds.  If that takes too long, it exits the process.
 func (l *eventLoop) until(holds func() bool) {
 	for !holds() {
 		l.turn()
@@ -146,7 +146,7 @@ func rawResult(count, _ uintptr, number syscall.Errno) (int, error) {
 		return 0, number
 	}
 	if count == 0 {
-		return 0, errors.New("the server has closed the connection")
+		return 0, errors.New("the server closed the connection")
 	}
 	return int(count), nil
 }

@@ -2,9 +2,9 @@
 //
 // It uses little CPU time, because it shares the cores with the server.  A generator that needs as much as the
 // server would hide the differences between servers.  So it encodes HTTP/2 frames and protobuf messages itself,
-// but sends the same frames as a gRPC library.  It checks every answer.
+// but sends the same frames as a gRPC library.  It checks every response.
 //
-// The result is one JSON object on standard output.  After a wrong answer, the process exits with status 1.
+// The result is one JSON object on standard output.  After a wrong response, the process exits with status 1.
 package main
 
 import (
@@ -30,7 +30,7 @@ type Report struct {
 	FanOut *FanOut  `json:"fan_out,omitempty"`
 	// EventsPerResponse is the mean number of events in the watch responses of -op burst.
 	EventsPerResponse float64 `json:"events_per_response,omitempty"`
-	// AnsweredAt is the time of the server's first answer, in nanoseconds since 1970.
+	// AnsweredAt is the time of the server's first response, in nanoseconds since 1970.
 	AnsweredAt int64 `json:"answered_at_ns,omitempty"`
 }
 
@@ -154,7 +154,7 @@ func measure(loop *eventLoop, o options, with settings, connections []*connectio
 		pages := oldPagesWork{with, seen.revision - int64(o.behind)}
 		return Report{Closed: runUnary(loop, connections, o.streams, bounds, pages, fail)}
 	case "compact":
-		// Every answer has the current revision, which is the one to compact at.
+		// Every response has the current revision, which is the one to compact at.
 		seen := ask(loop, connections[0], countWork{withExpectation(with)}, fail)
 		return Report{Closed: runUnary(loop, connections, 1, boundsOf(1), compactWork{seen.revision}, fail)}
 	case "snapshot":

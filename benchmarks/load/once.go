@@ -11,7 +11,7 @@ import (
 
 const readyInterval = time.Millisecond
 
-// waitUntilReady reads a key until there is an answer, and returns the time in nanoseconds since 1970.  The read
+// waitUntilReady reads a key until there is a response, and returns the time in nanoseconds since 1970.  The read
 // is linearizable, so a server that answers it has restored its data and has a leader.
 func waitUntilReady(loop *eventLoop, address string, secure *tls.Config) int64 {
 	for {
@@ -39,7 +39,7 @@ func tryOnce(loop *eventLoop, address string, secure *tls.Config) error {
 // anyGet is a get that also accepts a missing key.
 type anyGet struct{ getWork }
 
-func (anyGet) check(_ int, answer *answer) error { return answer.mustHaveRevision() }
+func (anyGet) check(_ int, response *response) error { return response.mustHaveRevision() }
 
 // snapshotStream counts the bytes of a Maintenance.Snapshot call.
 type snapshotStream struct {

@@ -1,7 +1,7 @@
 package main
 
-// The probe is another client, which reads one key at fixed times and doesn't wait for earlier answers.  Its
-// slowest answer shows for how long the server did not react.
+// The probe is another client, which reads one key at fixed times and doesn't wait for earlier responses.  Its
+// slowest response shows how long the server was unresponsive.
 
 import (
 	"fmt"
@@ -38,10 +38,10 @@ func (p *probe) send() {
 }
 
 func (p *probe) message(call *call, body []byte) {
-	var answer answer
-	err := parseAnswer(body, &answer)
+	var response response
+	err := parseResponse(body, &response)
 	if err == nil {
-		err = p.work.check(call.slot, &answer)
+		err = p.work.check(call.slot, &response)
 	}
 	if err != nil {
 		p.failed(fmt.Errorf("the probe: %w", err))
@@ -57,7 +57,7 @@ func (p *probe) closed(call *call, err error) {
 	p.samples = append(p.samples, now()-call.started)
 }
 
-// finish stops the reads, waits for the last answers and returns the latency.
+// finish stops the reads, waits for the last responses and returns the latency.
 func (p *probe) finish() *Latency {
 	p.loop.every(0, nil)
 	p.loop.until(func() bool { return p.open == 0 })

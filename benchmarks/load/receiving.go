@@ -132,7 +132,7 @@ func (c *connection) handle(frame http2.Frame) error {
 			c.end(call, fmt.Errorf("the server reset the stream: %v", frame.ErrCode))
 		}
 	case *http2.GoAwayFrame:
-		return fmt.Errorf("the server said GOAWAY: %v %s", frame.ErrCode, frame.DebugData())
+		return fmt.Errorf("the server sent GOAWAY: %v %s", frame.ErrCode, frame.DebugData())
 	case *http2.DataFrame, *http2.ContinuationFrame, *http2.PushPromiseFrame:
 		return fmt.Errorf("unexpected %v", frame.Header())
 	}

@@ -45,7 +45,7 @@ func (w *crowd) message(_ *call, body []byte) {
 }
 
 func (w *crowd) closed(_ *call, err error) {
-	w.failed(fmt.Errorf("a watch stream has ended: %v", err))
+	w.failed(fmt.Errorf("a watch stream ended: %v", err))
 }
 
 // join creates the watchers.  All watch the key with number 0, or each its own prefix.
@@ -97,7 +97,7 @@ func (w watchedPut) request(n int, out []byte) ([]byte, int) {
 	return w.appendValueField(out, 2, n), 0
 }
 
-func (watchedPut) check(_ int, answer *answer) error { return answer.mustHaveRevision() }
+func (watchedPut) check(_ int, response *response) error { return response.mustHaveRevision() }
 
 // FanOut is the result of a fan-out.
 type FanOut struct {

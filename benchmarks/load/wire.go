@@ -13,7 +13,7 @@ const (
 	bytesType  = 2
 )
 
-var errMalformed = errors.New("malformed protobuf message in an answer")
+var errMalformed = errors.New("malformed protobuf message in a response")
 
 // appendBytes appends a field of type bytes, string or message.
 func appendBytes(out []byte, field int, value []byte) []byte {
@@ -65,18 +65,18 @@ func nextField(message []byte) (field, []byte, error) {
 	return field{}, nil, errMalformed
 }
 
-// answer is the part of an answer that the checks need: the revision, the integer fields, and the number of times
+// response is the part of a response that the checks need: the revision, the integer fields, and the number of times
 // that each other field occurs.
-type answer struct {
+type response struct {
 	revision int64
 	hasHead  bool
 	ints     [16]uint64
 	counts   [16]int
 }
 
-// parseAnswer reads the top-level fields of an answer, and the revision in its header.
-func parseAnswer(message []byte, into *answer) error {
-	*into = answer{}
+// parseResponse reads the top-level fields of a response, and the revision in its header.
+func parseResponse(message []byte, into *response) error {
+	*into = response{}
 	for len(message) > 0 {
 		found, rest, err := nextField(message)
 		if err != nil {

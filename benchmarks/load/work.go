@@ -1,15 +1,15 @@
 package main
 
-// The requests of a run, and the checks of their answers.
+// The requests of a run, and the checks of their responses.
 
 import "fmt"
 
-// work makes the requests of a run, which are numbered from 0, and checks the answers.  slot is a number that
+// work makes the requests of a run, which are numbered from 0, and checks the responses.  slot is a number that
 // request passes to check, for example that of the key.
 type work interface {
 	path() string
 	request(n int, out []byte) (message []byte, slot int)
-	check(slot int, answer *answer) error
+	check(slot int, response *response) error
 }
 
 // settings are the parameters of all works.
@@ -67,13 +67,13 @@ func (s settings) appendValueField(out []byte, field, n int) []byte {
 	return s.values.appendValue(out, n)
 }
 
-func (putWork) check(_ int, answer *answer) error {
-	return answer.mustHaveRevision()
+func (putWork) check(_ int, response *response) error {
+	return response.mustHaveRevision()
 }
 
-func (a *answer) mustHaveRevision() error {
+func (a *response) mustHaveRevision() error {
 	if !a.hasHead || a.revision == 0 {
-		return fmt.Errorf("an answer without a revision")
+		return fmt.Errorf("a response without a revision")
 	}
 	return nil
 }
@@ -87,14 +87,14 @@ func (w getWork) request(n int, out []byte) ([]byte, int) {
 	return appendBytes(out, 1, w.keys.appendKey(key[:0], w.keys.number(n))), 0
 }
 
-func (getWork) check(_ int, answer *answer) error {
-	return answer.mustCount(1, 1)
+func (getWork) check(_ int, response *response) error {
+	return response.mustCount(1, 1)
 }
 
 // mustCount checks the number of pairs in a RangeResponse, and its field count.
-func (a *answer) mustCount(pairs, count int) error {
+func (a *response) mustCount(pairs, count int) error {
 	if !a.hasHead || a.counts[2] != pairs || int(a.ints[4]) != count {
-		return fmt.Errorf("the answer has %d pairs and count %d, expected %d and %d", a.counts[2], a.ints[4], pairs, count)
+		return fmt.Errorf("the response has %d pairs and count %d, expected %d and %d", a.counts[2], a.ints[4], pairs, count)
 	}
 	return nil
 }
@@ -108,18 +108,18 @@ func (w deleteWork) request(n int, out []byte) ([]byte, int) {
 	return appendBytes(out, 1, w.keys.appendKey(key[:0], w.keys.number(n))), 0
 }
 
-func (deleteWork) check(_ int, answer *answer) error {
-	return answer.mustHaveDeleted(1)
+func (deleteWork) check(_ int, response *response) error {
+	return response.mustHaveDeleted(1)
 }
 
-func (a *answer) mustHaveDeleted(count int) error {
+func (a *response) mustHaveDeleted(count int) error {
 	if !a.hasHead || int(a.ints[2]) != count {
 		return fmt.Errorf("%d keys deleted, expected %d", a.ints[2], count)
 	}
 	return nil
 }
 
-// casWork puts a key if its revision is still the one that this client saw last.  Otherwise the answer would
+// casWork puts a key if its revision is still the one that this client saw last.  Otherwise the response would
 // have the current key.  Kubernetes uses etcd in the same way.
 type casWork struct {
 	settings
@@ -164,12 +164,12 @@ func (w *casWork) claim(n int) (number int, revision int64) {
 	}
 }
 
-func (w *casWork) check(number int, answer *answer) error {
-	w.seen[number] = answer.revision
-	if answer.ints[2] != 1 {
+func (w *casWork) check(number int, response *response) error {
+	w.seen[number] = response.revision
+	if response.ints[2] != 1 {
 		return fmt.Errorf("a compare-and-swap failed although no other client changes the key")
 	}
-	return answer.mustHaveRevision()
+	return response.mustHaveRevision()
 }
 
 // appendOperation appends a RequestOp to field `branch` of a TxnRequest.
@@ -196,11 +196,11 @@ func (w loadWork) request(n int, out []byte) ([]byte, int) {
 	return out, last - first
 }
 
-func (loadWork) check(puts int, answer *answer) error {
-	if answer.ints[2] != 1 || answer.counts[3] != puts {
-		return fmt.Errorf("a transaction of %d puts had %d results", puts, answer.counts[3])
+func (loadWork) check(puts int, response *response) error {
+	if response.ints[2] != 1 || response.counts[3] != puts {
+		return fmt.Errorf("a transaction of %d puts had %d results", puts, response.counts[3])
 	}
-	return answer.mustHaveRevision()
+	return response.mustHaveRevision()
 }
 
 // listWork reads `span` consecutive keys, from a random position.
@@ -219,11 +219,11 @@ func (s settings) keyRange(out []byte, first, end int) []byte {
 	return appendBytes(out, 2, s.keys.appendKey(key[:0], end))
 }
 
-func (w listWork) check(_ int, answer *answer) error {
-	return answer.mustCount(w.span, w.span)
+func (w listWork) check(_ int, response *response) error {
+	return response.mustCount(w.span, w.span)
 }
 
-// pageWork reads `limit` keys from a random position in the first half, as a client does that reads page
+// pageWork reads `limit` keys from a random position in the first half, like a client that reads page
 // after page.
 type pageWork struct{ settings }
 
@@ -237,8 +237,8 @@ func (w pageWork) request(n int, out []byte) ([]byte, int) {
 	return appendInt(out, 3, int64(w.limit)), w.keys.size - first
 }
 
-func (w pageWork) check(all int, answer *answer) error {
-	return answer.mustCount(min(w.limit, all), all)
+func (w pageWork) check(all int, response *response) error {
+	return response.mustCount(min(w.limit, all), all)
 }
 
 // oldPagesWork reads all keys as they were at a revision, page after page, and then starts again.
@@ -262,8 +262,8 @@ func (w oldPagesWork) request(n int, out []byte) ([]byte, int) {
 	return appendInt(out, 4, w.revision), w.keys.size - first
 }
 
-func (w oldPagesWork) check(remaining int, answer *answer) error {
-	return answer.mustCount(min(w.limit, remaining), remaining)
+func (w oldPagesWork) check(remaining int, response *response) error {
+	return response.mustCount(min(w.limit, remaining), remaining)
 }
 
 // countWork counts all keys.
@@ -277,8 +277,8 @@ func (w countWork) request(_ int, out []byte) ([]byte, int) {
 	return appendInt(out, 9, 1), 0
 }
 
-func (w countWork) check(_ int, answer *answer) error {
-	return answer.mustCount(0, w.expect)
+func (w countWork) check(_ int, response *response) error {
+	return response.mustCount(0, w.expect)
 }
 
 // deleteRangeWork deletes the n-th group of `span` keys with one request.
@@ -290,8 +290,8 @@ func (w deleteRangeWork) request(n int, out []byte) ([]byte, int) {
 	return w.keyRange(out, n*w.span, (n+1)*w.span), 0
 }
 
-func (w deleteRangeWork) check(_ int, answer *answer) error {
-	return answer.mustHaveDeleted(w.span)
+func (w deleteRangeWork) check(_ int, response *response) error {
+	return response.mustHaveDeleted(w.span)
 }
 
 // -- others ---------------------------------------------------------------------------
@@ -302,11 +302,11 @@ func (grantWork) path() string { return leasePath + "LeaseGrant" }
 
 func (grantWork) request(_ int, out []byte) ([]byte, int) { return appendInt(out, 1, leaseTTL), 0 }
 
-func (grantWork) check(_ int, answer *answer) error {
-	if answer.ints[2] == 0 || answer.ints[3] != leaseTTL {
-		return fmt.Errorf("lease %d granted for %d s", answer.ints[2], answer.ints[3])
+func (grantWork) check(_ int, response *response) error {
+	if response.ints[2] == 0 || response.ints[3] != leaseTTL {
+		return fmt.Errorf("lease %d granted for %d s", response.ints[2], response.ints[3])
 	}
-	return answer.mustHaveRevision()
+	return response.mustHaveRevision()
 }
 
 type hashWork struct{}
@@ -315,7 +315,7 @@ func (hashWork) path() string { return maintenance + "HashKV" }
 
 func (hashWork) request(_ int, out []byte) ([]byte, int) { return out, 0 }
 
-func (hashWork) check(_ int, answer *answer) error { return answer.mustHaveRevision() }
+func (hashWork) check(_ int, response *response) error { return response.mustHaveRevision() }
 
 type defragmentWork struct{}
 
@@ -323,8 +323,8 @@ func (defragmentWork) path() string { return maintenance + "Defragment" }
 
 func (defragmentWork) request(_ int, out []byte) ([]byte, int) { return out, 0 }
 
-// check accepts every message, because only the status says whether the call has succeeded.
-func (defragmentWork) check(int, *answer) error { return nil }
+// check accepts every message, because only the status says whether the call succeeded.
+func (defragmentWork) check(int, *response) error { return nil }
 
 // compactWork compacts at one revision, and waits until the old revisions are removed.
 type compactWork struct{ revision int64 }
@@ -335,4 +335,4 @@ func (w compactWork) request(_ int, out []byte) ([]byte, int) {
 	return appendInt(appendInt(out, 1, w.revision), 2, 1), 0
 }
 
-func (compactWork) check(_ int, answer *answer) error { return answer.mustHaveRevision() }
+func (compactWork) check(_ int, response *response) error { return response.mustHaveRevision() }

@@ -96,8 +96,8 @@ def busy_cores(count: int) -> Iterator[None]:
 
 def tokens_of_bugs(result: str) -> set[str]:
     """Return the replay tokens of the findings that are not warnings."""
-    stories = [each for each in result.split("\n\n") if not each.startswith("Warning")]
-    return {token for story in stories for token in _TOKEN.findall(story)}
+    findings = [each for each in result.split("\n\n") if not each.startswith("Warning")]
+    return {token for finding in findings for token in _TOKEN.findall(finding)}
 
 
 def main() -> int:

@@ -16,8 +16,8 @@ def test_half_of_a_set_is_correct_and_the_explorer_accepts_its_arguments(path):
 
 
 def test_only_the_tokens_of_bugs_are_replayed():
-    stories = [
+    findings = [
         "hang: a\nRepeat it:  rusd explore --replay bug",
         "Warning, leak: a\nRepeat it:  x --replay other",
     ]
-    assert tokens_of_bugs("\n\n".join(stories)) == {"bug"}
+    assert tokens_of_bugs("\n\n".join(findings)) == {"bug"}

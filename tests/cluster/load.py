@@ -25,12 +25,12 @@ PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 STATUS, HASH = "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/HashKV"
 CONNECTIONS, STREAMS = 4, 16
 CALL_SECONDS = 10.0
-PATIENCE_SECONDS = 0.1
+RETRY_SECONDS = 0.1
 PAGE = 10_000
 
 
 @attrs.define
-class Pace:
+class WriteRate:
     """A number of puts, and the time that they took."""
 
     puts: int
@@ -66,18 +66,18 @@ class Load:
             for _ in range(CONNECTIONS):
                 nursery.start_soon(self._connection)
 
-    async def measure(self, seconds: float) -> Pace:
+    async def measure(self, seconds: float) -> WriteRate:
         """Return the write rate during the next ``seconds``."""
         puts, start = self.puts, trio.current_time()
         await trio.sleep(seconds)
-        return Pace(self.puts - puts, trio.current_time() - start)
+        return WriteRate(self.puts - puts, trio.current_time() - start)
 
-    async def more(self, puts: int) -> Pace:
+    async def more(self, puts: int) -> WriteRate:
         """Wait until ``puts`` more puts have been acknowledged."""
         before, start = self.puts, trio.current_time()
         while self.puts - before < puts:
             await trio.sleep(0.1)
-        return Pace(self.puts - before, trio.current_time() - start)
+        return WriteRate(self.puts - before, trio.current_time() - start)
 
     async def _connection(self) -> None:
         """Run writers on one connection.  If a call fails, reconnect, possibly to another member."""
@@ -92,7 +92,7 @@ class Load:
                             self._writers += 1
                             nursery.start_soon(self._write, client, b"%d/" % self._writers)
             except* (StatusError, OSError):
-                await trio.sleep(PATIENCE_SECONDS)
+                await trio.sleep(RETRY_SECONDS)
 
     def _choose(self, tries: int) -> Member:
         running = [member for member in self._cluster.members if member.running and member.belongs]
@@ -133,8 +133,8 @@ class Calls:
             return await client.unary(path, request, timeout=30)
 
     async def status(self, member: Member) -> rpc_pb2.StatusResponse:
-        answer = await self.ask(member, STATUS, rpc_pb2.StatusRequest().SerializeToString())
-        return rpc_pb2.StatusResponse.FromString(answer)
+        response = await self.ask(member, STATUS, rpc_pb2.StatusRequest().SerializeToString())
+        return rpc_pb2.StatusResponse.FromString(response)
 
     async def applied(self, member: Member) -> int:
         """Return the member's applied index, or 0 if it doesn't respond."""
@@ -161,10 +161,10 @@ class Calls:
         request = rpc_pb2.HashKVRequest(revision=revision).SerializeToString()
         hashes, compacted = set(), set()
         for member in members:
-            answer = rpc_pb2.HashKVResponse.FromString(await self.ask(member, HASH, request))
-            assert answer.hash_revision == revision
-            hashes.add(answer.hash)
-            compacted.add(answer.compact_revision)
+            response = rpc_pb2.HashKVResponse.FromString(await self.ask(member, HASH, request))
+            assert response.hash_revision == revision
+            hashes.add(response.hash)
+            compacted.add(response.compact_revision)
         return hashes, compacted
 
     async def everything(self, member: Member) -> dict[bytes, bytes]:
@@ -174,12 +174,12 @@ class Calls:
         while True:
             request = rpc_pb2.RangeRequest(key=key, range_end=b"\0", limit=PAGE, revision=revision)
             payload = await self.ask(member, RANGE, request.SerializeToString())
-            answer = rpc_pb2.RangeResponse.FromString(payload)
-            revision = revision or answer.header.revision
-            found.update((pair.key, pair.value) for pair in answer.kvs)
-            if not answer.more:
+            response = rpc_pb2.RangeResponse.FromString(payload)
+            revision = revision or response.header.revision
+            found.update((pair.key, pair.value) for pair in response.kvs)
+            if not response.more:
                 return found
-            key = answer.kvs[-1].key + b"\0"
+            key = response.kvs[-1].key + b"\0"
 
 
 @asynccontextmanager

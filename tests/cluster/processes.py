@@ -13,7 +13,7 @@ from tests.cluster.load import Calls, Load
 
 NEAR = 2_000
 """A follower counts as caught up within this many entries, because under load that many may be in flight."""
-PATIENCE_SECONDS = 240.0
+TIMEOUT_SECONDS = 240.0
 
 
 def events(member: Member, message: str) -> list[dict[str, Any]]:
@@ -25,11 +25,11 @@ def events(member: Member, message: str) -> list[dict[str, Any]]:
 async def until(condition: Callable[[], Awaitable[bool]], what: str) -> float:
     """Poll until ``condition`` is true, and return how many seconds that took."""
     start = trio.current_time()
-    with trio.move_on_after(PATIENCE_SECONDS):
+    with trio.move_on_after(TIMEOUT_SECONDS):
         while not await condition():
             await trio.sleep(0.05)
         return trio.current_time() - start
-    raise AssertionError(f"not within {PATIENCE_SECONDS} s: {what}")
+    raise AssertionError(f"not within {TIMEOUT_SECONDS} s: {what}")
 
 
 async def caught_up(calls: Calls, member: Member, leader: Member) -> float:

@@ -95,9 +95,9 @@ class Reconfiguration:
         return listed
 
     async def _list(self) -> Listed:
-        answer = rpc_pb2.MemberListResponse()
-        answer.ParseFromString(await self._ask("MemberList", rpc_pb2.MemberListRequest(linearizable=True)))
-        return {url: member for member in answer.members for url in member.peerURLs}
+        response = rpc_pb2.MemberListResponse()
+        response.ParseFromString(await self._ask("MemberList", rpc_pb2.MemberListRequest(linearizable=True)))
+        return {url: member for member in response.members for url in member.peerURLs}
 
     async def _ask(self, name: str, request: Message) -> bytes:
         return await self._calls.ask(self._through, CLUSTER + name, request.SerializeToString())

@@ -51,10 +51,10 @@ def test_stale_reads_and_different_hashes_fail_a_run(monkeypatch: pytest.MonkeyP
     async def call(machine: Machine, name: str, request: Any, **options: Any) -> Any:
         if name == "KV/Range":
             request.revision = 1
-        answer = await Calls.call(machine, name, request, **options)
+        response = await Calls.call(machine, name, request, **options)
         if name == "Maintenance/HashKV":
-            answer.hash = machine.port
-        return answer
+            response.hash = machine.port
+        return response
 
     monkeypatch.setattr(Machine, "call", call)
     wrong = pytest.RaisesExc(AssertionError, match=r"1 hash, \d+ linearizability")

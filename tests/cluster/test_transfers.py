@@ -260,13 +260,13 @@ async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock:
         async def offer(message: Message, header: bytes) -> None:
             await absent.replica.receive_snapshot(message, header, Chunks(chunks))
 
-        def place(**fields: Any) -> Message:
+        def with_snapshot(**fields: Any) -> Message:
             return message.replace(snapshot=attrs.evolve(snapshot, **fields))
 
         before = absent.replica.applied_index
         for wrong_message, wrong_header in (
-            (place(index=snapshot.index + 1), header),
-            (place(term=snapshot.term + 1), header),
+            (with_snapshot(index=snapshot.index + 1), header),
+            (with_snapshot(term=snapshot.term + 1), header),
             (message, header + b"\xff"),
             (message, b""),
         ):
@@ -275,7 +275,7 @@ async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock:
         future = rusd_pb2.SnapshotHeader.FromString(header)
         future.term = message.term + 1
         with pytest.raises(PeerError, match="no valid snapshot"):
-            await offer(place(term=future.term), future.SerializeToString())
+            await offer(with_snapshot(term=future.term), future.SerializeToString())
         assert absent.replica.applied_index == before
         files = absent.disk.list_directory("/data/member/snap")
         assert SnapshotName(snapshot.index, snapshot.term).name not in files

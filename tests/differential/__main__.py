@@ -32,20 +32,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     first, _, last = options.seeds.partition(":")
     seeds = range(int(first), int(last) if last else int(first) + 1)
     print(f"the reference is {find_etcd()}", flush=True)
-    met: Counter[str] = Counter()
+    known_differences: Counter[str] = Counter()
     differing = []
     for seed in seeds:
         begin = time.monotonic()
         with tempfile.TemporaryDirectory(prefix="differential-") as folder:
             try:
-                met += _play(Path(folder), seed, options.steps, with_access=options.access)
+                known_differences += _play(Path(folder), seed, options.steps, with_access=options.access)
             except DifferenceError as difference:
                 differing.append(seed)
                 print(f"{difference}\n", flush=True)
                 continue
         print(f"seed {seed}: {options.steps} requests in {time.monotonic() - begin:.0f} s", flush=True)
     print(f"{len(seeds)} seeds, with unknown differences: {differing or 'none'}; with known ones:")
-    for name, count in met.most_common():
+    for name, count in known_differences.most_common():
         print(f"{count:7} {name}")
     return 1 if differing else 0
 

@@ -31,7 +31,7 @@ ROLES = (ROOT, "reader", "writer", "editor", "guest")
 PASSWORDS = ("one", "two", "")
 PASSWORD_OF_HASH = "one"
 GIVEN_HASH = "JDJhJDA0JDJrRk0xei4uQng5ZVRUdms5akNBSC54MWFXN2htNlAzczlsQmlRS3JVdlRlLncwakx1Qnd5"
-STRANGE_TOKENS = ("", "x", "abcdefghijklmnop.1", "abcdefghijklmnop.", "a.b.c", "Bearer x")
+INVALID_TOKENS = ("", "x", "abcdefghijklmnop.1", "abcdefghijklmnop.", "a.b.c", "Bearer x")
 REFUSED_TOKEN = ("etcdserver: invalid auth token", "etcdserver: revision of auth store is old")
 MANY_CHANGES = 100  # a run starts with this many changes of users and roles
 # Per role.  Go uses insertion sort for up to 12 elements, which keeps permissions with the same key in order.
@@ -133,7 +133,7 @@ class AccessRun:
             before = "\n".join(self._history)
             again = f"python -m tests.differential --access --seeds {self._seed} --steps {steps}"
             raise DifferenceError(f"the last steps:\n{before}\n{difference}\nto reproduce: {again}") from None
-        return self._pair.met
+        return self._pair.known_differences
 
     def _step(self) -> None:
         if not self._enabled and self._random.random() < 0.1:
@@ -156,7 +156,7 @@ class AccessRun:
         if chance < 0.06:
             return ANONYMOUS
         if chance < 0.09:
-            token = self._random.choice(STRANGE_TOKENS)
+            token = self._random.choice(INVALID_TOKENS)
             return Sender(f"token {token!r}", lambda _side: [("token", token)])
         if chance < 0.12 and self._refused_logins:
             return self._sender_with(self._random.choice(self._refused_logins))

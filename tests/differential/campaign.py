@@ -35,4 +35,4 @@ def play(lockstep: Lockstep, seed: int, steps: int) -> Counter[str]:
         where = "at the end" if step is None else f"step {number}: {str(step)[:1000]}"
         again = f"python -m tests.differential --seeds {seed} --steps {steps}"
         raise DifferenceError(f"seed {seed}, {where}\n{difference}\nto reproduce: {again}") from None
-    return lockstep.met
+    return lockstep.known_differences

@@ -82,9 +82,9 @@ class Generator:
             (2, lambda view: CancelWatch(self._stream(), self._random.randrange(14))),
             (2, lambda view: WatchProgress(self._stream())),
             (0.3, lambda view: EmptyWatchRequest(self._stream())),
-            (0.5, lambda view: self.strange_call()),
+            (0.5, lambda view: self.malformed_call()),
             (0.2, lambda view: self.unsortable()),
-            (0.2, lambda view: self.too_much()),
+            (0.2, lambda view: self.oversized_call()),
             (0.1, lambda view: BigRevision(self._pick([300_000, 700_000]))),
         ]
         self._weights = [weight for weight, _ in self._kinds]
@@ -372,7 +372,7 @@ class Generator:
             return Call("KV/Range", request)
         return Call("KV/Txn", rpc_pb2.TxnRequest(failure=[rpc_pb2.RequestOp(request_range=request)]))
 
-    def strange_call(self) -> RawCall:
+    def malformed_call(self) -> RawCall:
         """Return a call of an unknown method, or one with bytes that aren't a message."""
         paths = ["/etcdserverpb.KV/Nope", "/etcdserverpb.Nope/Put"]
         if self._chance(0.4):
@@ -380,7 +380,7 @@ class Generator:
         payloads = [b"\xff\xff", b"\x0a\x05k", b"\x00", b"\x0a"]
         return RawCall("/etcdserverpb.KV/Put", self._random.choice(payloads))
 
-    def too_much(self) -> Call:
+    def oversized_call(self) -> Call:
         """Return a request that is at one of the limits or just above it."""
         operation = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a", count_only=True))
         kind = self._random.randrange(6)

@@ -15,7 +15,7 @@ import attrs
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
-from tests.differential.normalise import copy_of, range_answers
+from tests.differential.normalise import copy_of, range_responses
 from tests.support.client import Answer
 
 FIRST_CHUNK_KEYS = 10
@@ -34,7 +34,7 @@ def _leases_of_keys_only(_what: str, request: Message | None, etcd: Answer, rusd
     if not (etcd.ok and rusd.ok):
         return False
     without_leases = copy_of(rusd.message)
-    for asked, answered in range_answers(request, without_leases):
+    for asked, answered in range_responses(request, without_leases):
         if asked.keys_only and asked.sort_target != rpc_pb2.RangeRequest.VALUE:
             for kv in answered.kvs:
                 kv.ClearField("lease")

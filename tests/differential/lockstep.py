@@ -75,9 +75,9 @@ class Lockstep:
         return self._pair.view
 
     @property
-    def met(self) -> Counter[str]:
+    def known_differences(self) -> Counter[str]:
         """How often each known difference occurred."""
-        return self._pair.met
+        return self._pair.known_differences
 
     def close(self) -> None:
         """Close all streams and channels to both servers."""

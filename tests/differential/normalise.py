@@ -35,7 +35,7 @@ def normalise(request: Message | None, answer: Answer) -> Answer:
     if not answer.ok:
         return answer
     message = copy_of(answer.message)
-    for asked, answered in range_answers(request, message):
+    for asked, answered in range_responses(request, message):
         _order_equals(asked, answered)
     match message:
         case rpc_pb2.LeaseTimeToLiveResponse():
@@ -57,7 +57,7 @@ def copy_of(message: _M) -> _M:
     return copy
 
 
-def range_answers(
+def range_responses(
     request: Message | None, response: Message
 ) -> Iterator[tuple[rpc_pb2.RangeRequest, rpc_pb2.RangeResponse]]:
     """Yield each range request with its response: the request itself, or those in a Txn at any depth."""
@@ -70,7 +70,7 @@ def range_answers(
                 if operation.HasField("request_range") and answer.HasField("response_range"):
                     yield operation.request_range, answer.response_range
                 elif operation.HasField("request_txn") and answer.HasField("response_txn"):
-                    yield from range_answers(operation.request_txn, answer.response_txn)
+                    yield from range_responses(operation.request_txn, answer.response_txn)
 
 
 def _order_equals(request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse) -> None:

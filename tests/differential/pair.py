@@ -80,7 +80,7 @@ class ServerPair:
         self.actual = Side("the server under test", actual, view.revision)
         self.sides = (self.reference, self.actual)
         self.view = view
-        self.met: Counter[str] = Counter()
+        self.known_differences: Counter[str] = Counter()
         self._removal_pending = view.compacted > 0
 
     def close(self) -> None:
@@ -107,7 +107,7 @@ class ServerPair:
         if wanted == got:
             return
         if (row := explain(what, request, wanted, got)) is not None:
-            self.met[row.name] += 1
+            self.known_differences[row.name] += 1
             return
         if (
             isinstance(request, rpc_pb2.HashKVRequest)

@@ -187,7 +187,7 @@ def sees_all(caller, calls):
 
 def seen_at_a_hanging_disk(folder, calls):
     """Return what a client sees at a follower of a real etcd whose syncs never finish."""
-    gate, flags = syscalls.SyncInterceptor(), ("--heartbeat-interval=50", "--election-timeout=500")
+    interceptor, flags = syscalls.SyncInterceptor(), ("--heartbeat-interval=50", "--election-timeout=500")
 
     def ask():
         members["c"].wait_until_ready()
@@ -196,22 +196,22 @@ def seen_at_a_hanging_disk(folder, calls):
         assert follower.sees("KV/Put", {"key": b"k", "value": b"old"})[0] == "OK"
         # A sync of the database would also block local reads, so let that one pass first.
         assert follower.sees("Maintenance/Hash", {})[0] == "OK"
-        gate.is_stuck = True
+        interceptor.is_stuck = True
         assert other.sees("KV/Put", {"key": b"p"})[0] == "OK"
-        eventually(lambda: gate.held, "a sync hangs")
+        eventually(lambda: interceptor.held, "a sync hangs")
         return sees_all(follower, calls)
 
-    async def serve_gate():
+    async def serve_interceptor():
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(gate.serve)
+            nursery.start_soon(interceptor.serve)
             seen = await trio.to_thread.run_sync(ask)
-            gate.close()
+            interceptor.close()
         return seen
 
     with member_processes(folder, "abc", *flags) as members, ExitStack() as stack:
         members.start(a="etcd", b="etcd")  # one of these leads
-        members.launch(gate.prepare(), c="etcd")
-        return trio.run(serve_gate)
+        members.launch(interceptor.prepare(), c="etcd")
+        return trio.run(serve_interceptor)
 
 
 def test_a_member_that_is_stuck(tmp_path):

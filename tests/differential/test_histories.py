@@ -27,7 +27,7 @@ from tests.support.processes import Server, kind_under_test
 HISTORY_KINDS = ("KV/Put", "KV/DeleteRange", "KV/Txn", "KV/Compact", "Lease/LeaseGrant", "Lease/LeaseRevoke")
 FAST_SEEDS, LONG_SEEDS = range(2), [*range(2, 5), *range(200, 250)]
 STEPS = 250
-LIVES = 3
+RESTARTS = 3
 
 
 def next_change(generator: Generator, lockstep: Lockstep) -> Step:
@@ -108,7 +108,7 @@ def test_histories_continue_alike_after_each_kill(tmp_path: Path, seed: int) -> 
         folder.mkdir()
     view = None
     with Server("etcd", folders[0]) as reference, Server(kind_under_test(), folders[1]) as actual:
-        for _ in range(LIVES):
+        for _ in range(RESTARTS):
             with contextlib.closing(Lockstep(reference.target, actual.target, view)) as lockstep:
                 compare_everything(lockstep)
                 play(lockstep, generator, chance, remembered=False)

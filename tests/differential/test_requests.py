@@ -26,8 +26,8 @@ def test_random_requests_are_answered_alike(pair: Pair, seed: int) -> None:
 
 @pytest.mark.long
 def test_many_random_requests_are_answered_alike_and_every_known_difference_shows(pair: Pair) -> None:
-    met: Counter[str] = Counter()
+    known_differences: Counter[str] = Counter()
     for seed in LONG_SEEDS:
         with pair() as lockstep:
-            met += play(lockstep, seed, LONG_STEPS)
-    assert set(met) == (set() if kind_under_test() == "etcd" else {row.name for row in ROWS})
+            known_differences += play(lockstep, seed, LONG_STEPS)
+    assert set(known_differences) == (set() if kind_under_test() == "etcd" else {row.name for row in ROWS})

@@ -71,7 +71,7 @@ class RecordedStream(WatchStream):
 
     def __init__(self, client: Client) -> None:
         self.logs: list[Log] = []
-        self.progress_answers: list[rpc_pb2.WatchResponse] = []
+        self.progress_responses: list[rpc_pb2.WatchResponse] = []
         self.stray: list[rpc_pb2.WatchResponse] = []  # e.g. after cancelling a watcher twice
         self._open: dict[int, Log] = {}
         self._live: set[int] = set()
@@ -101,7 +101,7 @@ class RecordedStream(WatchStream):
             else:
                 self._open[watch_id] = log
         elif watch_id not in self._open:
-            (self.progress_answers if watch_id == ALL_WATCHERS else self.stray).append(response)
+            (self.progress_responses if watch_id == ALL_WATCHERS else self.stray).append(response)
         elif response.canceled:
             self._open.pop(watch_id).ending = response
             self._live.discard(watch_id)

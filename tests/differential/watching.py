@@ -57,7 +57,7 @@ class Watching:
         self.settle()
         streams = [side.streams[stream] for side in self._pair.sides]
         known = all(one.is_open(watch_id) for one in streams)
-        told = [len(one.stray) for one in streams]
+        stray_counts = [len(one.stray) for one in streams]
         for one in streams:
             one.cancel(watch_id)
         for watcher in self._watchers:
@@ -68,7 +68,7 @@ class Watching:
                 self._wait_for_end(watcher, "a cancelled response")
             elif watcher.overtaken:
                 # A compaction already cancelled it, and the server reports that a second time.
-                for one, count in zip(streams, told, strict=True):
+                for one, count in zip(streams, stray_counts, strict=True):
                     one.wait(partial(_longer, one.stray, count), "a second end")
 
     def progress(self, stream: int) -> None:
@@ -84,7 +84,7 @@ class Watching:
             self._pair.both("Watch, progress", None, lambda side: _ask_progress(side.streams[stream]))
         else:
             in_vain = "Watch, progress in vain"
-            self._pair.both(in_vain, None, lambda side: _ask_progress_in_vain(side.streams[stream]))
+            self._pair.both(in_vain, None, lambda side: _ask_progress_once(side.streams[stream]))
 
     # -- waiting --------------------------------------------------------------
 
@@ -171,7 +171,7 @@ class Watching:
         for number, stream in enumerate(self._pair.reference.streams):
             other = self._pair.actual.streams[number]
             for one in (stream, other):
-                _ask_progress_in_vain(one)
+                _ask_progress_once(one)
             if stream.stray != other.stray:
                 raise DifferenceError(f"responses for no watcher: {stream.stray} and {other.stray}")
 
@@ -193,23 +193,25 @@ def _ask_progress(stream: RecordedStream) -> Answer:
 
     A server doesn't respond before its watchers are synced, which is shortly after their last old event.
     """
-    count = len(stream.progress_answers)
+    count = len(stream.progress_responses)
     for _ in range(PROGRESS_RETRIES):
         stream.progress()
         with contextlib.suppress(TimeoutError):
-            stream.wait(partial(_longer, stream.progress_answers, count), "progress", PROGRESS_RETRY_SECONDS)
-            return _answer(stream.progress_answers[-1])
+            stream.wait(
+                partial(_longer, stream.progress_responses, count), "progress", PROGRESS_RETRY_SECONDS
+            )
+            return _answer(stream.progress_responses[-1])
     return Answer("silence", "")
 
 
-def _ask_progress_in_vain(stream: RecordedStream) -> Answer:
+def _ask_progress_once(stream: RecordedStream) -> Answer:
     """Request progress once.  Then create and cancel a watcher, whose responses follow any progress."""
-    count = len(stream.progress_answers)
+    count = len(stream.progress_responses)
     stream.progress()
     fence = stream.create_logged(rpc_pb2.WatchCreateRequest(key=FENCE_KEY))
     stream.cancel(fence.created.watch_id)
     stream.wait(fence.has_ended, "the end of the fence")
-    answers = stream.progress_answers[count:]
+    answers = stream.progress_responses[count:]
     return _answer(answers[-1]) if answers else Answer("silence", "")
 
 

@@ -20,7 +20,7 @@ from tests.support.processes import READY_LINE, started
 from tests.support.tools import etcd_binary
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "configuration-file.md"
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 
 pytestmark = [pytest.mark.full, pytest.mark.parametrize("server", ["rusd", "etcd"])]
 
@@ -43,7 +43,7 @@ def ask_without_certificate(folder: Path, port: int) -> bytes:
     """Return the start of a response over TLS, or empty bytes if the server refuses the client."""
     context = ssl.create_default_context(cafile=folder / "ca.crt")
     with (
-        create_connection(("127.0.0.1", port), PATIENCE_SECONDS) as plain,
+        create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as plain,
         context.wrap_socket(plain, server_hostname="127.0.0.1") as secure,
     ):
         try:  # with TLS 1.3, the refusal arrives after the client's handshake
@@ -64,9 +64,9 @@ def seconds_until_progress(folder: Path, port: int) -> float:
         )
         request = rpc_pb2.WatchRequest(create_request={"key": b"k", "progress_notify": True})
         began = time.monotonic()
-        answers = watch(iter([request]), timeout=PATIENCE_SECONDS, wait_for_ready=True)
-        assert next(answers).created
-        progress = next(answers)
+        responses = watch(iter([request]), timeout=TIMEOUT_SECONDS, wait_for_ready=True)
+        assert next(responses).created
+        progress = next(responses)
         assert not progress.canceled
         assert not progress.events
         return time.monotonic() - began
@@ -99,7 +99,7 @@ def test_a_duration_with_a_unit_is_refused(server: str, tmp_path: Path) -> None:
         cwd=tmp_path,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_SECONDS,
+        timeout=TIMEOUT_SECONDS,
         check=False,
     )
     assert done.returncode == 1

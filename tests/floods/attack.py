@@ -30,7 +30,7 @@ WIDE_WINDOW = (
 )
 
 
-def answers_wanted(opening: bytes) -> list[bytes]:
+def unread_responses(opening: bytes) -> list[bytes]:
     body = message(rpc_pb2.RangeRequest(key=b"large"))
     calls = (FRAMES.headers(n, request(RANGE)) + FRAMES.data(n, body, end=True) for n in range(1, 4001, 2))
     return [opening, *calls]
@@ -57,8 +57,8 @@ def watches(opening: bytes) -> list[bytes]:
 
 
 HOARDERS: dict[str, Callable[[], list[bytes]]] = {
-    "answers behind a closed window": lambda: answers_wanted(CLOSED_WINDOW),
-    "answers left in the socket": lambda: answers_wanted(WIDE_WINDOW),
+    "answers behind a closed window": lambda: unread_responses(CLOSED_WINDOW),
+    "answers left in the socket": lambda: unread_responses(WIDE_WINDOW),
     "requests that never end": requests_in_part,
     "watches behind a closed window": lambda: watches(CLOSED_WINDOW),
     "watches left in the socket": lambda: watches(WIDE_WINDOW),

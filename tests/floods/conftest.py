@@ -90,7 +90,7 @@ class Attacker:
         self._stream.socket.close()
 
     @property
-    def goodbye(self) -> tuple[int, str] | None:
+    def goaway(self) -> tuple[int, str] | None:
         """The code and reason of the last GOAWAY."""
         whole, position = self.data, 0
         found = None
@@ -143,7 +143,7 @@ class Arena:
         self.attackers.append(Attacker(trio.SocketStream(sock)))
         return self.attackers[-1]
 
-    async def go_on(self) -> None:
+    async def run_victim(self) -> None:
         """Be the victim: write and read forever.  Every call must succeed."""
         while True:
             key = b"key-%d" % (self.calls % 100)
@@ -163,7 +163,7 @@ class Arena:
         """Run ``attack`` while the victim makes calls, then let the victim make a few more."""
         with trio.fail_after(GIVE_UP_SECONDS):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.go_on)
+                nursery.start_soon(self.run_victim)
                 await attack()
                 after = self.calls + 5
                 while self.calls < after:

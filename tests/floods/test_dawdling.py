@@ -26,7 +26,7 @@ def octets(data: bytes) -> Iterator[bytes]:
 
 # The bytes that are sent at once, those that are sent one per second, the seconds within which the server
 # must disconnect, and the GOAWAY.
-DAWDLERS: dict[str, tuple[bytes, Callable[[], Iterator[bytes]], int, tuple[int, str] | None]] = {
+SLOW_CLIENTS: dict[str, tuple[bytes, Callable[[], Iterator[bytes]], int, tuple[int, str] | None]] = {
     "a preface octet by octet": (b"", lambda: octets(FRAMES.preface), 11, None),
     "settings octet by octet": (
         FRAMES.preface,
@@ -50,9 +50,9 @@ DAWDLERS: dict[str, tuple[bytes, Callable[[], Iterator[bytes]], int, tuple[int, 
 }
 
 
-@pytest.mark.parametrize("name", DAWDLERS)
+@pytest.mark.parametrize("name", SLOW_CLIENTS)
 async def test_a_client_that_takes_too_long_is_disconnected(arena: MakeArena, name: str) -> None:
-    at_once, later, seconds, goodbye = DAWDLERS[name]
+    at_once, later, seconds, goaway = SLOW_CLIENTS[name]
     async with arena() as field:
         attacker = await field.connect_raw()
 
@@ -69,7 +69,7 @@ async def test_a_client_that_takes_too_long_is_disconnected(arena: MakeArena, na
                     passed += 1
 
         await field.under(attack)
-        assert attacker.goodbye == goodbye
+        assert attacker.goaway == goaway
         await field.gone()
 
 
@@ -86,7 +86,7 @@ async def test_the_flag_sets_the_minimum_time_between_pings(arena: MakeArena) ->
 
         async def attack() -> None:
             for number, apart in enumerate((20, 20, 20, 20, 19, 19, 19), 1):
-                assert attacker.goodbye is None
+                assert attacker.goaway is None
                 await attacker.send(FRAMES.ping())
                 await attacker.read_until(lambda data, number=number: data.count(PING_ACK) >= number)
                 await field.pass_time(apart)
@@ -98,7 +98,7 @@ async def test_the_flag_sets_the_minimum_time_between_pings(arena: MakeArena) ->
                     await field.pass_time(1)
 
         await field.under(attack)
-        assert attacker.goodbye == (CALM, "too_many_pings")
+        assert attacker.goaway == (CALM, "too_many_pings")
 
 
 async def test_a_client_that_vanished_is_disconnected_as_the_flags_say(arena: MakeArena) -> None:
@@ -160,7 +160,7 @@ async def test_a_message_that_arrives_byte_by_byte_delays_no_other_client(arena:
             await attacker.read_until(lambda data: b"context deadline exceeded" in data)
 
         await field.under(attack)
-        assert attacker.goodbye is None
+        assert attacker.goaway is None
 
 
 @pytest.mark.parametrize("attempt", range(5))  # because Trio runs tasks in a random order
@@ -171,5 +171,5 @@ async def test_a_suspended_server_reads_before_it_blames_a_client(arena: MakeAre
         await client.read_until(bool)
         client.send_nowait(FRAMES.settings() + FRAMES.settings_ack() + FRAMES.ping())
         field.clock.advance(60.0)
-        await client.read_until(lambda data: b"12345678" in data or client.goodbye is not None)
-        assert client.goodbye is None
+        await client.read_until(lambda data: b"12345678" in data or client.goaway is not None)
+        assert client.goaway is None

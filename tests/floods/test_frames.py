@@ -131,20 +131,20 @@ ATTACKS: dict[str, tuple[Callable[[], Frames], tuple[int, str]]] = {
     ),
 }
 
-FRAMES_SENT_AT_MOST = 10_000
+MAX_FRAMES = 10_000
 
 
 @pytest.mark.parametrize("name", ATTACKS)
 async def test_a_flood_closes_its_own_connection_and_no_other(arena: MakeArena, name: str) -> None:
-    frames, goodbye = ATTACKS[name]
+    frames, goaway = ATTACKS[name]
     async with arena() as field:
         attacker = await field.connect()
 
         async def attack() -> None:
-            await run(field, attacker, itertools.islice(frames(), FRAMES_SENT_AT_MOST))
+            await run(field, attacker, itertools.islice(frames(), MAX_FRAMES))
 
         await field.under(attack)
-        assert attacker.goodbye == goodbye
+        assert attacker.goaway == goaway
         await field.gone()
         assert field.budget.total <= 1 << 20
         field.budget.check()

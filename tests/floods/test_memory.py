@@ -81,7 +81,7 @@ async def test_responses_behind_a_closed_window(arena: MakeArena) -> None:
             await until_ended(field, attacker, send)
 
         await field.under(attack)
-        assert attacker.goodbye == TOO_MUCH
+        assert attacker.goaway == TOO_MUCH
         assert heaviest <= BUDGET
         await field.gone()
         assert field.budget.total < MIB
@@ -99,7 +99,7 @@ async def test_responses_behind_a_window_of_one_byte(arena: MakeArena) -> None:
             await until_ended(field, attacker, send)
 
         await field.under(attack)
-        assert attacker.goodbye == TOO_MUCH
+        assert attacker.goaway == TOO_MUCH
 
 
 async def test_requests_that_never_end(arena: MakeArena) -> None:
@@ -121,7 +121,7 @@ async def test_requests_that_never_end(arena: MakeArena) -> None:
             await until_ended(field, attacker, send)
 
         await field.under(attack)
-        assert attacker.goodbye == TOO_MUCH
+        assert attacker.goaway == TOO_MUCH
         await field.gone()
         assert field.budget.total < MIB
 
@@ -138,7 +138,7 @@ async def test_streams_above_the_limit_are_refused_and_the_others_stay(arena: Ma
             await attacker.read_until(lambda data: b"12345678" in data)
 
         await field.under(attack)
-        assert attacker.goodbye is None
+        assert attacker.goaway is None
         assert 990 <= field.budget.calls.open <= 1010
 
 
@@ -157,7 +157,7 @@ async def test_small_responses_that_are_not_read(arena: MakeArena, end: bool) ->
             await until_ended(field, attacker, send)
 
         await field.under(attack)
-        assert attacker.goodbye == TOO_MUCH
+        assert attacker.goaway == TOO_MUCH
 
 
 async def test_streams_beyond_the_limit_are_refused(arena: MakeArena) -> None:
@@ -171,7 +171,7 @@ async def test_streams_beyond_the_limit_are_refused(arena: MakeArena) -> None:
             await until_ended(field, attacker, send)
 
         await field.under(attack)
-        assert attacker.goodbye == (CALM, "too many streams reset")
+        assert attacker.goaway == (CALM, "too many streams reset")
 
 
 async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
@@ -294,7 +294,7 @@ async def test_a_header_table_of_large_entries_stays_within_the_announced_size(a
             assert decoder._used <= 4096
 
         await field.under(attack)
-        assert attacker.goodbye is None
+        assert attacker.goaway is None
 
 
 @pytest.mark.parametrize(
@@ -320,7 +320,7 @@ async def test_complete_requests_of_calls_that_stay_open(
         async def attack() -> None:
             await attacker.repeat(FRAMES.headers(n, fields) + FRAMES.data(n, body) for n in range(1, 161, 2))
             await attacker.send(FRAMES.ping())
-            await attacker.read_until(lambda data: b"12345678" in data or attacker.goodbye is not None)
+            await attacker.read_until(lambda data: b"12345678" in data or attacker.goaway is not None)
 
         await field.under(attack)
         assert field.budget.evicted == 1
@@ -337,5 +337,5 @@ async def test_a_waiting_transaction_counts_with_its_operations(arena: MakeArena
             *(call(n, "/etcdserverpb.KV/Txn", body, end=True) for n in range(1, 61, 2)), FRAMES.ping()
         )
         with trio.fail_after(GIVE_UP_SECONDS):
-            await attacker.read_until(lambda data: b"12345678" in data or attacker.goodbye is not None)
-        assert attacker.goodbye == TOO_MUCH
+            await attacker.read_until(lambda data: b"12345678" in data or attacker.goaway is not None)
+        assert attacker.goaway == TOO_MUCH

@@ -30,7 +30,7 @@ from tests.fuzz.source import Source
 MAX_RECEIVE: Final = 1000
 WINDOW: Final = 65_535
 
-HEADERS_OF_ANSWERS: Final[tuple[Fields, ...]] = (
+RESPONSE_HEADERS: Final[tuple[Fields, ...]] = (
     [(b":status", b"200"), (b"content-type", b"application/grpc")],
     [(b"grpc-status", b"0"), (b"grpc-message", b"")],
     [(b":status", b"200"), (b"content-type", b"application/grpc"), (b"grpc-encoding", b"gzip")],
@@ -68,7 +68,7 @@ class Client:
         )
         self._view = PeerView(client=True, window=WINDOW, stream_window=WINDOW)
         self._encoder = Encoder()
-        self._turn = [frame(SETTINGS, 0, 0)]
+        self._unsent = [frame(SETTINGS, 0, 0)]
         self.engine.http2.initiate()
 
     def monotonic(self) -> float:
@@ -78,10 +78,10 @@ class Client:
         pass
 
     def send(self, *parts: bytes) -> None:
-        self._turn += parts
+        self._unsent += parts
 
-    def turn(self) -> None:
-        data, self._turn = b"".join(self._turn), []
+    def flush(self) -> None:
+        data, self._unsent = b"".join(self._unsent), []
         if not self.engine.http2.closed:
             self._view.sent(data)
         more = self.engine.receive(data)
@@ -101,7 +101,7 @@ class Client:
             metadata = [("x-bin", b"\0\xff"), ("te", b"dropped"), (":path", b"dropped")]
             call = self.engine.start("/t.T/Echo", metadata, 5.0 if choice & 1 else None)
         except StatusError as error:
-            judge(error)
+            check_error(error)
             return
         call.on_progress = self._progress
         self.calls.append(call)
@@ -120,7 +120,7 @@ class Client:
         try:
             payload = call.take()
         except StatusError as error:
-            judge(error)
+            check_error(error)
             assert call.ended
         else:
             assert payload is None or len(payload) <= MAX_RECEIVE
@@ -131,7 +131,7 @@ class Client:
         match op & 3:
             case 0:
                 choice = source.byte()
-                fields = HEADERS_OF_ANSWERS[(choice & 0x0F) % len(HEADERS_OF_ANSWERS)]
+                fields = RESPONSE_HEADERS[(choice & 0x0F) % len(RESPONSE_HEADERS)]
                 if choice & 0x80:
                     name = source.pick((b"grpc-status", b"grpc-message", b"z-bin"))
                     fields = [*fields, (name, source.chunk())]
@@ -150,19 +150,19 @@ class Client:
     def step(self, op: int) -> None:
         match op & 0x0F:
             case 0 | 1:
-                self.turn()
+                self.flush()
                 self.start(op >> 4)
             case 2 | 3 | 4 | 5 | 6 | 7:
                 self.answer(op)
             case 8 | 9:
-                self.turn()
+                self.flush()
                 if (call := self.pick()) is not None:
                     self.take(call)
             case 10:
                 if (call := self.pick()) is not None:
                     (call.cancel, call.end)[op >> 4 & 1]()
             case 11:
-                self.turn()
+                self.flush()
                 self.now += op >> 4
                 self.deadlines.expire(self.now)
             case 12:
@@ -174,19 +174,19 @@ class Client:
             case 14:
                 self.send(self._source.chunk())
             case 15:
-                self.turn()
+                self.flush()
 
     def finish(self) -> None:
-        self.turn()
+        self.flush()
         self._gone = True
         self.engine.lost()
-        self.turn()
+        self.flush()
         assert self.engine.open_calls == 0
         assert len(self.deadlines) == 0
         for call in self.calls:
             assert call.ended
             if call.error is not None:
-                judge(call.error)
+                check_error(call.error)
             for _ in range(3):
                 self.take(call)
             call.cancel()
@@ -194,7 +194,7 @@ class Client:
             call.end()
 
 
-def judge(error: StatusError) -> None:
+def check_error(error: StatusError) -> None:
     """Check that an error is fit to be reported to a caller."""
     assert error.code in Code
     assert error.code is not Code.OK

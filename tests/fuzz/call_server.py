@@ -129,10 +129,10 @@ class Server:
         self._next_id = 1
         self.paths: dict[int, bytes] = {}
         self._expected: dict[int, bytes] = {}  # the response of each call, if it succeeds
-        self._turn: list[bytes] = []
+        self._unsent: list[bytes] = []
         self.engine.http2.initiate()
         window = (65_535, 0, 10)[choices >> 3 & 1] if choices & 0x10 else 65_535
-        self._turn += (PREFACE, frame(SETTINGS, 0, 0, struct.pack(">HI", 4, window)))
+        self._unsent += (PREFACE, frame(SETTINGS, 0, 0, struct.pack(">HI", 4, window)))
 
     # -- methods --------------------------------------------------------------------------------
 
@@ -236,11 +236,11 @@ class Server:
     # -- the client -----------------------------------------------------------------------------
 
     def send(self, *parts: bytes) -> None:
-        self._turn += parts
+        self._unsent += parts
 
-    def turn(self) -> None:
+    def flush(self) -> None:
         """Deliver everything that was sent so far in one read."""
-        data, self._turn = b"".join(self._turn), []
+        data, self._unsent = b"".join(self._unsent), []
         engine = self.engine
         if not engine.http2.closed:
             self.view.sent(data)
@@ -401,14 +401,14 @@ class Server:
 
     def finish(self) -> None:
         """Reset all remaining streams and disconnect.  Nothing may be left afterwards."""
-        self.turn()
+        self.flush()
         self.send_parts(300)
         self.drain()
-        self._judge()
+        self._check_responses()
         unfinished = self.view.unfinished  # the last frame is incomplete, so later frames aren't parsed
         for stream_id in range(1, self._next_id, 2):
             self.send(frame(RST_STREAM, 0, stream_id, struct.pack(">I", 8)))
-        self.turn()
+        self.flush()
         self.drain()
         if unfinished:
             self.engine.lost()
@@ -417,8 +417,8 @@ class Server:
             self.view.settled()
         assert self.engine.open_calls == 0, "a call outlives its stream"
         assert len(self.engine.http2.sender.streams) == 0
-        goodbyes = self.engine._draining._unanswered is not None
-        assert len(self.deadlines) == goodbyes, "a deadline outlives its call"
+        is_draining = self.engine._draining._unanswered is not None
+        assert len(self.deadlines) == is_draining, "a deadline outlives its call"
         for pending in self.pendings:
             assert pending.on_settled is None, "a response is still awaited"
             pending.settle(b"")
@@ -444,16 +444,16 @@ class Server:
         self.engine.http2.abandon()
         self.check()
 
-    def _judge(self) -> None:
+    def _check_responses(self) -> None:
         for stream_id, stream in self.view.streams.items():
             for section in stream.sections:
                 assert all(is_sound(*field) for field in section), "an invalid header field"
             if stream.ended:
                 expected = self._expected.get(stream_id)
-                judge(stream, self.paths.get(stream_id, b""), expected)
+                check_stream(stream, self.paths.get(stream_id, b""), expected)
 
 
-def judge(stream: SeenStream, path: bytes, expected: bytes | None = None) -> None:
+def check_stream(stream: SeenStream, path: bytes, expected: bytes | None = None) -> None:
     """Check that a stream that the server ended has a valid gRPC response, and the ``expected`` one."""
     first, last = dict(stream.sections[0]), stream.sections[-1]
     assert len(stream.sections) <= 2

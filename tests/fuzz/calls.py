@@ -65,16 +65,16 @@ def run(server: Server, source: Source) -> None:
             case 6:
                 server.send(frame(RST_STREAM, 0, server.stream(), struct.pack(">I", op >> 4)))
             case 7:
-                server.turn()
+                server.flush()
                 server.pass_time()
             case 8 | 9 if op & 0x80:
-                server.turn()
+                server.flush()
                 server.send_parts((op >> 4 & 7) + 1)
             case 8 | 9:
-                server.turn()
+                server.flush()
                 server.handler_step()
             case 10:
-                server.turn()
+                server.flush()
                 server.settle()
             case 11:
                 stream_id = server.stream() if op & 0x10 else 0
@@ -84,7 +84,7 @@ def run(server: Server, source: Source) -> None:
                     frame(SETTINGS, op >> 4 & ACK, 0, b"" if op & 0x10 else b"\0\4\0\0\0" + source.take(1))
                 )
             case 13:
-                server.turn()
+                server.flush()
                 server.drain()
             case 14:
                 special(server, source, op >> 4)
@@ -95,7 +95,7 @@ def run(server: Server, source: Source) -> None:
 
 def special(server: Server, source: Source, choice: int) -> None:
     """Run a rare instruction: draining, a ping, a GOAWAY, an arbitrary frame, or a lost connection."""
-    server.turn()
+    server.flush()
     match choice & 7:
         case 0 | 1:
             server.engine.drain()

@@ -62,7 +62,7 @@ def damaged_file(source: Source) -> bytes:
     return bytes(content)
 
 
-def strange_file(source: Source) -> bytes:
+def file_with_any_entries(source: Source) -> bytes:
     """Return a structurally valid file whose entries have arbitrary content."""
     buckets = {name: dict(entries) for name, entries in good_buckets().items()}
     while source.more:
@@ -91,7 +91,7 @@ def strange_file(source: Source) -> bytes:
 def target(data: bytes) -> None:
     """Run one input.  Any exception is a bug."""
     source = Source(data)
-    content = (damaged_file, strange_file)[source.byte() % 2](source)
+    content = (damaged_file, file_with_any_entries)[source.byte() % 2](source)
     machine = StateMachine()
     try:
         database = Database(content)

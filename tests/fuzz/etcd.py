@@ -138,7 +138,7 @@ class Etcd:
         limits: Limits = Limits(),  # noqa: B008 - frozen
         checkpoints: bool = False,
         small_hub: bool = False,
-        turns: bytes = b"",
+        budgets: bytes = b"",
         publish_at_once: int | None = None,
         work: LongWork | None = None,
         sizes: Sizes = SIZES,
@@ -158,7 +158,7 @@ class Etcd:
         )
         self.lessor = self.parts.lessor = Lessor(self.machine.leases, checkpoints=checkpoints)
         self.parts.quota = Quota(quota, lambda: store.bytes_in_use)
-        self.log = Log(self.machine, self.follower, self.clock, turns)
+        self.log = Log(self.machine, self.follower, self.clock, budgets)
         self.context = Context(
             replica=self.log,  # type: ignore[arg-type]
             machine=self.machine,
@@ -204,9 +204,9 @@ class Etcd:
         store, hub = self.machine.store, self.hub
         assert hub.current_revision == store.current_revision, "the watch hub missed a revision"
         assert hub.compact_revision == store.compact_revision
-        self.tell_watchers()
+        self.send_events()
 
-    def tell_watchers(self) -> None:
+    def send_events(self) -> None:
         """Send all pending watch events, in as many event loop passes as that takes."""
         watch = self.services.watch
         watch.pump()
@@ -224,7 +224,7 @@ class Etcd:
             self.slice()
         else:
             raise AssertionError("applying does not finish")
-        self.tell_watchers()
+        self.send_events()
 
     def expire(self, seconds: float) -> None:
         """Advance the clock, and propose the resulting lease expiries and checkpoints."""
@@ -282,7 +282,7 @@ class Etcd:
         assert digest(restored) == own, "a snapshot restores a different state"
 
 
-class Answers:
+class FakeResponses:
     """A fake for the response side of a stream."""
 
     def __init__(self, decode: Callable[[bytes], Message]) -> None:
@@ -313,7 +313,7 @@ class Answers:
                 callback()
 
 
-class Requests:
+class FakeRequests:
     """A fake for the request side of a stream."""
 
     def __init__(self) -> None:

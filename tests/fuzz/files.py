@@ -219,7 +219,7 @@ def damaged_snapshot(source: Source) -> None:
     assert found == (header, chunks)
 
 
-def strange_snapshot(source: Source) -> None:
+def snapshot_with_any_content(source: Source) -> None:
     """Check that a file with valid checksums and arbitrary content is either loaded or rejected."""
     header, good_chunks, _ = good_snapshot()
     chunks = list(good_chunks)
@@ -258,4 +258,4 @@ def strange_snapshot(source: Source) -> None:
 def target(data: bytes) -> None:
     """Run one input.  Any exception is a bug."""
     source = Source(data)
-    (open_log, damaged_snapshot, strange_snapshot)[source.byte() % 3](source)
+    (open_log, damaged_snapshot, snapshot_with_any_content)[source.byte() % 3](source)

@@ -31,31 +31,31 @@ class ScriptedHost:
         self.connection: Connection
         self._script = script
         self.unacknowledged: dict[int, int] = {}
-        self.heard_end: set[int] = set()
+        self.received_end: set[int] = set()
         self.dead: set[int] = set()
         self.answered: set[int] = set()
-        self.said_end: set[int] = set()
+        self.sent_end: set[int] = set()
         self.known: list[int] = []
         self.closed: list[int] = []
 
     # -- events ---------------------------------------------------------------------------------
 
     def on_headers(self, stream_id: int, headers: Fields, end_stream: bool) -> None:
-        self._heard(stream_id)
+        self._check_event(stream_id)
         assert all(type(name) is bytes and type(value) is bytes for name, value in headers)
         if stream_id not in self.known:
             self.known.append(stream_id)
             self.unacknowledged[stream_id] = 0
         if end_stream:
-            self.heard_end.add(stream_id)
+            self.received_end.add(stream_id)
         self.act(stream_id, self._script.byte())
 
     def on_data(self, stream_id: int, data: bytes, end_stream: bool) -> None:
-        self._heard(stream_id)
+        self._check_event(stream_id)
         assert stream_id in self.known, "DATA before HEADERS"
         self.unacknowledged[stream_id] += len(data)
         if end_stream:
-            self.heard_end.add(stream_id)
+            self.received_end.add(stream_id)
         choice = self._script.byte()
         if choice < 0x80:
             self.acknowledge(stream_id, self.unacknowledged[stream_id])
@@ -87,9 +87,9 @@ class ScriptedHost:
         assert self.connection.closed
         self.closed.append(error_code)
 
-    def _heard(self, stream_id: int) -> None:
+    def _check_event(self, stream_id: int) -> None:
         assert not self.connection.closed, "an event of a closed connection"
-        assert stream_id not in self.heard_end, "an event after END_STREAM"
+        assert stream_id not in self.received_end, "an event after END_STREAM"
         assert stream_id not in self.dead, "an event of a stream that was reset"
 
     # -- actions --------------------------------------------------------------------------------
@@ -98,7 +98,7 @@ class ScriptedHost:
         """Perform one action on a stream."""
         connection = self.connection
         match choice % 12:
-            case 0 | 1 if stream_id in self.heard_end:
+            case 0 | 1 if stream_id in self.received_end:
                 self.headers(stream_id, RESPONSE)
                 self.data(stream_id, b"\0\0\0\0\3abc")
                 self.headers(stream_id, TRAILERS, end=True)
@@ -124,12 +124,12 @@ class ScriptedHost:
                 raise HostBrokeError
 
     def headers(self, stream_id: int, fields: Fields, *, end: bool = False) -> None:
-        if self._may_say(stream_id, end) and (end or stream_id not in self.answered):
+        if self._may_send(stream_id, end) and (end or stream_id not in self.answered):
             self.answered.add(stream_id)
             self.connection.sender.send_headers(stream_id, fields, end_stream=end)
 
     def data(self, stream_id: int, data: bytes, *, end: bool = False) -> None:
-        if stream_id in self.answered and self._may_say(stream_id, end):
+        if stream_id in self.answered and self._may_send(stream_id, end):
             self.connection.sender.send_data(stream_id, data, end_stream=end)
 
     def acknowledge(self, stream_id: int, length: int) -> None:
@@ -143,11 +143,11 @@ class ScriptedHost:
         self.unacknowledged[stream_id] = 0
         self.answered.add(stream_id)
         if end:
-            self.said_end.add(stream_id)
+            self.sent_end.add(stream_id)
 
-    def _may_say(self, stream_id: int, end: bool) -> bool:
-        if stream_id not in self.known or stream_id in self.said_end:
+    def _may_send(self, stream_id: int, end: bool) -> bool:
+        if stream_id not in self.known or stream_id in self.sent_end:
             return False
         if end:
-            self.said_end.add(stream_id)
+            self.sent_end.add(stream_id)
         return True

@@ -49,11 +49,11 @@ class Watched:
         self._kept: list[Message] = []
 
     def apply(
-        self, kind: RequestKind, request: Message, turn: TimeBudget, identity: Identity | None = None
+        self, kind: RequestKind, request: Message, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
         before = seen(self.machine)
         try:
-            result = self.machine.apply(kind, request, turn, identity)
+            result = self.machine.apply(kind, request, budget, identity)
         except STATE_ERRORS as error:
             self._refused(error, before)
             raise
@@ -115,7 +115,7 @@ class Log:
     """
 
     def __init__(
-        self, machine: StateMachine, follower: StateMachine, clock: ManualClock, turns: bytes = b""
+        self, machine: StateMachine, follower: StateMachine, clock: ManualClock, budgets: bytes = b""
     ) -> None:
         change = rusd_pb2.ConfigurationChange(
             member=rusd_pb2.Member(id=MEMBER, peer_urls=["http://h:2380"])
@@ -133,7 +133,7 @@ class Log:
         self._machine = Watched(machine)
         self._follower = Watched(follower)
         self._clock = clock
-        self._turns = self._endlessly(turns)
+        self._budgets = self._endlessly(budgets)
         self._committed: deque[Entry] = deque()  # not yet applied by the follower
         self._progressed = trio.lowlevel.ParkingLot()
         self.core = Core(node, self._machine, member=MEMBER, boot=BOOT, sizes=machine.sizes)
@@ -143,9 +143,9 @@ class Log:
         self.apply()
 
     @staticmethod
-    def _endlessly(turns: bytes) -> Iterator[int]:
+    def _endlessly(budgets: bytes) -> Iterator[int]:
         while True:
-            yield from (turn % 48 + 1 if turn < 0xF0 else WHOLE for turn in turns or b"\xff")
+            yield from (budget % 48 + 1 if budget < 0xF0 else WHOLE for budget in budgets or b"\xff")
 
     @property
     def results(self) -> dict[int, Any]:
@@ -262,7 +262,7 @@ class Log:
             self._committed.extend(ready.committed)
             if ready.must_sync:
                 core.persisted(ready)
-        core.apply(next(self._turns))
+        core.apply(next(self._budgets))
         while self._committed and self._committed[0].index <= core.applied_index:
             self._follow(self._committed.popleft())
         core.check()

@@ -26,7 +26,7 @@ class HandWork(LongWork):
     """A ``LongWork`` that needs no tasks, because each wait is a :func:`pause`."""
 
     def turn(self) -> AbstractAsyncContextManager[None]:
-        return _Place()
+        return _Slot()
 
     async def run(self, steps: Steps[T], turn: TimeBudget) -> T:
         try:
@@ -44,7 +44,7 @@ class HandWork(LongWork):
         collection.clear()  # immediately, to catch any code that still uses it
 
 
-class _Place(AbstractAsyncContextManager[None]):
+class _Slot(AbstractAsyncContextManager[None]):
     async def __aenter__(self) -> None:
         await pause()
 

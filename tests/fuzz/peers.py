@@ -45,13 +45,13 @@ def target(data: bytes) -> None:
         case 1:
             read_head(source.rest())
         case 2:
-            read_message(spoiled(Encoder().messages(some_messages(source)), source))
+            read_message(damaged(Encoder().messages(some_messages(source)), source))
         case 3:
             take_snapshot(source)
         case 4:
-            let_in(source)
+            check_caller(source)
         case 5:
-            take_answer(source)
+            read_member_list(source)
 
 
 # -- messages -----------------------------------------------------------------------------------------
@@ -68,7 +68,7 @@ def read_message(payload: bytes) -> None:
         return
     assert Encoder().messages(read) == payload
     for message in read:
-        judge_message(message)
+        check_message(message)
 
 
 def read_head(payload: bytes) -> None:
@@ -78,10 +78,10 @@ def read_head(payload: bytes) -> None:
         return
     assert message.type is MessageType.INSTALL_SNAPSHOT
     assert Encoder().head(message, header) == payload
-    judge_message(message)
+    check_message(message)
 
 
-def judge_message(message: Message) -> None:
+def check_message(message: Message) -> None:
     """Check that a decoded message is well-formed, and comes from the stream's sender."""
     assert (message.from_, message.to) == (SENDER, RECEIVER)
     for place, entry in enumerate(message.entries, 1):
@@ -121,7 +121,7 @@ def some_messages(source: Source) -> list[Message]:
     return messages
 
 
-def spoiled(payload: bytes, source: Source) -> bytes:
+def damaged(payload: bytes, source: Source) -> bytes:
     """Return the payload unchanged, with one byte changed, or with bytes removed or inserted."""
     content = bytearray(payload)
     at = source.short() % (len(content) + 1)
@@ -162,7 +162,7 @@ def take_snapshot(source: Source) -> None:
         at = source.byte() % len(payloads)
         match source.byte() & 3:
             case 0:
-                payloads[at] = spoiled(payloads[at], source)
+                payloads[at] = damaged(payloads[at], source)
             case 1:
                 del payloads[at]
             case 2:
@@ -211,7 +211,7 @@ class Visit:
         self.metadata = Metadata(list(metadata.items()))
 
 
-def let_in(source: Source) -> None:
+def check_caller(source: Source) -> None:
     metadata = dict(GOOD)
     while source.more:
         name = source.pick(NAMES)
@@ -232,7 +232,7 @@ def let_in(source: Source) -> None:
     assert all(caller.peer_urls)
 
 
-def take_answer(source: Source) -> None:
+def read_member_list(source: Source) -> None:
     """Parse the member list that a peer port returns."""
     cluster = {b"x-etcd-cluster-id": source.chunk()}
     try:

@@ -42,7 +42,7 @@ from rusd.store.mvcc import MvccError
 from rusd.store.mvcc.operations import read_only
 from rusd.store.mvcc.requests import RangeRequest, TxnRequest
 from rusd.store.state import STATE_ERRORS, RequestKind, proposal
-from tests.fuzz.etcd import Answers, Etcd, Requests, outcome
+from tests.fuzz.etcd import Etcd, FakeRequests, FakeResponses, outcome
 from tests.fuzz.log import MAX_SLICES
 from tests.fuzz.long import LongJob, send_whole
 from tests.fuzz.messages import Builder, deep_txn
@@ -77,7 +77,7 @@ FROM_THE_LOG: Final[tuple[tuple[RequestKind, Any], ...]] = (
 )
 REQUEST_OP: Final[Any] = rpc_pb2.RequestOp.DESCRIPTOR
 MAX_STEPS: Final = 40
-Judge = Callable[[bytes], None]
+Checker = Callable[[bytes], None]
 SMALL_QUOTA: Final = 45_000
 
 
@@ -91,7 +91,7 @@ class Session:
     def __init__(
         self,
         choices: int,
-        turns: bytes = b"",
+        budgets: bytes = b"",
         publish_at_once: int | None = None,
         work: LongWork | None = None,
         sizes: Sizes = SIZES,
@@ -101,24 +101,24 @@ class Session:
             limits=Limits(max_txn_ops=4, max_request_bytes=6000) if choices & 2 else Limits(),
             checkpoints=bool(choices & 4),
             small_hub=bool(choices & 0x40),
-            turns=turns,
+            budgets=budgets,
             publish_at_once=publish_at_once,
             work=work,
             sizes=sizes,
         )
         self.deep = False
         self.answered = 0
-        self._waiting: list[tuple[PendingAnswer, Judge]] = []
+        self._waiting: list[tuple[PendingAnswer, Checker]] = []
         self._jobs: list[LongJob] = []
         self.watches: list[OpenStream] = []
-        self.answers: list[Answers] = []
+        self.answers: list[FakeResponses] = []
         self._dumps: list[Any] = []
         self.nursery: trio.Nursery | None = None
-        self._streams: dict[str, Requests] = {}
+        self._streams: dict[str, FakeRequests] = {}
         if choices & 0x80:
-            self._furnish()
+            self._create_history()
 
-    def _furnish(self) -> None:
+    def _create_history(self) -> None:
         """Create a history: keys with and without leases, a deleted and recreated key, and a compaction."""
         for lease in (1, 2):
             self.propose(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600))
@@ -157,20 +157,22 @@ class Session:
         try:
             answer = method.handler(ServerCallLike(method.path), request)
         except StatusError as error:
-            judge(error)
+            check_error(error)
             return
         assert type(answer) is bytes or isinstance(answer, (PendingAnswer, LongAnswer)), answer
-        self._waiting.append((outcome(answer), lambda payload: self._judge(method, request, payload)))
-        self._look()
+        self._waiting.append(
+            (outcome(answer), lambda payload: self._check_response(method, request, payload))
+        )
+        self._collect_results()
 
-    def _judge(self, method: Method, request: Any, payload: bytes) -> None:
+    def _check_response(self, method: Method, request: Any, payload: bytes) -> None:
         """Check a successful response."""
         self.answered += 1
         if self.deep:  # the response is nested deeper than the request, and Python's parser has a limit
             return
         answer: Any = OUTPUTS[method.path][1].FromString(payload)
         if isinstance(request, RangeRequest):
-            self._judge_range(request, answer, answer.header.revision)
+            self._check_range(request, answer, answer.header.revision)
         elif id(request) in self.etcd.log.results:
             at, result = self.etcd.log.results[id(request)]
             expected = OUTPUTS[method.path][1].FromString(result)
@@ -181,9 +183,9 @@ class Session:
             branch = request.success if answer.succeeded else request.failure
             for op, response in zip(branch, answer.responses, strict=True):
                 assert isinstance(op, RangeRequest)
-                self._judge_range(op, response.response_range, answer.header.revision)
+                self._check_range(op, response.response_range, answer.header.revision)
 
-    def _judge_range(self, request: RangeRequest, answer: rpc_pb2.RangeResponse, revision: int) -> None:
+    def _check_range(self, request: RangeRequest, answer: rpc_pb2.RangeResponse, revision: int) -> None:
         """Check that the response matches the keys at its revision."""
         assert answer.header.revision == revision
         at = request.revision if request.revision > 0 else revision
@@ -209,12 +211,12 @@ class Session:
 
     def _watch(self, request: rpc_pb2.WatchRequest) -> None:
         if not self.watches or (len(self.watches) < 3 and request.create_request.progress_notify):
-            answers = Answers(rpc_pb2.WatchResponse.FromString)
+            answers = FakeResponses(rpc_pb2.WatchResponse.FromString)
             self.answers.append(answers)
             call: Any = ServerCallLike("/etcdserverpb.Watch/Watch")
             self.watches.append(OpenStream(self.etcd.services.watch, self.etcd.context, call, answers))
         self.watches[-1]._carry_out(request)
-        self.etcd.tell_watchers()
+        self.etcd.send_events()
 
     # -- calls with tasks ---------------------------------------------------------------------------
 
@@ -227,7 +229,7 @@ class Session:
         if requests is not None and not method.single_request:
             requests.put(request)
             return
-        requests = self._streams[method.path] = Requests()
+        requests = self._streams[method.path] = FakeRequests()
         requests.put(request)
         if method.single_request:
             requests.end()
@@ -237,26 +239,26 @@ class Session:
         try:
             answer = await method.handler(ServerCallLike(method.path), request)
         except StatusError as error:
-            judge(error)
+            check_error(error)
             return
         assert type(answer) is bytes
-        self._judge(method, request, answer)
+        self._check_response(method, request, answer)
 
-    async def _run_long(self, answer: LongAnswer, done: Judge) -> None:
+    async def _run_long(self, answer: LongAnswer, done: Checker) -> None:
         try:
             payload = await send_whole(answer)
         except StatusError as error:
-            judge(error)
+            check_error(error)
             return
         done(payload)
 
-    async def _run_stream(self, method: Method, requests: Requests) -> None:
-        answers = Answers(OUTPUTS[method.path][1].FromString)
+    async def _run_stream(self, method: Method, requests: FakeRequests) -> None:
+        answers = FakeResponses(OUTPUTS[method.path][1].FromString)
         self.answers.append(answers)
         try:
             await method.handler(ServerCallLike(method.path), requests, answers)
         except StatusError as error:
-            judge(error)
+            check_error(error)
         finally:
             if self._streams.get(method.path) is requests:
                 del self._streams[method.path]
@@ -266,7 +268,7 @@ class Session:
     def settle(self) -> None:
         """Apply everything.  Afterwards, each waiting call has a response, or is receiving one in parts."""
         self.etcd.settle()
-        self._look()
+        self._collect_results()
         if self.nursery is None:
             assert not self._waiting, "applied, and not answered"
 
@@ -274,9 +276,9 @@ class Session:
         """Apply ``count`` slices, which may stop in the middle of an entry."""
         for _ in range(count):
             self.etcd.slice()
-            self._look()
+            self._collect_results()
 
-    def _look(self) -> None:
+    def _collect_results(self) -> None:
         waiting, self._waiting = self._waiting, []
         for pending, done in waiting:
             if not pending.settled:
@@ -285,14 +287,14 @@ class Session:
             try:
                 answer = pending.result()
             except StatusError as error:
-                judge(error)
+                check_error(error)
                 continue
             if isinstance(answer, bytes):
                 done(answer)
             elif self.nursery is not None:
                 self.nursery.start_soon(self._run_long, answer, done)
             else:
-                self._jobs.append(LongJob(answer, done, judge))
+                self._jobs.append(LongJob(answer, done, check_error))
 
     def work(self, steps: int) -> None:
         """Advance the long responses, round-robin."""
@@ -338,7 +340,7 @@ class Session:
             case 5:
                 for client in self.watches:
                     client.tick_progress()
-                etcd.tell_watchers()
+                etcd.send_events()
             case 6 if choice & 8:
                 etcd.parts.quota.defragment()
             case 6:
@@ -388,7 +390,7 @@ class ServerCallLike:
 assert all(hasattr(ServerCall, name) for name in vars(ServerCallLike("")))
 
 
-def judge(error: StatusError) -> None:
+def check_error(error: StatusError) -> None:
     """Check that an error is fit to be sent to a client."""
     assert error.code in Code and error.code is not Code.OK
     error.message.encode()
@@ -451,11 +453,11 @@ def run(session: Session, source: Source) -> None:
 
 
 async def run_with_tasks(
-    choices: int, turns: bytes, at_once: int | None, sizes: Sizes, source: Source
+    choices: int, budgets: bytes, at_once: int | None, sizes: Sizes, source: Source
 ) -> None:
     """Like :func:`run`, but under Trio, so that the methods with tasks run unchanged."""
     work = LongWork(sizes=sizes)
-    session = Session(choices, turns, at_once, work, sizes)
+    session = Session(choices, budgets, at_once, work, sizes)
     paths = sorted(path.decode() for path in session.etcd.registry.methods)
     async with trio.open_nursery() as nursery:
         session.nursery = nursery
@@ -464,14 +466,14 @@ async def run_with_tasks(
             if not source.more:
                 break
             step(session, source, paths)
-            await _calm(session, apply=source.flag())
-        await _calm(session, apply=True)
+            await _run_until_blocked(session, apply=source.flag())
+        await _run_until_blocked(session, apply=True)
         nursery.cancel_scope.cancel()
     session.nursery = None
     session.finish()
 
 
-async def _calm(session: Session, *, apply: bool) -> None:
+async def _run_until_blocked(session: Session, *, apply: bool) -> None:
     """Let the tasks run until all are blocked.  With ``apply``, also apply the entries that they wait for."""
     for _ in range(20):
         await trio.testing.wait_all_tasks_blocked()
@@ -486,10 +488,10 @@ def target(data: bytes) -> None:
     choices, pace = source.byte(), source.byte()
     sizes = STATE_SCALES[pace & 3]
     at_once = (0, 0, 1, None)[pace >> 2 & 3]
-    turns = source.take(pace >> 4)
+    budgets = source.take(pace >> 4)
     with sorted_lists_for(sizes):
         if choices & 0x38 == 0x38:
             clock = trio.testing.MockClock(autojump_threshold=0)
-            trio.run(run_with_tasks, choices, turns, at_once, sizes, source, clock=clock)
+            trio.run(run_with_tasks, choices, budgets, at_once, sizes, source, clock=clock)
         else:
-            run(Session(choices, turns, at_once, sizes=sizes), source)
+            run(Session(choices, budgets, at_once, sizes=sizes), source)

@@ -95,7 +95,7 @@ def target(data: bytes) -> None:
     try:
         parsed = parse(words, environ, lambda _: document(source))
     except UsageError as error:
-        judge(error)
+        check_error(error)
         return
     except ExitRequest as request:
         str(request.output)
@@ -106,10 +106,10 @@ def target(data: bytes) -> None:
     try:
         check_unique(listed_members(parsed.config))
     except UsageError as error:
-        judge(error)
+        check_error(error)
 
 
-def judge(error: UsageError) -> None:
+def check_error(error: UsageError) -> None:
     assert error.exit_code in (1, 2)
     assert error.message
     assert bool(error.stderr) != bool(error.notices)

@@ -132,9 +132,9 @@ def test_any_accepted_request_applies_to_any_state(examples: int) -> None:
         st.binary(max_size=6),
         st.lists(st.tuples(calls, st.integers(0, 7)), max_size=25),
     )
-    def check(choices: int, sizes: Sizes, turns: bytes, requests: list[Any]) -> None:
+    def check(choices: int, sizes: Sizes, budgets: bytes, requests: list[Any]) -> None:
         with sorted_lists_for(sizes):
-            session = Session(choices, turns, publish_at_once=0, sizes=sizes)
+            session = Session(choices, budgets, publish_at_once=0, sizes=sizes)
             for (path, request), what in requests:
                 session.call(path, request.SerializeToString())
                 if what < 3:

@@ -125,7 +125,7 @@ def test_a_bad_end_of_a_call_is_noticed(trailers: list[tuple[bytes, bytes]], dat
     stream.data = data
     stream.sections = [[(b":status", b"200"), (b"content-type", b"application/grpc")], trailers]
     with pytest.raises((AssertionError, ValueError, struct.error)):
-        call_server.judge(stream, b"/t.T/Echo")
+        call_server.check_stream(stream, b"/t.T/Echo")
 
 
 @pytest.mark.parametrize(
@@ -142,10 +142,10 @@ def test_a_badly_compressed_or_wrong_response_is_noticed(encoding: bytes, data: 
     stream.data = data
     stream.sections = [first, [(b"grpc-status", b"0"), (b"grpc-message", b"")]]
     with pytest.raises((AssertionError, gzip.BadGzipFile)):
-        call_server.judge(stream, b"/t.T/Echo", b"abc")
+        call_server.check_stream(stream, b"/t.T/Echo", b"abc")
     first[2] = (b"grpc-encoding", b"gzip")
     stream.data = b"\1\0\0\0" + bytes((len(SQUEEZED),)) + SQUEEZED
-    call_server.judge(stream, b"/t.T/Echo", b"abc")
+    call_server.check_stream(stream, b"/t.T/Echo", b"abc")
 
 
 @pytest.mark.parametrize("sent", [b"", b"abc", b"abcdef"])
@@ -162,8 +162,8 @@ def test_a_long_response_of_the_wrong_size_is_noticed(sent: bytes) -> None:
 class _InParts(StateMachine):
     """Bug: revoking a lease makes one change visible before the keys are deleted."""
 
-    def _lease_revoke_steps(self, lease_id: int, turn: TimeBudget) -> Steps[None]:
-        steps = super()._lease_revoke_steps(lease_id, turn)
+    def _lease_revoke_steps(self, lease_id: int, budget: TimeBudget) -> Steps[None]:
+        steps = super()._lease_revoke_steps(lease_id, budget)
         self.alarms.activate(1, 1)
         yield
         yield from steps
@@ -173,10 +173,10 @@ class _Forgetful(StateMachine):
     """Bug: reports one deleted key too few when it deletes in steps."""
 
     def _delete_range_steps(
-        self, request: rpc_pb2.DeleteRangeRequest, turn: TimeBudget
+        self, request: rpc_pb2.DeleteRangeRequest, budget: TimeBudget
     ) -> Steps[DeleteResult]:
-        result = yield from super()._delete_range_steps(request, turn)
-        if turn.left < WHOLE:
+        result = yield from super()._delete_range_steps(request, budget)
+        if budget.left < WHOLE:
             result.deleted -= 1
         return result
 
@@ -217,7 +217,7 @@ def test_a_range_that_does_not_match_its_revision_is_noticed() -> None:
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"z")
     answer = rpc_pb2.RangeResponse(header=rpc_pb2.ResponseHeader(revision=8))
     with pytest.raises(AssertionError, match="does not match its revision"):
-        session._judge_range(request, answer, 8)
+        session._check_range(request, answer, 8)
 
 
 def test_decoders_that_differ_are_noticed() -> None:

@@ -18,7 +18,7 @@ def parse_values(source: Source) -> None:
     (timeout, message, binary, reader, gzipped)[choice % 5](rest)
 
 
-def judge(error: StatusError) -> None:
+def check_error(error: StatusError) -> None:
     """Check the error for a bad value: it has an expected code, and a message that can be sent."""
     assert error.code in (Code.INTERNAL, Code.RESOURCE_EXHAUSTED)
     error.message.encode()
@@ -28,7 +28,7 @@ def timeout(data: bytes) -> None:
     try:
         seconds = decode_timeout(data)
     except StatusError as error:
-        judge(error)
+        check_error(error)
         return
     assert 0 <= seconds <= 99_999_999 * 3600
     again = decode_timeout(encode_timeout(seconds))
@@ -51,7 +51,7 @@ def binary(data: bytes) -> None:
     try:
         value = decode_binary(b"x-bin", data)
     except StatusError as error:
-        judge(error)
+        check_error(error)
     else:
         assert decode_binary(b"x-bin", encode_binary(value)) == value
 
@@ -88,7 +88,7 @@ def gzipped(data: bytes) -> None:
     try:
         out = decompress(data, b"gzip", LIMIT)
     except StatusError as error:
-        judge(error)
+        check_error(error)
         return
     assert len(out) <= LIMIT
     assert MessageReader(LIMIT).next_message() is None

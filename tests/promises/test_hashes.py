@@ -11,10 +11,10 @@ async def test_a_hash_depends_only_on_its_two_revisions(seed, autojump_clock):
 
     async def ask():
         revision = world.random.choice([0, await world.recent_revision()])
-        answer = await world.member().call("Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision))
-        assert answer.hash_revision == (revision or answer.header.revision)
-        revisions = answer.compact_revision, answer.hash_revision
-        assert hashes.setdefault(revisions, answer.hash) == answer.hash, f"two hashes for {revisions}"
+        response = await world.member().call("Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision))
+        assert response.hash_revision == (revision or response.header.revision)
+        revisions = response.compact_revision, response.hash_revision
+        assert hashes.setdefault(revisions, response.hash) == response.hash, f"two hashes for {revisions}"
 
     checks = {
         "corrupt_check_time": 0.2,

@@ -33,11 +33,13 @@ async def test_a_call_succeeds_only_with_the_oldest_key_which_stays_until_it_is_
         with trio.CancelScope(shield=True):
             if world.random.random() < 0.2:
                 lease = world.random.choice(leases)
-                answer = await world.steady.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+                response = await world.steady.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
                 await world.steady.grant(600, lease)
             else:
-                answer = await world.steady.call("Lock/Unlock", v3lock_pb2.UnlockRequest(key=await oldest(0)))
-            releases.add(answer.header.revision)
+                response = await world.steady.call(
+                    "Lock/Unlock", v3lock_pb2.UnlockRequest(key=await oldest(0))
+                )
+            releases.add(response.header.revision)
 
     async def oldest(revision):
         kvs = (await world.steady.get(b"job/", b"job0", revision=revision)).kvs

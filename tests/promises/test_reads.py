@@ -51,44 +51,44 @@ class Counters:
                 ("members", self._member_list),
             ]
         )
-        least = self.known[name]
-        seen = await read(self._world.member(), least)
-        assert seen >= least, f"{read.__name__} returned stale data"
+        minimum = self.known[name]
+        seen = await read(self._world.member(), minimum)
+        assert seen >= minimum, f"{read.__name__} returned stale data"
         self.known[name] = max(self.known[name], seen)
         self.reads += 1
 
-    async def _range(self, member, _least):
+    async def _range(self, member, _minimum):
         return (await member.get(KEY)).kvs[0].version
 
-    async def _stream(self, member, _least):
+    async def _stream(self, member, _minimum):
         async with member.open("KV/RangeStream", rpc_pb2.RangeRequest(key=KEY)) as stream:
             return (await stream.receive()).range_response.kvs[0].version
 
-    async def _leader(self, member, _least):
+    async def _leader(self, member, _minimum):
         return (await member.call("Election/Leader", LeaderRequest(name=KEY[:-1]))).kv.version
 
-    async def _txn(self, member, least):
+    async def _txn(self, member, minimum):
         chance, loose = self._world.random, get(KEY, serializable=True)
         success, failure = (
             chance.choices([get(KEY), loose, nested()], k=chance.choice([0, 0, 1, 2])) for _ in range(2)
         )
-        is_recent = rpc_pb2.Compare(key=KEY, result=rpc_pb2.Compare.GREATER, version=least - 1)
-        answer = await member.call(
+        is_recent = rpc_pb2.Compare(key=KEY, result=rpc_pb2.Compare.GREATER, version=minimum - 1)
+        response = await member.call(
             "KV/Txn", rpc_pb2.TxnRequest(compare=[is_recent], success=success, failure=failure)
         )
         may_be_old = {op == loose for op in success + failure} == {True}
-        return least if answer.succeeded or may_be_old else -1
+        return minimum if response.succeeded or may_be_old else -1
 
-    async def _role_list(self, member, _least):
+    async def _role_list(self, member, _minimum):
         return len((await member.call("Auth/RoleList", rpc_pb2.AuthRoleListRequest())).roles)
 
-    async def _auth_status(self, member, _least):
+    async def _auth_status(self, member, _minimum):
         return (await member.call("Auth/AuthStatus", rpc_pb2.AuthStatusRequest())).authRevision - 1
 
-    async def _time_to_live(self, member, least):
-        return least if await member.remaining(least) > 0 else 0
+    async def _time_to_live(self, member, minimum):
+        return minimum if await member.remaining(minimum) > 0 else 0
 
-    async def _member_list(self, member, _least):
+    async def _member_list(self, member, _minimum):
         return len(await member.members())
 
 

@@ -18,8 +18,8 @@ WHOLE_STREAM = -1
 """The watch id of the response to a progress request."""
 
 
-def changes(answer):
-    return [(event.kv.mod_revision, event.kv.key, event.type) for event in answer.events]
+def changes(response):
+    return [(event.kv.mod_revision, event.kv.key, event.type) for event in response.events]
 
 
 class Watch:
@@ -34,9 +34,9 @@ class Watch:
         self.events = []
         self.stops = []
 
-    def note(self, answer):
-        self.events += changes(answer)
-        reached = self.events[-1][0] if answer.events else answer.header.revision
+    def note(self, response):
+        self.events += changes(response)
+        reached = self.events[-1][0] if response.events else response.header.revision
         assert reached + 1 >= (self.stops[-1][0] if self.stops else self.start), "progress goes backwards"
         self.stops.append((reached + 1, len(self.events)))
 
@@ -78,19 +78,19 @@ class Client:
             while True:
                 self._note(await self._stream.receive())
 
-    def _note(self, answer):
-        if answer.created:
+    def _note(self, response):
+        if response.created:
             watch = self._asked.pop(0)
-            if not answer.canceled:
-                self._open[answer.watch_id] = watch
+            if not response.canceled:
+                self._open[response.watch_id] = watch
                 self._watches.append(watch)
-        elif answer.canceled:
-            self._open.pop(answer.watch_id, None)
-        elif answer.watch_id == WHOLE_STREAM:
+        elif response.canceled:
+            self._open.pop(response.watch_id, None)
+        elif response.watch_id == WHOLE_STREAM:
             for watch in self._open.values():
-                watch.note(answer)
+                watch.note(response)
         else:
-            self._open[answer.watch_id].note(answer)
+            self._open[response.watch_id].note(response)
 
 
 async def test_a_watcher_can_resume_after_any_message(seed, autojump_clock):

@@ -106,7 +106,7 @@ async def _own_streams(caller: Caller, method: str, requests: list[Fields]) -> N
     await caller.at_once([partial(_in_turn, caller, method, [fields]) for fields in requests])
 
 
-async def _first_answer(caller: Caller, method: str, requests: list[Fields]) -> None:
+async def _first_response(caller: Caller, method: str, requests: list[Fields]) -> None:
     async def call(fields: Fields) -> None:
         async with caller.calls.open(method, METHODS[method].request(**fields), **caller.options) as stream:
             assert await stream.receive() is not None
@@ -114,12 +114,12 @@ async def _first_answer(caller: Caller, method: str, requests: list[Fields]) -> 
     await caller.at_once([partial(call, fields) for fields in requests])
 
 
-def _check(answer: Message, denied: bool) -> None:
-    if isinstance(answer, rpc_pb2.WatchResponse):
-        assert answer.created
-        assert answer.cancel_reason.endswith(_DENIED) if denied else not answer.canceled, answer
+def _check(response: Message, denied: bool) -> None:
+    if isinstance(response, rpc_pb2.WatchResponse):
+        assert response.created
+        assert response.cancel_reason.endswith(_DENIED) if denied else not response.canceled, response
     else:
-        assert answer.TTL == LEASE_SECONDS
+        assert response.TTL == LEASE_SECONDS
 
 
 # -- ways to make requests.  The calls that they need are not counted.
@@ -166,8 +166,8 @@ async def _free_names(caller: Caller, count: int) -> list[Fields]:
 async def _won_elections(caller: Caller, count: int) -> list[Fields]:
     """Write the keys that ``Campaign`` would write, but with one call."""
     keys = {name: b"%s/%x" % (name, caller.lease) for name in caller.names(count)}
-    answer = await caller.call("KV/Txn", success=[_put(key, caller.lease) for key in keys.values()])
-    leader = partial(v3election_pb2.LeaderKey, rev=answer.header.revision, lease=caller.lease)
+    response = await caller.call("KV/Txn", success=[_put(key, caller.lease) for key in keys.values()])
+    leader = partial(v3election_pb2.LeaderKey, rev=response.header.revision, lease=caller.lease)
     return [{"leader": leader(name=name, key=key)} for name, key in keys.items()]
 
 
@@ -199,7 +199,7 @@ class Kind:
     only_one: bool = False
     """Whether many calls at once would fail, or would measure the disk instead of the network."""
     needs_access_control: bool = False
-    without_rights: bool = False
+    without_permissions: bool = False
     """Whether the caller is a user without any role, instead of root."""
 
 
@@ -207,7 +207,7 @@ _EXISTS = [rpc_pb2.Compare(key=KEY, target="VERSION", result="GREATER", version=
 _READ = _same(key=KEY)
 _LOCAL_READ = _same(key=KEY, serializable=True)
 _WATCH = _same(create_request=rpc_pb2.WatchCreateRequest(key=KEY))
-_denial = partial(Kind, needs_access_control=True, without_rights=True)
+_denial = partial(Kind, needs_access_control=True, without_permissions=True)
 
 KINDS = (
     Kind("Put", "KV/Put", _same(key=KEY)),
@@ -236,7 +236,7 @@ KINDS = (
     Kind("Campaign", "Election/Campaign", _free_names),
     Kind("Proclaim", "Election/Proclaim", _won_elections),
     Kind("Leader", "Election/Leader", _won_election),
-    Kind("Observe", "Election/Observe", _won_election, _first_answer),
+    Kind("Observe", "Election/Observe", _won_election, _first_response),
     Kind("Resign", "Election/Resign", _won_elections),
     Kind("Status", "Maintenance/Status"),
     Kind("Alarm", "Maintenance/Alarm"),

@@ -106,7 +106,7 @@ async def measure(
     leader = world.members["leader"]
     await leader.put(KEY)
     lease, numbers = await leader.grant(LEASE_SECONDS), itertools.count()
-    options, without_rights = await _set_up(leader, setup)
+    options, without_permissions = await _set_up(leader, setup)
     left = [(kind, cell) for kind, cell in cells(setup) if wanted(cell)]
     random.Random(setup.name).shuffle(left)  # otherwise all clusters would need the CPU at once
     counts: Counts = {}
@@ -114,7 +114,7 @@ async def measure(
         seconds = attempt * world.round_trip_seconds
         for kind, cell in left:
             admin = Caller(world.members[cell.member], options, seconds / 10, lease, numbers)
-            caller = attrs.evolve(admin, options=without_rights) if kind.without_rights else admin
+            caller = attrs.evolve(admin, options=without_permissions) if kind.without_permissions else admin
             try:
                 requests = await kind.prepare(admin, cell.calls)
                 await admin.call("KV/Range", key=KEY)  # the member catches up, and the links become empty

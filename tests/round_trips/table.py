@@ -26,7 +26,7 @@ _LEGEND = f"""\
 #     .  not measured
 #     !  rusd needs more than etcd; promises.py says why
 """
-_PLACES = list(itertools.product(Setup, MEMBERS, CALLS))
+_COLUMNS = list(itertools.product(Setup, MEMBERS, CALLS))
 _NAME_WIDTH = max(len(kind.name) for kind in KINDS) + 1
 
 
@@ -39,7 +39,9 @@ def read() -> dict[str, Counts]:
         name, _, server = label.rstrip().rpartition(" ")
         if server in SERVERS and not line.startswith("#"):
             kind = name.strip() or kind
-            for place, text in zip(_PLACES, columns.replace("|", " ").replace("!", " ").split(), strict=True):
+            for place, text in zip(
+                _COLUMNS, columns.replace("|", " ").replace("!", " ").split(), strict=True
+            ):
                 if text != ".":
                     table[server][Cell(kind, *place)] = GROWS if text == "N" else int(text)
     return table
@@ -68,5 +70,5 @@ def show(count: int | None) -> str:
 
 def _entry(table: Mapping[str, Counts], server: str, cell: Cell) -> str:
     count = table[server].get(cell)
-    is_dearer = count is not None and count > table["etcd"].get(cell, GROWS)
-    return f"{show(count):>2}{'!' if is_dearer else ' '}"
+    is_more = count is not None and count > table["etcd"].get(cell, GROWS)
+    return f"{show(count):>2}{'!' if is_more else ' '}"

@@ -14,7 +14,7 @@ from tests.support.tools import etcd_binary
 
 PINNED = table.read()
 RUSD, ETCD = PINNED["rusd"], PINNED["etcd"]
-DEARER = [cell for cell, count in RUSD.items() if count > ETCD.get(cell, GROWS)]
+MORE_THAN_ETCD = [cell for cell, count in RUSD.items() if count > ETCD.get(cell, GROWS)]
 
 each_setup = pytest.mark.parametrize("setup", Setup, ids=lambda setup: setup.name.lower())
 
@@ -84,11 +84,13 @@ def test_the_table_has_each_cell_for_both_servers() -> None:
 
 
 def test_rusd_needs_more_than_etcd_only_for_a_promise() -> None:
-    assert [str(cell) for cell in DEARER if not any(promise.covers(cell) for promise in PROMISES)] == []
+    assert [
+        str(cell) for cell in MORE_THAN_ETCD if not any(promise.covers(cell) for promise in PROMISES)
+    ] == []
 
 
 def test_no_count_grows_with_the_number_of_calls_unless_it_does_on_etcd() -> None:
-    assert [str(cell) for cell in DEARER if RUSD[cell] == GROWS] == []
+    assert [str(cell) for cell in MORE_THAN_ETCD if RUSD[cell] == GROWS] == []
 
 
 @pytest.mark.parametrize("promise", PROMISES, ids=lambda promise: promise.kinds[0])
@@ -96,4 +98,4 @@ def test_a_promise_is_documented_and_each_of_its_rows_needs_more(promise) -> Non
     page = (table.PATH.parents[2] / "docs/reference/compatibility.md").read_text()
     section = page.partition("\n## Round trips\n")[2].partition("\n## ")[0]
     assert promise.words in " ".join(section.split())
-    assert {cell.kind for cell in DEARER if promise.covers(cell)} == set(promise.kinds)
+    assert {cell.kind for cell in MORE_THAN_ETCD if promise.covers(cell)} == set(promise.kinds)

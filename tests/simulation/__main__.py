@@ -34,7 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     first, _, last = options.seeds.partition(":")
     seeds = range(int(first), int(last) if last else int(first) + 1)
     if options.trace:
-        return _tell(seeds[0], settings, profile, options.trace)
+        return _print_trace(seeds[0], settings, profile, options.trace)
     return _run(seeds, settings, profile, options)
 
 
@@ -86,7 +86,7 @@ def _run(seeds: range, settings: Settings, profile: Profile, options: argparse.N
             total.update(simulate(seed, settings, profile).coverage)
         except Violation as violation:
             failed += 1
-            print(f"seed {seed}: {violation}\n    to reproduce: {_again(seed)}", flush=True)
+            print(f"seed {seed}: {violation}\n    to reproduce: {_command_to_reproduce(seed)}", flush=True)
             if not options.keep_going:
                 break
     took = time.monotonic() - begin
@@ -94,7 +94,7 @@ def _run(seeds: range, settings: Settings, profile: Profile, options: argparse.N
     return 1 if failed else 0
 
 
-def _again(seed: int) -> str:
+def _command_to_reproduce(seed: int) -> str:
     given, words = iter(sys.argv[1:]), []
     for word in given:
         if word == "--seeds":
@@ -104,7 +104,7 @@ def _again(seed: int) -> str:
     return " ".join(["python -m tests.simulation", *words, f"--seeds {seed} --trace"])
 
 
-def _tell(seed: int, settings: Settings, profile: Profile, file: str) -> int:
+def _print_trace(seed: int, settings: Settings, profile: Profile, file: str) -> int:
     """Shrink the schedule of a failing seed, and print the remaining decisions and their trace.
 
     If the seed passes and a ``file`` is given, the whole run is written to it.
@@ -122,13 +122,13 @@ def _tell(seed: int, settings: Settings, profile: Profile, file: str) -> int:
         found, _ = attempt(seed, settings, profile, some)
         return found is not None and found.property == wanted
 
-    least = shrink(decisions, fails)
-    last, world = attempt(seed, settings, profile, least, traced=True)
+    smallest = shrink(decisions, fails)
+    last, world = attempt(seed, settings, profile, smallest, traced=True)
     if file == "-":
         print("\n".join(world.trace.lines))
     else:
         _write(file, world, f"Seed {seed}: {wanted}", settings)
-    print(f"\n{last}\n\n{len(least)} of {len(decisions)} decisions:\n{describe(least)}")
+    print(f"\n{last}\n\n{len(smallest)} of {len(decisions)} decisions:\n{describe(smallest)}")
     return 1
 
 

@@ -30,7 +30,7 @@ FIRST_SEED = 1_000_000
 SAVE_SECONDS = 20
 """How often progress is saved.  An interrupted campaign loses at most this much work."""
 
-TOLD = (
+REPORTED_EVENTS = (
     "elections",
     "truncations",
     "configuration changes",
@@ -139,7 +139,7 @@ class Campaign:
             "| | total | per schedule | 3 servers | 5 servers |",
             "|---|--:|--:|--:|--:|",
         ]
-        for name in TOLD:
+        for name in REPORTED_EVENTS:
             each = (_ratio(total, done, name), _ratio(small, few, name), _ratio(large, done - few, name))
             lines.append(f"| {name} | {total[name]:,} | {each[0]} | {each[1]} | {each[2]} |")
         lines += [f"\n{what}\n    {again}" for what, again in self.failures]

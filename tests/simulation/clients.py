@@ -31,7 +31,7 @@ EVERYTHING = (b"\0", b"\0")
 
 
 @attrs.frozen
-class Asked:
+class SentRequest:
     """A request in flight."""
 
     number: int
@@ -117,34 +117,34 @@ class Clients:
         if not self.leases or not process.leads:
             return
         lease = sorted(self.leases)[choice % len(self.leases)]
-        asked = self._asked(f"renew {lease}", lease=lease)
+        sent = self._new_request(f"renew {lease}", lease=lease)
 
         def confirmed(_result: object, error: Exception | None) -> None:
             if error is None and process.leads:
-                self._renewed(process, asked)
+                self._renewed(process, sent)
 
         self._read_index(process, confirmed)
 
     def _read(self, process: Process, choice: int) -> None:
         """Make a linearizable read of one key or of all keys."""
         start, end = (self._key(choice), b"") if choice % 2 else EVERYTHING
-        asked = self._asked(f"read {start!r}")
+        sent = self._new_request(f"read {start!r}")
 
         def confirmed(_result: object, error: Exception | None) -> None:
             if error is None:
-                self._found(process, asked, start, end)
+                self._found(process, sent, start, end)
 
         self._read_index(process, confirmed)
 
     def _look(self, process: Process, _choice: int) -> None:
         """Make a serializable read of this server's local state."""
-        self._found(process, self._asked("look"), *EVERYTHING, serializable=True)
+        self._found(process, self._new_request("look"), *EVERYTHING, serializable=True)
 
     def _key(self, choice: int) -> bytes:
         return KEYS[choice % len(KEYS)]
 
-    def _asked(self, text: str, *, value: bytes = b"", lease: int = 0, ttl: int = 0) -> Asked:
-        return Asked(
+    def _new_request(self, text: str, *, value: bytes = b"", lease: int = 0, ttl: int = 0) -> SentRequest:
+        return SentRequest(
             self._number, f"{self._number} {text}", self._world.scheduler.now, self.newest, value, lease, ttl
         )
 
@@ -158,14 +158,14 @@ class Clients:
         lease: int = 0,
         ttl: int = 0,
     ) -> None:
-        asked = self._asked(f"{kind.name} {value!r}", value=value, lease=lease, ttl=ttl)
+        sent = self._new_request(f"{kind.name} {value!r}", value=value, lease=lease, ttl=ttl)
 
-        self._world.trace.proposed(asked.number, request)
+        self._world.trace.proposed(sent.number, request)
 
         def settled(result: object, error: Exception | None) -> None:
             if not isinstance(error, ReplicaError):
-                self._world.trace.applied(asked.number, process.core.applied_index)
-            process.host.answer_later(lambda: self._written(process, asked, result, error))
+                self._world.trace.applied(sent.number, process.core.applied_index)
+            process.host.respond_later(lambda: self._written(process, sent, result, error))
 
         try:
             process.core.propose(kind, decoded(request), settled, process.seconds)
@@ -182,64 +182,62 @@ class Clients:
 
     # -- responses --------------------------------------------------------------------
 
-    def _written(self, process: Process, asked: Asked, result: object, error: Exception | None) -> None:
+    def _written(self, process: Process, sent: SentRequest, result: object, error: Exception | None) -> None:
         coverage = self._world.coverage
         if isinstance(error, ReplicaError):
             coverage["requests timed out"] += 1
-            self._world.trace.answered(asked.number, str(error), "unknown")
+            self._world.trace.answered(sent.number, str(error), "unknown")
             return
         coverage["requests answered"] += 1
         self.answered += 1
         if isinstance(error, MvccError | LeaseError):
-            self._world.trace.answered(asked.number, str(error), "failed")
+            self._world.trace.answered(sent.number, str(error), "failed")
             return
         outcome = outcome_of(result, None)
-        if asked.ttl:
-            self.leases[asked.lease] = (asked.ttl, asked.at + 1000 * asked.ttl)
+        if sent.ttl:
+            self.leases[sent.lease] = (sent.ttl, sent.at + 1000 * sent.ttl)
         if outcome[0] not in {"put", "delete", "txn"}:
-            self._world.trace.answered(asked.number, "done")
+            self._world.trace.answered(sent.number, "done")
             return
         revision = outcome[1]
         assert isinstance(revision, int)
-        self._check_own(process, asked, outcome, revision)
-        self._told(process, asked, revision)
+        self._check_own(process, sent, outcome, revision)
+        self._check_revision(process, sent, revision)
 
-    def _check_own(self, process: Process, asked: Asked, outcome: Outcome, revision: int) -> None:
+    def _check_own(self, process: Process, sent: SentRequest, outcome: Outcome, revision: int) -> None:
         """Check that the response belongs to this request: its value was written, at a new revision."""
         changes = self._world.model.revisions.get(revision, [])
         values = [change.value for _, change in changes if change is not None]
         wrote = outcome[0] == "put" or (outcome[0] == "txn" and outcome[2] is True)
-        if wrote and asked.value not in values:
-            text = f"{process} answers {asked.text} with revision {revision}, which contains {changes}"
+        if wrote and sent.value not in values:
+            text = f"{process} answers {sent.text} with revision {revision}, which contains {changes}"
             raise Violation(properties.ONCE, text)
-        if wrote and revision == asked.floor:
-            text = f"{process} answers {asked.text} with revision {revision}, which predates the request"
+        if wrote and revision == sent.floor:
+            text = f"{process} answers {sent.text} with revision {revision}, which predates the request"
             raise Violation(properties.LINEARIZABILITY, text)
 
-    def _told(self, process: Process, asked: Asked, revision: int) -> None:
-        self._world.trace.note(process, f"answers {asked.text} with revision {revision}")
-        self._world.trace.answered(asked.number, f"revision {revision}")
-        if revision < asked.floor:
-            text = f"{process} answers {asked.text} with revision {revision}"
-            raise Violation(
-                properties.LINEARIZABILITY, f"{text}, but a client had already seen {asked.floor}"
-            )
+    def _check_revision(self, process: Process, sent: SentRequest, revision: int) -> None:
+        self._world.trace.note(process, f"answers {sent.text} with revision {revision}")
+        self._world.trace.answered(sent.number, f"revision {revision}")
+        if revision < sent.floor:
+            text = f"{process} answers {sent.text} with revision {revision}"
+            raise Violation(properties.LINEARIZABILITY, f"{text}, but a client had already seen {sent.floor}")
         self.newest = max(self.newest, revision)
 
     def _found(
-        self, process: Process, asked: Asked, start: bytes, end: bytes, *, serializable: bool = False
+        self, process: Process, sent: SentRequest, start: bytes, end: bytes, *, serializable: bool = False
     ) -> None:
         """Read the store now, and compare the result with the model when this step is over."""
         result = process.machine.store.range(start, end)
         found: list[tuple[bytes, Value | None]] = [change_of(record) for record in result.records]
-        process.host.answer_later(
-            lambda: self._check_read(process, asked, (start, end), result.revision, found, serializable)
+        process.host.respond_later(
+            lambda: self._check_read(process, sent, (start, end), result.revision, found, serializable)
         )
 
     def _check_read(
         self,
         process: Process,
-        asked: Asked,
+        sent: SentRequest,
         where: tuple[bytes, bytes],
         revision: int,
         found: list[tuple[bytes, Value | None]],
@@ -248,7 +246,7 @@ class Clients:
         expected = self._world.model.range(*where, revision)
         if found != expected:
             what = properties.SERIALIZABLE if serializable else properties.LINEARIZABILITY
-            raise Violation(what, f"{asked.text} at {process} finds {found}; {revision} has {expected}")
+            raise Violation(what, f"{sent.text} at {process} finds {found}; {revision} has {expected}")
         host = process.host
         if revision < host.served_revision:
             text = f"{process} answers with revision {revision} after {host.served_revision}"
@@ -257,23 +255,23 @@ class Clients:
         self._world.coverage["serializable reads" if serializable else "linearizable reads"] += 1
         if not serializable:
             self.answered += 1
-            self._told(process, asked, revision)
+            self._check_revision(process, sent, revision)
 
     # -- leases -----------------------------------------------------------------------
 
-    def _renewed(self, process: Process, asked: Asked) -> None:
+    def _renewed(self, process: Process, sent: SentRequest) -> None:
         try:
-            ttl = process.lessor.renew(asked.lease, process.seconds)
+            ttl = process.lessor.renew(sent.lease, process.seconds)
         except LeaseError:
             return
         if ttl:
-            process.host.answer_later(lambda: self._extend(asked, ttl))
+            process.host.respond_later(lambda: self._extend(sent, ttl))
 
-    def _extend(self, asked: Asked, ttl: int) -> None:
+    def _extend(self, sent: SentRequest, ttl: int) -> None:
         self._world.coverage["leases renewed"] += 1
-        if asked.lease in self.leases:  # otherwise it was revoked while the response was in flight
-            _, until = self.leases[asked.lease]
-            self.leases[asked.lease] = (ttl, max(until, asked.at + 1000 * ttl))
+        if sent.lease in self.leases:  # otherwise it was revoked while the response was in flight
+            _, until = self.leases[sent.lease]
+            self.leases[sent.lease] = (ttl, max(until, sent.at + 1000 * ttl))
 
     def expired(self, lease: int) -> None:
         """Check a lease that the log revokes because a leader considered it expired."""

@@ -11,7 +11,7 @@ from rusd.member.replica import ReplicaError
 from rusd.raft import ProposalDropped
 from rusd.store.state import MemberError
 from tests.simulation.host import Crash
-from tests.simulation.network import CALM, Weather
+from tests.simulation.network import NO_MESSAGE_FAULTS, MessageFaults
 from tests.simulation.process import READ_TIMEOUT_MILLISECONDS
 from tests.simulation.watchers import Watcher
 
@@ -40,7 +40,7 @@ class Faults:
     def end(self) -> None:
         """End all faults: cancel the ambushes, heal the network, and restore all hosts."""
         self._is_over = True
-        self._world.network.mend_all()
+        self._world.network.heal_all()
         for host in self._world.hosts.values():
             host.end_faults()
 
@@ -63,9 +63,9 @@ class Faults:
         """A client sends a request to ``host``."""
         self._world.clients.ask(what, self._host(host), choice)
 
-    def watch(self, number: int, start: int, patience: int) -> None:
+    def watch(self, number: int, start: int, max_poll_ms: int) -> None:
         """A client starts a watch."""
-        self._world.watchers.append(Watcher(self._world, number, start=start, patience=patience))
+        self._world.watchers.append(Watcher(self._world, number, start=start, max_poll_ms=max_poll_ms))
 
     def snapshot(self, host: int) -> None:
         """A server takes a snapshot, whether it is due or not."""
@@ -88,10 +88,10 @@ class Faults:
         members = process.machine.members
         voters = [member.id for member in members.all() if not member.is_learner]
         learners = [member.id for member in members.all() if member.is_learner]
-        strangers = [me for me in self._world.hosts if not members.get(me) and not members.is_removed(me)]
+        non_members = [me for me in self._world.hosts if not members.get(me) and not members.is_removed(me)]
         kind, candidates = {
-            "add": (rusd_pb2.ConfigurationChange.ADD_MEMBER, strangers),
-            "learn": (rusd_pb2.ConfigurationChange.ADD_LEARNER, strangers),
+            "add": (rusd_pb2.ConfigurationChange.ADD_MEMBER, non_members),
+            "learn": (rusd_pb2.ConfigurationChange.ADD_LEARNER, non_members),
             "promote": (rusd_pb2.ConfigurationChange.PROMOTE_LEARNER, learners),
             "remove": (rusd_pb2.ConfigurationChange.REMOVE_MEMBER, voters[2:] + learners),
         }[what]
@@ -163,13 +163,13 @@ class Faults:
         ours = {self._host(number).id for number in side}
         others = [host for host in self._world.hosts if host not in ours]
         links = [(a, b) for a in ours for b in others] + [(b, a) for a in ours for b in others]
-        self._part(links, milliseconds)
+        self._cut_links(links, milliseconds)
 
     def rotate(self, side: tuple[int, ...], requests: int) -> None:
         """Give the leader some writes, then replace all current cuts with a :meth:`partition`."""
         for number in range(requests % 4):
             self.ask("put", 0, number)
-        self._world.network.mend_all_cuts()
+        self._world.network.heal_all_cuts()
         self.partition(side, 3000)
 
     def ambush(self, side: tuple[int, ...], delay: int, requests: int) -> None:
@@ -189,11 +189,11 @@ class Faults:
     def cut(self, from_: int, to: int, milliseconds: int) -> None:
         """Cut the link from one server to another, in that direction only."""
         self._world.coverage["one-way cuts"] += 1
-        self._part([(self._host(from_).id, self._host(to).id)], milliseconds)
+        self._cut_links([(self._host(from_).id, self._host(to).id)], milliseconds)
 
-    def _part(self, links: list[tuple[int, int]], milliseconds: int) -> None:
-        number = self._world.network.part(links)
-        self._world.scheduler.after(milliseconds, lambda: self._world.network.mend(number))
+    def _cut_links(self, links: list[tuple[int, int]], milliseconds: int) -> None:
+        number = self._world.network.partition(links)
+        self._world.scheduler.after(milliseconds, lambda: self._world.network.heal(number))
 
     def lose_entries(self, host: int, peers: tuple[int, ...], milliseconds: int) -> None:
         """Drop entries from ``host`` to ``peers``, but not heartbeats, as when large packets are lost."""
@@ -219,11 +219,11 @@ class Faults:
         self._world.coverage["storms"] += 1
         self._storms += 1
         storm = self._storms
-        self._world.network.weather = Weather(drop, duplicate, slow, slow_by)
+        self._world.network.message_faults = MessageFaults(drop, duplicate, slow, slow_by)
 
         def end() -> None:
             if storm == self._storms:
-                self._world.network.weather = CALM
+                self._world.network.message_faults = NO_MESSAGE_FAULTS
 
         self._world.scheduler.after(milliseconds, end)
 

@@ -53,7 +53,7 @@ class SimulatedMachine:
         self._crash = Crash()
         self._plan = 0  # the number of the last scheduled crash
         self._effects_left = 0  # until the process is killed; 0 for never
-        self._answers: list[Callable[[], None]] = []
+        self._responses: list[Callable[[], None]] = []
 
     # -- starts and crashes ---------------------------------------------------------
 
@@ -126,7 +126,7 @@ class SimulatedMachine:
 
     def _fall(self, crash: Crash) -> None:
         self._effects_left = 0
-        self._answers.clear()
+        self._responses.clear()
         if crash.survival is not None:
             chance = self.world.chance.stream(f"power {self.id}")
             items = self.disk.unsynced()
@@ -190,12 +190,12 @@ class SimulatedMachine:
 
     # -- clients ----------------------------------------------------------------------
 
-    def answer_later(self, answer: Callable[[], None]) -> None:
+    def respond_later(self, respond: Callable[[], None]) -> None:
         """Hold a response until the step that produced it is over."""
-        self._answers.append(answer)
+        self._responses.append(respond)
 
-    def answer(self) -> None:
+    def send_responses(self) -> None:
         """Deliver this step's responses.  The process may crash before any of them."""
-        while self._answers:
+        while self._responses:
             self.effect()
-            self._answers.pop(0)()
+            self._responses.pop(0)()

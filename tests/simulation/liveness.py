@@ -27,7 +27,7 @@ LEADER_TIMEOUTS = 12
 MAX_TERMS = 5
 """The maximum number of terms that this may take."""
 
-TERMS_OF_A_STRANGER = 2
+TERMS_PER_REMOVED_SERVER = 2
 """Without PreVote, the extra terms allowed for each server that is unaware of its removal (thesis 4.2.3)."""
 
 GIVING_WAY_TIMEOUTS = 5
@@ -54,7 +54,7 @@ class Liveness:
         self._catch_up(leader)
         if self._world.settings.is_quiet:
             leader.pause(LATE_TICKS * self._world.settings.tick_milliseconds)
-            self._stay_calm(leader, "although it was only paused for a moment")
+            self._require_stable_leader(leader, "although it was only paused for a moment")
             if not leader.leadership.is_certain():
                 raise Violation(
                     properties.PROGRESS, f"{leader} still doubts that it leads, so no lease expires"
@@ -102,10 +102,12 @@ class Liveness:
     def _require_few_terms(self, leader: Process, before: int) -> None:
         world, terms = self._world, leader.node.term - before
         world.coverage["terms to recover"] += terms
-        most = MAX_TERMS
+        max_terms = MAX_TERMS
         if not world.settings.pre_vote:
-            most += TERMS_OF_A_STRANGER * len([p for p in world.processes() if _is_stranger(p, leader)])
-        if terms > most:
+            max_terms += TERMS_PER_REMOVED_SERVER * len(
+                [p for p in world.processes() if _is_unaware_of_removal(p, leader)]
+            )
+        if terms > max_terms:
             raise Violation(properties.TERMS_STAY, f"{terms} terms passed until there was a leader")
 
     def _catch_up(self, leader: Process) -> None:
@@ -135,7 +137,7 @@ class Liveness:
             member is not None and member.core.applied_index >= applied for member in self._members(leader)
         )
 
-    def _stay_calm(self, leader: Process, why: str) -> None:
+    def _require_stable_leader(self, leader: Process, why: str) -> None:
         term = leader.node.term
         self._pass(3)
         if not leader.leads or leader.node.term != term:
@@ -148,14 +150,14 @@ class Liveness:
         hosts, me = self._world.hosts, leader.host.id
         voter = min(leader.node.configuration.voters - {me})
         links = [(voter, other) for other in hosts] + [(other, voter) for other in hosts]
-        self._stay_calm_without(links, leader, f"{voter} came back")
-        self._stay_calm_without([(me, voter)], leader, f"{voter} could not hear it")
+        self._require_stable_leader_without(links, leader, f"{voter} came back")
+        self._require_stable_leader_without([(me, voter)], leader, f"{voter} could not hear it")
 
-    def _stay_calm_without(self, links: list[tuple[int, int]], leader: Process, why: str) -> None:
-        number = self._world.network.part(links)
+    def _require_stable_leader_without(self, links: list[tuple[int, int]], leader: Process, why: str) -> None:
+        number = self._world.network.partition(links)
         self._pass(4)
-        self._world.network.mend(number)
-        self._stay_calm(leader, why)
+        self._world.network.heal(number)
+        self._require_stable_leader(leader, why)
 
     def _give_way(self, leader: Process) -> Process:
         """Check that the leader stays while its entries reach a majority, and steps down when they don't."""
@@ -166,10 +168,10 @@ class Liveness:
             world.clients.ask("put", leader.host, 1)
             self._pass(GIVING_WAY_TIMEOUTS)
             if unreached != peers:
-                self._stay_calm(leader, f"only {unreached[0]} got no entries")
+                self._require_stable_leader(leader, f"only {unreached[0]} got no entries")
         if leader.leads:
             raise Violation(properties.GIVES_WAY, f"{leader} still leads")
-        world.network.mend_all()
+        world.network.heal_all()
         successor = self._find_leader()
         self._catch_up(successor)
         return successor
@@ -178,13 +180,13 @@ class Liveness:
         """Cut off the leader.  It must step down, and the others must elect a new one."""
         world, me = self._world, leader.host.id
         links = [(me, other) for other in world.hosts] + [(other, me) for other in world.hosts]
-        number = world.network.part(links)
+        number = world.network.partition(links)
         self._pass(2.5)
         if leader.leads:
             raise Violation(
                 properties.STEPS_DOWN, f"{leader} still leads, {2.5} election timeouts after the cut"
             )
-        world.network.mend(number)
+        world.network.heal(number)
         self._catch_up(self._find_leader())
 
     def _compare_states(self) -> None:
@@ -202,7 +204,7 @@ class Liveness:
                 raise Violation(properties.CAUGHT_UP, f"{process} has {state}, {other} has {known}")
 
 
-def _is_stranger(process: Process, leader: Process) -> bool:
+def _is_unaware_of_removal(process: Process, leader: Process) -> bool:
     """Return whether the server considers itself a voter although the leader has removed it."""
     return process.host.id in process.node.configuration.voters - leader.node.configuration.members
 

@@ -282,7 +282,7 @@ class Process:
             action()
             if not self.writer.is_busy:
                 self.snapshots.note()
-            self.host.answer()
+            self.host.send_responses()
         except (DiskStoppedError, Killed, WalFailedError):
             self.world.safety.observe(self)
             self.host.die()
@@ -296,9 +296,9 @@ class Process:
 
     def handle(self, action: Callable[[], None]) -> None:
         """Run ``action``, which passes a request or message to the core, and wake the write loop."""
-        self.do(lambda: self._take_turn(action))
+        self.do(lambda: self._run_as_poller(action))
 
-    def _take_turn(self, action: Callable[[], None]) -> None:
+    def _run_as_poller(self, action: Callable[[], None]) -> None:
         """Act as the poller, or sometimes as a connection that has its own task."""
         group_commit = self.group_commit
         if self._chance.random() < 0.1:
@@ -376,15 +376,15 @@ class Process:
         if self.world.chance.stream(f"leaving {self.host.id}").random() < 0.6:
             self.world.scheduler.after(REMOVAL_MILLISECONDS, lambda: self.host.retire(self))
 
-    def receive(self, thing: object) -> None:
+    def receive(self, payload: object) -> None:
         """Handle a payload from another host."""
-        match thing:
+        match payload:
             case Message():
-                self.node.step(thing)
+                self.node.step(payload)
             case Forward():
-                self.core.receive_forward(thing)
+                self.core.receive_forward(payload)
             case Transfer():
-                self.snapshots.receive(thing)
+                self.snapshots.receive(payload)
 
     def entries_lost(self, peer: int) -> None:
         """Report that the connection that carries the entries for ``peer`` broke."""

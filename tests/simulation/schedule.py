@@ -132,11 +132,11 @@ REQUESTS = {
 
 def draw(seed: int, size: int, profile: Profile) -> list[Decision]:
     """Return the schedule of ``seed`` for ``size`` servers, sorted by time."""
-    decisions = _Drawing(random.Random(f"{seed}/schedule"), size, profile).decisions()
+    decisions = _ScheduleBuilder(random.Random(f"{seed}/schedule"), size, profile).decisions()
     return sorted(decisions, key=lambda decision: decision.at)
 
 
-class _Drawing:
+class _ScheduleBuilder:
     def __init__(self, chance: random.Random, size: int, profile: Profile) -> None:
         self._chance = chance
         self._size = size

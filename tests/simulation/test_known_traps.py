@@ -41,20 +41,20 @@ from tests.simulation.mutants import (
 )
 from tests.simulation.process import Process
 from tests.simulation.properties import Violation
-from tests.simulation.stage import Stage
+from tests.simulation.scripted import ScriptedCluster
 from tests.simulation.world import Settings
 from tests.support.requests import decoded
 
-Story = Callable[[Settings], None]
+Script = Callable[[Settings], None]
 
 
-def survives(story: Story, settings: Settings | None = None) -> None:
-    story(settings or Settings())
+def survives(script: Script, settings: Settings | None = None) -> None:
+    script(settings or Settings())
 
 
-def fails(story: Story, broken: type, *what: str, settings: Settings | None = None) -> None:
+def fails(script: Script, broken: type, *what: str, settings: Settings | None = None) -> None:
     with pytest.raises(Violation) as caught:
-        story(settings_with(broken, settings or Settings()))
+        script(settings_with(broken, settings or Settings()))
     assert caught.value.property in what
 
 
@@ -65,15 +65,15 @@ ALONE = Settings(size=1, voters=1)
 
 def a_write_and_a_power_cut(settings: Settings) -> None:
     for milliseconds in range(0, 40, 2):
-        stage = Stage(settings, seed=milliseconds)
-        answered = stage.world.clients.answered
-        stage.ask("put", 1, 1, wait=milliseconds)
-        acknowledged = stage.world.clients.newest
-        stage.cut_power(1)
-        stage.wait(5000)
-        assert stage.store(1).current_revision >= acknowledged
-        stage.finish()
-        assert stage.world.clients.answered > answered
+        cluster = ScriptedCluster(settings, seed=milliseconds)
+        answered = cluster.world.clients.answered
+        cluster.ask("put", 1, 1, wait=milliseconds)
+        acknowledged = cluster.world.clients.newest
+        cluster.cut_power(1)
+        cluster.wait(5000)
+        assert cluster.store(1).current_revision >= acknowledged
+        cluster.finish()
+        assert cluster.world.clients.answered > answered
 
 
 def test_a_single_server_loses_no_acknowledged_write_in_a_power_cut() -> None:
@@ -88,12 +88,12 @@ def test_a_server_that_acknowledges_before_its_sync_is_caught() -> None:
 
 
 def progress_is_asked_for_while_events_wait(settings: Settings) -> None:
-    stage = Stage(settings)
-    watcher = stage.watch(start=0, patience=400)
-    stage.wait(1000)
-    stage.put(300)
-    stage.wait(2000)
-    assert stage.world.coverage["progress notifications"] > 3
+    cluster = ScriptedCluster(settings)
+    watcher = cluster.watch(start=0, max_poll_ms=400)
+    cluster.wait(1000)
+    cluster.put(300)
+    cluster.wait(2000)
+    assert cluster.world.coverage["progress notifications"] > 3
     assert watcher.is_up_to_date
 
 
@@ -107,17 +107,17 @@ def test_progress_follows_the_events_that_it_covers() -> None:
 
 
 def a_watched_follower_comes_back_by_a_snapshot(settings: Settings) -> None:
-    stage = Stage(settings)
-    stage.put(3)
-    follower = stage.followers[0].host.id
-    watcher = stage.watch(start=2, at=follower)
-    stage.wait(500)
-    stage.put(5)
-    cut = stage.isolate(follower)
-    stage.put(120)
-    stage.world.network.mend(cut)
-    stage.until(lambda: stage.world.coverage["snapshots installed"])
-    stage.until(lambda: watcher.is_up_to_date)
+    cluster = ScriptedCluster(settings)
+    cluster.put(3)
+    follower = cluster.followers[0].host.id
+    watcher = cluster.watch(start=2, at=follower)
+    cluster.wait(500)
+    cluster.put(5)
+    cut = cluster.isolate(follower)
+    cluster.put(120)
+    cluster.world.network.heal(cut)
+    cluster.until(lambda: cluster.world.coverage["snapshots installed"])
+    cluster.until(lambda: watcher.is_up_to_date)
 
 
 def test_a_watch_resumes_where_it_was_after_its_server_was_cut_off() -> None:
@@ -133,12 +133,12 @@ def test_a_watch_that_repeats_or_skips_events_is_caught(broken: type) -> None:
 
 
 def a_stream_is_starved(settings: Settings) -> None:
-    stage = Stage(settings)
-    watcher = stage.watch(start=2, patience=6000)
-    stage.wait(12_000)
-    stage.put(200)
+    cluster = ScriptedCluster(settings)
+    watcher = cluster.watch(start=2, max_poll_ms=6000)
+    cluster.wait(12_000)
+    cluster.put(200)
     watcher.hurry()
-    stage.until(lambda: watcher.is_up_to_date)
+    cluster.until(lambda: watcher.is_up_to_date)
 
 
 @pytest.mark.full
@@ -163,18 +163,18 @@ class CountsWhatIsLeft(Process):
 
 def a_crash_in_a_compaction(settings: Settings) -> None:
     for operations in range(1, 12):
-        stage = Stage(settings, seed=operations)
-        stage.put(4)
-        stage.ask("delete", 1, 5)  # a key that is not there
-        stage.ask("delete", 1, 30)  # everything: the newest revision is a tombstone's
-        revision = stage.store(1).current_revision
-        stage.ask("compact", 1, 0)
-        assert stage.store(1).compact_revision == revision
-        stage.process(1).do(stage.process(1).snapshots.take)
-        stage.faults.crash(1, 0.0, 50, 0, True, operations, 300)
-        stage.wait(6000)
-        assert stage.store(1).current_revision >= revision
-        stage.finish()
+        cluster = ScriptedCluster(settings, seed=operations)
+        cluster.put(4)
+        cluster.ask("delete", 1, 5)  # a key that is not there
+        cluster.ask("delete", 1, 30)  # everything: the newest revision is a tombstone's
+        revision = cluster.store(1).current_revision
+        cluster.ask("compact", 1, 0)
+        assert cluster.store(1).compact_revision == revision
+        cluster.process(1).do(cluster.process(1).snapshots.take)
+        cluster.faults.crash(1, 0.0, 50, 0, True, operations, 300)
+        cluster.wait(6000)
+        assert cluster.store(1).current_revision >= revision
+        cluster.finish()
 
 
 def test_the_revision_does_not_go_down_after_a_crash_in_a_compaction() -> None:
@@ -183,19 +183,19 @@ def test_the_revision_does_not_go_down_after_a_crash_in_a_compaction() -> None:
 
 
 def a_restarted_follower_is_asked(settings: Settings) -> None:
-    stage = Stage(settings)
-    stage.put(20)
-    follower = stage.followers[0].host
-    stage.ask("look", follower.id)
-    stage.cut_power(follower.id)
-    others = [it for it in stage.world.hosts if it != follower.id]
-    cuts = stage.world.network.part([(it, follower.id) for it in others])
-    stage.wait(400)
-    stage.ask("look", follower.id)
-    stage.world.network.mend(cuts)
-    stage.wait(3000)
-    stage.ask("look", follower.id)
-    assert stage.world.coverage["serializable reads"] >= 2
+    cluster = ScriptedCluster(settings)
+    cluster.put(20)
+    follower = cluster.followers[0].host
+    cluster.ask("look", follower.id)
+    cluster.cut_power(follower.id)
+    others = [it for it in cluster.world.hosts if it != follower.id]
+    cuts = cluster.world.network.partition([(it, follower.id) for it in others])
+    cluster.wait(400)
+    cluster.ask("look", follower.id)
+    cluster.world.network.heal(cuts)
+    cluster.wait(3000)
+    cluster.ask("look", follower.id)
+    assert cluster.world.coverage["serializable reads"] >= 2
 
 
 def test_the_revision_of_a_restarted_server_does_not_go_back() -> None:
@@ -225,17 +225,17 @@ class DropsTheLastTombstone(Process):
 
 
 def a_watch_begins_at_a_compacted_delete(settings: Settings) -> None:
-    stage = Stage(settings)
-    stage.put(3)
-    stage.ask("delete", 1, 30)
-    deleted = stage.store(1).current_revision
-    stage.ask("compact", 1, 0)
-    stage.until(lambda: not stage.store(1).compactions)
-    watcher = stage.watch(start=deleted)
-    stage.until(lambda: watcher.is_up_to_date, milliseconds=2000)
-    stage.put(1)
-    stage.wait(500)
-    assert stage.world.coverage["watch events"] > 1
+    cluster = ScriptedCluster(settings)
+    cluster.put(3)
+    cluster.ask("delete", 1, 30)
+    deleted = cluster.store(1).current_revision
+    cluster.ask("compact", 1, 0)
+    cluster.until(lambda: not cluster.store(1).compactions)
+    watcher = cluster.watch(start=deleted)
+    cluster.until(lambda: watcher.is_up_to_date, milliseconds=2000)
+    cluster.put(1)
+    cluster.wait(500)
+    assert cluster.world.coverage["watch events"] > 1
 
 
 def test_a_watch_from_the_compacted_revision_gets_the_delete_at_that_revision() -> None:
@@ -248,12 +248,12 @@ def test_a_watch_from_the_compacted_revision_gets_the_delete_at_that_revision() 
 
 
 def a_watch_on_a_revision_to_come(settings: Settings) -> None:
-    stage = Stage(settings)
-    stage.put(3)
-    watcher = stage.watch(start=20)
-    stage.wait(500)
-    stage.put(30)
-    stage.until(lambda: watcher.is_up_to_date)
+    cluster = ScriptedCluster(settings)
+    cluster.put(3)
+    watcher = cluster.watch(start=20)
+    cluster.wait(500)
+    cluster.put(30)
+    cluster.until(lambda: watcher.is_up_to_date)
     assert watcher.next > 20
 
 
@@ -263,10 +263,10 @@ def test_a_watch_on_a_future_revision_gets_no_earlier_events() -> None:
 
 
 def progress_of_a_watch_to_come(settings: Settings) -> None:
-    stage = Stage(settings)
-    stage.put(3)
-    stage.watch(start=60, patience=30)
-    stage.wait(20_000)
+    cluster = ScriptedCluster(settings)
+    cluster.put(3)
+    cluster.watch(start=60, max_poll_ms=30)
+    cluster.wait(20_000)
 
 
 def test_a_watch_on_a_future_revision_gets_no_earlier_progress() -> None:
@@ -278,20 +278,20 @@ def test_a_watch_on_a_future_revision_gets_no_earlier_progress() -> None:
 
 
 def snapshots_come_one_after_the_other(settings: Settings) -> None:
-    stage = Stage(settings)
-    follower, leader = stage.followers[0], stage.leader
-    cut = stage.isolate(follower.host.id)
+    cluster = ScriptedCluster(settings)
+    follower, leader = cluster.followers[0], cluster.leader
+    cut = cluster.isolate(follower.host.id)
     for _ in range(2):
-        stage.put(60)
-        leader.snapshots.request(stage.snapshot_message(leader, follower))
-    stage.world.network.mend(cut)
-    stage.put(30)
+        cluster.put(60)
+        leader.snapshots.request(cluster.snapshot_message(leader, follower))
+    cluster.world.network.heal(cut)
+    cluster.put(30)
     for _ in range(3):
-        message = stage.snapshot_message(leader, follower)
+        message = cluster.snapshot_message(leader, follower)
         leader.do(lambda message=message: leader.snapshots.request(message))  # type: ignore[misc]
-        stage.put(20)
-    stage.finish()
-    assert stage.world.coverage["snapshots installed"] >= 1
+        cluster.put(20)
+    cluster.finish()
+    assert cluster.world.coverage["snapshots installed"] >= 1
 
 
 def test_snapshots_that_arrive_in_quick_succession_are_installed_in_order() -> None:
@@ -330,18 +330,18 @@ def test_a_transaction_that_reads_a_compacted_revision_changes_nothing_on_any_se
 def a_leader_is_paused(settings: Settings) -> None:
     """Meanwhile, reads and the new leader's messages queue up in its sockets, in any order."""
     for seed in range(8):
-        stage = Stage(settings, seed=seed)
-        stage.put(3)
-        paused = stage.leader
+        cluster = ScriptedCluster(settings, seed=seed)
+        cluster.put(3)
+        paused = cluster.leader
         paused.pause(5000)
-        stage.wait(4000)
-        assert stage.leader is not paused
-        stage.put(3)
+        cluster.wait(4000)
+        assert cluster.leader is not paused
+        cluster.put(3)
         for _ in range(30):
-            stage.ask("read", paused.host.id, 2, wait=1)
-        stage.wait(3000)
-        stage.finish()
-        assert stage.world.coverage["linearizable reads"] > 5
+            cluster.ask("read", paused.host.id, 2, wait=1)
+        cluster.wait(3000)
+        cluster.finish()
+        assert cluster.world.coverage["linearizable reads"] > 5
 
 
 @pytest.mark.full
@@ -357,18 +357,18 @@ def test_a_leader_that_does_not_ask_again_after_a_pause_is_caught(broken: type) 
 def a_leader_is_paused_while_it_asks(settings: Settings) -> None:
     """The responses to its quorum check after the first pause reach it only after the second pause."""
     for seed in range(8):
-        stage = Stage(settings, seed=seed)
-        paused = stage.leader
+        cluster = ScriptedCluster(settings, seed=seed)
+        paused = cluster.leader
         paused.pause(300)
         while not paused.core.reads.unconfirmed():
-            stage.wait(1)
+            cluster.wait(1)
         paused.pause(4000)
-        stage.wait(50)
-        stage.isolate(paused.host.id)
-        stage.wait(3949)
-        assert stage.leader is not paused
+        cluster.wait(50)
+        cluster.isolate(paused.host.id)
+        cluster.wait(3949)
+        assert cluster.leader is not paused
         paused.tick()  # before it reads its sockets
-        stage.wait(5)
+        cluster.wait(5)
         assert paused.deposed_in == paused.node.term
 
 
@@ -380,15 +380,15 @@ def test_a_leader_does_not_trust_responses_from_before_its_latest_pause() -> Non
 
 
 def voters_crash_after_they_have_voted(settings: Settings) -> None:
-    stage = Stage(settings)
+    cluster = ScriptedCluster(settings)
     for _ in range(3):
-        stage.put(2)
-        stage.cut_power(stage.leader.host.id, down=3000)
-        stage.until(stage.world.leaders)
-        for process in stage.followers:
-            stage.cut_power(process.host.id)
-        stage.wait(5000)
-    stage.finish()
+        cluster.put(2)
+        cluster.cut_power(cluster.leader.host.id, down=3000)
+        cluster.until(cluster.world.leaders)
+        for process in cluster.followers:
+            cluster.cut_power(process.host.id)
+        cluster.wait(5000)
+    cluster.finish()
 
 
 def test_term_and_vote_survive_a_crash() -> None:
@@ -447,14 +447,14 @@ def test_a_repeated_old_append_deletes_no_entries() -> None:
 
 
 def a_follower_is_cut_off_for_long(settings: Settings) -> None:
-    stage = Stage(settings)
-    leader, term = stage.leader, stage.leader.node.term
-    cut = stage.isolate(stage.followers[0].host.id)
-    stage.wait(10_000)
-    stage.world.network.mend(cut)
-    stage.wait(3000)
-    if stage.leader is not leader or leader.node.term != term:
-        raise Violation(properties.LEADER_STAYS, f"term {term} became {stage.leader.node.term}")
+    cluster = ScriptedCluster(settings)
+    leader, term = cluster.leader, cluster.leader.node.term
+    cut = cluster.isolate(cluster.followers[0].host.id)
+    cluster.wait(10_000)
+    cluster.world.network.heal(cut)
+    cluster.wait(3000)
+    if cluster.leader is not leader or leader.node.term != term:
+        raise Violation(properties.LEADER_STAYS, f"term {term} became {cluster.leader.node.term}")
 
 
 def test_a_follower_that_was_cut_off_comes_back_in_the_term_it_left() -> None:

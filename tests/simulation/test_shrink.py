@@ -59,12 +59,12 @@ def test_a_failing_schedule_shrinks_to_one_that_fails_in_the_same_way() -> None:
         found, _ = attempt(seed, settings, ROUGH, some)
         return found is not None and found.property == properties.LEADER_COMPLETENESS
 
-    least = shrink(decisions, fails, budget=120)
-    assert len(least) <= len(decisions) // 10
-    again, world = attempt(seed, settings, ROUGH, least, traced=True)
+    smallest = shrink(decisions, fails, budget=120)
+    assert len(smallest) <= len(decisions) // 10
+    again, world = attempt(seed, settings, ROUGH, smallest, traced=True)
     assert again is not None and again.property == properties.LEADER_COMPLETENESS
     assert any("leads term" in line for line in world.trace.lines)
-    sound, _ = attempt(seed, Settings(), ROUGH, least)
+    sound, _ = attempt(seed, Settings(), ROUGH, smallest)
     assert sound is None
 
 
@@ -86,8 +86,8 @@ def test_the_command_line_prints_how_to_reproduce_a_failure(
     again = "python -m tests.simulation --mutant ForgetsItsVote --seconds 3 --seeds 0 --trace"
     assert again in out
     assert main(again.split()[3:]) == 1
-    story = capsys.readouterr().out
-    assert "decisions:" in story
+    output = capsys.readouterr().out
+    assert "decisions:" in output
 
 
 def test_a_clean_seed_has_no_trace(capsys: pytest.CaptureFixture[str]) -> None:

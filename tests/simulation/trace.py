@@ -61,26 +61,26 @@ class Trace:
 
     # -- messages -------------------------------------------------------------------------
 
-    def sent(self, from_: int, to: int, thing: object, arrival: int) -> int:
+    def sent(self, from_: int, to: int, payload: object, arrival: int) -> int:
         """Record a payload that will arrive at ``arrival`` unless it is lost, and return its number."""
-        message = thing if isinstance(thing, Message) else getattr(thing, "message", None)
+        message = payload if isinstance(payload, Message) else getattr(payload, "message", None)
         if message is not None:
             return self._recorder.sent(message, arrival)
-        assert isinstance(thing, Forward)
-        text = f"for the leader: {_describe(Entry(0, 0, thing.type, thing.data))[0]}"
+        assert isinstance(payload, Forward)
+        text = f"for the leader: {_describe(Entry(0, 0, payload.type, payload.data))[0]}"
         return self._recorder.sent_other(from_, to, text, arrival)
 
     def lost(self, number: int) -> None:
         """Record that a payload was lost."""
         self._recorder.dropped(number)
 
-    def arrived(self, who: Process, thing: object, number: int) -> None:
+    def arrived(self, who: Process, payload: object, number: int) -> None:
         """Record that a payload arrived."""
         self._recorder.arrived(number)
-        if not isinstance(thing, Message):
-            self.note(who, f"← {type(thing).__name__.lower()}")
-        elif thing.type not in HEARTBEATS:
-            self.note(who, f"← {describe(thing)}")
+        if not isinstance(payload, Message):
+            self.note(who, f"← {type(payload).__name__.lower()}")
+        elif payload.type not in HEARTBEATS:
+            self.note(who, f"← {describe(payload)}")
 
     def links(self, cut: Iterable[tuple[int, int]]) -> None:
         """Record the complete set of links that are now cut."""
@@ -147,7 +147,7 @@ def _describe(entry: Entry) -> tuple[str, str]:
     return describe_entry(entry, name_of)
 
 
-class Silence(Trace):
+class NullTrace(Trace):
     """A trace that records nothing.  Most runs use it."""
 
     def __init__(self) -> None:
@@ -165,13 +165,13 @@ class Silence(Trace):
     def did(self, node: Node) -> None:
         pass
 
-    def sent(self, from_: int, to: int, thing: object, arrival: int) -> int:
+    def sent(self, from_: int, to: int, payload: object, arrival: int) -> int:
         return 0
 
     def lost(self, number: int) -> None:
         pass
 
-    def arrived(self, who: Process, thing: object, number: int) -> None:
+    def arrived(self, who: Process, payload: object, number: int) -> None:
         pass
 
     def links(self, cut: Iterable[tuple[int, int]]) -> None:

@@ -26,31 +26,33 @@ RANGES = ((b"\0", b"\0"), (b"k0", b""), (b"k1", b"k4"), (b"k3", b"\0"))
 class Watcher:
     """One watch, which is resumed until the run ends.
 
-    It has received all events before the revision ``next``, which is 0 if it hasn't started.  ``patience`` is
-    the maximum number of milliseconds between two polls of its stream, so a large value starves the stream.
+    It has received all events before the revision ``next``, which is 0 if it hasn't started.  ``max_poll_ms``
+    is the longest time between two polls of its stream, so a large value starves the stream.
     ``at`` is the only host that it connects to, or 0 for any.
     """
 
-    def __init__(self, world: World, number: int, *, start: int, patience: int, at: int = 0) -> None:
+    def __init__(self, world: World, number: int, *, start: int, max_poll_ms: int, at: int = 0) -> None:
         self._world = world
         self._at = at
         self._name = f"watcher {number}"
         self._start, self._end = RANGES[number % len(RANGES)]
         self._prev_kv = number % 3 == 0
-        self._patience = patience
+        self._max_poll_ms = max_poll_ms
         self._chance = world.chance.stream(self._name)
         self._stream: WatchStream | None = None
         self._process: Process | None = None
-        self._turn = 0
+        self._generation = 0
         self.next = start
-        self._look_later()
+        self._poll_later()
 
-    def _look_later(self) -> None:
-        turn = self._turn
-        self._world.scheduler.after(self._chance.randint(5, self._patience), lambda: self._look(turn))
+    def _poll_later(self) -> None:
+        generation = self._generation
+        self._world.scheduler.after(
+            self._chance.randint(5, self._max_poll_ms), lambda: self._poll(generation)
+        )
 
-    def _look(self, turn: int) -> None:
-        if turn != self._turn:
+    def _poll(self, generation: int) -> None:
+        if generation != self._generation:
             return
         process = self._process
         if process is None or not process.alive:
@@ -59,13 +61,13 @@ class Watcher:
             self._leave(process)
         elif process.resumes_at <= self._world.scheduler.now:
             self._ask(process)
-        self._look_later()
+        self._poll_later()
 
     def hurry(self) -> None:
         """Poll frequently from now on."""
-        self._patience = 40
-        self._turn += 1  # cancels the scheduled poll, which may be much later
-        self._look_later()
+        self._max_poll_ms = 40
+        self._generation += 1  # cancels the scheduled poll, which may be much later
+        self._poll_later()
 
     @property
     def is_up_to_date(self) -> bool:
@@ -115,19 +117,19 @@ class Watcher:
     def _take(self, process: Process, stream: WatchStream) -> None:
         for message in stream.pull(self._chance.choice((1, 300, 10_000))):
             process.effect()
-            self._hear(process, rpc_pb2.WatchResponse.FromString(message))
+            self._check_response(process, rpc_pb2.WatchResponse.FromString(message))
             if self._stream is not stream:
                 return
 
-    def _hear(self, process: Process, response: rpc_pb2.WatchResponse) -> None:
+    def _check_response(self, process: Process, response: rpc_pb2.WatchResponse) -> None:
         if response.created:
             self.next = self.next or response.header.revision + 1
         elif response.canceled:
             self._overtaken(process, response.compact_revision)
         elif response.events:
-            self._hear_events(process, response)
+            self._check_events(process, response)
         else:
-            self._hear_progress(process, response.header.revision)
+            self._check_progress(process, response.header.revision)
 
     def _overtaken(self, process: Process, compacted: int) -> None:
         if not self.next < compacted <= self._world.model.compacted:
@@ -137,7 +139,7 @@ class Watcher:
         self.next = compacted
         self._leave(process)
 
-    def _hear_events(self, process: Process, response: rpc_pb2.WatchResponse) -> None:
+    def _check_events(self, process: Process, response: rpc_pb2.WatchResponse) -> None:
         model = self._world.model
         last = response.events[-1].kv.mod_revision
         found = [(event.kv.mod_revision, _change(event)) for event in response.events]
@@ -160,7 +162,7 @@ class Watcher:
                 text = f"{self._name} gets {event} from {process}, but the previous value was {before}"
                 raise Violation(properties.WATCH, text)
 
-    def _hear_progress(self, process: Process, revision: int) -> None:
+    def _check_progress(self, process: Process, revision: int) -> None:
         missing = self._world.model.events(self._start, self._end, self.next, revision)
         if revision < self.next - 1:
             text = f"{self._name} has all events up to {self.next - 1}, or starts there"

@@ -34,7 +34,7 @@ from tests.simulation.properties import Violation
 from tests.simulation.safety import Safety
 from tests.simulation.schedule import ROUGH, Decision, Profile, draw
 from tests.simulation.scheduler import Chance, Scheduler
-from tests.simulation.trace import Silence, Trace
+from tests.simulation.trace import NullTrace, Trace
 from tests.simulation.watchers import Watcher
 
 
@@ -74,7 +74,7 @@ class World:
     def __init__(self, seed: int, settings: Settings, *, traced: bool = False) -> None:
         self.settings = settings
         self.scheduler = Scheduler()
-        self.trace = Trace(lambda: self.scheduler.now, settings.tick_milliseconds) if traced else Silence()
+        self.trace = Trace(lambda: self.scheduler.now, settings.tick_milliseconds) if traced else NullTrace()
         self.chance = Chance(seed)
         self.coverage = Coverage()
         # Vary the size of an append, from one entry to many.
@@ -145,16 +145,16 @@ class World:
 
     # -- callbacks ------------------------------------------------------------------------
 
-    def _deliver(self, to: int, thing: object, number: int) -> None:
+    def _deliver(self, to: int, payload: object, number: int) -> None:
         process = self.hosts[to].process
         if process is None:
             self.trace.lost(number)
         else:
-            process.handle(lambda: self._receive(process, thing, number))
+            process.handle(lambda: self._receive(process, payload, number))
 
-    def _receive(self, process: Process, thing: object, number: int) -> None:
-        self.trace.arrived(process, thing, number)
-        process.receive(thing)
+    def _receive(self, process: Process, payload: object, number: int) -> None:
+        self.trace.arrived(process, payload, number)
+        process.receive(payload)
 
     def _revoked(self, lease: int, expired: bool) -> None:
         if expired:

@@ -40,14 +40,14 @@ class Faults:
         return [machine.name for machine in self._world.members]
 
     def _cut_off(self, names: set[str]) -> None:
-        self._world.tell(f"cut off {sorted(names)}")
+        self._world.log(f"cut off {sorted(names)}")
         everyone = self._world.cluster.machines
         pairs = ((a, b) for a in everyone for b in everyone if (a in names) != (b in names))
         self._world.cluster.network.part(pairs)
 
     async def _heal_after(self, min_seconds: float, max_seconds: float) -> None:
         await trio.sleep(self._random.uniform(min_seconds, max_seconds))
-        self._world.tell("heal")
+        self._world.log("heal")
         self._world.cluster.network.heal()
 
     async def _part(self) -> None:
@@ -58,7 +58,7 @@ class Faults:
 
     async def _part_one_way(self) -> None:
         deaf = self._random.choice(self._names)
-        self._world.tell(f"{deaf} receives nothing")
+        self._world.log(f"{deaf} receives nothing")
         self._world.cluster.network.part((other, deaf) for other in self._names if other != deaf)
         await self._heal_after(0.5, 4.0)
 
@@ -91,7 +91,7 @@ class Faults:
 
     async def _storm(self) -> None:
         """Delay messages, and break connections."""
-        self._world.tell("storm")
+        self._world.log("storm")
         self._world.latency = 0.3
         for _ in range(self._random.randint(2, 10)):
             await trio.sleep(self._random.uniform(0.1, 0.4))
@@ -101,7 +101,7 @@ class Faults:
 
     async def _slow_disk(self) -> None:
         machine = self._random.choice(self._world.members)
-        self._world.tell(f"the disk of {machine.name} is slow")
+        self._world.log(f"the disk of {machine.name} is slow")
         machine.thread_seconds = lambda: self._random.uniform(0, 0.5)
         await trio.sleep(self._random.uniform(0.5, 3.0))
         machine.thread_seconds = self._world.disk_seconds
@@ -110,7 +110,7 @@ class Faults:
         leader: Machine | None = self._world.leader()
         if leader is not None:
             target = self._random.choice(self._world.serving())
-            self._world.tell(f"move the leader from {leader.name} to {target.name}")
+            self._world.log(f"move the leader from {leader.name} to {target.name}")
             request = rpc_pb2.MoveLeaderRequest(targetID=target.id)
             with suppress(StatusError):
                 await self._world.root.call(leader, "Maintenance/MoveLeader", request)

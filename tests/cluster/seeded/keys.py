@@ -73,14 +73,14 @@ class Keys:
         operation = Operation(number, process, _index(machine), "random", request, now(), None, UNKNOWN)
         path, message, _ = to_message(request)
         try:
-            answer = await self._world.root.call(machine, path.removeprefix("/etcdserverpb."), message)
-            operation = attrs.evolve(operation, returned=now(), outcome=OK, answer=to_answer(answer))
+            response = await self._world.root.call(machine, path.removeprefix("/etcdserverpb."), message)
+            operation = attrs.evolve(operation, returned=now(), outcome=OK, answer=to_answer(response))
         except StatusError as error:
             operation = attrs.evolve(operation, error=error.message)
             raise
         finally:
             self._recorder.add(operation)
-        return int(answer.header.revision)
+        return int(response.header.revision)
 
     async def _watch(self, number: int) -> None:
         """Watch at one member after another, and record the events."""
@@ -96,10 +96,10 @@ class Keys:
         create = rpc_pb2.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=start)
         async with machine.open("Watch/Watch", metadata=metadata(world.root.token)) as stream:
             await stream.send(rpc_pb2.WatchRequest(create_request=create))
-            while (answer := await stream.receive()) is not None and not answer.canceled:
-                if events := tuple(map(to_event, answer.events)):
+            while (response := await stream.receive()) is not None and not response.canceled:
+                if events := tuple(map(to_event, response.events)):
                     self._watched[number] = events[-1].kv.mod
-                    self._recorder.add(Delivery(name, session, world.now(), answer.header.revision, events))
+                    self._recorder.add(Delivery(name, session, world.now(), response.header.revision, events))
         await world.root.renew(machine)
 
     async def check(self, voters: Sequence[Machine]) -> None:
@@ -112,10 +112,10 @@ class Keys:
             for machine in voters:
                 await self._send(next(self._processes), machine, Range("klast"))
                 request = rpc_pb2.HashKVRequest(revision=revision)
-                answer = await world.root.call(machine, "Maintenance/HashKV", request)
+                response = await world.root.call(machine, "Maintenance/HashKV", request)
                 # The checker compares only hashes of the same revisions, and nothing was compacted.
-                assert (answer.hash_revision, answer.compact_revision) == (revision, -1)
-                self._recorder.add(Hash(_index(machine), world.now(), revision, answer.hash, -1))
+                assert (response.hash_revision, response.compact_revision) == (revision, -1)
+                self._recorder.add(Hash(_index(machine), world.now(), revision, response.hash, -1))
             return True
 
         async def watchers_have_it() -> bool:

@@ -89,9 +89,9 @@ class Locks:
 
     async def _call(self, machine: Machine, method: str, request: Message) -> StatusError | None:
         """Make a call that may be cancelled or time out.  Return its error, or None if it won."""
-        patience = self._random.uniform(0, self._random.choice((0.03, 0.5, 6.0)))
-        timeout = self._random.choice((patience, None))
-        with trio.move_on_after(patience if timeout is None else math.inf):
+        seconds = self._random.uniform(0, self._random.choice((0.03, 0.5, 6.0)))
+        timeout = self._random.choice((seconds, None))
+        with trio.move_on_after(seconds if timeout is None else math.inf):
             try:
                 await self._random.choice(self._logins).call(machine, method, request, timeout=timeout)
             except StatusError as error:

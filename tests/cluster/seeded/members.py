@@ -103,8 +103,8 @@ class Operator:
         request = rpc_pb2.MemberAddRequest(peerURLs=[self._tls.url(machine)], isLearner=is_learner)
         new = Listed(machine, 0, is_learner)
         what = f"add {machine.name}{' as a learner' if is_learner else ''}"
-        if answer := await self._change(what, "MemberAdd", request, (*self._listed, new)):
-            self._listed = (*self._listed[:-1], attrs.evolve(new, id=answer.member.ID))
+        if response := await self._change(what, "MemberAdd", request, (*self._listed, new)):
+            self._listed = (*self._listed[:-1], attrs.evolve(new, id=response.member.ID))
             if self._random.random() < 0.4:
                 await self._run(machine)
 
@@ -145,23 +145,23 @@ class Operator:
         if not serving:
             return None
         machine = self._random.choice(serving)
-        world.tell(f"{what}, through {machine.name}")
+        world.log(f"{what}, through {machine.name}")
         new = max(_count_new(self._listed), _count_new(after))
         # If too few members are running to give several new ones their votes, etcd is unavailable too.
         self._is_excused |= new > 1
         try:
-            answer = await world.root.call(machine, f"Cluster/{method}", request)
+            response = await world.root.call(machine, f"Cluster/{method}", request)
         except StatusError as error:
-            world.tell(f"  {error.message}")
+            world.log(f"  {error.message}")
             if error.message.endswith(REFUSALS):
                 return None
             self._maybe_listed = after
             # The leader may have died between this change and the entry that gives a new member its vote.
             self._is_excused |= _count_new(self._listed) > 0
             raise _GiveUp from None
-        world.tell("  done")
+        world.log("  done")
         self._listed = after
-        return answer
+        return response
 
     async def _run(self, machine: Machine) -> None:
         if machine not in self._world.members:
@@ -185,25 +185,25 @@ class Operator:
         majority = None if self._is_excused else self._choose_majority()
         if majority is None:
             return await self.bring_all_back()
-        world.tell(f"only {[machine.name for machine in majority]} are left")
+        world.log(f"only {[machine.name for machine in majority]} are left")
         others = [machine for machine in world.members if machine not in majority]
         for machine in others:
             if self._random.random() < 0.7:
                 await world.kill(machine)
-        world.calm_down()
+        world.end_faults()
         pairs = [(one.name, other.name) for one in others for other in majority]
         world.cluster.network.part([*pairs, *(pair[::-1] for pair in pairs)])
         await self._expect_writes(majority)
         if self._maybe_listed is not None:
             return await self.bring_all_back()
-        world.calm_down()
+        world.end_faults()
         return majority
 
     async def bring_all_back(self) -> list[Machine]:
         """End all faults, run exactly the listed members, and return the voters once they accept writes."""
         world = self._world
-        world.tell("all are back")
-        world.calm_down()
+        world.log("all are back")
+        world.end_faults()
         if self._maybe_listed is not None:
             await world.eventually("a member reports whether the last change was made", self._read_list)
         elif set(self.voters) - set(world.members):  # the cluster worked without them, so it still must

@@ -67,7 +67,7 @@ class PeerTls:
         machines = chance.sample(world.members, len(world.members))
         # A member without certificates can't connect to one that uses TLS, which these orders require.
         needs_certificates = order == (RESTART_FIRST if self._is_on else URLS_FIRST)
-        world.tell(f"switch peer TLS {'off' if self._is_on else 'on'}: {order}")
+        world.log(f"switch peer TLS {'off' if self._is_on else 'on'}: {order}")
         await self._hand_out(needs_certificates or chance.random() < 0.3, machines, bring_all_back)
         if order == URLS_FIRST:
             for machine in machines:
@@ -109,7 +109,7 @@ class PeerTls:
 
     async def _update(self, machine: Machine) -> None:
         world, url = self._world, _url(machine, secure=not self._is_on)
-        world.tell(f"change the URL of {machine.name} to {url}")
+        world.log(f"change the URL of {machine.name} to {url}")
 
         async def is_changed() -> bool:
             through = await world.any_member()

@@ -75,7 +75,7 @@ class Settings:
         return any(not one.value and began < one.began and one.ended < ended for one in self.changes[ENABLED])
 
 
-class Rights:
+class PermissionWorkload:
     def __init__(self, world: World) -> None:
         self._world = world
         self._random = world.random
@@ -99,7 +99,7 @@ class Rights:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._administer)
             for _ in range(2):
-                nursery.start_soon(self._try_rights)
+                nursery.start_soon(self._test_permissions)
 
     async def use_closely(self, changes: int) -> None:
         """Change permissions, and test them continuously while each change is in progress."""
@@ -170,11 +170,11 @@ class Rights:
         machine = await world.any_member()
         change = Change(value, world.now())
         self._settings.changes[setting].append(change)
-        world.tell(f"{setting} = {value}, through {machine.name}")
+        world.log(f"{setting} = {value}, through {machine.name}")
         try:
             await world.root.call(machine, f"Auth/{method}", request)
         except StatusError as error:
-            world.tell(f"  {setting}: {error.message}")
+            world.log(f"  {setting}: {error.message}")
             if error.message.endswith(REFUSALS):
                 self._settings.changes[setting].pop()
             if not error.message.endswith(ALREADY_DONE):
@@ -183,7 +183,7 @@ class Rights:
 
     # -- the user ---------------------------------------------------------------------
 
-    async def _try_rights(self) -> None:
+    async def _test_permissions(self) -> None:
         chance = self._random
         while True:
             await self._world.pause(chance.choice((0.02, 0.5)))
@@ -270,13 +270,13 @@ class Rights:
             if machine.client is not None:
                 async with machine.open("Watch/Watch", metadata=metadata(token)) as stream:
                     await stream.send(create)
-                    while (answer := await stream.receive()) is not None and not answer.canceled:
-                        if answer.created:  # until its member has caught up, a watch can be refused later
+                    while (response := await stream.receive()) is not None and not response.canceled:
+                        if response.created:  # until its member has caught up, a watch can be refused later
                             await self._world.root.call(
                                 machine, "KV/Range", rpc_pb2.RangeRequest(key=WATCHED)
                             )
                             confirmed_at = trio.current_time()
-                        self._watches[machine] = answer.events[-1].kv.mod_revision if answer.events else 1
+                        self._watches[machine] = response.events[-1].kv.mod_revision if response.events else 1
         del self._watches[machine]
         is_running = trio.current_time() > confirmed_at + 0.5  # until then, a refusal may be in flight
         await trio.sleep(0.1)

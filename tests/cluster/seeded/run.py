@@ -19,7 +19,7 @@ from tests.cluster.seeded.keys import Keys
 from tests.cluster.seeded.locks import Locks
 from tests.cluster.seeded.members import Operator
 from tests.cluster.seeded.peer_tls import PeerTls, certificate_flags
-from tests.cluster.seeded.rights import Rights
+from tests.cluster.seeded.rights import PermissionWorkload
 from tests.cluster.seeded.world import RECOVERY_SECONDS, World
 from tests.support.task_order import seed_task_order
 
@@ -35,7 +35,7 @@ async def run_with_faults(seed: int, size: int, seconds: float) -> Keys:
     """Inject faults into a cluster of ``size`` fixed members for ``seconds`` of simulated time."""
     world = World(seed)
     keys = Keys(world, is_shared=False)
-    with _story_of(world):
+    with _trace_on_failure(world):
         async with (
             world.running(size, snapshot_count=80, snapshot_catchup_entries=40, log_level="warn"),
             trio.open_nursery() as watchers,
@@ -59,12 +59,12 @@ async def run_with_operator(seed: int) -> Keys:
     """
     world = World(seed)
     chance = world.random
-    keys, locks, rights = Keys(world, is_shared=True), Locks(world), Rights(world)
+    keys, locks, permissions = Keys(world, is_shared=True), Locks(world), PermissionWorkload(world)
     snapshot_count = chance.choice((10, 80, 10_000))
     is_strict = chance.random() < 0.2
     # As on etcd, the leader must connect to send a snapshot, which may be impossible during a switch.
     switches_tls = snapshot_count == 10_000
-    with _story_of(world), certificate_flags() as certificates:
+    with _trace_on_failure(world), certificate_flags() as certificates:
         async with (
             world.running(
                 chance.choice((1, 2, 3, 3, 3, 4, 5)),
@@ -80,15 +80,15 @@ async def run_with_operator(seed: int) -> Keys:
             tls = PeerTls(world, certificates)
             operator = Operator(world, keys.write, tls)
             world.flags = operator.flags
-            await rights.prepare()
+            await permissions.prepare()
             watchers.start_soon(keys.watch)
-            watchers.start_soon(rights.watch)
+            watchers.start_soon(permissions.watch)
             async with trio.open_nursery() as contenders:
                 contenders.start_soon(locks.use)
                 for _ in range(chance.choice((1, 2, 2) if switches_tls else (1, 1, 2))):
                     async with trio.open_nursery() as clients:
                         clients.start_soon(keys.use, 1.5)
-                        clients.start_soon(rights.use)
+                        clients.start_soon(permissions.use)
                         if switches_tls:
                             await operator.bring_all_back()
                             await tls.switch(Faults(world, keys), operator.bring_all_back)
@@ -100,12 +100,12 @@ async def run_with_operator(seed: int) -> Keys:
                             faults.cancel_scope.cancel()
                         majority = await operator.leave_a_bare_majority()
                         clients.cancel_scope.cancel()
-                    await rights.check(majority)
+                    await permissions.check(majority)
                     await locks.check(majority)
                     if chance.random() < 0.7:
                         await operator.bring_all_back()
                 voters = await operator.bring_all_back()
-                await rights.check(voters)
+                await permissions.check(voters)
                 await locks.check(voters)
                 contenders.cancel_scope.cancel()
             await keys.check(voters)
@@ -120,13 +120,13 @@ async def run_with_administrator(seed: int) -> None:
     A state that clients must not see may last only a millisecond, so the other runs would rarely hit it.
     """
     world = World(seed)
-    rights = Rights(world)
-    with _story_of(world):
+    permissions = PermissionWorkload(world)
+    with _trace_on_failure(world):
         async with world.running(3, bcrypt_cost=4, log_level="warn"):
-            await rights.prepare()
+            await permissions.prepare()
             world.cluster.network.piece_bytes = world.random.randint(10, 40)
-            await rights.use_closely(15)
-            await rights.check(world.members)
+            await permissions.use_closely(15)
+            await permissions.check(world.members)
 
 
 async def _agree(world: World) -> None:
@@ -135,9 +135,9 @@ async def _agree(world: World) -> None:
 
 
 @contextmanager
-def _story_of(world: World) -> Iterator[None]:
+def _trace_on_failure(world: World) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        error.add_note("\n".join(["What happened, with the simulated time in seconds:", *world.story]))
+        error.add_note("\n".join(["What happened, with the simulated time in seconds:", *world.trace]))
         raise

@@ -60,7 +60,7 @@ class World:
         """The machines that an operator has asked the cluster to remove."""
         self.flags: Callable[[Machine], dict[str, Any]] = lambda _machine: {}
         self.root = Login("root")
-        self.story: list[str] = []
+        self.trace: list[str] = []
         self._time = 0.0
 
     @asynccontextmanager
@@ -89,9 +89,9 @@ class World:
         self._time = max(trio.current_time(), math.nextafter(self._time, math.inf))
         return self._time
 
-    def tell(self, event: str) -> None:
+    def log(self, event: str) -> None:
         """Add a line to the trace that a failed run prints."""
-        self.story.append(f"{trio.current_time():7.3f} {event}")
+        self.trace.append(f"{trio.current_time():7.3f} {event}")
 
     async def pause(self, max_seconds: float) -> None:
         await trio.sleep(self.random.uniform(0, max_seconds))
@@ -115,9 +115,9 @@ class World:
         """Start the server unless it is running.  If it exited without a valid reason, raise its error."""
         if machine.is_running:
             return
-        if machine.failure is not None and not self._had_to_end(machine, machine.failure):
+        if machine.failure is not None and not self._had_to_exit(machine, machine.failure):
             raise machine.failure
-        self.tell(f"start {machine.name}")
+        self.log(f"start {machine.name}")
         machine.syncs_in_thread = self.random.random() < 0.5
         machine.thread_seconds = self.disk_seconds
         await self.cluster.launch(machine.name, **self.flags(machine))
@@ -125,10 +125,10 @@ class World:
     async def kill(self, machine: Machine) -> None:
         """Kill a process, or cut the machine's power."""
         if machine.is_running:
-            self.tell(f"kill {machine.name}")
+            self.log(f"kill {machine.name}")
             await machine.crash(self.random.choice((1.0, 0.5, 0.0)))
 
-    def calm_down(self) -> None:
+    def end_faults(self) -> None:
         """End all network and disk faults."""
         self.cluster.network.heal()
         self.latency = LATENCY_SECONDS
@@ -138,7 +138,7 @@ class World:
     def disk_seconds(self) -> float:
         return self.random.uniform(0, DISK_SECONDS)
 
-    def _had_to_end(self, machine: Machine, failure: Exception) -> bool:
+    def _had_to_exit(self, machine: Machine, failure: Exception) -> bool:
         while isinstance(failure, ExceptionGroup) and len(failure.exceptions) == 1:
             failure = failure.exceptions[0]
         if isinstance(failure, RemovedError):

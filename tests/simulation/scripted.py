@@ -14,7 +14,7 @@ from tests.simulation.watchers import Watcher
 from tests.simulation.world import Settings, World
 
 
-class Stage:
+class ScriptedCluster:
     """A cluster that starts without faults, with a leader and with all members serving.
 
     Every step may raise :class:`Violation`.
@@ -77,16 +77,16 @@ class Stage:
         for number in range(count):
             self.ask("put", self.leader.host.id, 6 * number + number % 6 + 1, wait=30)
 
-    def watch(self, *, start: int, patience: int = 20, at: int = 0) -> Watcher:
+    def watch(self, *, start: int, max_poll_ms: int = 20, at: int = 0) -> Watcher:
         """Watch all keys from revision ``start``, at the host ``at``, or at any host if that is 0."""
-        watcher = Watcher(self.world, 0, start=start, patience=patience, at=at)
+        watcher = Watcher(self.world, 0, start=start, max_poll_ms=max_poll_ms, at=at)
         self.world.watchers.append(watcher)
         return watcher
 
     def isolate(self, me: int) -> int:
         """Cut a host off, and return the partition's id for ``network.heal``."""
         others = [host for host in self.world.hosts if host != me]
-        return self.world.network.part([(me, it) for it in others] + [(it, me) for it in others])
+        return self.world.network.partition([(me, it) for it in others] + [(it, me) for it in others])
 
     def cut_power(self, me: int, *, survival: float = 0.0, down: int = 100) -> None:
         """Cut a host's power, so that it loses unsynced data."""
