@@ -79,7 +79,7 @@ def test_names_that_link_to_a_module_are_defined_there(page: Path) -> None:
 
 @each_page
 def test_a_table_is_followed_by_an_empty_line(page: Path) -> None:
-    """Markdown would take the next paragraph for a row of the table."""
+    """Markdown would treat the next paragraph as a row of the table."""
     lines = _FENCE.sub("", page.read_text()).splitlines()
     for line, following in pairwise(lines):
         assert not line.startswith("|") or following.startswith("|") or not following, following

@@ -1,6 +1,6 @@
 """The Python reference explains each public name, and its examples work.
 
-These tests read the pages.  tests/test_interface.py checks that the pages are those of today's docstrings.
+These tests read the pages. tests/test_interface.py checks that the pages match the current docstrings.
 """
 
 import re

@@ -2,12 +2,12 @@
 
 A tutorial has three kinds of blocks:
 
-- ``python`` begins with a comment that says where it goes: ``# jobs.py``, ``# jobs.py, at the end``,
+- ``python`` starts with a comment that says where it goes: ``# jobs.py``, ``# jobs.py, at the end``,
   ``# jobs.py, at the end of claim`` or ``# jobs.py, in place of claim``.
 - ``sh`` is a command.  The first one installs rusd, and only a long test runs it.
-- ``text`` is a part of what the command before it prints.  "…" stands for any text.
+- ``text`` is part of what the command before it prints.  "…" stands for any text.
 
-Each step is a test of its own, because some commands take half a minute.
+Each step is a separate test, because some commands take half a minute.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def run(command: str, folder: Path, variables: dict[str, str]) -> str:
 
 
 def comparable(text: str, command: str) -> str:
-    """Return output without the widths of columns and lines, and without numbers if those vary."""
+    """Return the output with normalised whitespace, and without numbers if those vary."""
     if command.startswith(NUMBERS_VARY) and "--show-schedule" not in command:
         text = re.sub(r"\b\d+(\.\d+)?(?![\d.]| (passed|failed in|failed, \d+ passed|bug))", "0", text)
     return re.sub(r" ?… ?", "…", " ".join(text.split()))

@@ -1,4 +1,4 @@
-"""The descriptors are etcd's public API, no more and no less; ``api.txt`` holds what that is."""
+"""The descriptors match etcd's public API exactly, as ``api.txt`` lists it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SCALARS = {
 
 
 def wanted() -> dict[str, list[str]]:
-    """``kind full.name`` → its lines, from the table."""
+    """Return the lines of each item in ``api.txt``, by ``kind full.name``."""
     items: dict[str, list[str]] = {}
     lines: list[str] = []
     for line in (Path(__file__).parent / "api.txt").read_text().splitlines():
@@ -40,7 +40,7 @@ def wanted() -> dict[str, list[str]]:
 
 
 def present() -> dict[str, list[str]]:
-    """The same from the generated modules."""
+    """Return the same for the generated modules."""
     items: dict[str, list[str]] = {}
     for file in FILES:
         for service in file.services_by_name.values():

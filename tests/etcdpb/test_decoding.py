@@ -8,7 +8,7 @@ from rusd.base.wire import varint
 
 
 def nested(levels: int) -> bytes:
-    """Return a transaction with ``levels`` transactions inside each other."""
+    """Return a transaction with ``levels`` nested transactions."""
     data = b""
     for _ in range(levels):
         operation = b"\x22" + varint(len(data)) + data

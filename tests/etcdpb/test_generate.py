@@ -1,4 +1,4 @@
-"""The checked-in modules are what the generator makes of the checked-in protos."""
+"""The checked-in modules are what the generator produces from the checked-in protos."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "etcdpb"
 
 PINNED = "1.72."
-"""The series of grpcio-tools the modules are made with; see etcdpb/generate.py."""
+"""The version of grpcio-tools that the modules are generated with; see etcdpb/generate.py."""
 
 
 def tools_version() -> str:

@@ -1,6 +1,6 @@
 """etcdpb shares a process with other generated modules of etcd's API, and costs little to import.
 
-Each test runs in a process of its own: a descriptor pool can't be emptied.
+Each test runs in its own process, because a descriptor pool can't be emptied.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from google.protobuf.internal import api_implementation
 ROOT = Path(__file__).resolve().parents[2]
 IMPLEMENTATIONS = list(dict.fromkeys([api_implementation.Type(), "python"]))
 
-# What any client package of etcd does when it is imported: messages by etcd's names, but not quite
-# etcd's fields, in the default pool.
+# This does what any etcd client package does on import: it registers messages with etcd's names, but not
+# quite etcd's fields, in the default pool.
 CLIENT = """
 from google.protobuf import descriptor_pb2, descriptor_pool
 from google.protobuf.internal import builder

@@ -1,4 +1,4 @@
-"""What rusd asks about descriptors, with any release of protobuf."""
+"""rusd's queries of descriptors work with any protobuf release."""
 
 from etcdpb import rpc_pb2
 from etcdpb.reflection import is_repeated, message_class
