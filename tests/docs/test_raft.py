@@ -79,7 +79,7 @@ def test_a_rules_lesson_ends_differently_without_the_rule(rule: Rule) -> None:
     assert [failure for step in steps for failure in step.failures]
 
 
-def test_every_lesson_is_beside_its_rule() -> None:
+def test_every_lesson_is_listed_next_to_its_rule() -> None:
     beside = {(rule.lesson, rule.method, rule.mutant) for rule in RULES}
     for name, each in LESSONS.items():
         if each.rule is NO_RULE:

@@ -87,7 +87,7 @@ def test_names_in_the_code_link_to_their_definition(website: Path) -> None:
 
 
 @pytest.mark.full
-def test_a_lesson_links_to_its_film(website: Path) -> None:
+def test_a_lesson_links_to_its_animation(website: Path) -> None:
     lesson = website / "lessons" / "figure-8.html"
     animation = lesson.parent / Page(lesson).links["Watch this lesson as an animation"]
     assert "Why a leader commits only entries of its own term" in animation.read_text()

@@ -107,11 +107,11 @@ def test_each_item_of_the_table_is_there_as_written(item: str) -> None:
     assert present().get(item) == WANTED[item]
 
 
-def test_nothing_is_there_that_the_table_lacks() -> None:
+def test_nothing_is_there_that_is_not_in_the_table() -> None:
     assert sorted(present()) == sorted(WANTED)
 
 
-def test_the_table_is_whole() -> None:
+def test_the_table_is_complete() -> None:
     kinds = [item.split()[0] for item in WANTED]
     methods = sum(len(lines) for item, lines in WANTED.items() if item.startswith("service"))
     members = sum(len(lines) for item, lines in WANTED.items() if not item.startswith("service"))
