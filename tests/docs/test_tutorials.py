@@ -100,7 +100,7 @@ def follow(blocks: list[tuple[str, str]], folder: Path, variables: dict[str, str
             command, output = block, run(block, folder, variables)
         else:
             assert is_printed(comparable(block, command), comparable(output, command)), (
-                f"{command}has not printed:\n{block}\nbut:\n{output}"
+                f"{command}did not print:\n{block}\nbut:\n{output}"
             )
 
 
