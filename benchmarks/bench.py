@@ -110,7 +110,7 @@ class Bench:
         return self._client
 
     def server(self, subject: Subject) -> Server:
-        """Return a new server, which is not started yet.  It has its own empty folder."""
+        """Return a new server with its own empty folder.  It is not started yet."""
         self._servers += 1
         return Server(subject, self.folder / f"server-{self._servers}")
 

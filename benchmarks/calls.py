@@ -43,7 +43,7 @@ READS: Mapping[Shape, int] = {
 
 @attrs.frozen
 class CallOptions:
-    """A deadline and headers that each call sends in addition to its request."""
+    """The deadline and headers that each call sends with its request."""
 
     name: str
     flags: Mapping[str, Flag]

@@ -18,7 +18,7 @@ from .build import BuildError, build
 from .pairs import Pair, load
 from .score import Score, Search, totals
 
-# A search repeats and shrinks its findings after its time is over. It counts as hanging after so much more.
+# A search repeats and shrinks its findings after its time is up. It counts as hanging after this extra time.
 OVERTIME_S = 300
 
 
@@ -27,9 +27,9 @@ def arguments(words: Sequence[str] | None) -> argparse.Namespace:
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "rusd" / "bugs"
     parser = argparse.ArgumentParser(prog="python -m benchmarks.bugs", description=__doc__)
     add = parser.add_argument
-    add("--only", default="", metavar="NAMES", help="pairs, or beginnings of their names, with commas")
-    add("--jobs", type=int, default=1, metavar="N", help="search so many pairs at once (default: 1)")
-    add("--time", type=int, default=180, metavar="SECONDS", help="for each search (default: 180)")
+    add("--only", default="", metavar="NAMES", help="comma-separated pair names, or prefixes of names")
+    add("--jobs", type=int, default=1, metavar="N", help="how many pairs to search at once (default: 1)")
+    add("--time", type=int, default=180, metavar="SECONDS", help="time limit of each search (default: 180)")
     add("--build-only", action="store_true", help="build the programs, and print their commands")
     add(
         "--cache",
@@ -44,7 +44,7 @@ def arguments(words: Sequence[str] | None) -> argparse.Namespace:
     pairs, names = load(), tuple(options.only.split(","))
     for name in names:
         if not any(pair.name.startswith(name) for pair in pairs):
-            parser.error(f"no pair is called {name}. Choose from: {', '.join(pair.name for pair in pairs)}")
+            parser.error(f"no pair is named {name}. Choose from: {', '.join(pair.name for pair in pairs)}")
     options.pairs = [pair for pair in pairs if pair.name.startswith(names)]
     options.cache = options.cache.absolute()
     return options
@@ -57,7 +57,7 @@ def explore(words: Sequence[str], seconds: int, etcdctl: Path, output: Path) -> 
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCDCTL_")}
     environment["PATH"] = os.pathsep.join([str(etcdctl.parent), *os.get_exec_path()])
     output.parent.mkdir(exist_ok=True)
-    # A new folder, because the explorer first tries the findings that it has kept in its working folder.
+    # A new folder, because the explorer first tries the findings that it saved in its working folder.
     with tempfile.TemporaryDirectory() as folder, output.open("w") as file:
         print("$", shlex.join(command), file=file, flush=True)
         with subprocess.Popen(command, cwd=folder, env=environment, stdout=file, stderr=file) as process:

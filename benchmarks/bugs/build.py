@@ -1,4 +1,4 @@
-"""Installs one version of a library from its registry, and builds a program with it."""
+"""Install one version of a library from its registry, and build a program with it."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ def build(pair: Pair, version: str, cache: Path) -> list[str]:
         try:
             subprocess.run(step, cwd=folder, check=True, capture_output=True, text=True)
         except FileNotFoundError:
-            raise BuildError(f"{pair.name} needs {step[0]}: install it, or choose with --only") from None
+            raise BuildError(
+                f"{pair.name} needs {step[0]}: install it, or select other pairs with --only"
+            ) from None
         except subprocess.CalledProcessError as error:
             raise BuildError(f"{step[0]} failed in {folder}:\n{error.stdout}{error.stderr}") from None
     (folder / "built").touch()
@@ -57,7 +59,7 @@ def _go(source: Path, package: str, version: str, pins: Sequence[str]) -> Recipe
 
 def _python(source: Path, package: str, version: str, pins: Sequence[str]) -> Recipe:
     step = [sys.executable, "-m", "pip", "install", "--target", ".", f"{package}=={version}", *pins]
-    # Python finds the packages beside the program. -S hides those that are installed with rusd.
+    # Python finds the packages next to the program. -S hides those that are installed with rusd.
     return {}, [step], [sys.executable, "-S", "-u", str(source)]
 
 

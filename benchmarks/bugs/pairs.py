@@ -12,7 +12,7 @@ FOLDER = Path(__file__).parent
 
 @dataclass(frozen=True)
 class Library:
-    """A published package, and the versions of its dependencies that are installed beside it."""
+    """A published package, and the versions of its dependencies that are installed with it."""
 
     package: str
     pins: Sequence[str] = ()
@@ -32,7 +32,7 @@ class Pair:
     bug: str
     program: Path
     arguments: Sequence[str]
-    # The other bugs of the fixed version, each under its rule or the beginning of `rule: headline`.
+    # The other bugs of the fixed version, each under its rule or a prefix of `rule: headline`.
     remaining: Mapping[str, str] = field(default_factory=dict)
 
 

@@ -17,18 +17,18 @@ WITHDRAWAL = re.compile(r"^withdrawn after ", re.MULTILINE)
 
 @dataclass(frozen=True)
 class Search:
-    """The result of one search. Each finding, as `rule: headline`, comes with the seconds until then."""
+    """The result of one search. It maps each finding, as `rule: headline`, to when it was found."""
 
     failures: Mapping[str, float]
     warnings: Mapping[str, float]
     has_verdict: bool
-    # When each failure was first on the screen, as a suspicion or else as a finding.
+    # When each failure was first shown, whether or not it was confirmed yet.
     first_shown: Mapping[str, float]
     withdrawn: int
 
     @classmethod
     def read(cls, status: int, output: str) -> Search:
-        """Make sense of the exit status and the output of `rusd explore`."""
+        """Parse the exit status and the output of `rusd explore`."""
         failures: dict[str, float] = {}
         warnings: dict[str, float] = {}
         first_shown: dict[str, float] = {}
@@ -57,12 +57,12 @@ class Score:
 
     @property
     def seconds(self) -> float | None:
-        """When a rule first told the bad version from the fixed one, or None if no rule did."""
+        """When a rule first distinguished the bad version from the fixed one, or None if no rule did."""
         return self._earliest(self.bad.failures)
 
     @property
     def suspected_seconds(self) -> float | None:
-        """When such a finding was first on the screen, as a suspicion that was later confirmed."""
+        """When such a finding was first shown, possibly before it was confirmed."""
         return self._earliest(self.bad.first_shown)
 
     def _earliest(self, times: Mapping[str, float]) -> float | None:
@@ -73,13 +73,13 @@ class Score:
 
     @property
     def only_warned(self) -> bool:
-        """Whether nothing but a warning told the versions apart."""
+        """Whether only a warning distinguished the versions."""
         differ = bool({*map(_rule, self.bad.warnings)} - {*map(_rule, self.fixed.warnings)})
         return differ and self.fixed.has_verdict and self.seconds is None
 
     @property
     def false_failures(self) -> list[str]:
-        """The rules that failed the fixed version, although the table knows no such bug in it."""
+        """The rules that failed the fixed version, although the table lists no such bug for it."""
         return list(dict.fromkeys(map(_rule, self._unexplained(self.fixed))))
 
     def _unexplained(self, search: Search) -> list[str]:

@@ -171,7 +171,7 @@ async def test_a_leader_whose_large_packets_are_lost_steps_down(autojump_clock, 
 
 
 @pytest.mark.parametrize("trouble", ["slow links", "slow disks", "no successor"])
-async def test_a_leader_whose_entries_take_long_stays(autojump_clock, trouble):
+async def test_a_leader_whose_entries_are_slow_stays_leader(autojump_clock, trouble):
     links = Links(LARGE_BUFFERS)
     async with running_cluster("a", "b", "c", network=links) as cluster, trio.open_nursery() as nursery:
         leader, followers = await cluster.leader(), await cluster.followers()

@@ -210,9 +210,7 @@ def _is_unaware_of_removal(process: Process, leader: Process) -> bool:
 
 
 def _finish_entry(process: Process) -> None:
-    """Finish an entry that is applied in steps, because its changes are visible before it counts as
-    applied.
-    """
+    """Finish a partly applied entry, whose changes are visible before it counts as applied."""
     while not process.core.between_entries:
         process.do(process.applying.apply)
 

@@ -302,9 +302,7 @@ def test_snapshots_that_arrive_in_quick_succession_are_installed_in_order() -> N
 
 
 def test_a_transaction_that_reads_a_compacted_revision_changes_nothing_on_any_server() -> None:
-    """It must not matter whether the old history is removed yet, because servers do that at their own
-    pace.
-    """
+    """It must not matter whether the old history is removed yet, which each server does at its own pace."""
     outcomes = []
     for is_removed in (False, True):
         machine = StateMachine()
