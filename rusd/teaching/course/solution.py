@@ -290,7 +290,7 @@ class Raft:
     # -- Snapshots (§7) --------------------------------------------------------------------------------
 
     def on_snapshot(self, snapshot: Snapshot) -> None:
-        """Replace the beginning of the log with a snapshot."""
+        """Replace the beginning of the log by a snapshot."""
         if self.has(snapshot.lastIncludedIndex, snapshot.lastIncludedTerm):
             self.log = self.log[snapshot.lastIncludedIndex - self.base :]
         else:
