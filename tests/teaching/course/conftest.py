@@ -13,7 +13,7 @@ from rusd.teaching.course.command import main
 def course(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> Callable[[str], tuple[int, str]]:
-    """Run a command line in an empty folder, and return its status and all that it prints."""
+    """Run a command line in an empty folder, and return its exit status and output."""
     monkeypatch.chdir(tmp_path)
 
     def run(line: str) -> tuple[int, str]:

@@ -1,6 +1,6 @@
 """Runs a Raft in Python as a program that speaks the protocol: ``python speaker.py raft.py``.
 
-It uses nothing of the grader's side of the protocol, so that a mistake there does not cancel out.
+It shares no protocol code with the grader, so that a bug in that code can't cancel itself out.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The absences find mistakes that need several rare events on one server."""
+"""Absence runs find mistakes that need several rare events on one server."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def edited(base: str, edits: dict[str, str]) -> str:
 
 @pytest.mark.long
 @pytest.mark.parametrize("mistake", RARE)
-def test_a_rare_mistake_is_found_and_the_printed_command_repeats_it(course, mistake: str) -> None:
+def test_a_rare_mistake_is_found_and_the_printed_command_reproduces_it(course, mistake: str) -> None:
     base, edits, rule = RARE[mistake]
     Path("raft.py").write_text(edited(base, edits), encoding="utf-8")
     case = grader.search(Program.read("raft.py"), STAGES[6], ABSENCES)
@@ -47,7 +47,7 @@ def test_a_rare_mistake_is_found_and_the_printed_command_repeats_it(course, mist
     assert f"rusd course check raft.py --stage 7 --seed {case.seed}\n" in output
 
 
-def test_an_absence_does_not_look_into_messages_of_the_learners_own() -> None:
+def test_an_absence_run_does_not_inspect_custom_messages() -> None:
     own = """
 class Own:
     term = property(lambda _: {}[0])
@@ -61,7 +61,7 @@ class Raft(Raft):
     assert grader.search(Program("raft.py", mistakes.source() + own), STAGES[1], ABSENCES[:8]) is None
 
 
-def test_an_absence_has_only_the_faults_of_its_stage() -> None:
+def test_an_absence_run_injects_only_its_stages_faults() -> None:
     program = Program("raft.py", mistakes.source())
     early, late = (
         {step.kind for seed in ABSENCES[:12] for step in grader.play(program, stage, seed).steps}
@@ -72,14 +72,14 @@ def test_an_absence_has_only_the_faults_of_its_stage() -> None:
 
 
 @pytest.mark.parametrize("seed", ["absence-0", "absence-x", "absence-1 --stage 1"])
-def test_an_absence_that_does_not_exist_is_refused(course, seed: str) -> None:
+def test_an_unknown_absence_run_is_rejected(course, seed: str) -> None:
     Path("raft.py").write_text(mistakes.source(), encoding="utf-8")
     status, output = course(f"check --seed {seed}")
     assert status == 2
     assert "--seed takes a number or one of these names" in output
 
 
-def test_a_message_arrives_again_as_it_was_sent_and_across_a_split() -> None:
+def test_a_message_is_redelivered_unchanged_and_across_a_partition() -> None:
     reply = "        self.host.send(request.leaderId, reply)\n"
     edits = {reply: f"{reply}        request.entries.clear()\n"}
     world = World(Program("raft.py", mistakes.edited(mistakes.source(), edits)), 3, WorldObserver())

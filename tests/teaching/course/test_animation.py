@@ -1,4 +1,4 @@
-"""The last picture of a film says what has gone wrong, and marks the server and the entry."""
+"""An animation's last frame says what went wrong, and highlights the server and the entry."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ def recording_of(source: str, stage: int) -> dict[str, Any]:
 
 
 @pytest.mark.full
-def test_a_film_blames_the_leader_that_lacks_an_entry() -> None:
+def test_an_animation_blames_the_leader_that_is_missing_an_entry() -> None:
     last = recording_of(mistakes.source(15), mistakes.MISTAKES[14].stage)["events"][-1]
     blames = last["blames"]
     assert last["level"] == "wrong" and re.match("The rule “.+” is violated: ", last["text"])
     assert f"{blames['label']} as entry {blames['index']}, but S{blames['member']}" in last["text"]
 
 
-def test_a_film_blames_no_server_for_a_lack_of_progress() -> None:
+def test_an_animation_blames_no_server_for_a_lack_of_progress() -> None:
     last = recording_of(read("raft.py.txt"), 1)["events"][-1]
     assert "there is no leader" in last["text"] and last["blames"] == {}

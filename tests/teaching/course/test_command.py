@@ -54,18 +54,18 @@ def test_start_never_overwrites(course: Course) -> None:
     assert "kept   mine/raft.py" in output and "wrote  mine/README.md" in output
 
 
-def test_hints_come_one_by_one_and_are_not_on_the_page(course: Course) -> None:
+def test_hints_are_printed_one_at_a_time_and_are_not_on_the_page(course: Course) -> None:
     for stage in ALL_STAGES:
         hints, page = stage.hints(), " ".join(stage.page().split())
         assert all(part in page for part in ("§", "## Messages", "## Rules", "## Progress"))
         assert len(hints) >= 3
         for number, hint in enumerate(hints, 1):
-            said = " ".join(course(f"hint {stage.name} {number}")[1].split())
-            assert [each for each in hints if each in said] == [hint]
+            text = " ".join(course(f"hint {stage.name} {number}")[1].split())
+            assert [each for each in hints if each in text] == [hint]
             assert hint not in page
 
 
-def test_the_pages_state_the_bounds_of_the_grader() -> None:
+def test_the_pages_state_the_graders_limits() -> None:
     bounds, text = progress.Bounds(), read("README.md") + "".join(stage.page() for stage in ALL_STAGES)
     assert f"{bounds.ticks} ticks, plus {bounds.ticks_per_command} for each command" in text
     assert f"stays for {bounds.quiet_ticks} ticks" in text
@@ -76,7 +76,7 @@ def test_the_pages_state_the_bounds_of_the_grader() -> None:
     assert f"At most {world.LINK_CAPACITY} messages" in text
 
 
-def test_the_printed_solution_passes_and_has_a_film(course: Course) -> None:
+def test_the_printed_solution_passes_and_can_be_animated(course: Course) -> None:
     Path("raft.py").write_text(course("solution")[1], encoding="utf-8")
     status, output = course("check raft.py --seed 3 --page run.html")
     assert (status, output.count("✓ Stage")) == (0, 7)
@@ -99,7 +99,7 @@ def test_a_mistake_is_only_revealed_on_request(course: Course) -> None:
     assert "does not save the vote" in course("hint --mistake 21")[1]
 
 
-def test_the_printed_command_repeats_the_story(course: Course) -> None:
+def test_the_printed_command_reproduces_the_trace(course: Course) -> None:
     write(9)
     status, output = course("check raft.py")
     (command,) = re.findall("Reproduce: +rusd course (.*)", output)
@@ -127,14 +127,14 @@ def test_the_story_names_the_step_that_loses_an_entry(course: Course, mistake: i
 
 
 @pytest.mark.full
-def test_a_message_whose_copy_arrives_is_not_said_to_be_lost(course: Course) -> None:
+def test_a_message_whose_copy_arrives_is_not_reported_as_lost(course: Course) -> None:
     write(42)
     output = course("check raft.py --seed second-reign")[1]
     assert "keeps copies" in output and "matchIndex=2 (never arrives)" not in output
 
 
 @pytest.mark.full
-def test_a_story_about_long_logs_stays_short(course: Course) -> None:
+def test_a_trace_with_long_logs_stays_short(course: Course) -> None:
     write(29)
     output = course("check raft.py --stage 5")[1]
     assert "(ends at 1)" in output and "ticks omitted" in output
@@ -142,7 +142,7 @@ def test_a_story_about_long_logs_stays_short(course: Course) -> None:
     assert len(output.splitlines()) < 110
 
 
-def test_a_story_begins_with_what_broke_and_shows_the_wrong_commit_alone(course: Course) -> None:
+def test_a_trace_starts_with_the_violation_and_gives_the_wrong_commit_its_own_step(course: Course) -> None:
     write(26)
     output = course("check raft.py --seed figure-8-small")[1]
     head, _, steps = output.partition("3 servers start")
@@ -156,14 +156,14 @@ def test_a_story_begins_with_what_broke_and_shows_the_wrong_commit_alone(course:
 
 
 @pytest.mark.parametrize("text", ["1 / 0", "import missing", "if", ""])
-def test_a_file_that_cannot_be_loaded_gets_no_story(course: Course, text: str) -> None:
+def test_a_file_that_cannot_be_loaded_gets_no_trace(course: Course, text: str) -> None:
     Path("raft.py").write_text(text)
     status, output = course("check")
     assert status == 1 and output.startswith("✗ raft.py cannot be loaded\n")
     assert "Stage" not in output and "hint" not in output
 
 
-def test_the_story_shows_the_snapshot_that_was_ignored(course: Course) -> None:
+def test_the_trace_shows_the_snapshot_that_was_ignored(course: Course) -> None:
     Path("raft.py").write_text(mistakes.source() + "    def on_snapshot(self, _): pass\n", encoding="utf-8")
     output = course("check raft.py --seed compaction")[1]
     assert re.search(
@@ -211,7 +211,7 @@ def test_other_ways_to_print_appear_once_too(setup: str, code: str) -> None:
         "self.host.save(**{STEER: 1})",
     ],
 )
-def test_the_learners_text_cannot_steer_the_terminal(course: Course, code: str) -> None:
+def test_the_learners_text_cannot_control_the_terminal(course: Course, code: str) -> None:
     write(21, f"STEER = '\\x1b[2J\\x9b\\u202e'; {code}")
     output = course("check raft.py --seed forgotten-vote --page trace.html")[1]
     page = Path("trace.html").read_text(encoding="utf-8")
@@ -221,7 +221,7 @@ def test_the_learners_text_cannot_steer_the_terminal(course: Course, code: str) 
     assert r"\x1b[2J\x9b\u202e" in output
 
 
-def test_the_story_shows_a_message_as_it_was_sent(course: Course) -> None:
+def test_the_trace_shows_a_message_as_it_was_sent(course: Course) -> None:
     write(20)
     trace = course("check raft.py --stage 2")
     reply = "        self.host.send(request.leaderId, reply)\n"
@@ -233,7 +233,7 @@ def test_the_story_shows_a_message_as_it_was_sent(course: Course) -> None:
 
 
 @pytest.mark.parametrize("command", ["check", "serve"])
-def test_a_folder_stands_for_its_raft(course: Course, command: str) -> None:
+def test_a_folder_argument_selects_the_raft_in_it(course: Course, command: str) -> None:
     os.mkdir("mine")
     Path("mine/raft.py").write_text("if")
     status, output = course(f"{command} mine")
@@ -241,7 +241,7 @@ def test_a_folder_stands_for_its_raft(course: Course, command: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "said"),
+    ("code", "expected"),
     [
         ("raise ValueError(self)", "ValueError: <learners_raft.Raft object>"),
         ("import sys; next(sys.stdin)", "StopIteration"),
@@ -251,12 +251,12 @@ def test_a_folder_stands_for_its_raft(course: Course, command: str) -> None:
         ("if", "SyntaxError"),
     ],
 )
-def test_an_error_in_the_code_is_reported_with_its_line(course: Course, code: str, said: str) -> None:
+def test_an_error_in_the_code_is_reported_with_its_line(course: Course, code: str, expected: str) -> None:
     write(None, code)
     line = Path("raft.py").read_text(encoding="utf-8").splitlines().index(f"        {code}") + 1
     status, output = course("check raft.py")
     assert status == 1
-    assert f"raft.py:{line}: {said}" in " ".join(output.split())
+    assert f"raft.py:{line}: {expected}" in " ".join(output.split())
     assert len(output.splitlines()) < 100
     assert "a different result" not in " ".join(output.split())
 
@@ -280,7 +280,7 @@ def test_the_film_has_the_steps_of_the_story(course: Course, mistake: int) -> No
 
 @pytest.mark.full
 @pytest.mark.usefixtures("course")
-def test_the_story_does_not_depend_on_the_hash_seed() -> None:
+def test_the_trace_does_not_depend_on_the_hash_seed() -> None:
     write(1, "print(*{'a', 'b', 'c', 'd', 'e', 'f'}, random.SystemRandom().random())")
     one, other = (in_a_process("check raft.py", PYTHONHASHSEED=seed) for seed in ("1", "2"))
     assert "prints: " in one
@@ -296,7 +296,7 @@ def test_the_debugger_stops_in_the_last_call() -> None:
     assert "on_message()" in output and "(Pdb) (3, 1, 2)" in output
 
 
-def test_a_raft_that_depends_on_the_outside_is_told_so(course: Course) -> None:
+def test_a_raft_that_depends_on_external_state_is_reported(course: Course) -> None:
     write(None, "import os; os.path.exists('seen') or (os.mkdir('seen'), 1 / 0)")
     status, output = course("check raft.py")
     assert status == 1
@@ -304,10 +304,10 @@ def test_a_raft_that_depends_on_the_outside_is_told_so(course: Course) -> None:
 
 
 @pytest.mark.parametrize(
-    "flags", ["--stage 1 --seed 1 --page trace.html", "--seed steady-load"], ids=["film", "costs"]
+    "flags", ["--stage 1 --seed 1 --page trace.html", "--seed steady-load"], ids=["animation", "costs"]
 )
 @pytest.mark.parametrize("failing_load", [3, 4])  # the first one only imports, and the second one is graded
-def test_a_failure_in_a_repetition_is_no_pass(course: Course, flags: str, failing_load: int) -> None:
+def test_a_failure_in_a_repeated_run_fails_the_check(course: Course, flags: str, failing_load: int) -> None:
     counting = "import os; LOADS = len(os.listdir()); os.mkdir(str(LOADS))\n"
     write(None, f"assert LOADS < {failing_load}")
     Path("raft.py").write_text(Path("raft.py").read_text(encoding="utf-8") + counting, encoding="utf-8")
@@ -317,7 +317,7 @@ def test_a_failure_in_a_repetition_is_no_pass(course: Course, flags: str, failin
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "expected"),
     [
         ("check missing.py", "cannot read missing.py"),
         ("check raft.py --stage 9", "there is no stage '9'"),
@@ -333,14 +333,14 @@ def test_a_failure_in_a_repetition_is_no_pass(course: Course, flags: str, failin
         ("hint 1 99", "has only hints 1 to"),
     ],
 )
-def test_a_wrong_command_line_is_explained(course: Course, line: str, said: str) -> None:
+def test_an_invalid_command_line_is_explained(course: Course, line: str, expected: str) -> None:
     write(1)
     status, output = course(line)
     assert status == 2
-    assert said in output
+    assert expected in output
 
 
-def test_the_manuals_count_the_mistakes_and_the_lines() -> None:
+def test_the_manual_has_the_right_numbers_of_mistakes_and_lines() -> None:
     manual, tour = ((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("course.md", "raft.md"))
     count = len(mistakes.MISTAKES)
     assert f"one of {count} bugs" in manual
@@ -348,7 +348,7 @@ def test_the_manuals_count_the_mistakes_and_the_lines() -> None:
     assert f"which has {len(mistakes.source().splitlines())} lines." in tour
 
 
-def test_the_story_in_the_manual_is_what_the_grader_prints(course: Course) -> None:
+def test_the_trace_in_the_manual_is_what_the_grader_prints(course: Course) -> None:
     Path("bug.py").write_text(mistakes.source(22), encoding="utf-8")
     manual = (ROOT / "docs" / "course.md").read_text(encoding="utf-8")
     (shown,) = re.findall(r"```text\n(.*?)```", manual, re.DOTALL)

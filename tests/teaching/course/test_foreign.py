@@ -43,7 +43,7 @@ def as_process(source: str, folder: Path) -> Iterator[Foreign]:
 
 
 def trace_text(script: str, limits: Limits = PATIENT) -> str:
-    """Return the story of a shell script, in one line."""
+    """Grade a shell script that violates the protocol, and return its trace on one line."""
     with closing(Foreign("./mine", ["sh", "-c", script], limits=limits)) as program:
         case = grader.grade(program, STAGES[0], ["first-election"])
         assert case and case.violation and case.violation.rule is rules.PROTOCOL
@@ -74,7 +74,7 @@ def test_the_solution_passes_in_one_process(stages, tmp_path: Path) -> None:
     ],
     ids=str,
 )
-def test_a_mistake_breaks_the_same_promise_as_in_python(numbers, tmp_path: Path) -> None:
+def test_a_mistake_violates_the_same_rule_as_in_python(numbers, tmp_path: Path) -> None:
     for number in numbers:
         source, stage = mistakes.source(number), ALL_STAGES[mistakes.MISTAKES[number - 1].stage - 1]
         inside = Program("raft.py", source)
@@ -83,7 +83,7 @@ def test_a_mistake_breaks_the_same_promise_as_in_python(numbers, tmp_path: Path)
             assert verdicts(outside, stage, [seed]) == verdicts(inside, stage, [seed]), number
 
 
-def test_a_story_has_the_prints_and_the_state_of_the_program(course: Course) -> None:
+def test_a_trace_shows_the_programs_output_and_state(course: Course) -> None:
     vote = "        granted = "
     source = mistakes.edited(mistakes.source(1), {vote: f"        print('asked\\x1b')\n{vote}"})
     Path("raft.py").write_text(source, encoding="utf-8")
@@ -99,7 +99,7 @@ def test_a_story_has_the_prints_and_the_state_of_the_program(course: Course) -> 
     assert json.loads(lines[-1])["message"]["type"] == "RequestVote"
 
 
-def test_a_program_that_fails_only_once_gets_its_story_from_the_record(course: Course) -> None:
+def test_a_program_that_fails_only_once_gets_its_trace_from_the_recording(course: Course) -> None:
     once = "(self.votedFor in (None, request.candidateId) or not ONCE and not ONCE.append(1))"
     source = mistakes.edited(mistakes.source(), {"self.votedFor in (None, request.candidateId)": once})
     source = mistakes.edited(source, {"or not ONCE": "or self.votedFor != self.me and not ONCE"})
@@ -121,7 +121,7 @@ def sending(message: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("script", "said"),
+    ("script", "expected"),
     [
         (r"printf 'no \033[2J luck\n' >&2; exit 3", r"./mine exited with status 3. | no \x1b[2J luck"),
         (
@@ -149,9 +149,9 @@ def sending(message: str) -> str:
         (sending('{"type":"RequestVoteReply","granted":true}'), 'has no field "granted"'),
     ],
 )
-def test_a_program_that_misbehaves_is_explained(script: str, said: str) -> None:
+def test_a_program_that_misbehaves_is_explained(script: str, expected: str) -> None:
     small = Limits(seconds=100, first_seconds=100, actions=100, response_bytes=100_000, printed_bytes=100_000)
-    assert said in trace_text(script, small)
+    assert expected in trace_text(script, small)
 
 
 def test_a_line_that_ends_the_call_can_be_too_long() -> None:
@@ -159,13 +159,13 @@ def test_a_line_that_ends_the_call_can_be_too_long() -> None:
     assert "wrote too much to standard output" in trace_text(f"read call; {DONE}; read call", tiny)
 
 
-def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
+def test_a_program_that_hangs_is_killed_with_its_children(tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "pipe")
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
     script = f"exec 3>{pipe}; sleep 1000 & read call; {DONE}; wait"
     try:
-        said = trace_text(script, Limits(seconds=0.05, first_seconds=100))
-        assert re.search(r"did not finish the call within 0\.\d s", said)
+        text = trace_text(script, Limits(seconds=0.05, first_seconds=100))
+        assert re.search(r"did not finish the call within 0\.\d s", text)
         assert select.select([reader], [], [], 100)[0] and os.read(reader, 1) == b""  # no writer is left
     finally:
         os.close(reader)
@@ -175,13 +175,13 @@ def test_a_busy_machine_gives_a_program_more_time_up_to_a_limit() -> None:
     assert [Limits().stretch(load) for load in (0.1, 2.5, 1000)] == [1, 2.5, 6]
 
 
-def test_the_time_in_a_verdict_is_the_one_that_has_passed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_timeout_reports_the_time_that_really_passed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.getloadavg", lambda: (1e12, 0, 0))
-    said = trace_text(f"read call; {DONE}; read call; read call", Limits(seconds=0.05, first_seconds=100))
-    assert re.search(r"did not finish the call within 0\.[3-6] s", said)
+    text = trace_text(f"read call; {DONE}; read call; read call", Limits(seconds=0.05, first_seconds=100))
+    assert re.search(r"did not finish the call within 0\.[3-6] s", text)
 
 
-def test_a_program_may_take_many_ticks_in_one_call() -> None:
+def test_a_program_may_run_many_ticks_in_one_call() -> None:
     script = """while read call; do echo '{"action":"done","ticks":15}'; done"""
     with closing(Foreign("./mine", ["sh", "-c", script], limits=PATIENT)) as program:
         world = World(program, 3, WorldObserver())
@@ -200,7 +200,7 @@ def test_a_program_may_take_many_ticks_in_one_call() -> None:
         AppendEntries(2, 1, 0, 0, [Entry(1, 1), Entry(2, 2, '":True%s')], 0),
     ],
 )
-def test_a_message_survives_its_text(message: object) -> None:
+def test_a_message_survives_a_json_round_trip(message: object) -> None:
     assert Encoding().message(json.loads(Encoding().message_text(message))) == message
 
 
@@ -213,12 +213,12 @@ def test_a_call_larger_than_a_pipe_arrives(tmp_path: Path) -> None:
         assert world.machines[1].saved == {"size": 300_000}
 
 
-def test_a_message_of_the_learners_own_type_arrives_as_it_was_sent() -> None:
+def test_a_custom_message_arrives_as_it_was_sent() -> None:
     encoding, sent = Encoding(), {"type": "PreVote", "term": 3, "log": [1, {"a": None}]}
     assert encoding.encode_message(copied(encoding.message(sent))) == sent
 
 
-def test_the_example_of_the_protocol_is_what_the_solution_does(tmp_path: Path) -> None:
+def test_the_protocols_example_matches_the_solution(tmp_path: Path) -> None:
     page = read("protocol.md")
     with as_process(mistakes.source(), tmp_path) as program:
         program.start()
@@ -229,11 +229,11 @@ def test_the_example_of_the_protocol_is_what_the_solution_does(tmp_path: Path) -
     assert send == shown[2] | {"message": shown[2]["message"] | {"extra": None}}
     limits = Limits()
     assert f"may take {limits.seconds:g} seconds, and the first one {limits.first_seconds:g}" in page
-    assert f"{limits.actions:,} actions with {limits.response_bytes >> 20} MiB" in page
+    assert f"{limits.actions:,} actions totalling {limits.response_bytes >> 20} MiB" in " ".join(page.split())
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "expected"),
     [
         ("check --command ./missing", "cannot run ./missing: No such file"),
         ("serve --command ./missing", "cannot run ./missing: No such file"),
@@ -245,12 +245,12 @@ def test_the_example_of_the_protocol_is_what_the_solution_does(tmp_path: Path) -
         ("solution --language go --mistake 1", "only with the Python solution"),
     ],
 )
-def test_a_wrong_command_line_is_explained(course: Course, line: str, said: str, monkeypatch) -> None:
+def test_an_invalid_command_line_is_explained(course: Course, line: str, expected: str, monkeypatch) -> None:
     monkeypatch.setenv("PATH", os.getcwd())
     Path("raft.go").touch()
     Path("raft.rs").touch()
     status, output = course(line)
-    assert status == 2 and said in output
+    assert status == 2 and expected in output
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_start_writes_the_protocol_for_other_languages(course: Course, language:
 
 
 def start(course: Course, language: str, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Write the skeleton, with which a build cannot download anything."""
+    """Write the skeleton, and stop builds from downloading anything."""
     installed(LANGUAGES[language].build[0])
     monkeypatch.setenv("GOPROXY", "off")
     monkeypatch.setenv("CARGO_NET_OFFLINE", "true")
@@ -290,7 +290,7 @@ def test_a_skeleton_builds_and_its_errors_are_shown(course: Course, language: st
 
 
 def check_with(code: str, course: Course, language: str, monkeypatch) -> tuple[str, str]:
-    """Check the skeleton with ``code`` in its tick.  Return the place of the code, and the story."""
+    """Check the skeleton with ``code`` in its tick.  Return the code's location, and the trace."""
     file = start(course, language, monkeypatch)
     before, todo, after = file.read_text(encoding="utf-8").partition("// Stage 1: start an election")
     file.write_text(f"{before}{code} {todo}{after}", encoding="utf-8")
@@ -308,8 +308,8 @@ def test_go_has_min_and_max_and_allows_the_learners_own(course: Course, own: str
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("file", ["a.go", "z.go"])  # Go initializes the files in the order of their names
-def test_a_go_logger_in_a_package_variable_prints_into_the_story(
+@pytest.mark.parametrize("file", ["a.go", "z.go"])  # Go initializes the files in alphabetical order
+def test_a_go_logger_in_a_package_variable_prints_into_the_trace(
     course: Course, file: str, monkeypatch
 ) -> None:
     Path("mine").mkdir()
@@ -317,8 +317,8 @@ def test_a_go_logger_in_a_package_variable_prints_into_the_story(
         'import ("log"; "os"); var logger = log.New(os.Stdout, "", 0); func init() { logger.Print("up") }'
     )
     Path("mine", file).write_text(f"package main; {logger}", encoding="utf-8")
-    _, said = check_with('logger.Print("tick")', course, "go", monkeypatch)
-    assert "prints: tick" in said and "there is no leader" in said
+    _, text = check_with('logger.Print("tick")', course, "go", monkeypatch)
+    assert "prints: tick" in text and "there is no leader" in text
 
 
 @pytest.mark.parametrize(
@@ -340,9 +340,9 @@ def test_a_go_logger_in_a_package_variable_prints_into_the_story(
 def test_a_call_that_does_not_return_is_located(
     course: Course, language: str, code: str, problem: str, monkeypatch
 ) -> None:
-    location, said = check_with(code, course, language, monkeypatch)
-    assert problem in said and f"It was at {location}." in said
-    assert re.search(rf"{location}, in \S+: {re.escape(code)}", said)
+    location, text = check_with(code, course, language, monkeypatch)
+    assert problem in text and f"It was at {location}." in text
+    assert re.search(rf"{location}, in \S+: {re.escape(code)}", text)
 
 
 @pytest.mark.full
@@ -361,9 +361,9 @@ def test_a_silent_loop_in_go_is_located(course: Course, monkeypatch) -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("code", ["go r.host.Answer(1)", "go func() { r.host.Save(r.Persistent) }()"])
-def test_a_late_call_of_the_host_from_a_goroutine_is_named(course: Course, code: str, monkeypatch) -> None:
-    location, said = check_with(code, course, "go", monkeypatch)
-    assert f"{location}: a goroutine calls the host" in said and "hash map" not in said
+def test_a_late_call_to_the_host_from_a_goroutine_is_reported(course: Course, code: str, monkeypatch) -> None:
+    location, text = check_with(code, course, "go", monkeypatch)
+    assert f"{location}: a goroutine calls the host" in text and "hash map" not in text
 
 
 @pytest.mark.full
@@ -412,21 +412,21 @@ def test_a_solution_with_members_passes(course: Course, language: str, is_whole:
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_the_changes_of_stage_8_fit_the_solution(language: str) -> None:
+def test_the_stage_8_diff_applies_to_the_solution(language: str) -> None:
     assert "Members (chapter 4" in LANGUAGES[language].solution(with_members=True)
 
 
 @pytest.mark.full
 @COMPILED
-def test_a_raft_without_stage_8_is_told_the_method_it_lacks(
+def test_a_raft_without_stage_8_is_told_which_method_is_missing(
     course: Course, language: str, monkeypatch
 ) -> None:
     start(course, language, monkeypatch).write_text(LANGUAGES[language].solution(), encoding="utf-8")
     add, remove = {"go": ("OnAdd(", "OnRemove("), "rust": ("on_add(", "on_remove(")}[language]
     with opened("mine") as program:
         assert isinstance(program, Foreign)
-        said = str(grader.play(program, EXTRA_STAGE, "new-servers").violation)
-        assert "stage 8 needs a method that your Raft lacks" in said and add in said
+        text = str(grader.play(program, EXTRA_STAGE, "new-servers").violation)
+        assert "stage 8 needs a method that your Raft lacks" in text and add in text
         end = program.ask('{"call":"remove","server":1,"member":2}', 1).end
         assert end and remove in end["error"]
 
@@ -461,7 +461,7 @@ def test_a_configuration_is_read_and_written_as_in_python(course: Course, langua
 
 
 @pytest.mark.parametrize("verb", ["check", "serve"])
-def test_ctrl_c_during_a_build_ends_quietly(course: Course, verb: str, monkeypatch) -> None:
+def test_ctrl_c_during_a_build_exits_quietly(course: Course, verb: str, monkeypatch) -> None:
     def interrupted(*_, **__):
         raise KeyboardInterrupt
 

@@ -31,14 +31,14 @@ FEW_OR_ALL = pytest.mark.parametrize("seeds", [pytest.param(2, marks=pytest.mark
 
 
 def sampled(values: list, every: int) -> list:
-    """Return the parameters of a calibration.  One in ``every`` runs always, and the others are ``long``."""
+    """Return the parameters of a calibration.  One in ``every`` always runs, and the others are ``long``."""
     return [
         pytest.param(each, marks=pytest.mark.long if at % every else ()) for at, each in enumerate(values)
     ]
 
 
 def first_failure(source: str, seeds: int | None, stages: int = len(STAGES)) -> grader.Case | None:
-    """Grade with the situations and so many seeds and absences of each stage, or with all runs."""
+    """Grade each stage's scenarios, plus ``seeds`` random runs and absence runs, or all runs for None."""
     program = Program("raft.py", source)
     for stage in ALL_STAGES[:stages]:
         runs = grader.seeds_of(stage)[: seeds and len(stage.situations) + seeds]
@@ -69,7 +69,7 @@ def test_each_mistake_fails_in_its_stage() -> None:
 @pytest.mark.parametrize(
     "numbers", sampled([NUMBERS[first::4] for first in range(4)], 4), ids=lambda numbers: numbers[0]
 )
-def test_each_mistake_passes_the_earlier_stages_and_has_a_short_story(
+def test_each_mistake_passes_the_earlier_stages_and_has_a_short_trace(
     numbers: list[int], seeds: int | None
 ) -> None:
     stages, lengths = {}, []
@@ -109,7 +109,7 @@ def test_no_correct_raft_fails_with_further_seeds(raft: str | Path, first: int) 
 
 
 @pytest.mark.parametrize(
-    ("stage", "promise"), [(5, rules.FAST_REPAIR), (6, rules.COMPACTION), (7, rules.PROGRESS)]
+    ("stage", "rule"), [(5, rules.FAST_REPAIR), (6, rules.COMPACTION), (7, rules.PROGRESS)]
 )
 def test_figure_2_alone_is_not_enough_for_the_later_stages(stage: int, rule: rules.Rule) -> None:
     idle = "\n    def on_snapshot(self, snapshot): pass\n    def on_read(self, read): pass\n"
@@ -137,7 +137,7 @@ def test_a_raft_that_does_nothing_fails(stage: Stage) -> None:
 
 
 @pytest.mark.full
-def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
+def test_the_figure_8_mistake_does_not_count_before_its_stage() -> None:
     number = next(number for number in NUMBERS if mistakes.MISTAKES[number - 1].stage == 4)
     program = Program("raft.py", mistakes.source(number))
     early = attrs.evolve(STAGES[2], situations=STAGES[3].situations)
@@ -148,7 +148,7 @@ def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("old", "new", "said"),
+    ("old", "new", "expected"),
     [
         (
             "for peer in self.peers:\n            self.host.send(peer,",
@@ -174,11 +174,11 @@ def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
         ("def on_command", "def on_write", "has no method on_command"),
     ],
 )
-def test_a_wrong_use_of_the_host_is_explained(old: str, new: str, said: str) -> None:
+def test_misuse_of_the_host_is_explained(old: str, new: str, expected: str) -> None:
     source = mistakes.edited(mistakes.source(), {old: new})
     case = first_failure(source, 1)
     assert case and case.violation and case.violation.rule is rules.INTERFACE
-    assert said in str(case.violation)
+    assert expected in str(case.violation)
     assert tracing.trace_of(Program("raft.py", source), case).scenes
 
 
@@ -186,7 +186,7 @@ def test_a_wrong_use_of_the_host_is_explained(old: str, new: str, said: str) -> 
     ("features", "mistake"),
     [("pre-vote", 21), ("pre-vote", 22), ("no-op one-entry", 26), ("only-with-heartbeats", 27)],
 )
-def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake: int) -> None:
+def test_the_scenarios_find_a_mistake_in_other_rafts_too(features: str, mistake: int) -> None:
     wrong = mistakes.MISTAKES[mistake - 1]
     program = Program("raft.py", mistakes.edited(variants.source(features.split()), wrong.edits))
     stage = STAGES[wrong.stage - 1]
@@ -194,7 +194,7 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
 
 
 @pytest.mark.parametrize(
-    ("edits", "promise", "said"),
+    ("edits", "rule", "expected"),
     [
         (
             mistakes.MISTAKES[20].edits,
@@ -228,14 +228,16 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
         ),
     ],
 )
-def test_random_runs_report_a_promise_when_it_is_made(edits, rule: rules.Rule, said: str) -> None:
+def test_random_runs_report_a_violation_before_it_causes_damage(
+    edits, rule: rules.Rule, expected: str
+) -> None:
     program = Program("raft.py", mistakes.edited(mistakes.source(), edits))
     found = (grader.play(program, STAGES[6], seed).violation for seed in range(1, 60, 2))
-    assert any(each and each.rule is rule and re.search(said, str(each)) for each in found)
+    assert any(each and each.rule is rule and re.search(expected, str(each)) for each in found)
 
 
 @pytest.mark.parametrize("mistake", [15, 26, 30, 42, 46, 48])
-def test_the_situations_come_about_for_a_raft_that_acts_only_at_ticks(mistake: int) -> None:
+def test_the_scenarios_work_for_a_raft_that_acts_only_on_ticks(mistake: int) -> None:
     source = mistakes.source(mistake) + variants.SUBCLASSES["everything-at-the-tick"]
     stage = STAGES[mistakes.MISTAKES[mistake - 1].stage - 1]
     assert grader.search(Program("raft.py", source), stage, stage.situations)
@@ -246,7 +248,7 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
 
 
 @pytest.mark.parametrize(
-    ("situation", "edits", "said"),
+    ("situation", "edits", "expected"),
     [
         (
             "forgotten-vote",
@@ -283,10 +285,10 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
         ),
     ],
 )
-def test_a_rare_mistake_is_found_without_luck(situation: str, edits: dict[str, str], said: str) -> None:
+def test_a_rare_mistake_is_found_without_luck(situation: str, edits: dict[str, str], expected: str) -> None:
     stage = next(stage for stage in STAGES if situation in stage.situations)
     program = Program("raft.py", mistakes.edited(mistakes.source(), edits))
-    assert re.search(said, str(grader.play(program, stage, situation).violation))
+    assert re.search(expected, str(grader.play(program, stage, situation).violation))
 
 
 @pytest.mark.parametrize(
@@ -308,13 +310,13 @@ def test_a_follower_that_goes_back_to_an_older_snapshot_fails(raft: str, old: st
 
 
 @pytest.mark.parametrize(("reset", "is_blamed"), [("pass", True), ("self.reset_election_timer()", False)])
-def test_endless_elections_point_to_the_timer_of_a_former_leader(reset: str, is_blamed: bool) -> None:
+def test_endless_elections_point_to_a_former_leaders_timer(reset: str, is_blamed: bool) -> None:
     heartbeat = "            self.broadcast()\n        else:"
     resigning = f"            self.broadcast(); self.role = FOLLOWER; {reset}\n        else:"
     program = Program("raft.py", mistakes.edited(mistakes.source(), {heartbeat: resigning}))
-    said = str(grader.play(program, STAGES[0], "first-election").violation)
-    assert "no leader has lasted" in said
-    assert ("resets its election timer when it steps down" in said) == is_blamed
+    text = str(grader.play(program, STAGES[0], "first-election").violation)
+    assert "no leader has lasted" in text
+    assert ("resets its election timer when it steps down" in text) == is_blamed
 
 
 def test_a_new_leader_may_ignore_reads_until_it_has_committed_an_entry() -> None:
@@ -342,7 +344,7 @@ def test_the_first_two_stages_need_no_disk() -> None:
     assert first_failure(mistakes.source() + "\n    def persist(self): pass\n", 20, stages=2) is None
 
 
-def test_a_raft_cannot_hide_a_broken_promise_by_catching_exceptions() -> None:
+def test_a_raft_cannot_hide_a_violation_by_catching_exceptions() -> None:
     catching = "try: self.handle_request_vote(message)\n                except BaseException: pass"
     case = first_failure(
         mistakes.edited(mistakes.source(1), {"self.handle_request_vote(message)": catching}), 1
@@ -350,7 +352,7 @@ def test_a_raft_cannot_hide_a_broken_promise_by_catching_exceptions() -> None:
     assert case and case.violation and case.violation.rule is rules.ONE_VOTE
 
 
-def test_steps_that_repeat_are_told_once() -> None:
+def test_repeated_steps_are_shown_once() -> None:
     steps = [Step(Kind.TIMEOUT, 1), Step(Kind.LOSE)] * 10 + [Step(Kind.DELIVER)]
     trace = tracing.trace_of(Program("raft.py", mistakes.source()), grader.Case(STAGES[0], 1, steps))
     assert trace.scenes[2].title == "These 2 steps repeat 9 more times, with different numbers."
@@ -358,7 +360,7 @@ def test_steps_that_repeat_are_told_once() -> None:
 
 
 @pytest.mark.long
-def test_a_raft_that_sends_each_message_again_forever_fails() -> None:
+def test_a_raft_that_resends_each_message_forever_fails() -> None:
     source = mistakes.source() + variants.SUBCLASSES["everything-at-the-tick"]
     source = mistakes.edited(
         source, {"self.state, self.calls = {}, []": "self.calls = (self.calls * 2)[:20_000]"}
@@ -368,7 +370,7 @@ def test_a_raft_that_sends_each_message_again_forever_fails() -> None:
     )
 
 
-def test_a_flood_of_messages_ends() -> None:
+def test_a_flood_of_messages_is_capped_by_the_link_capacity() -> None:
     flood = "    def on_message(self, sender, message):\n        for _ in 'ab': self.host.send(sender, 0)\n"
     begin = "    def on_tick(self):\n        self.host.send(self.peers[0], 0)\n"
     world = World(Program("raft.py", read("raft.py.txt") + flood + begin), 3, WorldObserver())

@@ -1,4 +1,4 @@
-"""Other processes make some of the runs of a check, and never change its result."""
+"""Helper processes take on some of a check's runs, and never change its result."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ STAGE, SEEDS = STAGES[0], range(1, 25)
 
 
 def seeds_left_by_helper(program: Code, limit: int | None = None) -> list[int]:
-    """Return the first seeds that are left for the check when a helper has done all that it can."""
+    """Return the first seeds that are left for the main process after a helper has finished."""
     before = set(multiprocessing.active_children())
     with start_helpers(program, [STAGE], {STAGE.number: SEEDS}, helpers=1) as remaining:
         for helper in set(multiprocessing.active_children()) - before:
@@ -30,23 +30,23 @@ def seeds_left_by_helper(program: Code, limit: int | None = None) -> list[int]:
         return list(islice(remaining(STAGE), limit))
 
 
-def test_a_run_that_a_helper_has_passed_is_skipped() -> None:
+def test_a_run_that_passed_in_a_helper_is_skipped() -> None:
     assert seeds_left_by_helper(Program("raft.py", mistakes.source())) == []
 
 
-def test_a_failure_is_left_to_the_check_with_all_runs_before_it() -> None:
+def test_the_main_process_repeats_a_failing_run_and_all_runs_before_it() -> None:
     program = Program("raft.py", mistakes.source(2))
     failing = [seed for seed in SEEDS if grader.search(program, STAGE, [seed])]
     assert seeds_left_by_helper(program, failing[-1]) == list(range(1, failing[-1] + 1))
 
 
-def test_a_failure_that_only_a_helper_has_seen_is_no_pass() -> None:
+def test_a_failure_that_only_a_helper_saw_fails_the_check() -> None:
     with pytest.raises(grader.FlakyError, match="ZeroDivisionError") as caught:
         seeds_left_by_helper(Program("raft.py", "1 / 0"))
     assert (caught.value.stage, caught.value.seed) == (STAGE, SEEDS[-1])
 
 
-def test_a_failure_counts_that_a_helper_sees_after_the_check_has_passed_the_run() -> None:
+def test_a_helpers_failure_counts_even_after_the_main_process_passed_the_run() -> None:
     def check(reader: int, writer: int) -> None:
         before = set(multiprocessing.active_children())
         program = Program("raft.py", f"import os; os.read({reader}, 1); 1 / 0")
@@ -60,11 +60,11 @@ def test_a_failure_counts_that_a_helper_sees_after_the_check_has_passed_the_run(
         check(reader, writer)
 
 
-def test_a_helper_that_dies_leaves_its_runs() -> None:
+def test_the_runs_of_a_helper_that_dies_are_not_skipped() -> None:
     assert seeds_left_by_helper(Program("raft.py", "import os; os._exit(0)")) == list(SEEDS)
 
 
-def test_a_helper_that_hangs_is_ended() -> None:
+def test_a_helper_that_hangs_is_stopped() -> None:
     program = Program("raft.py", "import queue; queue.Queue().get()")
     before = set(multiprocessing.active_children())
     with start_helpers(program, [STAGE], {STAGE.number: SEEDS}, helpers=2) as remaining:
@@ -74,7 +74,7 @@ def test_a_helper_that_hangs_is_ended() -> None:
 
 
 @pytest.mark.full
-def test_a_helper_starts_its_own_process_of_a_program(tmp_path: Path) -> None:
+def test_a_helper_starts_its_own_instance_of_a_program(tmp_path: Path) -> None:
     with as_process(mistakes.source(), tmp_path) as program:
         assert isinstance(program, Foreign)
         program.can_be_forked = True

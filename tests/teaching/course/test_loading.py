@@ -1,4 +1,4 @@
-"""A learner's file runs the same way each time, and its errors have a line."""
+"""A learner's file runs the same way each time, and its errors report their line."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from rusd.teaching.course.loading import CodeError, Program
 
 
 def run(body: str, seed: int = 1) -> object:
-    """Return the result of a function whose body begins in line 3."""
+    """Return the result of a function whose body starts on line 3."""
     source = "class Raft:\n  def run():\n" + "".join(f"    {line}\n" for line in body.splitlines())
     program = Program("raft.py", source, max_iterations=2000)
     return program.call(program.load(seed).run)
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "expected"),
     [
         ("x = 1\n[][x]", "raft.py:4: IndexError: list index out of range"),
         ("raise SystemExit(3)", "raft.py:3: SystemExit: 3"),
@@ -40,7 +40,7 @@ def run(body: str, seed: int = 1) -> object:
         ("try:\n  while True: pass\nexcept: pass", "raft.py:4: this loop"),
     ],
 )
-def test_an_error_has_its_line(body: str, expected: str) -> None:
+def test_an_error_reports_its_line(body: str, expected: str) -> None:
     with pytest.raises(CodeError, match=expected) as caught:
         run(body)
     assert caught.value.stack_trace[-1].startswith(expected.partition(": ")[0] + ", in ")
@@ -56,7 +56,7 @@ def test_an_error_has_its_line(body: str, expected: str) -> None:
         "import random\nrandom.seed()\nreturn random.random()",
     ],
 )
-def test_chance_depends_only_on_the_seed(body: str) -> None:
+def test_random_numbers_depend_only_on_the_seed(body: str) -> None:
     state = random.getstate()
     assert run(body, seed=1) == run(body, seed=1) != run(body, seed=2)
     assert random.getstate() == state
@@ -83,7 +83,7 @@ def in_a_folder(folder: Path, files: dict[str, str]) -> Program:
         {"raft.py": "X = 1\nfrom core import Raft", "core.py": "from raft import X\n{}"},
     ],
 )
-def test_a_module_beside_the_file_is_run_anew_with_the_seed(files: dict[str, str], tmp_path: Path) -> None:
+def test_a_sibling_module_is_reloaded_with_each_seed(files: dict[str, str], tmp_path: Path) -> None:
     core = "import random\nclass Raft: drawn = random.random()"
     program = in_a_folder(tmp_path, {name: text.format(core) for name, text in files.items()})
     assert program.load(1).drawn == program.load(1).drawn != program.load(2).drawn
@@ -92,10 +92,10 @@ def test_a_module_beside_the_file_is_run_anew_with_the_seed(files: dict[str, str
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [("while True: pass", "this loop does not end"), ("if", "SyntaxError"), ("import time", "ImportError")],
 )
-def test_an_error_in_a_module_beside_the_file_has_its_line(text: str, expected: str, tmp_path: Path) -> None:
+def test_an_error_in_a_sibling_module_reports_its_line(text: str, expected: str, tmp_path: Path) -> None:
     with pytest.raises(CodeError, match=f"quorum.py:2: {expected}") as caught:
         in_a_folder(tmp_path, {"raft.py": "import quorum", "quorum.py": f"\n{text}"}).load(1)
     assert "raft.py:1, in <module>: import quorum" in caught.value.stack_trace[0]
@@ -109,7 +109,7 @@ def test_the_current_folder_is_not_searched(tmp_path: Path, monkeypatch: pytest.
         Program("mine/raft.py", "from elsewhere import Raft").load(1)
 
 
-def test_ctrl_c_is_no_error_of_the_code() -> None:
+def test_ctrl_c_is_not_reported_as_an_error_in_the_code() -> None:
     with pytest.raises(KeyboardInterrupt):
         run("raise KeyboardInterrupt")
 
@@ -126,10 +126,10 @@ def test_dataclasses_with_annotations_in_strings_work() -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "expected"),
     [(b"", "has no class Raft"), (b"\xff\xfe", "not a UTF-8 Python source"), (b"\n\nx\0", "null bytes")],
 )
-def test_a_file_without_a_raft_is_refused(content: bytes, expected: str, tmp_path: Path) -> None:
+def test_a_file_without_a_raft_is_rejected(content: bytes, expected: str, tmp_path: Path) -> None:
     file = tmp_path / "raft.py"
     file.write_bytes(content)
     with pytest.raises(CodeError, match=expected):

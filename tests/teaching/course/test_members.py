@@ -37,14 +37,14 @@ def test_a_correct_raft_passes(name: str, stage) -> None:
 
 
 @pytest.mark.full
-def test_the_solution_passes_the_situations_of_the_other_stages() -> None:
+def test_the_solution_passes_the_other_stages_scenarios() -> None:
     for stage in STAGES:
         assert grader.search(raft("solution"), stage, stage.situations) is None
 
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("mistake", "seed", "said"),
+    ("mistake", "seed", "expected"),
     [
         (49, "two-changes", "its previous change 1:{1,2,3,4} is not committed"),
         (50, "change-of-a-new-leader", "has not committed an entry from its own term"),
@@ -52,14 +52,14 @@ def test_the_solution_passes_the_situations_of_the_other_stages() -> None:
         (55, "removed-servers", "which has been removed"),
     ],
 )
-def test_a_story_names_the_mistake(mistake: int, seed: str, expected: str) -> None:
+def test_a_trace_names_the_mistake(mistake: int, seed: str, expected: str) -> None:
     program = Program("raft.py", mistakes.source(mistake))
     trace = tracing.trace_of(program, grader.grade(program, EXTRA_STAGE, [seed]))
     assert expected in str(trace.case.violation)
     assert trace.opening.title.endswith("The members are S1, S2 and S3.")
 
 
-def test_a_change_that_no_operator_has_asked_for_fails() -> None:
+def test_a_change_that_no_operator_requested_fails() -> None:
     source = mistakes.edited(SOLUTION, {"self.members | {server}": "self.members | {server, 5}"})
     assert (
         grader.play(Program("raft.py", source), EXTRA_STAGE, "two-changes").violation.rule is rules.ONE_CHANGE
@@ -77,7 +77,7 @@ def test_a_leader_that_removes_all_others_without_a_message_fails() -> None:
     assert "leave at least 2 members" in str(violation)
 
 
-def test_no_server_is_away_in_a_calm_while_a_change_may_be_under_way() -> None:
+def test_a_fault_free_period_connects_all_servers_while_a_change_may_be_pending() -> None:
     before = grader.play(raft("solution"), EXTRA_STAGE, "new-servers")
     request = [Step(Kind.REMOVE, server, 3) for server in range(1, 6)]
     for steps, away in (([], (4, 5)), (request, ())):
@@ -86,7 +86,7 @@ def test_no_server_is_away_in_a_calm_while_a_change_may_be_under_way() -> None:
         assert (after.violation, after.steps[-1].group) == (None, away)
 
 
-def test_the_stage_runs_only_if_it_is_named(course) -> None:
+def test_the_stage_runs_only_if_it_is_selected(course) -> None:
     Path("raft.py").write_text(course("solution")[1], encoding="utf-8")
     assert "Stage 8" not in course("check --seed 1")[1]
     assert "has no method on_add" in course("check --seed new-servers")[1]

@@ -1,4 +1,4 @@
-"""The benchmark of mutants."""
+"""The mutation testing benchmark."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def results(folder: Path, grader: str) -> Path:
     return file
 
 
-def test_the_results_of_another_grader_are_refused(tmp_path: Path, capsys) -> None:
+def test_results_from_another_grader_are_rejected(tmp_path: Path, capsys) -> None:
     arguments = [str(results(tmp_path, "another")), "--sample=1"]
     with pytest.raises(SystemExit):
         main(arguments)

@@ -73,7 +73,7 @@ async def serving(text: str, complaints: list[str] | None = None) -> AsyncIterat
 
 
 async def replace_leader(lab: CourseLab, page: Page) -> None:
-    """Kill the leader, and start it again when there is another one."""
+    """Kill the leader, and restart it once there is a new leader."""
     await page.until(page.leader)
     old = page.leader()
     assert old is not None
@@ -131,7 +131,7 @@ async def test_the_workloads_of_chaos_get_right_answers_while_leaders_are_killed
                 await wait_for_responses(100)
             clients.cancel_scope.cancel()
         async with opened(addresses, 0, environment) as client:
-            last = await Session(0, "last look", client, recorder, lambda: 0.0).do(Range(WHOLE, WHOLE))
+            last = await Session(0, "final read", client, recorder, lambda: 0.0).do(Range(WHOLE, WHOLE))
         assert last is not None
         await page.until(lambda: all(watcher.next > last.revision for watcher in watchers))
         recorder.add(End(recorder.now(), last.revision, tuple(watcher.name for watcher in watchers)))
@@ -161,7 +161,7 @@ async def test_the_page_shows_the_learners_log_and_messages() -> None:
         await page.until(lambda: page.of_kind("send", name="RequestVote", **{"from": follower}))
 
 
-async def test_the_status_has_the_term_and_the_indexes_of_the_page() -> None:
+async def test_the_status_has_the_same_term_and_index_as_the_page() -> None:
     async with serving(SOLUTION) as (lab, _):
         lab.speed(0)
         await wait_all_tasks_blocked()
@@ -197,7 +197,7 @@ async def test_a_raft_with_its_own_messages_and_hidden_attributes_serves() -> No
 
 
 @pytest.mark.full
-async def test_a_member_that_has_missed_much_gets_the_learners_snapshot() -> None:
+async def test_a_member_that_is_far_behind_gets_the_learners_snapshot() -> None:
     async with serving(SOLUTION) as (lab, page):
         victim = (page.leader() or 0) % 3 + 1
         await lab.kill(victim)
@@ -233,19 +233,19 @@ async def test_a_raft_that_does_nothing_does_not_serve() -> None:
         await lab.run()
 
 
-def test_the_members_take_the_client_port_and_the_next_ones(
+def test_the_members_use_consecutive_ports_from_the_client_port(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "raft.py").write_text(SOLUTION, encoding="utf-8")
     first = free_port()
     with ExitStack() as stack:
-        with suppress(OSError):  # another program has taken it, which is as good
+        with suppress(OSError):  # another program already uses it, which works just as well
             stack.enter_context(socket.create_server(("127.0.0.1", first + 1)))
         assert course(["serve", str(tmp_path), "--client-port", str(first)]) == 1
     assert f"member2 can't listen on port {first + 1}: Address already in use" in capsys.readouterr().err
 
 
-def test_a_raft_that_cannot_start_ends_the_command(
+def test_the_command_exits_if_the_raft_cannot_start(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "raft.py"

@@ -1,4 +1,4 @@
-"""Correct Rafts that are organised in other ways than the solution.  Each is a change of its text."""
+"""Correct Rafts that are organised differently from the solution.  Each is an edit to its source."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ EDITS = {
         "self.reads[self.round] = read": "self.reads[self.last_index] = read",
         "confirmed = self.reached_by_majority(self.round, self.answered)": "confirmed = self.lastApplied",
     },
-    # No candidate of a term is as up to date as a log with an entry of this term, so the vote can go.
+    # A log with an entry from this term is ahead of every candidate in this term, so the vote can be dropped.
     "an-entry-replaces-the-vote": {
         "] = new\n": "] = new\n            if new[-1].term == self.currentTerm: self.votedFor = None\n"
     },
@@ -112,7 +112,7 @@ class Raft(Raft):
 """,
     "everything-at-the-tick": """
 class Batch:
-    '''Keeps saves, messages, entries and answers until the end of the next tick.'''
+    '''Keeps saves, messages, entries and read results until the end of the next tick.'''
 
     def __init__(self, host):
         self.host, self.state, self.calls, self.load = host, {}, [], host.load
@@ -144,7 +144,7 @@ class Raft(Raft):
 """,
     "followers-save-later": """
 class Raft(Raft):
-    '''Saves a leader's entries only at its next tick, and until then repeats its last confirmation.'''
+    '''Saves a leader's entries only at its next tick, and until then repeats its last acknowledgement.'''
 
     confirmed, last_reply = (0, 0), None
 
@@ -179,7 +179,7 @@ class Raft(Raft):
 import dataclasses
 
 class Raft(Raft):
-    '''Has its own meaning for matchIndex: the first entry that the follower may lack.'''
+    '''Has its own meaning for matchIndex: the first entry that the follower may be missing.'''
 
     def __init__(self, me, peers, host):
         import types
@@ -197,7 +197,7 @@ class Raft(Raft):
 """,
     "hidden-state": """
 class Raft:
-    '''Has no attribute of figure 2, and saves bytes.'''
+    '''Has none of figure 2's attributes, and saves bytes.'''
 
     def __init__(self, me, peers, host, inner=Raft):
         import pickle, types
