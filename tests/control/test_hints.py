@@ -90,7 +90,7 @@ def test_expiring_a_lease_that_is_being_renewed_gives_a_hint(kind):
 
 
 @pytest.mark.parametrize(
-    ("fault", "is_meant"),
+    ("fault", "is_intended"),
     [
         (lambda etcd: etcd.outage("silent", client="a"), True),
         (lambda etcd: etcd.hold("Lease/LeaseKeepAlive"), True),
