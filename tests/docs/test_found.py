@@ -1,4 +1,4 @@
-"""The page of the bugs that the explorer has found agrees with its programs, and its commands show them."""
+"""docs/explore/found.md agrees with its example programs, and its commands reproduce the bugs."""
 
 import os
 import re
@@ -20,7 +20,7 @@ REQUIREMENTS = (FOLDER / "python" / "requirements.txt").read_text().split()
 SCRIPT = (FOLDER / "run").read_text()
 COMMANDS = dict(re.findall(r"^([\w-]+)\)\n(.*?);;", SCRIPT, re.MULTILINE | re.DOTALL))
 BUGS = dict(re.findall(r"^\| `([\w-]+)`[^|]+\|[^|]+\| `([a-z-]+)` \|", PAGE, re.MULTILINE))
-"""The rule of each bug, by its name in the script."""
+"""Maps each bug's name in the script to its rule."""
 
 GO_MODULES = {
     "go-kit": "github.com/go-kit/kit",
@@ -31,7 +31,7 @@ GO_MODULES = {
 }
 
 
-def test_the_page_counts_its_bugs_and_repeats_each_on_a_real_etcd():
+def test_the_page_counts_its_bugs_and_replays_each_on_a_real_etcd():
     assert f"the {len(BUGS)} bugs below" in PAGE
     assert {name for name, command in COMMANDS.items() if "--etcd-binary etcd" in command} == set(BUGS)
 
@@ -57,7 +57,7 @@ def test_the_page_names_the_versions_that_are_installed():
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["kit-instancer", "etcd3gw-lock"])
-def test_a_command_shows_its_bug_also_on_a_real_etcd(name, tmp_path):
+def test_a_command_shows_its_bug_on_a_real_etcd_too(name, tmp_path):
     shutil.copy(FOLDER / "run", tmp_path)
     (tmp_path / "bin").mkdir()
     if "bin/found" in COMMANDS[name]:

@@ -32,7 +32,7 @@ def steady_state(watch="", keep="", **fields):
     return SteadyState(tuple(Activity(verb, keys(text)) for verb, text in pairs if text), **fields)
 
 
-class Play:
+class HistoryBuilder:
     """Builds a history.  Each record advances the clock by ``pace`` seconds."""
 
     def __init__(self, services="", pace=0.01):
@@ -49,7 +49,7 @@ class Play:
     def call(self, actor, method, request, response=None, error=None, **named):
         """Add a call.  It counts as applied if it has a ``response``."""
         if named.get("fault"):
-            self.strike(actor, named["fault"])
+            self.inject(actor, named["fault"])
         if response is not None:
             response.header.revision = self.revision
         entry = Entry(
@@ -58,7 +58,7 @@ class Play:
         entry.payload = None if response is None else response.SerializeToString()
         return self.add(Call, actor, entry, entry.revision, **named)
 
-    def strike(self, actor, fault, *, hits_idle_service=False):
+    def inject(self, actor, fault, *, hits_idle_service=False):
         self.add(FaultBegan, actor, fault, (actor,), hits_idle_service)
 
     def change(self, actor, key, *, is_deletion=False, lease=0):
@@ -113,7 +113,7 @@ class Play:
         return self.call(actor, RENEWAL, request, response, is_background=True)
 
     def expire(self, actor, lease, key):
-        self.strike(actor, "expire")
+        self.inject(actor, "expire")
         changes = self.change(actor, key, is_deletion=True, lease=lease)
         self.add(Incident, actor, "is paused", "expire", changes, [lease])
 

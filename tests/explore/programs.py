@@ -93,7 +93,7 @@ def lock(address, name, lease):
 
 
 def watch(address, key, start=0, /, **more):
-    """Yield the responses of a watch after its first one.  Raises EtcdError if the stream breaks."""
+    """Yield a watch's responses, except the one that confirms it.  Raises EtcdError if the stream breaks."""
     connection = connect(address.host, address.port)
     try:
         request = {"create_request": {"key": encode(key), "start_revision": start, **more}}
@@ -104,7 +104,7 @@ def watch(address, key, start=0, /, **more):
                     raise EtcdError(line["error"]["message"])
                 if not line["result"].get("created"):
                     yield line["result"]
-        raise EtcdError("the stream has ended")
+        raise EtcdError("the stream ended")
     finally:
         connection.close()
 
@@ -138,7 +138,7 @@ def counter(actor, **options):
     return test
 
 
-def rest(address):
+def wait_forever(address):
     """Wait forever."""
     list(watch(address, "nothing"))
 
@@ -154,7 +154,7 @@ def follower(after_error):
                     if response.get("canceled"):
                         break
             if after_error == "sleep":
-                rest(address)
+                wait_forever(address)
             elif after_error == "exit":
                 return
             elif after_error == "typo":

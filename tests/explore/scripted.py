@@ -24,18 +24,18 @@ AT_CALLS = ("lost", "applied")
 
 
 @dataclass
-class Asked:
+class RunState:
     """The state of a run, passed to the script after startup and after each fault at an idle service.
 
     ``faults`` were injected since the script was last called, and ``earlier`` before that.  ``repetition``
-    counts the earlier runs with the same plan and purpose.  ``company`` is the number of other runs in
-    progress.
+    counts the earlier runs with the same plan and purpose.  ``concurrent_runs`` is the number of other runs
+    in progress.
     """
 
     plan: Plan
     mode: Mode
     repetition: int
-    company: int
+    concurrent_runs: int
     services: str
     faults: list[str] = field(default_factory=list)
     earlier: list[str] = field(default_factory=list)
@@ -58,7 +58,7 @@ def purpose(mode):
         mode.confirms and f"confirms {mode.confirms}",
         mode.has_trace and not mode.confirms and "with trace",
         mode.serial_order and f"in the order {''.join(mode.serial_order)}",
-        mode.real_time_leases and "leases by clock",
+        mode.real_time_leases and "real-time leases",
         mode.on_etcd and "on etcd",
     )
     return ", ".join(filter(None, words))
@@ -67,7 +67,7 @@ def purpose(mode):
 class World:
     """Fakes the program, clock, workers, memory and listener for one exploration.
 
-    ``script`` is called with an :class:`Asked`, and returns the fields in which the outcome differs from a
+    ``script`` is called with an :class:`RunState`, and returns the fields in which the outcome differs from a
     pass, or None.  It may also return ``warnings``, or raise :class:`ExploreError`.  ``services`` and
     ``actors`` have one letter per program.  ``log`` lists the runs and the progress messages.
     """
@@ -145,10 +145,10 @@ class World:
         )
         self.say(f"{verb} {name}")
         self._background = [each for each in self._background if each.end > self.now]
-        asked = Asked(plan, mode, self._repetitions[name], len(self._background), self._services)
+        state = RunState(plan, mode, self._repetitions[name], len(self._background), self._services)
         self._repetitions[name] += 1
         try:
-            result = self._outcome(asked)
+            result = self._outcome(state)
         except ExploreError as error:
             result = error
         self._background.append(running := _Running(self, name, result))

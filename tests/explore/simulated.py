@@ -223,12 +223,12 @@ class _Actor(Actor):
 
     def stop(self):
         if self._incarnation is not None:
-            with suppress(RuntimeError):  # the server has ended, and all programs with it
+            with suppress(RuntimeError):  # the server has stopped, and all programs with it
                 self._host.loop.call(self._incarnation.scope.cancel)
 
 
 class _Incarnation:
-    """The threads and connections of a program, from its start to its end."""
+    """A program's threads and connections, from its start to its exit."""
 
     def __init__(self, host, output):
         self.host, self.output, self.scope = host, output, trio.CancelScope()
@@ -278,7 +278,7 @@ class _Thread:
         self._result = self._error = None
 
     async def run(self, function):
-        """In the event loop: call ``function`` in the thread, and do what it asks for."""
+        """In the event loop: call ``function`` in the thread, and serve its requests."""
         thread = threading.Thread(target=self._main, args=(function,), daemon=True)
         thread.start()
         try:
@@ -304,7 +304,7 @@ class _Thread:
         return result, None
 
     def plan(self, function, *arguments):
-        """In the thread: let the next :meth:`call` await ``function`` first, which saves a switch."""
+        """In the thread: queue ``function`` ahead of the next :meth:`call`, which saves a thread switch."""
         self._planned.append((function, *arguments))
 
     def call(self, function, *arguments):

@@ -35,14 +35,14 @@ def test_a_failed_assertion_after_a_fault_is_a_finding():
         try:
             write(address)
         except EtcdError:
-            assert get(address, "k") is None, "it has failed, so it is not there"
+            assert get(address, "k") is None, "the put failed, so the key must not exist"
 
     finding = finding_of(lambda etcd: etcd.explore(insist))
     assert (finding.kind, finding.faults) == ("assertion", ["applied"])
 
 
 @pytest.mark.full
-def test_an_actor_that_polls_with_sleeps_waits_for_ever():
+def test_an_actor_that_polls_and_sleeps_forever_is_a_hang():
     def poll(address):
         while not get(address, "k"):
             sleep(1)
@@ -73,7 +73,7 @@ def test_an_actor_can_run_out_of_tries():
 
 
 @pytest.mark.full
-def test_a_slow_start_hides_no_race_and_a_long_sleep_is_no_full_coverage():
+def test_a_slow_start_does_not_hide_a_race_and_a_long_sleep_limits_the_coverage():
     def test(seconds, etcd):
         etcd.put("n", "0")
         etcd.explore(blind_increment, lambda a: sleep(seconds) or blind_increment(a), faults=[])
@@ -83,7 +83,7 @@ def test_a_slow_start_hides_no_race_and_a_long_sleep_is_no_full_coverage():
     assert "the others continued while b slept" in str(run_test(lambda etcd: test(15, etcd)))
 
 
-def test_a_service_is_no_excuse_for_an_assertion_that_does_not_repeat():
+def test_a_one_off_assertion_failure_is_inconclusive_even_with_a_service():
     runs = itertools.count()
 
     def once(address):
@@ -94,7 +94,7 @@ def test_a_service_is_no_excuse_for_an_assertion_that_does_not_repeat():
     assert (coverage.inconclusive, coverage.doubt.partition("\n")[0]) == (1, "only once")
 
 
-def test_a_failure_that_does_not_repeat_is_no_finding_and_no_full_coverage():
+def test_a_failure_that_does_not_recur_is_not_a_finding_but_limits_the_coverage():
     runs = itertools.count()
 
     def test(etcd):
@@ -158,14 +158,14 @@ def test_a_finding_from_a_sample_is_shrunk():
 
     def test(etcd):
         faults.append(etcd.explore(work, faults=["applied", "lost"], runs=6).faults)
-        # Until the search has drawn two faults, nothing counts as wrong.
+        # The check passes until the search has sampled a schedule with two faults.
         assert len(etcd.items()) == 12 or max(map(len, faults)) < 2
 
     assert finding_of(test).faults == ["lost"]
 
 
 @pytest.mark.full
-def test_a_token_replays_a_finding_and_passes_after_the_repair():
+def test_a_token_replays_a_finding_and_passes_after_the_fix():
     finding = finding_of(counter(retrying_increment))
     again = finding_of(counter(retrying_increment), replay=finding.replay)
     assert (again.lines, again.run) == (finding.lines, 0)
@@ -178,5 +178,5 @@ def test_a_token_replays_a_finding_and_passes_after_the_repair():
     ("actor", "token", "total"),
     [(blind_increment, "a.put.3d2.1=b.range.3d2.1", 1), (retrying_increment, "a.txn.3d2.1=applied", 3)],
 )
-def test_the_tokens_of_an_earlier_release_replay(actor, token, total):
+def test_tokens_from_an_earlier_release_still_replay(actor, token, total):
     assert finding_of(counter(actor), replay=token).headline == f"Two increments gave {total}"

@@ -17,33 +17,35 @@ from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.recovery import missing_steady_states
 from rusd.explore.rules.retries import endless_retries
 from rusd.explore.rules.steady_states import steady_states_of
-from tests.explore.histories import Play, steady_state
+from tests.explore.histories import HistoryBuilder, steady_state
 
 
-def told(failure, play):
-    return str(Finding(failure, narrate(play.history), actors="ab", replay="", command="", run=1, origin=""))
+def trace_text(failure, builder):
+    return str(
+        Finding(failure, narrate(builder.history), actors="ab", replay="", command="", run=1, origin="")
+    )
 
 
-def test_a_jump_over_a_compaction_needs_a_new_read():
-    play = Play()
-    play.get("a", "k")
-    watch = play.watch("a", "k", 2)
-    play.put("b", "k")
-    play.event(watch, compacted=3)
-    play.watch("a", "k", 3)
-    (unconfirmed,) = missed_events(find_mistakes(play.history))
-    assert Advice.COMPACTED in told(unconfirmed.failure, play)
-    assert Advice.COMPACTED in told(Failure("check", "k is old"), play)
+def test_skipping_past_a_compaction_gets_the_advice_to_reread():
+    builder = HistoryBuilder()
+    builder.get("a", "k")
+    watch = builder.watch("a", "k", 2)
+    builder.put("b", "k")
+    builder.event(watch, compacted=3)
+    builder.watch("a", "k", 3)
+    (unconfirmed,) = missed_events(find_mistakes(builder.history))
+    assert Advice.COMPACTED in trace_text(unconfirmed.failure, builder)
+    assert Advice.COMPACTED in trace_text(Failure("check", "k is old"), builder)
 
 
 @pytest.mark.parametrize(("start", "advice"), [(3, Advice.PAGES), (0, None)])
-def test_a_watch_from_the_last_page_needs_the_revision_of_the_first(start, advice):
-    play = Play()
-    play.get("a", "k1")
-    play.put("b", "k1")
-    play.get("a", "k2")
-    play.watch("a", "k*", start)
-    assert [each.advice for each in find_mistakes(play.history)] == [advice]
+def test_watching_from_the_last_page_gets_the_advice_to_use_the_first_pages_revision(start, advice):
+    builder = HistoryBuilder()
+    builder.get("a", "k1")
+    builder.put("b", "k1")
+    builder.get("a", "k2")
+    builder.watch("a", "k*", start)
+    assert [each.advice for each in find_mistakes(builder.history)] == [advice]
 
 
 @pytest.mark.parametrize(
@@ -55,10 +57,10 @@ def test_a_watch_from_the_last_page_needs_the_revision_of_the_first(start, advic
     ],
 )
 def test_an_endless_retry_gets_the_advice_for_its_error(error, obstacle, advice):
-    play = Play()
+    builder = HistoryBuilder()
     for _ in range(3):
-        play.get("a", "k", error=error(), obstacle=obstacle)
-    assert [each.failure.advice for each in endless_retries(play.history, play.now)] == [advice]
+        builder.get("a", "k", error=error(), obstacle=obstacle)
+    assert [each.failure.advice for each in endless_retries(builder.history, builder.now)] == [advice]
 
 
 @pytest.mark.parametrize(
@@ -71,25 +73,25 @@ def test_an_endless_retry_gets_the_advice_for_its_error(error, obstacle, advice)
     ],
 )
 def test_a_lost_watch_gets_the_advice_for_its_fault(fault, advice):
-    play = Play("a")
-    play.strike("a", fault)
+    builder = HistoryBuilder("a")
+    builder.inject("a", fault)
     assert [
-        each.failure.advice for each in missing_steady_states(play.history, {"a": steady_state("k")})
+        each.failure.advice for each in missing_steady_states(builder.history, {"a": steady_state("k")})
     ] == [advice]
 
 
 def queue(script):
-    """Play steps such as "a?" for a read of the queue, "a-1" for a delete of a job and "a+key" for a put."""
-    play, gone = Play(), set()
+    """Build a history from steps: "a?" reads the queue, "a-1" deletes job 1, and "a+key" puts a key."""
+    builder, gone = HistoryBuilder(), set()
     for actor, verb, name in ((step[0], step[1], step[2:]) for step in script.split()):
         if verb == "?":
-            play.get(actor, "queue/*")
+            builder.get(actor, "queue/*")
         elif verb == "+":
-            play.put(actor, name)
+            builder.put(actor, name)
         else:
-            changes = [] if name in gone else play.change(actor, f"queue/{name}", is_deletion=True)
+            changes = [] if name in gone else builder.change(actor, f"queue/{name}", is_deletion=True)
             request = rpc_pb2.DeleteRangeRequest(key=f"queue/{name}".encode())
-            play.call(
+            builder.call(
                 actor,
                 "KV/DeleteRange",
                 request,
@@ -97,7 +99,7 @@ def queue(script):
                 changes=changes,
             )
             gone.add(name)
-    return play
+    return builder
 
 
 @pytest.mark.parametrize(
@@ -109,10 +111,10 @@ def queue(script):
     ],
 )
 def test_a_job_that_is_done_twice_gets_a_warning_with_a_check(script):
-    play = queue(script)
-    ((_, warning),) = jobs_done_twice(play.history)
+    builder = queue(script)
+    ((_, warning),) = jobs_done_twice(builder.history)
     assert warning.is_warning and "sent/1" in warning.check
-    assert "0 keys deleted" in told(warning, play) and "--check '" in told(warning, play)
+    assert "0 keys deleted" in trace_text(warning, builder) and "--check '" in trace_text(warning, builder)
 
 
 @pytest.mark.parametrize(
@@ -126,33 +128,33 @@ def test_a_job_that_is_done_twice_gets_a_warning_with_a_check(script):
         "a-1 a+k b-1 b+k",
     ],
 )
-def test_a_worker_that_skips_a_job_which_is_gone_gets_no_warning(script):
+def test_a_worker_that_skips_an_already_taken_job_gets_no_warning(script):
     assert not list(jobs_done_twice(queue(script).history))
 
 
 @pytest.mark.parametrize(("value", "word"), [("me", "Version"), ("1", "EXPECTED")])
-def test_a_lost_update_has_a_check_for_a_claim_or_for_a_counter(value, word):
-    play = Play()
-    play.get("a", "k")
-    play.put("b", "k", value)
-    play.put("a", "k", value)
-    assert word in find_mistakes(play.history)[0].check
+def test_a_lost_update_suggests_a_check_for_a_claim_or_a_counter(value, word):
+    builder = HistoryBuilder()
+    builder.get("a", "k")
+    builder.put("b", "k", value)
+    builder.put("a", "k", value)
+    assert word in find_mistakes(builder.history)[0].check
 
 
 @pytest.mark.parametrize("renews", [False, True])
-def test_a_lease_that_runs_out_is_named_and_a_late_renewal_warns(renews):
-    play = Play("a")
-    play.grant("a", 7)
-    play.put("a", "me", lease=7)
-    play.renew("a", 7)
-    play.add(Incident, "a", "", "", play.change("a", "me", is_deletion=True, lease=7), [7])
+def test_an_expired_lease_is_mentioned_and_a_late_renewal_warns(renews):
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.put("a", "me", lease=7)
+    builder.renew("a", 7)
+    builder.add(Incident, "a", "", "", builder.change("a", "me", is_deletion=True, lease=7), [7])
     if renews:
-        play.renew("a", 7, ttl=0)
-    assert "lets the lease on me expire" in str(steady_states_of(play.history)["a"])
-    assert len(list(late_renewals(play.history))) == renews
+        builder.renew("a", 7, ttl=0)
+    assert "lets the lease on me expire" in str(steady_states_of(builder.history)["a"])
+    assert len(list(late_renewals(builder.history))) == renews
 
 
-def test_a_story_folds_calls_that_repeat_in_any_order_and_with_other_numbers():
+def test_a_trace_folds_repeated_calls_regardless_of_order_and_numbers():
     actors = ["a", "b", *random.Random(1).choices("ab", k=18)]
     beats = [Line(name, f"put beat = {at}", f"revision {at}") for at, name in enumerate(actors)]
     fault, note = Line("a", "is paused", fault="expire"), Line("", "… 18 more lines like those above")

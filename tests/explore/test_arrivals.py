@@ -15,24 +15,24 @@ from tests.explore.programs import EtcdError, get, put
 from tests.explore.simulated import pause, result_of
 
 
-def rest(_=None):
+def wait_forever(_=None):
     while True:
         pause(0.5)
 
 
-def test_a_service_without_calls_beside_one_with_calls_is_not_waited_for():
+def test_a_run_does_not_wait_for_a_silent_service_if_another_one_makes_calls():
     def serve(address):
         with contextlib.suppress(EtcdError):
             get(address, "k")
-        rest()
+        wait_forever()
 
-    result = result_of(services=[serve, rest], faults="lost")
+    result = result_of(services=[serve, wait_forever], faults="lost")
     assert (result.findings, list(result.steady_states)) == ([], ["a"])
     assert [row.sign for row in result.rows()] == ["✓"]
     assert "b makes no call to etcd" in describe_result(result)
 
 
-def test_an_actor_that_only_sends_requests_may_get_the_error_of_a_fault():
+def test_an_actor_that_only_sends_requests_may_fail_with_an_injected_error():
     results = queue.Queue()
 
     def serve(address):
@@ -40,7 +40,7 @@ def test_an_actor_that_only_sends_requests_may_get_the_error_of_a_fault():
             results.put(put(address, "k", 1))
         except EtcdError as error:
             results.put(error)
-        rest()
+        wait_forever()
 
     def ask(_):
         while results.empty():
@@ -52,15 +52,15 @@ def test_an_actor_that_only_sends_requests_may_get_the_error_of_a_fault():
     assert (result.findings, [row.sign for row in result.rows()]) == ([], ["✓"])
 
 
-def test_a_service_that_keeps_failing_is_given_up_with_its_output_and_without_other_advice():
-    lives = itertools.count(1)
+def test_a_service_that_keeps_failing_is_reported_with_its_output_and_no_address_advice():
+    starts = itertools.count(1)
 
     def die(_):
-        print(f"no such module, life {next(lives)}")
+        print(f"no such module, start {next(starts)}")
         raise OSError
 
     with pytest.raises(
-        ExploreError, match=r"(\d) times with OSError\n  a  \| no such module, life \1\n"
+        ExploreError, match=r"(\d) times with OSError\n  a  \| no such module, start \1\n"
     ) as caught:
         result_of(services=[die])
     assert "address" not in str(caught.value)
@@ -80,6 +80,6 @@ def handshake(address):
         (True, lambda address: get(address, "k"), "a connects without TLS"),
     ],
 )
-def test_a_failed_handshake_is_named(tls, connect, message):
+def test_a_failed_tls_handshake_is_explained(tls, connect, message):
     with pytest.raises(ExploreError, match=message):
         run_test(lambda etcd: etcd.explore(services=[connect], patience=0.2), tls=tls, remember=False)

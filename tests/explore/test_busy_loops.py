@@ -11,7 +11,7 @@ from tests.explore.simulated import pause, result_of, signs, verdicts
 
 pytestmark = pytest.mark.full
 
-BRIEFLY = {"patience": 2, "runs": 2, "call_seconds": 0.015}  # each simulated call of a loop costs real time
+BRIEFLY = {"patience": 2, "runs": 2, "call_seconds": 0.015}  # each simulated call in a loop costs real time
 
 
 def falls_back(then):
@@ -33,7 +33,7 @@ def test_reading_without_a_pause_does_not_replace_a_watch(call_seconds):
     assert [each.title for each in result.findings] == ["busy-loop: a repeats get k with hardly any pause"]
 
 
-def test_a_round_may_have_many_calls():
+def test_a_busy_loop_with_many_calls_per_iteration_is_detected():
     service = falls_back(lambda address: [get(address, "k" + "x" * length) for length in range(12)])
     assert verdicts(result_of(services=[service], faults="compact", **BRIEFLY)) == [("busy-loop", False)]
 
@@ -44,7 +44,7 @@ def test_polling_quickly_may_replace_a_watch():
     assert not result.findings and "✗" not in signs(result)
 
 
-def test_a_loop_that_leaves_the_watch_out_is_still_no_recovery():
+def test_a_loop_that_ignores_the_watched_key_is_reported_as_no_recovery():
     service = falls_back(lambda address: get(address, "other"))
     assert verdicts(result_of(services=[service], faults="compact", **BRIEFLY | {"call_seconds": 0.06})) == [
         ("no-recovery", False)
@@ -52,7 +52,7 @@ def test_a_loop_that_leaves_the_watch_out_is_still_no_recovery():
 
 
 @pytest.mark.parametrize(("usual_pause", "expected"), [(0.5, [("busy-loop", False)]), (0, [])])
-def test_a_poller_must_not_lose_its_pause_by_a_fault(usual_pause, expected):
+def test_a_poller_must_keep_pausing_after_a_fault(usual_pause, expected):
     def serve(address):
         seconds = usual_pause
         while True:
@@ -85,14 +85,14 @@ def test_one_stall_does_not_end_the_run_before_a_slow_busy_loop_shows(stalled_ro
     assert verdicts(result) == [("busy-loop", False)]
 
 
-def test_an_earlier_stall_of_the_machine_does_not_make_pauses_of_slow_rounds(monkeypatch):
+def test_an_earlier_machine_stall_does_not_make_slow_iterations_count_as_pauses(monkeypatch):
     monkeypatch.setattr(LearnedTimings, "busy_streak", property(lambda _: 1, lambda *_: None))
     serve = falls_back(lambda address: get(address, "k"))
     result = result_of(services=[serve], faults="break-watch", patience=4, runs=2, call_seconds=0.1)
     assert verdicts(result) == [("busy-loop", False)]
 
 
-def test_working_through_a_backlog_is_no_busy_loop():
+def test_working_through_a_backlog_is_not_a_busy_loop():
     def serve(address):
         with suppress(*ERRORS):
             list(watch(address, "k"))
@@ -104,10 +104,10 @@ def test_working_through_a_backlog_is_no_busy_loop():
     assert not result_of(services=[serve], faults="break-watch", **BRIEFLY).findings
 
 
-@pytest.mark.parametrize("beside", ["reads at the start", "a quick poller"])
-def test_other_quick_calls_are_no_excuse(beside):
+@pytest.mark.parametrize("other_calls", ["reads at startup", "a quick poller"])
+def test_other_fast_calls_do_not_excuse_a_busy_loop(other_calls):
     def serve(address):
-        for _ in range(4 if beside == "reads at the start" else 0):
+        for _ in range(4 if other_calls == "reads at startup" else 0):
             get(address, "k")
         falls_back(lambda address: get(address, "k"))(address)
 
@@ -116,5 +116,5 @@ def test_other_quick_calls_are_no_excuse(beside):
             get(address, "k")
             pause(0.07)
 
-    services = [serve, poll] if beside == "a quick poller" else [serve]
+    services = [serve, poll] if other_calls == "a quick poller" else [serve]
     assert verdicts(result_of(services=services, faults="compact", **BRIEFLY)) == [("busy-loop", False)]

@@ -31,7 +31,7 @@ def verdicts(path):
 
 
 @pytest.mark.full
-def test_junit_has_the_same_tests_whatever_is_found(tmp_path):
+def test_junit_has_the_same_test_cases_regardless_of_the_findings(tmp_path):
     path = tmp_path / "junit.xml"
     write_junit(path, explore(counting(retrying_increment)))
     assert verdicts(path) == {
@@ -86,7 +86,7 @@ def test_a_baseline_accepts_one_cause_and_not_another(tmp_path):
     assert "Not found this time" in describe_result(explore(counting(retrying_increment), baseline=baseline))
 
 
-def test_an_accepted_check_hides_no_other_message_with_the_same_cause(tmp_path):
+def test_an_accepted_check_does_not_hide_another_message_with_the_same_cause(tmp_path):
     def writing(*keys):
         def test(etcd):
             etcd.explore(lambda address: [put(address, key, 1) for key in keys], faults="lost", first=False)
@@ -124,7 +124,7 @@ def test_an_entry_has_nothing_that_differs_between_searches():
         ("# job 7 #1 is lost\ncheck: job N #N is lost  # 12", "check: job N #N is lost", ["check: job N"]),
     ],
 )
-def test_a_comment_after_an_entry_is_no_part_of_it(tmp_path, content, accepted, others):
+def test_a_comment_after_an_entry_is_not_part_of_it(tmp_path, content, accepted, others):
     (path := tmp_path / "known").write_text(content)
     baseline = read_baseline(str(path))
     assert [entry for entry in (accepted, *others) if baseline.accepts(entry)] == [accepted]
@@ -151,7 +151,7 @@ def test_writing_a_baseline_keeps_its_lines(tmp_path):
         (None, "--write-baseline"),
     ],
 )
-def test_a_broken_baseline_is_refused_with_its_line(tmp_path, capsys, content, message):
+def test_an_invalid_baseline_is_rejected_with_its_line_number(tmp_path, capsys, content, message):
     if content is not None:
         (tmp_path / "known").write_bytes(content)
     with pytest.raises(SystemExit, match="2"):

@@ -72,7 +72,7 @@ def test_the_check_learns_who_gave_up_and_a_terminal_shows_progress(sandbox):
 
 
 @pytest.mark.full
-def test_a_service_is_started_again_after_a_crash(sandbox):
+def test_a_service_is_restarted_after_a_crash(sandbox):
     service = "etcdctl put up yes && exec sleep 1000"
     done = explore(
         sandbox, "--service", service, "--check", "etcdctl get up | grep yes", "--faults=crash", "--depth=1"
@@ -130,7 +130,7 @@ def test_status_2_means_that_nothing_was_explored(sandbox, arguments, message):
         (["--etcd-binary", "/no/etcd"], "--etcd-binary must be an executable program"),
     ],
 )
-def test_wrong_flags_are_refused(arguments, message, capsys):
+def test_invalid_flags_are_rejected(arguments, message, capsys):
     with pytest.raises(SystemExit, match="2"):
         main(["--actor", "true", *arguments])
     assert message in capsys.readouterr().err
@@ -147,7 +147,7 @@ def test_wrong_flags_are_refused(arguments, message, capsys):
         "env -i setpriv --reuid 65534 setsid sleep 600",
     ],
 )
-def test_a_child_with_a_group_or_a_session_of_its_own_ends_with_its_run(sandbox, start):
+def test_a_child_with_a_group_or_a_session_of_its_own_is_killed_after_its_run(sandbox, start):
     if "setpriv" in start and os.geteuid():
         pytest.skip("only root can become another user")
     os.mkfifo(sandbox["cwd"] / "alive")
@@ -168,7 +168,7 @@ from rusd.explore.frontends.jobs import Jobs
 def play(plan, mode):
     multiprocessing.util.Finalize(None, signal.raise_signal, [signal.SIGTERM], exitpriority=0)
 
-multiprocessing.process.BaseProcess.terminate = lambda _: None  # the signal comes a moment later instead
+multiprocessing.process.BaseProcess.terminate = lambda _: None  # the signal arrives a moment later instead
 with Jobs(play, 1) as jobs:
     jobs.play_many([None], None)
 """
@@ -179,7 +179,7 @@ import os, signal, sys
 from rusd.explore.frontends.jobs import Jobs, interrupt_once
 
 interrupt_once()
-sys.unraisablehook = lambda _: None  # so that no second signal comes
+sys.unraisablehook = lambda _: None  # so that no second signal is sent
 os.register_at_fork(after_in_child=lambda: signal.raise_signal(signal.SIGTERM))
 with Jobs(lambda plan, mode: os.write(2, b"it runs"), 1) as jobs:
     try:
@@ -207,7 +207,7 @@ except KeyboardInterrupt as interruption:
 @pytest.mark.parametrize(
     "code", [SIGNAL_AT_THE_START, SIGNAL_IN_A_FINALIZER, SIGNAL_AT_THE_END], ids=["start", "finalizer", "end"]
 )
-def test_a_signal_at_a_bad_moment_ends_a_worker_quietly(code):
+def test_a_signal_at_a_bad_moment_stops_a_worker_quietly(code):
     command = [sys.executable, "-c", code]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert (done.returncode, done.stderr) == (0, "")
@@ -244,7 +244,7 @@ def test_a_signal_leaves_no_process_and_no_folder(sandbox, number, jobs):
     assert not os.path.exists(folder)
 
 
-def test_a_test_that_fails_after_a_fault_is_listed_and_is_no_bug(sandbox):
+def test_a_test_that_fails_after_a_fault_is_listed_but_is_not_a_bug(sandbox):
     suite = "etcdctl put k 1 || { echo '--- FAIL: TestPut (0s)'; echo '  AssertionError: want 1'; exit 1; }"
     done = explore(
         sandbox, "--actor", suite, "--faults", "lost,late", "--report=page.html", "--junit=junit.xml"
@@ -266,7 +266,7 @@ def test_each_way_in_which_a_test_fails_is_listed(sandbox):
 @pytest.mark.parametrize(
     ("second", "is_sender"), [("while sleep 0.1; do :; done", True), ("sleep 8; etcdctl watch j", False)]
 )
-def test_a_service_that_is_slow_to_start_is_no_source_of_requests(sandbox, second, is_sender):
+def test_a_slow_starting_service_is_not_mistaken_for_a_source_of_requests(sandbox, second, is_sender):
     done = explore(sandbox, "--service", "etcdctl watch k", "--service", second, "--depth=0", "--patience=1")
     assert (done.returncode, "b makes no call" in done.stdout) == (0, is_sender)
 
@@ -286,7 +286,7 @@ def test_all_commands_get_the_certificates(sandbox):
     assert explore(sandbox, *commands, "--tls", "--auth", "--faults=none").returncode == 0
 
 
-def test_the_output_of_a_service_that_cannot_start_comes_first_and_once(sandbox):
+def test_a_service_that_cannot_start_has_its_output_printed_first_and_only_once(sandbox):
     done = explore(sandbox, "--service", "echo no config; exit 3", "--patience=1")
     assert (done.returncode, done.stderr.count("no config")) == (2, 1)
     assert done.stderr.startswith("a  | no config\na exited with exit status 3 before its first call")

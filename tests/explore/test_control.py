@@ -21,7 +21,7 @@ from tests.explore.programs import (
     post,
     put,
     read,
-    rest,
+    wait_forever,
     watch,
 )
 from tests.explore.simulated import pause, result_of, run_test, sleep, verdicts
@@ -36,18 +36,18 @@ def fragile(address):
     with suppress(EtcdError):
         get(address, "n")
         follower("read")(address)
-    rest(address)
+    wait_forever(address)
 
 
-@pytest.mark.parametrize(("goes_on", "expected"), [(False, [("no-recovery", False)]), (True, [])])
-def test_a_poller_must_go_on_after_an_error(goes_on, expected):
+@pytest.mark.parametrize(("continues", "expected"), [(False, [("no-recovery", False)]), (True, [])])
+def test_a_poller_must_continue_after_an_error(continues, expected):
     def serve(address):
         while True:
             try:
                 get(address, "k")
             except EtcdError:
-                if not goes_on:
-                    rest(address)
+                if not continues:
+                    wait_forever(address)
             pause(0.6)
 
     result = result_of(services=[serve], faults="lost", runs=2)
@@ -55,7 +55,7 @@ def test_a_poller_must_go_on_after_an_error(goes_on, expected):
     assert all("--patience lengthens" in str(each) for each in result.findings)
 
 
-def test_a_key_that_a_service_gives_up_by_itself_need_not_come_back():
+def test_a_key_that_a_service_releases_on_its_own_need_not_be_restored():
     def serve(address):
         with suppress(EtcdError):
             put(address, "lock", "", lease := grant(address))
@@ -64,12 +64,12 @@ def test_a_key_that_a_service_gives_up_by_itself_need_not_come_back():
                     break
                 pause(0.6)
             post(address, "lease/revoke", ID=lease)
-        rest(address)
+        wait_forever(address)
 
     assert verdicts(result_of(services=[serve], faults="expire", runs=3)) == []
 
 
-def test_a_watch_that_begins_late_meets_faults_and_its_token_says_how_long_to_observe():
+def test_faults_hit_a_watch_that_starts_late_and_the_token_says_how_long_to_observe():
     def serve(address):
         get(address, "config")
         pause(30)
@@ -91,18 +91,18 @@ def test_a_service_that_fails_later_without_a_fault_is_a_finding():
     assert verdicts(result_of(services=[serve], faults="break-watch")) == [("error", False)]
 
 
-def test_a_suspicion_that_no_control_run_settles_is_no_pass():
-    lives = itertools.count()
+def test_an_unconfirmed_failure_that_no_control_run_resolves_is_not_a_pass():
+    starts = itertools.count()
 
     def serve(address):
-        number = next(lives)
+        number = next(starts)
         with suppress(EtcdError):
             if number < 4:  # the first run, the short control run, the failing run, and its confirmation
                 list(watch(address, "k"))
             else:
                 get(address, "k")
                 raise (OSError if number % 2 else AssertionError)
-        rest(address)
+        wait_forever(address)
 
     with pytest.raises(ExploreError, match="it is not clear whether a never watches k again"):
         result_of(services=[serve], faults="break-watch", runs=2)
@@ -123,7 +123,7 @@ def test_random_names_are_masked_in_schedules_and_tokens():
 
 
 @pytest.mark.parametrize(("wait", "seconds"), [(sleep, 1.1), (pause, 2.5)], ids=["sleep", "like a hang"])
-def test_a_lease_counts_down_for_a_program_that_looks_at_it(wait, seconds):
+def test_a_lease_counts_down_for_a_program_that_queries_its_ttl(wait, seconds):
     def work(address):
         lease = post(address, "lease/grant", TTL=600)["ID"]
         wait(seconds)
@@ -132,15 +132,15 @@ def test_a_lease_counts_down_for_a_program_that_looks_at_it(wait, seconds):
     assert verdicts(result_of(work, faults=[])) == []
 
 
-def test_a_run_with_leases_by_the_clock_does_not_excuse_another_failure():
-    lives = itertools.count()
+def test_a_run_with_real_time_leases_does_not_excuse_an_unrelated_failure():
+    starts = itertools.count()
 
     def work(address):
         lease = post(address, "lease/grant", TTL=600)["ID"]
-        assert next(lives) > 1, "it comes by chance"
+        assert next(starts) > 1, "it happens by chance"
         assert int(post(address, "lease/timetolive", ID=lease)["TTL"]) < 600
 
-    with pytest.raises(ExploreError, match="it comes by chance"):
+    with pytest.raises(ExploreError, match="it happens by chance"):
         result_of(work, faults=[])
 
 
@@ -153,7 +153,7 @@ def test_a_failure_after_a_pause_that_looks_like_a_hang_is_a_finding():
     assert verdicts(result_of(work, faults=[])) == [("assertion", False)]
 
 
-def test_a_lease_runs_out_without_a_fault():
+def test_a_lease_expires_without_a_fault():
     def work(address):
         put(address, "k", 1, post(address, "lease/grant", TTL=2)["ID"])
         sleep(3)
@@ -163,7 +163,7 @@ def test_a_lease_runs_out_without_a_fault():
 
 
 @pytest.mark.parametrize("is_pinned", [True, False])
-def test_a_list_in_pages_must_be_read_at_one_revision(is_pinned):
+def test_a_paginated_list_must_be_read_at_one_revision(is_pinned):
     def serve(address):
         revision = read(address, "a")[1]
         last = read(address, "b", revision=revision * is_pinned)[1]
@@ -184,13 +184,13 @@ def test_a_call_without_a_timeout_is_a_warning():
     assert verdicts(result_of(services=[serve], faults="outage")) == [("no-timeout", True)]
 
 
-def test_each_way_of_not_recovering_has_its_own_story():
+def test_each_way_of_not_recovering_has_its_own_trace():
     result = result_of(services=[follower("sleep")], faults="break-watch,compact")
     assert [each.faults for each in result.failures] == [["break-watch"], ["compact"]]
 
 
 @pytest.mark.parametrize(("undecided", "sign"), [(1, "✓"), (2, "?")])
-def test_a_row_whose_runs_mostly_had_no_verdict_is_not_passed(undecided, sign):
+def test_a_row_with_mostly_inconclusive_runs_does_not_pass(undecided, sign):
     result, plan = Result(), Plan.from_token("a.range.1=lost")
     result.allowed_faults = ["lost"]
     for is_decided in (True, *[False] * undecided):
@@ -210,7 +210,7 @@ def test_a_search_that_ends_before_the_verdict_on_its_first_fault_has_judged_not
     assert result.has_judged_no_fault
 
 
-def test_an_earlier_token_with_two_faults_at_a_service_replays():
+def test_an_old_token_with_two_faults_in_a_service_still_replays():
     token = "a.idle.1=break-watch,a.after1.range.3d2.1=lost"
     with pytest.raises(Finding, match="a never watches k again"):
         run_test(lambda etcd: etcd.explore(services=[fragile]), replay=token)

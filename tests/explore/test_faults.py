@@ -40,7 +40,7 @@ def passes(test):
     return coverage.runs > 1 and coverage.full_depth >= 1
 
 
-def test_an_order_loses_an_update():
+def test_reordering_finds_a_lost_update():
     finding = finding_of(counter(blind_increment))
     assert (finding.kind, finding.headline, finding.faults) == ("check", "Two increments gave 1", [])
     assert finding.hints == ["a overwrites b's update of n, which it has not read"]
@@ -128,7 +128,7 @@ def test_expire_finds_a_lock_without_fencing():
     assert passes(test(is_fenced=True))
 
 
-def test_expire_strikes_before_a_renewal():
+def test_expire_can_be_injected_before_a_renewal():
     def renew(address):
         lease = grant(address)
         put(address, "mine", "", lease)
@@ -143,7 +143,7 @@ def waiting_for_ready(waiter, faults):
     return lambda etcd: etcd.explore(waiter, lambda address: put(address, "ready", 1), faults=faults, depth=1)
 
 
-def wait_carefully(address):
+def wait_correctly(address):
     while True:
         value, revision = read(address, "ready")
         if value:
@@ -152,7 +152,7 @@ def wait_carefully(address):
             next(watch(address, "ready", revision + 1))
 
 
-def test_an_order_puts_a_change_between_a_read_and_a_watch():
+def test_reordering_puts_a_change_between_a_read_and_a_watch():
     def wait(address):
         if not get(address, "ready"):
             next(watch(address, "ready"))
@@ -162,7 +162,7 @@ def test_an_order_puts_a_change_between_a_read_and_a_watch():
     assert finding.hints == ["a misses the put of ready at revision 2, between its read and this watch"]
 
 
-def test_break_watch_finds_a_watch_that_begins_anew():
+def test_break_watch_finds_a_watch_that_restarts_from_now():
     def wait(address):
         value, revision = read(address, "ready")
         if not value:
@@ -174,7 +174,7 @@ def test_break_watch_finds_a_watch_that_begins_anew():
     assert finding_of(waiting_for_ready(wait, ["break-watch"])).faults == ["break-watch"]
 
 
-def test_compact_finds_a_watch_that_goes_on_after_the_gap():
+def test_compact_finds_a_watch_that_resumes_after_the_gap():
     def wait(address):
         value, revision = read(address, "ready")
         while not value:
@@ -184,12 +184,12 @@ def test_compact_finds_a_watch_that_goes_on_after_the_gap():
     assert finding_of(waiting_for_ready(wait, ["compact"])).faults == ["compact"]
 
 
-def test_a_careful_watcher_bears_both_faults_of_watches():
-    assert passes(waiting_for_ready(wait_carefully, ["break-watch", "compact"]))
+def test_a_correct_watcher_survives_broken_watches_and_compactions():
+    assert passes(waiting_for_ready(wait_correctly, ["break-watch", "compact"]))
 
 
 @pytest.mark.parametrize("serializable", [True, False])
-def test_stale_strikes_only_serializable_reads(serializable):
+def test_stale_hits_only_serializable_reads(serializable):
     def read_own_write(address):
         put(address, "k", "new")
         assert get(address, "k", serializable=serializable) == "new"
@@ -221,11 +221,11 @@ def test_crash_finds_a_lock_without_a_lease():
     assert "more times" in str(finding)
 
 
-def test_the_leases_of_a_crashed_actor_run_out_before_anything_counts_as_a_hang():
+def test_a_crashed_actors_leases_expire_before_anything_counts_as_a_hang():
     assert passes(polling_lock(has_lease=True))
 
 
-def test_the_lease_that_the_server_grants_for_a_lock_runs_out_too():
+def test_the_lease_that_the_server_grants_for_a_lock_expires_too():
     def work(address):
         post(address, "lock/unlock", key=lock(address, "lock", 0)["key"])
 
@@ -233,7 +233,7 @@ def test_the_lease_that_the_server_grants_for_a_lock_runs_out_too():
 
 
 @pytest.mark.parametrize("is_own", [False, True])
-def test_a_lease_that_nothing_renews_runs_out_before_a_wait_counts_as_a_hang(is_own):
+def test_an_unrenewed_lease_expires_before_a_wait_counts_as_a_hang(is_own):
     def test(etcd):
         def work(address):
             lock(address if is_own else etcd, "lock", grant(address if is_own else etcd))

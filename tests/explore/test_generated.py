@@ -26,7 +26,7 @@ def perform(address, name, operation, key, seen):
             return programs.get(address, "k", range_end=encode("l"), **order)
         case "leased put":
             return programs.put(address, key, value, programs.grant(address))
-        case "watch":  # its own write ends it at the latest
+        case "watch":  # the actor's own write guarantees an event
             revision = programs.read(address, key)[1]
             programs.put(address, key, value)
             events = next(programs.watch(address, key, revision + 1)).get("events", [{"kv": {}}])
@@ -54,9 +54,9 @@ def actor(name, code):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(20))
 def test_skipping_reaches_the_results_of_the_full_search(seed):
-    chance = random.Random(seed)
-    codes = [[(chance.choice(OPERATIONS), chance.choice(["kx", "ky"])) for _ in range(2)] for _ in "ab"]
-    faults = chance.sample(["applied", "late", "expire", "break-watch", "compact", "stale"], 2)
+    rng = random.Random(seed)
+    codes = [[(rng.choice(OPERATIONS), rng.choice(["kx", "ky"])) for _ in range(2)] for _ in "ab"]
+    faults = rng.sample(["applied", "late", "expire", "break-watch", "compact", "stale"], 2)
     results = {True: set(), False: set()}
     coverage = {}
     for skips in (True, False):

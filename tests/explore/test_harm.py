@@ -23,7 +23,7 @@ def deposit(address):
             return
 
 
-def test_a_deposit_is_lost_in_a_move_and_the_token_shows_that_again():
+def test_a_deposit_lost_during_a_move_is_found_and_its_token_reproduces_it():
     result = result_of(move, deposit, values=["old"], faults=[])
     assert verdicts(result) == BUG
     assert result.failures[0].details == (
@@ -69,9 +69,9 @@ NUMBERS = itertools.count()
         lambda address: put(address, f"pid/{next(NUMBERS) % 90 + 10}", 1),
         lambda address: put(address, "last-seen", address.name),
     ],
-    ids=["a time", "a name that differs", "a key that both only write"],
+    ids=["a timestamp", "a name that differs", "a key that both only write"],
 )
-def test_keys_that_differ_for_another_reason_are_no_harm(also):
+def test_keys_that_differ_for_another_reason_do_not_count_as_harm(also):
     def work(address):
         also(address)
         get(address, "k")
@@ -93,7 +93,7 @@ def test_a_second_depositor_does_not_hide_the_loss():
     assert verdicts(result_of(move, deposit, deposit, values=["old"], faults=[])) == BUG
 
 
-def test_the_order_of_correct_claims_is_no_harm_of_a_race_beside_them():
+def test_the_order_of_correct_claims_is_not_blamed_on_an_unrelated_race():
     def work(address):
         for job in "12":
             get(address, "last-worker")
@@ -105,7 +105,7 @@ def test_the_order_of_correct_claims_is_no_harm_of_a_race_beside_them():
 
 
 @pytest.mark.parametrize("claims_by_deleting", [False, True])
-def test_nor_is_the_order_of_claims_that_come_before_the_race(claims_by_deleting):
+def test_the_order_of_claims_made_before_a_race_is_not_blamed_on_it(claims_by_deleting):
     def claim(address, job):
         if claims_by_deleting:
             return post(address, "kv/deleterange", key=encode(job)).get("deleted")
@@ -121,7 +121,7 @@ def test_nor_is_the_order_of_claims_that_come_before_the_race(claims_by_deleting
     assert verdicts(result_of(work, work, values="12", faults=[], depth=2, runs=60)) == WARNING
 
 
-def test_a_claim_without_a_rival_does_not_hide_the_loss():
+def test_an_uncontested_claim_does_not_hide_the_loss():
     def after_joining(work):
         return lambda address: create(address, f"members/{address.name}", "up") and work(address)
 

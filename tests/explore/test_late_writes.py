@@ -13,7 +13,7 @@ pytestmark = pytest.mark.full
 
 
 def registrar(seconds, *, ttl=10, revokes=False):
-    """Return a service that grants, puts and renews.  After an error, it pauses and begins again."""
+    """Return a service that grants, puts and renews.  After an error, it pauses and starts over."""
 
     def serve(address):
         while True:
@@ -50,7 +50,7 @@ def test_a_slow_machine_does_not_change_the_finding(seconds, ttl, token):
     assert [finding.replay for finding in result.failures] == [token]
 
 
-def test_other_calls_during_the_pause_do_not_let_the_write_in():
+def test_other_calls_during_the_pause_do_not_release_the_late_write():
     def serve(address):
         def report():
             while True:
@@ -64,12 +64,12 @@ def test_other_calls_during_the_pause_do_not_let_the_write_in():
     assert ("no-recovery", False) in verdicts(result_of(services=[serve], faults="late", first=True))
 
 
-def test_an_actor_beside_the_service_does_not_let_it_in():
+def test_an_actors_calls_do_not_release_a_services_late_write():
     result = result_of(lambda address: get(address, "x"), services=[registrar(5)], faults="late", first=True)
     assert ("no-recovery", False) in verdicts(result)
 
 
-def test_the_write_waits_beyond_a_retry_with_the_same_value():
+def test_the_late_write_keeps_waiting_after_a_retry_with_the_same_value():
     def serve(address):
         try:
             put(address, "state", "starting")
@@ -162,11 +162,11 @@ def test_a_replay_waits_for_the_call_that_its_token_names(token):
     assert verdicts(result_of(services=[registrar(8)], replay=token)) == [("no-recovery", False)]
 
 
-def test_a_replay_waits_for_that_call_as_long_as_any_search_can(token):
+def test_a_replay_waits_for_the_named_call_as_long_as_any_search_can(token):
     assert verdicts(result_of(services=[registrar(20, ttl=30)], replay=token)) == [("no-recovery", False)]
 
 
-def test_a_replay_in_which_that_call_never_comes_has_no_verdict():
+def test_a_replay_has_no_verdict_if_the_named_call_never_arrives():
     token = "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.2"
     with pytest.raises(ExploreError, match=r"does not match.* waits for a\.put\.75d\.2 "):
         result_of(lambda address: put(address, "k", 1), replay=token)
@@ -196,13 +196,13 @@ def test_an_actor_overtakes_its_own_write_after_a_pause(seconds):
     assert caught.value.replay == "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.2"
 
 
-def test_a_replay_lets_the_write_arrive_before_a_call_that_comes_sooner_now():
+def test_a_replay_applies_the_write_before_a_call_that_now_arrives_sooner():
     token = "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.1"
     assert not run_test(reporter(0, expected=b"done"), replay=token).failed
 
 
 @pytest.mark.parametrize("expected", [b"done", b"running"])
-def test_a_token_of_an_earlier_release_fails_in_either_order(expected):
+def test_a_token_from_an_earlier_release_fails_in_either_order(expected):
     with pytest.raises(Finding):
         run_test(reporter(2, expected=expected), replay="a.put.75d.1=late")
 
@@ -219,7 +219,7 @@ def worker(*, reads_own_key):
     return serve
 
 
-def test_a_late_put_of_a_former_process_is_one_warning_whose_advice_works():
+def test_a_late_put_from_the_previous_process_is_one_warning_whose_advice_works():
     options = {"faults": "expire,late", "depth": 2, "runs": 12}
     result = result_of(services=[worker(reads_own_key=False)], **options)
     assert verdicts(result) == [("no-recovery", True)]

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from rusd.explore.findings.baseline import Baseline
-from tests.explore.programs import ERRORS, get, grant, keep_alive, post, put, renew, rest
+from tests.explore.programs import ERRORS, get, grant, keep_alive, post, put, renew, wait_forever
 from tests.explore.simulated import explore, now, pause, result_of, signs, sleep, spawn
 
 pytestmark = pytest.mark.full
@@ -16,7 +16,7 @@ def seconds_left(address, lease):
     return int(post(address, "lease/timetolive", ID=lease).get("TTL", 0))
 
 
-def test_a_service_may_renew_by_the_time_that_is_left():
+def test_a_service_may_renew_based_on_the_remaining_ttl():
     def serve(address):
         while True:
             put(address, "w", "up", lease := grant(address, 6))
@@ -29,7 +29,7 @@ def test_a_service_may_renew_by_the_time_that_is_left():
     assert (result.findings, result.steady_states) == ([], {"a": "keeps w with a lease"})
 
 
-def test_a_lease_ends_when_its_answers_say_so():
+def test_a_lease_expires_when_its_reported_ttl_runs_out():
     seen = []
 
     def work(address):
@@ -42,7 +42,7 @@ def test_a_lease_ends_when_its_answers_say_so():
     assert seen[-5:] == [(3, "1"), (2, "1"), (1, "1"), (0, "1"), (-1, None)]
 
 
-def test_the_lease_of_an_actor_that_has_ended_runs_out_in_the_time_that_it_tells():
+def test_an_exited_actors_lease_counts_down_once_its_ttl_is_queried():
     def leave(address):
         put(address, "lease", lease := grant(address, 3))
         put(address, "k", 1, lease)
@@ -53,12 +53,12 @@ def test_the_lease_of_an_actor_that_has_ended_runs_out_in_the_time_that_it_tells
         before = seconds_left(address, lease)
         pause(2)
         assert seconds_left(address, lease) < before
-        rest(address)
+        wait_forever(address)
 
     assert not result_of(leave, services=[follow], faults=[], depth=0).findings
 
 
-def poller(period, after_trouble):
+def poller(period, on_failure):
     """Return a service that polls, and renews a lease without keys every ``period`` seconds."""
 
     def serve(address):
@@ -72,9 +72,9 @@ def poller(period, after_trouble):
             renewed_at, is_alive = now(), False
             with suppress(*ERRORS):
                 is_alive = renew(address, lease)
-            if not is_alive and after_trouble == "stop":
+            if not is_alive and on_failure == "stop":
                 pause(3600)
-            elif not is_alive and after_trouble == "grant":
+            elif not is_alive and on_failure == "grant":
                 with suppress(*ERRORS):
                     lease = grant(address, 3 * period)
 
@@ -82,39 +82,39 @@ def poller(period, after_trouble):
 
 
 @pytest.mark.parametrize(
-    ("fault", "period", "after_trouble", "bug"),
+    ("fault", "period", "on_failure", "bug"),
     [
         ("expire", 10, "stop", "no-recovery"),
         ("expire", 20, "stop", "no-recovery"),  # only the long control run sees such a renewal
-        ("expire", 10, "go on", "endless-retry"),
+        ("expire", 10, "continue", "endless-retry"),
         ("expire", 10, "grant", None),
         ("break-renewals", 10, "stop", "no-recovery"),
         ("break-renewals", 10, "grant", None),
         ("outage", 10, "stop", "no-recovery"),
     ],
 )
-def test_a_run_lasts_until_the_renewal_that_meets_the_fault(fault, period, after_trouble, bug):
-    result = result_of(services=[poller(period, after_trouble)], faults=fault, first=True, time=400)
+def test_a_run_lasts_until_the_renewal_that_the_fault_hits(fault, period, on_failure, bug):
+    result = result_of(services=[poller(period, on_failure)], faults=fault, first=True, time=400)
     assert [each.kind for each in result.failures] == ([bug] if bug else [])
     assert bug or signs(result) == "✓"
 
 
-@pytest.mark.parametrize(("after_trouble", "sign"), [("grant", "✓"), ("stop", "✗")])
-def test_a_search_without_the_long_control_run_waits_for_a_first_renewal(after_trouble, sign):
-    assert signs(result_of(services=[poller(20, after_trouble)], faults="break-renewals", time=70)) == sign
+@pytest.mark.parametrize(("on_failure", "sign"), [("grant", "✓"), ("stop", "✗")])
+def test_a_search_without_the_long_control_run_waits_for_a_first_renewal(on_failure, sign):
+    assert signs(result_of(services=[poller(20, on_failure)], faults="break-renewals", time=70)) == sign
 
 
-def test_a_lease_that_is_never_used_again_gets_no_tick():
+def test_expiring_a_lease_that_is_never_used_again_is_not_a_pass():
     def serve(address):
         grant(address, 600)
-        rest(address)
+        wait_forever(address)
 
     (row,) = result_of(services=[serve], faults="expire").rows()
     assert (row.sign, row.text) == ("-", "not tested, because it did not use the lease again")
 
 
 @pytest.mark.parametrize(("ttl", "period"), [(5, 20), (30, 10)], ids=["rare renewals", "the same TTL"])
-def test_a_second_lease_is_waited_for_too(ttl, period):
+def test_a_run_also_waits_for_the_renewal_of_a_second_lease(ttl, period):
     def serve(address):
         def register():
             while True:
@@ -153,13 +153,13 @@ def renew_if_listed(address, lease):
 
 
 @pytest.mark.parametrize(("is_alive", "seconds"), [(renew, 45), (renew_if_listed, 400)])
-def test_a_slow_session_gets_no_tick_before_its_loss_is_noticed(is_alive, seconds):
+def test_a_slow_session_does_not_pass_before_its_loss_is_noticed(is_alive, seconds):
     result = result_of(services=[with_slow_session(is_alive)], faults="expire", first=True, time=seconds)
     assert signs(result) in ("✗", "?")
     assert seconds < 100 or [each.headline for each in result.failures] == ["a never reads jobs again"]
 
 
-def test_a_service_that_lists_leases_need_not_notice_its_loss_by_that():
+def test_listing_leases_does_not_oblige_a_service_to_notice_a_lost_one():
     def serve(address):
         def report():
             while True:
@@ -196,7 +196,7 @@ def test_short_lived_leases_with_the_same_ttl_do_not_replace_a_session():
 
 
 @pytest.mark.parametrize(("line", "is_accepted"), [("reads k", True), ("keeps w", True), ("reads x", False)])
-def test_a_baseline_may_name_any_activity_that_a_stopped_service_lacks(line, is_accepted):
+def test_a_baseline_may_name_any_missing_activity_of_a_stopped_service(line, is_accepted):
     def serve(address):
         put(address, "w", "up", lease := grant(address, 9))
         while renew(address, lease):

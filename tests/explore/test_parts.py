@@ -36,7 +36,7 @@ from tests.explore.histories import move
         (False, True, True, 1, True),
     ],
 )
-def test_a_service_is_started_again_after_a_fault_or_before_its_first_call(
+def test_a_service_is_restarted_after_a_fault_or_before_its_first_call(
     keeps_running, has_failed, has_connected, faults, restarts
 ):
     supervisor = Supervisor(keeps_running=keeps_running)
@@ -46,7 +46,7 @@ def test_a_service_is_started_again_after_a_fault_or_before_its_first_call(
     assert supervisor.take_start(0, has_old_leases=True) == restarts
 
 
-def test_further_starts_come_after_a_pause_and_after_the_former_leases():
+def test_later_restarts_wait_for_a_delay_and_for_the_old_leases_to_expire():
     supervisor = Supervisor(keeps_running=True)
     for _ in range(50):
         assert supervisor.note_end(0, has_failed=True, has_connected=True, faults=1)
@@ -113,7 +113,7 @@ def test_a_fault_strikes_only_where_etcd_can_cause_it(site, faults):
         ),
     ],
 )
-def test_a_call_gets_the_errors_that_etcd_has_for_it(call, requires_leader, faults):
+def test_a_call_gets_only_the_errors_that_etcd_can_return_for_it(call, requires_leader, faults):
     site = Site(Kind.CALL, call, is_first_of_kind=True, requires_leader=requires_leader)
     assert faults_for(site, ["lost", "applied"]) == tuple(faults.split())
 
@@ -133,7 +133,7 @@ def test_a_call_gets_the_errors_that_etcd_has_for_it(call, requires_leader, faul
         ("x = socket.socket(socket.AF_UNIX); x.bind('admin')", False),
     ],
 )
-def test_two_copies_may_run_at_once_only_without_a_port_and_a_shared_file(tmp_path, code, expected):
+def test_two_copies_may_run_in_parallel_only_if_they_share_no_port_or_file(tmp_path, code, expected):
     (tmp_path / "own").mkdir()
     with socket.create_server(("127.0.0.1", 0)) as etcd, socket.socket(socket.AF_UNIX) as database:
         port = etcd.getsockname()[1]
@@ -158,7 +158,9 @@ def test_two_copies_may_run_at_once_only_without_a_port_and_a_shared_file(tmp_pa
         (1, False, ("?", "why")),
     ],
 )
-def test_only_a_suspicion_that_has_lasted_hides_the_places_that_passed(passed, is_transient, expected):
+def test_only_a_persistent_unconfirmed_failure_hides_the_injection_points_that_passed(
+    passed, is_transient, expected
+):
     result, plan = Result(), Plan.from_token("a.idle.1=expire")
     result.allowed_faults = ["expire"]
     for is_decided in [False] + [True] * passed:
@@ -167,7 +169,7 @@ def test_only_a_suspicion_that_has_lasted_hides_the_places_that_passed(passed, i
     assert [(row.sign, row.text) for row in result.rows()] == [expected]
 
 
-def test_a_fault_that_had_nothing_to_hit_says_so_although_the_search_was_cut():
+def test_a_fault_with_nothing_to_hit_is_reported_as_such_even_if_the_search_was_cut_short():
     result = Result()
     result.allowed_faults, result.offered_faults = ["break-renewals"], {"break-renewals"}
     result.coverage.depth = 2
@@ -179,7 +181,7 @@ def test_a_fault_that_had_nothing_to_hit_says_so_although_the_search_was_cut():
     ("changes", "has_verdict"),
     [({}, True), ({"has_check": True}, False), ({"services": []}, False), ({"failure": "exits"}, False)],
 )
-def test_services_that_bear_a_timeout_of_a_held_call_have_passed(changes, has_verdict):
+def test_services_pass_if_they_survive_the_timeout_of_a_held_call(changes, has_verdict):
     fields = {
         "has_induced_timeout": True,
         "services": ["a"],
@@ -210,7 +212,7 @@ def run_service(plan, fails_at="", recovers=True):
     return Execution(("a",), (steady_state[0],), tuple(steps))
 
 
-def begun_survey(runs=300, **options):
+def started_survey(runs=300, **options):
     survey = Survey(runs, 2, **options)
     survey.record(Plan(), run_service(Plan()))
     return survey
@@ -221,7 +223,7 @@ def next_plans(survey, jobs=1):
 
 
 def survey_all(fails_at="", jobs=1, runs=300):
-    survey, starts, tokens = begun_survey(runs), 1, ["default"]
+    survey, starts, tokens = started_survey(runs), 1, ["default"]
     while plans := next_plans(survey, jobs):
         starts += len(plans)
         for plan in plans:
@@ -240,14 +242,14 @@ def test_a_survey_runs_each_schedule_once_and_many_of_them_with_one_start(jobs):
     assert all(Plan.from_token(token).token == token for token in tokens)
 
 
-def test_a_survey_begins_at_rest_and_with_errors_in_recoveries():
+def test_a_survey_starts_with_idle_services_and_with_errors_during_recovery():
     _, _, tokens = survey_all(runs=6)
     faults = [token.rpartition("=")[2] for token in tokens[1:]]
     assert faults == ["break-watch", "expire", "lost", "lost", "applied"]
 
 
 def test_a_survey_tries_each_fault_at_each_kind_of_call_before_it_repeats_one():
-    survey = begun_survey()
+    survey = started_survey()
     while survey.next_rank <= Rank.NEW_CALL:
         assert survey.targets.left(["lost", "applied"])
         for own, execution in survey.split(plan := survey.next_plan(), run_service(plan)):
@@ -255,21 +257,21 @@ def test_a_survey_tries_each_fault_at_each_kind_of_call_before_it_repeats_one():
     assert (survey.targets.left(["lost", "applied", "expire"]), survey.coverage.runs) == ([], 8)
 
 
-def test_a_joined_plan_that_is_put_back_comes_again_and_counts_once():
-    survey = begun_survey(3)
+def test_a_requeued_joined_plan_is_handed_out_again_and_counts_once():
+    survey = started_survey(3)
     survey.put_back(joined := survey.next_plan())
     assert next_plans(survey, 2) == [joined]
 
 
 def test_schedules_that_wait_for_their_verdict_count_against_the_budget():
-    survey = begun_survey(3)
+    survey = started_survey(3)
     (joined,) = next_plans(survey)
     assert len(survey.split(joined, run_service(joined))) == 2
     assert next_plans(survey) == []
 
 
-def test_a_fault_whose_call_has_not_come_again_is_next_tried_at_the_start():
-    survey, tokens = begun_survey(max_windows=1), []
+def test_a_fault_whose_call_did_not_recur_is_next_tried_during_startup():
+    survey, tokens = started_survey(max_windows=1), []
     while plans := next_plans(survey):
         # After the first runs, the service no longer makes the calls of its recovery.
         recovers = all(each.hits_idle_service for each in plans[0].deviations)
@@ -282,7 +284,7 @@ def test_a_fault_whose_call_has_not_come_again_is_next_tried_at_the_start():
     ]
 
 
-def test_the_faults_that_a_failed_run_has_not_reached_get_another_start():
+def test_the_faults_that_a_failed_run_did_not_reach_get_another_run():
     coverage, _, tokens = survey_all(fails_at="expire")
     assert (coverage.failed, coverage.unrepeated, coverage.complete) == (1, 0, False)
     assert "a.idle.1=break-watch,a.after1.put.y.1=lost" in tokens

@@ -88,7 +88,7 @@ def test_with_a_real_etcd_the_search_runs_on_rusd_and_the_finding_on_etcd(projec
 
 
 @pytest.mark.full
-def test_a_wrong_token_is_refused_before_any_test(project):
+def test_an_invalid_token_is_rejected_before_any_test(project):
     run = run_pytest(project, "--etcd-replay=nonsense")
     assert run.status == pytest.ExitCode.USAGE_ERROR
     assert "not a replay token" in run.output

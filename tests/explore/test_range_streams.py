@@ -26,7 +26,7 @@ LAST = f"k/{KEYS - 1:02d}"
 
 @contextmanager
 def reading(address, method, **options):
-    """Read the keys under k/, and yield the chunks.  The client takes only as much as it is asked for."""
+    """Read the keys under k/, and yield the chunks.  The client receives only as much as the caller reads."""
     request = rpc_pb2.RangeRequest(**{"key": b"k/", "range_end": b"k0"} | options).SerializeToString()
     settings = [("grpc.enable_http_proxy", 0), ("grpc.http2.bdp_probe", 0)]
     with grpc.insecure_channel(address.endpoint, settings) as channel:
@@ -57,11 +57,11 @@ def set_last(address):
     put(address, LAST, "1")
 
 
-def waiter(method, *, is_repaired):
+def waiter(method, *, is_fixed):
     def wait(address):
         values, revision = read(address, method)
         if values[-1] != b"1":
-            next(watch(address, LAST, revision + 1 if is_repaired else 0))
+            next(watch(address, LAST, revision + 1 if is_fixed else 0))
 
     return exploring(wait, set_last, faults=[])
 
@@ -73,11 +73,11 @@ def method(request):
 
 @pytest.mark.full
 def test_a_watch_misses_a_change_after_the_list(method):
-    finding = finding_of(waiter(method, is_repaired=False))
+    finding = finding_of(waiter(method, is_fixed=False))
     assert finding.hints == [f"a misses the put of {LAST} at revision 14, between its read and this watch"]
     assert "get k/*" in str(finding)
     assert "revision 13" in str(finding)
-    assert passes(waiter(method, is_repaired=True))
+    assert passes(waiter(method, is_fixed=True))
 
 
 def test_a_serializable_list_is_stale(method):
@@ -91,8 +91,8 @@ def test_a_serializable_list_is_stale(method):
 
 
 @pytest.mark.full
-def test_a_compacted_revision_is_asked_for_again_and_again(method):
-    def reader(*, is_repaired):
+def test_retrying_a_compacted_revision_forever_is_found(method):
+    def reader(*, is_fixed):
         def read_twice(address):
             _, revision = read(address, method, limit=1)
             while True:
@@ -101,13 +101,13 @@ def test_a_compacted_revision_is_asked_for_again_and_again(method):
                 except grpc.RpcError as error:
                     if error.code() is not grpc.StatusCode.OUT_OF_RANGE:
                         raise
-                revision = 0 if is_repaired else revision
+                revision = 0 if is_fixed else revision
 
         return exploring(read_twice, faults=["compact"])
 
-    finding = finding_of(reader(is_repaired=False))
+    finding = finding_of(reader(is_fixed=False))
     assert finding.headline == "a asks for the compacted revision 13 again and again"
-    assert passes(reader(is_repaired=True))
+    assert passes(reader(is_fixed=True))
 
 
 @pytest.mark.full
@@ -121,7 +121,7 @@ def test_another_client_writes_between_two_pages(method):
 
 @pytest.mark.long
 @pytest.mark.parametrize("leaves", [False, True])
-def test_an_actor_goes_on_before_it_has_read_a_large_list(leaves):
+def test_an_actor_may_continue_before_it_finishes_reading_a_large_list(leaves):
     def wait(address):
         with ExitStack() as stream:
             first = next(stream.enter_context(reading(address, "RangeStream")))

@@ -1,4 +1,4 @@
-"""The recipes in examples/recipes keep their promises in every order, and with every fault."""
+"""The recipes in examples/recipes keep their guarantees in every order of calls, and with every fault."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_a_fenced_lock_loses_no_increment(recipe, options):
 
 
 @pytest.mark.full
-def test_every_candidate_of_an_election_gets_its_turn(recipe, options):
+def test_every_candidate_in_an_election_gets_its_turn(recipe, options):
     leader_election = recipe("leader_election")
 
     async def candidate(address):
@@ -91,13 +91,13 @@ def test_a_job_is_done_as_long_as_one_worker_survives(recipe, faults):
         etcd.put("queue/jobs/1", "job")
         run = etcd.explore(worker, worker, faults=faults, async_library="trio")
         assert "".join(run.output.values()).count("has done") <= 1
-        assert len(run.gave_up) == 2 or not etcd.items("queue/jobs/"), "A worker has ended, and a job is left"
+        assert len(run.gave_up) == 2 or not etcd.items("queue/jobs/"), "A worker exited, and a job is left"
 
     run_test(test, remember=False)
 
 
 @pytest.mark.full
-def test_a_follower_ends_with_the_keys_of_the_server(recipe, options):
+def test_a_follower_ends_up_with_the_servers_keys(recipe, options):
     follow = recipe("follow")
     # After an outage, it takes ten seconds to give up its connection.
     faults = [fault for fault in FAULTS if fault != "outage" or options["runs"] > 12]

@@ -1,6 +1,6 @@
 """A baseline file from an earlier release still accepts its bugs, however the messages are reworded.
 
-The code of release 7b9174bf wrote ``released_baseline.txt`` for the failures below.  Users commit such files,
+Release 7b9174bf wrote ``released_baseline.txt`` for the failures below.  Users commit such files,
 so never change or regenerate its lines.  For a new rule, add a failure here and append its line.
 """
 
@@ -36,10 +36,10 @@ from rusd.explore.rules.retries import endless_retries, missing_backoff, missing
 from rusd.explore.rules.steady_states import steady_states_of
 from rusd.explore.schedules.schedule import Plan
 from tests.explore.envtest.test_rules import verdict
-from tests.explore.histories import Play, failures, keys, steady_state
+from tests.explore.histories import HistoryBuilder, failures, keys, steady_state
 from tests.explore.test_advice import queue
-from tests.explore.test_routines import control, poller
 from tests.explore.test_rules import compacted_watches, gap, leader_without_lease
+from tests.explore.test_steady_states import control, poller
 
 RELEASED = Path(__file__).with_name("released_baseline.txt")
 
@@ -67,19 +67,19 @@ def failed_programs():
         ("", ending_of("echo '--- FAIL: TestLock (0.1s)'; echo FAIL; exit 1")),
         ("lost", Ending.of_error(NameError("log"))),
     ]:
-        play = Play()
+        builder = HistoryBuilder()
         if fault:
-            play.strike("a", fault)
-        yield judge_end(play.history, play.end("a", ending.how, summary=ending.summary, bug=ending.bug))
+            builder.inject("a", fault)
+        yield judge_end(builder.history, builder.end("a", ending.how, summary=ending.summary, bug=ending.bug))
 
 
 def hangs():
     for how, key in [("returned", "result"), ("killed", "result"), ("killed", "lock")]:
-        play = Play()
-        play.put("a", "lock")
-        play.end("b", how)
-        play.add(Wait, "a", awaited=[keys(key)], found=[b"lock"])
-        yield judge_hang(play.history, 12)
+        builder = HistoryBuilder()
+        builder.put("a", "lock")
+        builder.end("b", how)
+        builder.add(Wait, "a", awaited=[keys(key)], found=[b"lock"])
+        yield judge_hang(builder.history, 12)
 
 
 def retries():
@@ -89,90 +89,90 @@ def retries():
         (errors.INVALID_TOKEN, None),
         (errors.NO_LEADER, Obstacle.OUTAGE),
     ]:
-        play = Play(pace=0.002)
+        builder = HistoryBuilder(pace=0.002)
         for _ in range(50):
-            play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=error(), obstacle=obstacle)
-        yield from failures(endless_retries(play.history, play.now))
-        yield from missing_backoff(play.history)
+            builder.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=error(), obstacle=obstacle)
+        yield from failures(endless_retries(builder.history, builder.now))
+        yield from missing_backoff(builder.history)
 
-    play = Play()
-    compacted_watches(play, [2] * 20)
-    yield from failures(endless_retries(play.history, play.now))
+    builder = HistoryBuilder()
+    compacted_watches(builder, [2] * 20)
+    yield from failures(endless_retries(builder.history, builder.now))
 
-    play = Play()
-    play.add(Unanswered, "a", play.get("a", "k").call, 45)
-    yield from missing_timeouts(play.history)
+    builder = HistoryBuilder()
+    builder.add(Unanswered, "a", builder.get("a", "k").call, 45)
+    yield from missing_timeouts(builder.history)
 
-    play = Play("a")
-    play.strike("a", "compact")
+    builder = HistoryBuilder("a")
+    builder.inject("a", "compact")
     for _ in range(50):
-        play.call("a", "KV/Range", rpc_pb2.RangeRequest(key=b"k"), rpc_pb2.RangeResponse(), pause=0)
-    yield from failures(busy_loops(play.history, "a", {}, play.now, calls_again=True))
+        builder.call("a", "KV/Range", rpc_pb2.RangeRequest(key=b"k"), rpc_pb2.RangeResponse(), pause=0)
+    yield from failures(busy_loops(builder.history, "a", {}, builder.now, calls_again=True))
 
 
 def missing_recoveries():
-    play = Play("a")
-    play.strike("a", "compact")
-    yield from failures(missing_steady_states(play.history, {"a": steady_state(watch="jobs/*")}))
-    yield from failures(missing_steady_states(play.history, control(12, poller(2))))
+    builder = HistoryBuilder("a")
+    builder.inject("a", "compact")
+    yield from failures(missing_steady_states(builder.history, {"a": steady_state(watch="jobs/*")}))
+    yield from failures(missing_steady_states(builder.history, control(12, poller(2))))
     for _ in range(3):
-        play.end("a", "failed", summary="exit status 1", is_restarted=True)
-    yield from failures(keeps_exiting(play.history, play.now))
+        builder.end("a", "failed", summary="exit status 1", is_restarted=True)
+    yield from failures(keeps_exiting(builder.history, builder.now))
 
-    play = leader_without_lease()
-    yield from failures(missing_steady_states(play.history, {"a": steady_state(keep="leader")}))
+    builder = leader_without_lease()
+    yield from failures(missing_steady_states(builder.history, {"a": steady_state(keep="leader")}))
 
 
 def misused_leases():
-    play = Play("a")
-    play.grant("a", 7)
-    play.renew("a", 7)
-    play.hold("a", "k")
-    usual = steady_states_of(play.history)
-    play.strike("a", "break-watch")
-    play.grant("a", 8)
-    play.renew("a", 8)
-    play.renew("a", 7)
-    play.hold("a", "k", "k")
-    yield from failures(leaks_after_faults(play.history, usual))
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.renew("a", 7)
+    builder.hold("a", "k")
+    usual = steady_states_of(builder.history)
+    builder.inject("a", "break-watch")
+    builder.grant("a", 8)
+    builder.renew("a", 8)
+    builder.renew("a", 7)
+    builder.hold("a", "k", "k")
+    yield from failures(leaks_after_faults(builder.history, usual))
 
-    play = Play("a")
-    play.grant("a", 7)
-    play.put("a", "me", lease=7)
-    play.add(Incident, "a", "", "", play.change("a", "me", is_deletion=True, lease=7), [7])
-    play.renew("a", 7, ttl=0)
-    yield from late_renewals(play.history)
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.put("a", "me", lease=7)
+    builder.add(Incident, "a", "", "", builder.change("a", "me", is_deletion=True, lease=7), [7])
+    builder.renew("a", 7, ttl=0)
+    yield from late_renewals(builder.history)
 
-    play = Play("ab", pace=1)
-    play.strike("b", "break-watch")
-    play.hold("a", first=7)
-    play.hold("b", second=8)
+    builder = HistoryBuilder("ab", pace=1)
+    builder.inject("b", "break-watch")
+    builder.hold("a", first=7)
+    builder.hold("b", second=8)
     for name in "abab":
-        play.put(name, "work")
+        builder.put(name, "work")
     leader = steady_state(keep="first", writes=frozenset([b"work"]))
     standby = steady_state(watch="first", keep="second")
-    yield from failures(two_leaders(play.history, {"a": leader, "b": standby}, play.now))
+    yield from failures(two_leaders(builder.history, {"a": leader, "b": standby}, builder.now))
 
 
 def mistakes():
     yield from failures(missed_events(find_mistakes(gap().history)))
     yield from (race for _, race in jobs_done_twice(queue("a? b? a-1 a+sent/1 b-1 b+sent/1").history, {}))
 
-    play = Play("a")
-    play.put("b", "k")
+    builder = HistoryBuilder("a")
+    builder.put("b", "k")
     for _ in range(2):
-        play.event(play.watch("a", "k", 2), "k")
-    play.expire("a", 7, "lock")
-    play.put("a", "n")
-    yield from unproven_mistakes(find_mistakes(play.history))
+        builder.event(builder.watch("a", "k", 2), "k")
+    builder.expire("a", 7, "lock")
+    builder.put("a", "n")
+    yield from unproven_mistakes(find_mistakes(builder.history))
 
-    play = Play()
-    play.put_if("a", "n", "n", "1", fault="applied", error=errors.TIMEOUT())
-    play.get("a", "n")
-    play.get("b", "n")
-    play.put_if("a", "n", "n", "2")
-    play.put("b", "n")
-    for mistake in find_mistakes(play.history):
+    builder = HistoryBuilder()
+    builder.put_if("a", "n", "n", "1", fault="applied", error=errors.TIMEOUT())
+    builder.get("a", "n")
+    builder.get("b", "n")
+    builder.put_if("a", "n", "n", "2")
+    builder.put("b", "n")
+    for mistake in find_mistakes(builder.history):
         yield judge_data(mistake, data_of({b"n": b"1"}), [data_of({b"n": b"2"})], is_complete=True)
 
 

@@ -45,7 +45,7 @@ def test_a_rule_is_named_by_its_row_and_by_the_one_file_that_applies_it(files_wi
     assert {name: files for name, files in others.items() if len(files) != 1} == {}
 
 
-def test_a_fault_is_named_only_by_its_row_and_by_the_files_that_cause_it(files_with):
+def test_a_fault_is_named_only_by_its_row_and_by_the_files_that_inject_it(files_with):
     own = {"fault_kinds.py", "runs/faults.py", "runs/lasting.py"}
     others = {name: files_with[name] - own for name in FORMS}
     others |= {fault.value: files_with[fault] - {"envtest/plan.py"} for fault in KubeFault if fault}

@@ -17,7 +17,7 @@ from rusd.explore.rules.recovery import keeps_exiting, missing_steady_states
 from rusd.explore.rules.retries import endless_retries, missing_backoff
 from rusd.explore.rules.steady_states import have_own_steady_states, steady_states_of
 from rusd.explore.runs.judge import Judge, Reference, Waits
-from tests.explore.histories import Play, failures, keys, steady_state
+from tests.explore.histories import HistoryBuilder, failures, keys, steady_state
 
 TRACEBACK = "Traceback (most recent call last):"
 
@@ -50,7 +50,7 @@ def test_a_programming_error_is_recognised(status, lines):
         ["Error: etcdserver: requested lease not found"],
     ],
 )
-def test_giving_up_is_no_programming_error(lines):
+def test_giving_up_is_not_a_programming_error(lines):
     assert not programming_error(1, lines)
 
 
@@ -64,19 +64,19 @@ def test_giving_up_is_no_programming_error(lines):
         ("b", "", ("bad-error-path", True)),
     ],
 )
-def test_an_actor_that_fails_is_judged_by_the_faults_that_it_has_met(faulted, bug, expected):
-    play = Play()
+def test_a_failed_actor_is_judged_by_the_faults_that_hit_it(faulted, bug, expected):
+    builder = HistoryBuilder()
     if faulted:
-        play.strike(faulted, "lost")
-    failure = judge_end(play.history, play.end("a", "failed", summary="exit status 1", bug=bug))
+        builder.inject(faulted, "lost")
+    failure = judge_end(builder.history, builder.end("a", "failed", summary="exit status 1", bug=bug))
     assert (failure and (failure.kind, failure.is_warning)) == expected
 
 
-def test_an_actor_may_give_up_because_another_one_has():
-    play = Play()
-    play.strike("b", "lost")
-    play.end("b", "failed")
-    assert judge_end(play.history, play.end("a", "failed")) is None
+def test_an_actor_may_give_up_because_another_one_did():
+    builder = HistoryBuilder()
+    builder.inject("b", "lost")
+    builder.end("b", "failed")
+    assert judge_end(builder.history, builder.end("a", "failed")) is None
 
 
 # -- hangs
@@ -86,12 +86,12 @@ def test_an_actor_may_give_up_because_another_one_has():
     ("wanted", "temporary", "kind"),
     [([], [], "waits-for-peer"), ([keys("k")], [], "hang"), ([], [b"k"], "hang")],
 )
-def test_waiting_for_a_peer_fails_only_if_it_has_left_an_obstacle(wanted, temporary, kind):
-    play = Play()
-    play.put("b", "k")
-    play.end("b", "killed")
-    play.add(Wait, "a", polled=[keys("k")], wanted=wanted, found=[b"k"])
-    failure = judge_hang(play.history, 12, temporary)
+def test_waiting_for_a_peer_fails_only_if_the_peer_left_a_blocking_key(wanted, temporary, kind):
+    builder = HistoryBuilder()
+    builder.put("b", "k")
+    builder.end("b", "killed")
+    builder.add(Wait, "a", polled=[keys("k")], wanted=wanted, found=[b"k"])
+    failure = judge_hang(builder.history, 12, temporary)
     assert (failure.kind, failure.is_warning) == (kind, kind != "hang")
 
 
@@ -103,98 +103,100 @@ def test_waiting_for_a_peer_fails_only_if_it_has_left_an_obstacle(wanted, tempor
     ],
 )
 def test_the_peer_is_not_blamed_if_an_actor_waits_only_for_its_own_key(awaited, headline):
-    play = Play()
-    play.put("a", "lock")
-    play.end("b", "killed")
-    play.add(Wait, "a", awaited=[*map(keys, awaited)], found=[b"lock"])
-    assert judge_hang(play.history, 12).headline == headline
+    builder = HistoryBuilder()
+    builder.put("a", "lock")
+    builder.end("b", "killed")
+    builder.add(Wait, "a", awaited=[*map(keys, awaited)], found=[b"lock"])
+    assert judge_hang(builder.history, 12).headline == headline
 
 
-def test_waiting_for_a_peer_that_has_succeeded_is_a_hang():
-    play = Play()
-    play.end("b")
-    play.add(Wait, "a", awaited=[keys("k")])
-    assert judge_hang(play.history, 12).headline == "a waits forever"
+def test_waiting_for_a_peer_that_succeeded_is_a_hang():
+    builder = HistoryBuilder()
+    builder.end("b")
+    builder.add(Wait, "a", awaited=[keys("k")])
+    assert judge_hang(builder.history, 12).headline == "a waits forever"
 
 
 # -- retries
 
 
-def compacted_watches(play, starts):
+def compacted_watches(builder, starts):
     for start in starts:
-        play.event(play.watch("a", "k", start), compacted=99)
+        builder.event(builder.watch("a", "k", start), compacted=99)
 
 
-def test_the_same_compacted_revision_is_an_endless_retry_for_as_long_as_it_goes_on():
-    play = Play()
-    compacted_watches(play, [2] * 20)
-    (unconfirmed,) = endless_retries(play.history, play.now)
+def test_retrying_a_compacted_revision_is_an_endless_retry_while_it_continues():
+    builder = HistoryBuilder()
+    compacted_watches(builder, [2] * 20)
+    (unconfirmed,) = endless_retries(builder.history, builder.now)
     assert unconfirmed.failure.headline == "a asks for the compacted revision 2 again and again"
     assert unconfirmed.is_fast
-    assert not endless_retries(play.history, play.now + 2)
+    assert not endless_retries(builder.history, builder.now + 2)
 
 
-def test_other_revisions_and_errors_that_pass_are_no_endless_retry():
-    play = Play()
-    compacted_watches(play, range(2, 30))
+def test_changing_revisions_and_transient_errors_are_not_an_endless_retry():
+    builder = HistoryBuilder()
+    compacted_watches(builder, range(2, 30))
     for _ in range(30):
-        play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.TIMEOUT())
-        play.call("a", "KV/Compact", rpc_pb2.CompactionRequest(revision=2), error=errors.COMPACTED())
-    assert not endless_retries(play.history, play.now)
+        builder.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.TIMEOUT())
+        builder.call("a", "KV/Compact", rpc_pb2.CompactionRequest(revision=2), error=errors.COMPACTED())
+    assert not endless_retries(builder.history, builder.now)
 
 
-def test_an_old_login_is_no_endless_retry_if_the_call_succeeds_in_between():
-    play = Play()
+def test_an_expired_login_is_not_an_endless_retry_if_the_call_succeeds_in_between():
+    builder = HistoryBuilder()
     for number in range(9):
-        play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.INVALID_TOKEN())
-        assert bool(endless_retries(play.history, play.now)) == (number == 8)
+        builder.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.INVALID_TOKEN())
+        assert bool(endless_retries(builder.history, builder.now)) == (number == 8)
         if number < 6:
-            play.put("a", "k")
+            builder.put("a", "k")
 
 
 def test_another_lease_does_not_hide_the_renewals_of_a_lost_one():
-    play = Play(pace=1)
+    builder = HistoryBuilder(pace=1)
     for _ in range(3):
-        play.renew("a", 7, ttl=0)
-        play.renew("a", 8)
-    assert endless_retries(play.history, play.now)[0].failure.brief.startswith("renews a lease that is gone")
+        builder.renew("a", 7, ttl=0)
+        builder.renew("a", 8)
+    assert endless_retries(builder.history, builder.now)[0].failure.brief.startswith(
+        "renews a lease that is gone"
+    )
 
 
 def test_a_retry_counts_only_up_to_its_last_repetition():
-    play = Play(pace=10)
-    judge = Judge(play.history, Reference(), Waits(usual=45, fast=12, warning=12, gap=45))
+    builder = HistoryBuilder(pace=10)
+    judge = Judge(builder.history, Reference(), Waits(usual=45, fast=12, warning=12, gap=45))
     for _ in range(3):
-        play.renew("a", 7, ttl=0)
-    assert judge.review(play.now + 29, is_idle=False)
-    assert not judge.review(play.now + 32, is_idle=False)
+        builder.renew("a", 7, ttl=0)
+    assert judge.review(builder.now + 29, is_idle=False)
+    assert not judge.review(builder.now + 32, is_idle=False)
     assert judge.failure is None
 
 
 def test_writes_with_a_lost_lease_are_excused_until_its_next_renewal():
-    play = Play()
-    play.grant("a", 7, ttl=60)
+    builder = HistoryBuilder()
+    builder.grant("a", 7, ttl=60)
     for _ in range(30):
-        play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k", lease=7), error=errors.LEASE_NOT_FOUND())
-    assert endless_retries(play.history, play.now)[0].since > 30
-    play.renew("a", 7, ttl=0)
-    assert endless_retries(play.history, play.now)[0].since == play.now
+        builder.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k", lease=7), error=errors.LEASE_NOT_FOUND())
+    assert endless_retries(builder.history, builder.now)[0].since > 30
+    builder.renew("a", 7, ttl=0)
+    assert endless_retries(builder.history, builder.now)[0].since == builder.now
 
 
 @pytest.mark.parametrize(("pause", "warns"), [(0.002, True), (0.025, False)])
-def test_only_calls_without_a_pause_lack_a_backoff(pause, warns):
-    play = Play(pace=pause)
+def test_only_calls_without_a_pause_get_the_no_backoff_warning(pause, warns):
+    builder = HistoryBuilder(pace=pause)
     for _ in range(50):
-        play.call(
+        builder.call(
             "a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.NO_LEADER(), obstacle=Obstacle.OUTAGE
         )
-    assert [each.brief for each in missing_backoff(play.history)] == ["500 calls per second"] * warns
+    assert [each.brief for each in missing_backoff(builder.history)] == ["500 calls per second"] * warns
 
 
 # -- recovery
 
 
-def lacks(play, **steady_states):
-    found = missing_steady_states(play.history, steady_states)
+def missing_activities(builder, **steady_states):
+    found = missing_steady_states(builder.history, steady_states)
     return [(each.brief, each.is_warning) for each in failures(found)]
 
 
@@ -203,12 +205,12 @@ LEADER = steady_state(keep="leader")
 STANDBY = steady_state(watch="leader")
 
 
-def test_the_routine_is_what_a_running_service_holds_in_the_end():
-    play = Play("ab")
-    play.hold("a", "old")
-    play.hold("a", "routes/*", **{"nodes/694d9a1b2c3d4e5f": 7})
-    play.end("b")
-    assert {name: str(each) for name, each in steady_states_of(play.history).items()} == {
+def test_the_steady_state_is_what_a_running_service_holds_at_the_end():
+    builder = HistoryBuilder("ab")
+    builder.hold("a", "old")
+    builder.hold("a", "routes/*", **{"nodes/694d9a1b2c3d4e5f": 7})
+    builder.end("b")
+    assert {name: str(each) for name, each in steady_states_of(builder.history).items()} == {
         "a": "watches routes/*, and keeps nodes/ID with a lease"
     }
 
@@ -217,79 +219,79 @@ def test_the_routine_is_what_a_running_service_holds_in_the_end():
     ("fault", "expected"),
     [("compact", ("never watches jobs/* again", False)), ("lost", ("never starts watching jobs/*", True))],
 )
-def test_a_watch_must_come_back_after_a_fault_that_has_ended_it(fault, expected):
-    play = Play("a")
-    assert not lacks(play, a=WATCHER)
-    play.strike("a", fault)
-    play.get("a", "jobs/*")
-    assert lacks(play, a=WATCHER) == [expected]
-    play.hold("a", "jobs/*")
-    assert not lacks(play, a=WATCHER)
+def test_a_watch_must_be_reopened_after_a_fault_that_ended_it(fault, expected):
+    builder = HistoryBuilder("a")
+    assert not missing_activities(builder, a=WATCHER)
+    builder.inject("a", fault)
+    builder.get("a", "jobs/*")
+    assert missing_activities(builder, a=WATCHER) == [expected]
+    builder.hold("a", "jobs/*")
+    assert not missing_activities(builder, a=WATCHER)
 
 
 @pytest.mark.parametrize(("pace", "reads"), [(0.6, 3), (30, 1)])
 def test_polling_is_a_recovery(pace, reads):
-    play = Play("a", pace)
-    play.strike("a", "break-watch")
+    builder = HistoryBuilder("a", pace)
+    builder.inject("a", "break-watch")
     for _ in range(reads):
-        play.get("a", "jobs/*")
-    assert not lacks(play, a=WATCHER)
+        builder.get("a", "jobs/*")
+    assert not missing_activities(builder, a=WATCHER)
 
 
 def test_a_key_that_is_gone_needs_no_watch():
-    play = Play("a")
-    play.strike("a", "break-watch")
-    assert lacks(play, a=STANDBY)
-    play.add(Incident, "b", "ends", changes=play.change("b", "leader", is_deletion=True))
-    assert not lacks(play, a=STANDBY)
+    builder = HistoryBuilder("a")
+    builder.inject("a", "break-watch")
+    assert missing_activities(builder, a=STANDBY)
+    builder.add(Incident, "b", "ends", changes=builder.change("b", "leader", is_deletion=True))
+    assert not missing_activities(builder, a=STANDBY)
 
 
-def test_a_key_with_an_id_that_an_earlier_fault_has_deleted_excuses_no_watch():
-    play, waiter = Play("a"), steady_state(watch="queue/694d9a1b2c3d4e5f")
-    play.expire("a", 7, "queue/694d9a1b2c3d4e60")
-    play.strike("a", "compact")
-    assert not lacks(play, a=waiter)
-    play.history.window = len(play.history.records)
-    play.strike("a", "compact")
-    assert lacks(play, a=waiter) == [("never watches queue/ID again", False)]
+def test_a_similar_key_deleted_by_an_earlier_fault_does_not_excuse_a_missing_watch():
+    builder, waiter = HistoryBuilder("a"), steady_state(watch="queue/694d9a1b2c3d4e5f")
+    builder.expire("a", 7, "queue/694d9a1b2c3d4e60")
+    builder.inject("a", "compact")
+    assert not missing_activities(builder, a=waiter)
+    builder.history.window = len(builder.history.records)
+    builder.inject("a", "compact")
+    assert missing_activities(builder, a=waiter) == [("never watches queue/ID again", False)]
 
 
 @pytest.mark.parametrize(("fault", "waits"), [("token", 1), ("bad-member", 1), ("outage", 0)])
-def test_a_fault_for_renewals_waits_for_the_first_one(fault, waits):
-    play = Play("a")
-    play.grant("a", 7)
-    play.hold("a", leader=7)
-    play.strike("a", fault, hits_idle_service=True)
-    play.get("a", "k")
-    assert len(list(missing_steady_states(play.history, {"a": LEADER}))) == waits
-    play.renew("a", 7)
-    assert not list(missing_steady_states(play.history, {"a": LEADER}))
+def test_after_a_fault_that_targets_renewals_the_run_waits_for_the_first_one(fault, waits):
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.hold("a", leader=7)
+    builder.inject("a", fault, hits_idle_service=True)
+    builder.get("a", "k")
+    assert len(list(missing_steady_states(builder.history, {"a": LEADER}))) == waits
+    builder.renew("a", 7)
+    assert not list(missing_steady_states(builder.history, {"a": LEADER}))
 
 
 def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_lease_is_renewed():
-    play = Play("a")
-    play.grant("a", 7)
-    play.grant("a", 8)
-    play.renew("a", 8)
-    play.hold("a", leader=7, node=8)
-    steady_states = steady_states_of(play.history)
-    play.hold("a")
-    play.strike("a", "expire")
-    play.add(Incident, "a", "", "expire", play.change("a", "leader", is_deletion=True, lease=7), [7, 8])
-    play.add(Incident, "a", "", "", play.change("a", "node", is_deletion=True, lease=8))
-    assert lacks(play, a=steady_states["a"]) == [
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.grant("a", 8)
+    builder.renew("a", 8)
+    builder.hold("a", leader=7, node=8)
+    steady_states = steady_states_of(builder.history)
+    builder.hold("a")
+    builder.inject("a", "expire")
+    builder.add(Incident, "a", "", "expire", builder.change("a", "leader", is_deletion=True, lease=7), [7, 8])
+    builder.add(Incident, "a", "", "", builder.change("a", "node", is_deletion=True, lease=8))
+    assert missing_activities(builder, a=steady_states["a"]) == [
         ("never writes node again", False),
         ("never writes leader again, and never renews its lease", True),
     ]
 
 
-def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
-    play = Play("a")
-    play.grant("a", 7)
-    play.grant("a", 8, ttl=3600)
-    play.strike("a", "expire")
-    play.add(Incident, "a", "", "expire", play.change("a", "leader", is_deletion=True, lease=7), [7, 8])
-    assert lacks(play, a=LEADER) == [("never writes leader again", False)]
+def test_another_keys_long_lease_does_not_postpone_the_verdict():
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.grant("a", 8, ttl=3600)
+    builder.inject("a", "expire")
+    builder.add(Incident, "a", "", "expire", builder.change("a", "leader", is_deletion=True, lease=7), [7, 8])
+    assert missing_activities(builder, a=LEADER) == [("never writes leader again", False)]
 
 
 @pytest.mark.parametrize(
@@ -305,7 +307,7 @@ def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
         ("ababbbbbb", "", False),
     ],
 )
-def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change, fails):
+def test_two_services_must_not_both_keep_doing_the_leaders_work(writers, change, fails):
     work = frozenset([b"work"])
     steady_states = {
         "a": steady_state(watch="second" * ("each other" in change), keep="first", writes=work),
@@ -313,48 +315,48 @@ def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change
             watch="first", keep="second", writes=work if change == "b writes anyway" else frozenset()
         ),
     }
-    play = Play("ab", pace=1)
-    play.strike("b", "break-watch")
-    play.hold("a", **{} if change == "a has no lease" else {"first": 7})
-    play.hold("b", second=8)
+    builder = HistoryBuilder("ab", pace=1)
+    builder.inject("b", "break-watch")
+    builder.hold("a", **{} if change == "a has no lease" else {"first": 7})
+    builder.hold("b", second=8)
     for name in writers:
         if name == "-":  # a lock is released
-            delete = play.change("b", "lock", is_deletion=True)
-            play.call("b", "KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"lock"), changes=delete)
+            delete = builder.change("b", "lock", is_deletion=True)
+            builder.call("b", "KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"lock"), changes=delete)
         elif change == "they compare":
-            play.put_if(name, "work", "work")
+            builder.put_if(name, "work", "work")
         else:
-            play.put(name, "work")
-    suspected = failures(two_leaders(play.history, steady_states, play.now))
+            builder.put(name, "work")
+    suspected = failures(two_leaders(builder.history, steady_states, builder.now))
     found = [each.headline for each in suspected if not each.is_warning]
     assert found == ["a and b keep taking turns writing work, which only the leader should write"] * fails
 
 
 def leader_without_lease(ttl=10, renews=True):
-    play = Play("ab")
-    play.grant("a", 7, ttl)
-    play.put("a", "leader", lease=7)
+    builder = HistoryBuilder("ab")
+    builder.grant("a", 7, ttl)
+    builder.put("a", "leader", lease=7)
     if renews:
-        play.renew("a", 7)
-    play.hold("b", "leader")
-    play.expire("a", 7, "leader")
-    return play
+        builder.renew("a", 7)
+    builder.hold("b", "leader")
+    builder.expire("a", 7, "leader")
+    return builder
 
 
-def test_a_leased_key_must_come_back_unless_a_standby_takes_over():
-    play = leader_without_lease()
-    assert lacks(play, a=LEADER, b=STANDBY) == [("never writes leader again", False)]
-    play.put("b", "leader", lease=8)
-    play.hold("b", leader=8)
-    assert not lacks(play, a=LEADER, b=STANDBY)
-    assert not have_own_steady_states(play.history, {"a": LEADER, "b": STANDBY})
+def test_a_leased_key_must_be_restored_unless_a_standby_takes_over():
+    builder = leader_without_lease()
+    assert missing_activities(builder, a=LEADER, b=STANDBY) == [("never writes leader again", False)]
+    builder.put("b", "leader", lease=8)
+    builder.hold("b", leader=8)
+    assert not missing_activities(builder, a=LEADER, b=STANDBY)
+    assert not have_own_steady_states(builder.history, {"a": LEADER, "b": STANDBY})
 
 
 @pytest.mark.parametrize("renews", [True, False])
 def test_a_key_that_is_meant_to_expire_need_not_be_written_after_a_restart(renews):
-    play = Play("a")
-    play.strike("a", "crash")
-    assert len(lacks(play, a=steady_state(keep="events/1", renews=renews))) == renews
+    builder = HistoryBuilder("a")
+    builder.inject("a", "crash")
+    assert len(missing_activities(builder, a=steady_state(keep="events/1", renews=renews))) == renews
 
 
 @pytest.mark.parametrize(
@@ -365,195 +367,195 @@ def test_a_key_that_is_meant_to_expire_need_not_be_written_after_a_restart(renew
         ({"log": 8}, False, (b"log",)),
     ],
 )
-def test_a_long_lease_that_is_not_renewed_is_no_routine_beside_a_short_one(leased, renews, kept):
-    play = Play("a")
-    play.grant("a", 7, ttl=15)
-    play.grant("a", 8, ttl=3600)
-    play.renew("a", 8 if renews else 7)
-    play.hold("a", **leased)
-    assert steady_states_of(play.history)["a"].keys == kept
+def test_a_long_unrenewed_lease_is_not_part_of_the_steady_state_if_there_is_a_short_one(leased, renews, kept):
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7, ttl=15)
+    builder.grant("a", 8, ttl=3600)
+    builder.renew("a", 8 if renews else 7)
+    builder.hold("a", **leased)
+    assert steady_states_of(builder.history)["a"].keys == kept
 
 
-def test_the_time_for_a_lost_lease_counts_from_when_the_service_can_know():
-    play = leader_without_lease(ttl=60)
-    unconfirmed, *_ = missing_steady_states(play.history, {"a": LEADER})
-    assert unconfirmed.since == play.now + 30
-    play.renew("a", 7, ttl=0)
-    unconfirmed, *_ = missing_steady_states(play.history, {"a": LEADER})
-    assert unconfirmed.since == play.now
+def test_the_deadline_for_a_lost_lease_counts_from_when_the_service_can_notice_it():
+    builder = leader_without_lease(ttl=60)
+    unconfirmed, *_ = missing_steady_states(builder.history, {"a": LEADER})
+    assert unconfirmed.since == builder.now + 30
+    builder.renew("a", 7, ttl=0)
+    unconfirmed, *_ = missing_steady_states(builder.history, {"a": LEADER})
+    assert unconfirmed.since == builder.now
     unconfirmed, *_ = missing_steady_states(leader_without_lease(ttl=3600).history, {"a": LEADER})
     assert isinstance(unconfirmed, Unprovable) and "shorter lease" in unconfirmed.reason
 
 
-def test_a_run_waits_for_the_next_renewal_until_the_lease_has_run_out():
-    play = Play("a")
-    play.grant("a", 7)
-    play.renew("a", 7)
-    play.hold("a", leader=7)
-    play.strike("a", "break-renewals")
-    (unconfirmed,) = missing_steady_states(play.history, {"a": LEADER})
-    assert unconfirmed.until > play.now + 10
-    play.renew("a", 7)
-    assert not list(missing_steady_states(play.history, {"a": LEADER}))
+def test_a_run_waits_for_the_next_renewal_until_the_lease_expires():
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.renew("a", 7)
+    builder.hold("a", leader=7)
+    builder.inject("a", "break-renewals")
+    (unconfirmed,) = missing_steady_states(builder.history, {"a": LEADER})
+    assert unconfirmed.until > builder.now + 10
+    builder.renew("a", 7)
+    assert not list(missing_steady_states(builder.history, {"a": LEADER}))
 
 
 def test_a_service_that_keeps_exiting_has_not_recovered():
-    play = Play("a")
-    play.strike("a", "crash")
-    play.add(Incident, "a", "its former lease expires", leases=[7])
+    builder = HistoryBuilder("a")
+    builder.inject("a", "crash")
+    builder.add(Incident, "a", "its former lease expires", leases=[7])
     for number in range(3):
-        assert not list(keeps_exiting(play.history, play.now)), number
-        play.end("a", "failed", summary="exit status 1", is_restarted=True)
-        play.add(Incident, "a", "its former lease expires", leases=[8 + number])
-    assert next(keeps_exiting(play.history, play.now)).failure.brief == "keeps exiting: exit status 1"
-    assert not list(keeps_exiting(play.history, play.now + 5))
+        assert not list(keeps_exiting(builder.history, builder.now)), number
+        builder.end("a", "failed", summary="exit status 1", is_restarted=True)
+        builder.add(Incident, "a", "its former lease expires", leases=[8 + number])
+    assert next(keeps_exiting(builder.history, builder.now)).failure.brief == "keeps exiting: exit status 1"
+    assert not list(keeps_exiting(builder.history, builder.now + 5))
 
 
 @pytest.mark.parametrize("recovers", [True, False])
 def test_the_judge_waits_for_a_recovery_and_no_longer(recovers):
-    play = Play("a")
-    judge = Judge(play.history, Reference({"a": WATCHER}), Waits(usual=45, fast=12, warning=12, gap=45))
-    play.strike("a", "break-watch")
-    assert not judge.review(play.now, is_idle=False)
-    assert judge.review(play.now + 44, is_idle=True)
+    builder = HistoryBuilder("a")
+    judge = Judge(builder.history, Reference({"a": WATCHER}), Waits(usual=45, fast=12, warning=12, gap=45))
+    builder.inject("a", "break-watch")
+    assert not judge.review(builder.now, is_idle=False)
+    assert judge.review(builder.now + 44, is_idle=True)
     if recovers:
-        play.hold("a", "jobs/*")
-    assert not judge.review(play.now + 46, is_idle=True)
+        builder.hold("a", "jobs/*")
+    assert not judge.review(builder.now + 46, is_idle=True)
     assert (judge.failure is None, round(judge.longest_wait)) == (recovers, 46)
 
 
 # -- mistakes
 
 
-def rules(play):
-    return [mistake.rule for mistake in find_mistakes(play.history)]
+def rules(builder):
+    return [mistake.rule for mistake in find_mistakes(builder.history)]
 
 
-def unseen(play):
-    return [unconfirmed.failure.brief for unconfirmed in missed_events(find_mistakes(play.history))]
+def unseen(builder):
+    return [unconfirmed.failure.brief for unconfirmed in missed_events(find_mistakes(builder.history))]
 
 
 def gap(**watch):
-    play = Play()
-    play.get("a", "jobs/*")
-    play.put("b", "jobs/x")
-    play.put("b", "other")
-    play.watch("a", "jobs/*", **watch)
-    return play
+    builder = HistoryBuilder()
+    builder.get("a", "jobs/*")
+    builder.put("b", "jobs/x")
+    builder.put("b", "other")
+    builder.watch("a", "jobs/*", **watch)
+    return builder
 
 
 def test_a_change_between_a_read_and_a_watch_is_missed_until_the_key_is_read_again():
-    play = gap()
-    assert unseen(play) == ["never learns of a change to jobs/x between its read and its watch"]
-    play.watch("a", "jobs/*")
-    assert unseen(play)
-    play.get("a", "jobs/x")
-    assert (rules(play), unseen(play)) == (["missed-events"], [])
+    builder = gap()
+    assert unseen(builder) == ["never learns of a change to jobs/x between its read and its watch"]
+    builder.watch("a", "jobs/*")
+    assert unseen(builder)
+    builder.get("a", "jobs/x")
+    assert (rules(builder), unseen(builder)) == (["missed-events"], [])
 
 
-def test_a_watch_from_the_revision_of_the_read_or_without_puts_misses_nothing():
+def test_a_watch_misses_nothing_if_it_starts_right_after_the_read_or_filters_out_puts():
     assert not rules(gap(start=2))
     assert not rules(gap(filters=[rpc_pb2.WatchCreateRequest.NOPUT]))
 
 
 def test_a_change_between_two_watches_is_missed_unless_it_was_delivered():
     for is_delivered in (True, False):
-        play = Play()
-        watch = play.watch("a", "jobs/*")
-        play.put("b", "jobs/x")
+        builder = HistoryBuilder()
+        watch = builder.watch("a", "jobs/*")
+        builder.put("b", "jobs/x")
         if is_delivered:
-            play.event(watch, "jobs/x")
-        play.watch("a", "jobs/*")
-        assert bool(unseen(play)) != is_delivered
+            builder.event(watch, "jobs/x")
+        builder.watch("a", "jobs/*")
+        assert bool(unseen(builder)) != is_delivered
 
 
 @pytest.mark.parametrize("how", ["killed", "failed", "restarted"])
-def test_an_actor_that_has_given_up_has_missed_nothing(how):
-    play = gap()
-    play.add(Start, "a") if how == "restarted" else play.end("a", how)
-    assert not unseen(play)
+def test_an_actor_that_gave_up_is_not_blamed_for_missed_events(how):
+    builder = gap()
+    builder.add(Start, "a") if how == "restarted" else builder.end("a", how)
+    assert not unseen(builder)
 
 
 def test_a_write_that_is_repeated_after_it_was_applied_is_a_mistake():
-    play = Play()
-    play.put_if("a", "n", "n", "1", fault="applied", error=errors.TIMEOUT())
-    play.get("a", "n")
-    play.put_if("a", "n", "n", "2")
-    assert rules(play) == ["applied-twice"]
+    builder = HistoryBuilder()
+    builder.put_if("a", "n", "n", "1", fault="applied", error=errors.TIMEOUT())
+    builder.get("a", "n")
+    builder.put_if("a", "n", "n", "2")
+    assert rules(builder) == ["applied-twice"]
 
 
 @pytest.mark.parametrize(("compared", "succeeded"), [("n", False), ("owner", True)])
-def test_another_transaction_is_no_repetition(compared, succeeded):
-    play = Play()
-    play.put_if("a", "n", "n", "1", fault="applied", error=errors.TIMEOUT())
-    play.get("a", "n")
-    play.put_if("a", compared, "n", "2", succeeded=succeeded)
-    assert not rules(play)
+def test_a_different_transaction_is_not_a_repeated_write(compared, succeeded):
+    builder = HistoryBuilder()
+    builder.put_if("a", "n", "n", "1", fault="applied", error=errors.TIMEOUT())
+    builder.get("a", "n")
+    builder.put_if("a", compared, "n", "2", succeeded=succeeded)
+    assert not rules(builder)
 
 
-def test_a_job_that_is_queued_again_under_a_new_id_is_a_repetition():
-    play = Play()
-    play.put("a", "jobs/1700000001", "job", fault="applied", error=errors.TIMEOUT())
-    play.put("a", "jobs/1700000002", "job")
-    assert rules(play) == ["applied-twice"]
+def test_a_job_that_is_requeued_under_a_new_id_is_a_repeated_write():
+    builder = HistoryBuilder()
+    builder.put("a", "jobs/1700000001", "job", fault="applied", error=errors.TIMEOUT())
+    builder.put("a", "jobs/1700000002", "job")
+    assert rules(builder) == ["applied-twice"]
 
 
 @pytest.mark.parametrize("is_guarded", [True, False])
 def test_overwriting_an_unread_update_loses_it(is_guarded):
-    play = Play()
-    play.get("a", "n")
-    play.put("b", "n")
-    play.put_if("a", "n" if is_guarded else "other", "n")
-    assert rules(play) == ["lost-update"] * (not is_guarded)
+    builder = HistoryBuilder()
+    builder.get("a", "n")
+    builder.put("b", "n")
+    builder.put_if("a", "n" if is_guarded else "other", "n")
+    assert rules(builder) == ["lost-update"] * (not is_guarded)
 
 
 @pytest.mark.parametrize("is_fenced", [True, False])
-def test_a_write_after_the_end_of_the_lease_needs_a_fence(is_fenced):
-    play = Play()
-    play.expire("a", 7, "lock")
-    play.put_if("a", "lock" if is_fenced else "n", "n")
-    assert rules(play) == ["unfenced-write"] * (not is_fenced)
+def test_a_write_after_the_lease_expires_needs_fencing(is_fenced):
+    builder = HistoryBuilder()
+    builder.expire("a", 7, "lock")
+    builder.put_if("a", "lock" if is_fenced else "n", "n")
+    assert rules(builder) == ["unfenced-write"] * (not is_fenced)
 
 
 @pytest.mark.parametrize(
     ("value", "is_complete", "fails"), [(b"1", True, True), (b"1", False, False), (b"2", True, False)]
 )
 def test_a_mistake_fails_only_if_all_references_differ(value, is_complete, fails):
-    play = Play()
-    play.get("a", "n")
-    play.put("b", "n")
-    play.put("a", "n")
-    (mistake,) = find_mistakes(play.history)
+    builder = HistoryBuilder()
+    builder.get("a", "n")
+    builder.put("b", "n")
+    builder.put("a", "n")
+    (mistake,) = find_mistakes(builder.history)
     data = data_of({b"n": value, b"time": b"12:00"})
     assert judge_data(mistake, data, [data_of({b"n": b"2"})], is_complete=is_complete).is_warning != fails
 
 
-def test_a_history_that_grows_is_not_read_again():
-    play = Play("a")
-    reader = MistakeReader(play.history)
-    play.get("a", "k")
-    play.put("b", "k")
-    play.watch("a", "k")
+def test_a_growing_history_is_read_incrementally():
+    builder = HistoryBuilder("a")
+    reader = MistakeReader(builder.history)
+    builder.get("a", "k")
+    builder.put("b", "k")
+    builder.watch("a", "k")
     assert [bool(each.unseen) for each in reader.find()] == [True]
-    read = len(play.history.records)
-    play.history.records[:] = [None] * read
-    play.get("a", "k")
+    read = len(builder.history.records)
+    builder.history.records[:] = [None] * read
+    builder.get("a", "k")
     assert [bool(each.unseen) for each in reader.find()] == [False]
     assert reader.find(since=read) == []
 
 
-def calls_of_the_rules(size):
-    play = Play("a")
+def count_function_calls(size):
+    builder = HistoryBuilder("a")
     for number in range(size):
-        play.get("a", f"jobs/{number:03}/*")
-        play.put("b", f"jobs/{number:03}/x")
-        play.put("a", f"jobs/{number:03}/x", lease=7)
-        play.watch("a", f"jobs/{number:03}/*")
-        play.watch("a", "jobs/*")
+        builder.get("a", f"jobs/{number:03}/*")
+        builder.put("b", f"jobs/{number:03}/x")
+        builder.put("a", f"jobs/{number:03}/x", lease=7)
+        builder.watch("a", f"jobs/{number:03}/*")
+        builder.watch("a", "jobs/*")
     watched = [f"jobs/{number:03}/*" for number in range(size)]
-    play.hold("a", *watched, **{f"jobs/{number:03}/x": 7 for number in range(size)})
-    steady_states = steady_states_of(play.history)
-    play.strike("a", "outage")
+    builder.hold("a", *watched, **{f"jobs/{number:03}/x": 7 for number in range(size)})
+    steady_states = steady_states_of(builder.history)
+    builder.inject("a", "outage")
     calls = 0
 
     def count(*_):
@@ -562,12 +564,12 @@ def calls_of_the_rules(size):
 
     sys.setprofile(count)
     try:
-        Judge(play.history, Reference(steady_states), Waits(1, 1, 1, 1)).review(play.now, is_idle=True)
-        endless_retries(play.history, play.now)
+        Judge(builder.history, Reference(steady_states), Waits(1, 1, 1, 1)).review(builder.now, is_idle=True)
+        endless_retries(builder.history, builder.now)
     finally:
         sys.setprofile(None)
     return calls
 
 
 def test_ten_times_as_many_keys_and_calls_are_about_ten_times_as_much_work():
-    assert calls_of_the_rules(300) < 11 * calls_of_the_rules(30)
+    assert count_function_calls(300) < 11 * count_function_calls(30)

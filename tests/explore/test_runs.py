@@ -1,4 +1,4 @@
-"""Real threads, coroutines and processes as actors: how they are started, watched and ended."""
+"""Real threads, coroutines and processes as actors: how they are started, monitored and stopped."""
 
 import asyncio
 import gc
@@ -67,7 +67,7 @@ def test_coroutines_and_grpc_clients_are_explored(actor):
 
 
 @pytest.mark.parametrize("processes", [False, True])
-def test_a_story_has_the_output_and_the_lines_of_the_program(processes):
+def test_a_trace_has_the_programs_output_and_source_lines(processes):
     def talk(address):
         print("about to read")
         value = get(address, "n")
@@ -83,7 +83,7 @@ def test_a_story_has_the_output_and_the_lines_of_the_program(processes):
 
 
 @pytest.mark.parametrize("processes", [False, True])
-def test_a_run_tells_how_each_actor_has_ended(processes):
+def test_a_run_reports_how_each_actor_finished(processes):
     runs = []
 
     def test(etcd):
@@ -111,7 +111,7 @@ def test_an_actor_that_computes_or_sleeps_for_longer_than_the_patience_does_not_
     assert explore(lambda etcd: etcd.explore(slow, depth=0, patience=0.05)).complete
 
 
-def test_actors_that_wait_for_each_other_outside_etcd_go_on():
+def test_actors_that_wait_for_each_other_outside_etcd_make_progress():
     def test(etcd):
         done = threading.Event()
         etcd.explore(
@@ -121,7 +121,7 @@ def test_actors_that_wait_for_each_other_outside_etcd_go_on():
     assert explore(test).complete
 
 
-def test_leases_do_not_run_out_by_the_clock():
+def test_the_servers_lease_clock_is_frozen():
     def test(etcd):
         before = etcd.lease_clock.monotonic()
         etcd.explore(lambda address: put(address, "k", 1, grant(address)), depth=0)
@@ -133,7 +133,7 @@ def test_leases_do_not_run_out_by_the_clock():
 
 
 @pytest.mark.full
-def test_a_client_that_times_out_while_its_call_is_held_is_no_finding():
+def test_a_client_that_times_out_while_its_call_is_held_is_not_a_finding():
     def test(etcd):
         timed_out = threading.Event()
 
@@ -178,7 +178,7 @@ def test_services_are_explored_and_stopped():
 
 
 @pytest.mark.usefixtures("each_system")
-def test_a_thread_that_a_client_leaves_spinning_is_ended_and_an_idle_one_is_not():
+def test_a_leftover_thread_is_stopped_if_it_spins_but_not_if_it_is_idle():
     start, end = threading.Event(), threading.Event()
 
     def spin():
@@ -200,7 +200,7 @@ def test_a_thread_that_a_client_leaves_spinning_is_ended_and_an_idle_one_is_not(
         end.set()
 
 
-def test_a_thread_is_ended_although_the_exception_lands_in_a_finalizer():
+def test_a_thread_is_stopped_even_if_the_exception_lands_in_a_finalizer():
     inside, dropped = threading.Event(), threading.Event()
 
     class Garbage:
@@ -248,7 +248,7 @@ thread.join()
 
 
 @pytest.mark.full
-def test_a_thread_that_sleeps_is_ended_under_coverage_or_a_debugger():
+def test_a_sleeping_thread_is_stopped_under_coverage_or_a_debugger():
     subprocess.run([sys.executable, "-c", TRACED], check=True, timeout=60, cwd=Path(__file__).parents[2])
 
 
@@ -268,7 +268,7 @@ def test_a_socket_that_a_stopped_service_leaves_open_does_not_fail_the_test():
 
 
 @pytest.mark.full
-def test_no_garbage_is_collected_while_the_stacks_of_threads_are_read(monkeypatch):
+def test_no_garbage_is_collected_while_thread_stacks_are_read(monkeypatch):
     """A collection in ``sys._current_frames`` can deadlock Python 3.11."""
     read_stacks, could_collect = sys._current_frames, set()
     monkeypatch.setattr(sys, "_current_frames", lambda: could_collect.add(gc.isenabled()) or read_stacks())
@@ -283,7 +283,7 @@ def test_no_garbage_is_collected_while_the_stacks_of_threads_are_read(monkeypatc
 
 
 @pytest.mark.full
-def test_a_finding_is_tried_first_and_is_forgotten_after_the_repair(tmp_path, monkeypatch):
+def test_a_remembered_finding_is_tried_first_and_forgotten_after_the_fix(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     origins = []
     for _ in range(2):
@@ -301,7 +301,7 @@ def test_a_finding_is_replayed_on_a_real_etcd():
     assert finding_of(counter(retrying_increment), etcd_binary=str(path)).on_etcd is True
 
 
-def test_a_report_has_a_lane_for_each_actor_and_escapes_their_text(tmp_path):
+def test_a_report_has_a_column_for_each_actor_and_escapes_their_text(tmp_path):
     def shout(address):
         print("<script>")
         blind_increment(address)
@@ -314,7 +314,7 @@ def test_a_report_has_a_lane_for_each_actor_and_escapes_their_text(tmp_path):
 
 @pytest.mark.full
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="needs /proc")
-def test_no_descriptor_thread_or_child_is_left():
+def test_no_descriptor_thread_or_child_is_leaked():
     def leftovers():
         children = [path.read_text() for path in Path("/proc/self/task").glob("*/children")]
         return set(os.listdir("/proc/self/fd")), set(threading.enumerate()), set("".join(children).split())
@@ -341,7 +341,7 @@ def test_no_descriptor_thread_or_child_is_left():
         ([write, ["/no/such/program"]], {}, ExploreError, "No such file"),
     ],
 )
-def test_wrong_use_is_explained(actors, options, error, message):
+def test_misuse_is_explained(actors, options, error, message):
     with pytest.raises(error, match=message):
         explore(lambda etcd: etcd.explore(*actors, **options))
 
@@ -360,5 +360,5 @@ def refusal_outside_a_test():
     return str(caught.value)
 
 
-def test_exploring_where_nothing_repeats_the_code_is_refused(refusal_outside_a_test):
+def test_exploring_outside_a_repeatable_test_is_rejected(refusal_outside_a_test):
     assert "run_test" in refusal_outside_a_test

@@ -30,7 +30,7 @@ def scenario(verdict, **options):
     """Register a script.  ``options`` are those of :class:`World`.
 
     ``verdict`` has the rule of each finding, with "!" for a warning, then "stops" if the search ends with an
-    error, and then the signs of the table.
+    error, and then the table's symbols.
     """
 
     def register(script):
@@ -111,24 +111,24 @@ def a_slow_service(run):
 
 @scenario("?")
 @scenario("?", workers=2)
-def an_unconfirmed_failure_that_does_not_come_again(run):
+def an_unconfirmed_failure_that_does_not_recur(run):
     return no_recovery() if run.faults and not run.mode.confirms else None
 
 
 @scenario("?")
 @scenario("?", workers=2)
 @scenario("?", remembered=TOKEN)
-def a_failure_that_does_not_come_again(run):
+def a_failure_that_does_not_recur(run):
     return failure() if run.faults and not (run.mode.confirms or run.repetition) else None
 
 
 @scenario("?")
-def a_failure_that_comes_again_only_with_long_waits(run):
+def a_failure_that_recurs_only_with_long_waits(run):
     return failure() if run.faults and not run.repetition else None
 
 
 @scenario("bad-error-path ✗")
-def a_failure_that_comes_in_most_runs(run):
+def a_failure_that_occurs_in_most_runs(run):
     return failure() if run.faults and run.repetition != 1 else None
 
 
@@ -167,7 +167,7 @@ def a_deadline_before_the_earlier_faults_are_tried(run):
 
 
 @scenario("no-recovery ✗✗✗", faults=THREE_FAULTS, services="ab", time=24)
-def a_deadline_before_a_tour_is_shrunk(run):
+def a_deadline_before_a_joined_plan_is_shrunk(run):
     return unconfirmed("no-recovery") if len(run.earlier) == 5 else None
 
 
@@ -198,7 +198,7 @@ def a_service_that_recovers_only_once(run):
 
 
 @scenario("✓✓?", faults=THREE_FAULTS)
-def an_unconfirmed_failure_after_other_faults_that_does_not_come_again(run):
+def an_unconfirmed_failure_after_other_faults_that_does_not_recur(run):
     return no_recovery() if run.faults == ["compact"] and len(run.plan.deviations) == 3 else None
 
 
@@ -240,35 +240,37 @@ def an_unconfirmed_failure_that_turns_out_to_be_a_known_bug(run):
     return unconfirmed("endless-retry") if run.faults else None
 
 
-# -- copies of the program that disturb each other
+# -- copies of the program that interfere with each other
 
 
 @scenario("?", workers=2)
-def a_failure_only_beside_another_copy(run):
-    return failure() if run.faults and run.company else None
+def a_failure_only_alongside_another_copy(run):
+    return failure() if run.faults and run.concurrent_runs else None
 
 
 @scenario("no-recovery ✗", workers=2)
 @scenario("no-recovery ✗", workers=2, services="ab")
-def a_confirmation_that_exits_beside_another_copy(run):
-    return no_recovery(keeps_exiting=bool(run.mode.confirms and run.company)) if run.faults else None
+def a_confirmation_that_exits_alongside_another_copy(run):
+    return no_recovery(keeps_exiting=bool(run.mode.confirms and run.concurrent_runs)) if run.faults else None
 
 
 @scenario("no-recovery ✗✗", faults="lost,break-watch", depth=2, workers=2)
-def a_confirmation_that_cannot_start_beside_another_copy(run):
-    if run.company and (run.mode.confirms or (run.plan.token == "a.put.k.1=lost" and not run.repetition)):
+def a_confirmation_that_cannot_start_alongside_another_copy(run):
+    if run.concurrent_runs and (
+        run.mode.confirms or (run.plan.token == "a.put.k.1=lost" and not run.repetition)
+    ):
         refuse()
     return no_recovery() if run.faults == ["break-watch", "lost"] else None
 
 
 @scenario("✓", workers=2)
-def a_program_that_never_starts_beside_another_copy(run):
-    return refuse() if run.company else None
+def a_program_that_never_starts_alongside_another_copy(run):
+    return refuse() if run.concurrent_runs else None
 
 
 @scenario("✓✓", faults="lost,applied,break-watch", depth=2, workers=4, patience=0.2)
-def a_later_run_that_cannot_start_beside_another_copy(run):
-    return refuse() if run.company and run.faults == ["break-watch", "lost"] else None
+def a_later_run_that_cannot_start_alongside_another_copy(run):
+    return refuse() if run.concurrent_runs and run.faults == ["break-watch", "lost"] else None
 
 
 @scenario("no-recovery ✗", workers=2)
@@ -279,8 +281,8 @@ def a_first_control_run_that_another_copy_disturbs(run):
 
 
 @scenario("✓", workers=2)
-def a_long_control_run_that_cannot_start_beside_another_copy(run):
-    return refuse() if run.company and run.mode.observes > 12 else None
+def a_long_control_run_that_cannot_start_alongside_another_copy(run):
+    return refuse() if run.concurrent_runs and run.mode.observes > 12 else None
 
 
 @scenario("stops -")
@@ -299,7 +301,7 @@ def a_program_that_no_longer_starts_while_it_is_shrunk(run):
 
 
 @scenario("no-recovery ✗", workers=2)
-def an_unconfirmed_failure_that_the_first_control_run_bears_out(run):
+def an_unconfirmed_failure_that_the_first_control_run_supports(run):
     if run.mode.observes:
         return {"reference": reference("kl", seconds=run.mode.observes)}
     return no_recovery() if run.faults else None
@@ -316,8 +318,8 @@ def a_confirmation_that_passes_before_a_late_activity_is_known(run):
 
 @scenario("no-recovery ✗")
 @scenario("no-recovery ✗", workers=2)
-def a_bug_and_an_activity_that_begins_late(run):
-    return a_bug(run) or an_activity_that_begins_late(run)
+def a_bug_and_an_activity_that_starts_late(run):
+    return a_bug(run) or an_activity_that_starts_late(run)
 
 
 @scenario("✓", workers=2)
@@ -327,7 +329,7 @@ def control_runs_that_all_end_early(run):
 
 @scenario("✓", workers=2)
 @scenario("✓")
-def an_activity_that_begins_late(run):
+def an_activity_that_starts_late(run):
     return {"reference": reference("kl", seconds=66)} if run.mode.observes > 12 else None
 
 
@@ -346,7 +348,7 @@ def a_bug_in_an_activity_that_only_a_control_run_shows(run):
 @scenario("✓", workers=2)
 @scenario("✓")
 @scenario("✓✓", faults="lost,break-watch", workers=2, patience=0.2)
-def an_activity_that_the_service_gives_up_by_itself(run):
+def an_activity_that_the_service_stops_on_its_own(run):
     if run.mode.observes:
         (steady_state,) = reference(seconds=run.mode.observes).steady_states.values()
         return {
@@ -360,7 +362,7 @@ def an_activity_that_the_service_gives_up_by_itself(run):
 @scenario("✓", workers=2)
 @scenario("✓")
 def an_activity_that_ends_in_the_long_control_run(run):
-    return an_activity_that_the_service_gives_up_by_itself(run) if run.mode.observes != 12 else None
+    return an_activity_that_the_service_stops_on_its_own(run) if run.mode.observes != 12 else None
 
 
 @scenario("✓", workers=2)
@@ -393,7 +395,7 @@ def a_control_run_that_fails_once(run):
 
 
 @scenario("stops ?")
-def an_unconfirmed_failure_that_no_control_run_bears_out(run):
+def an_unconfirmed_failure_that_no_control_run_supports(run):
     return no_recovery(key="l") if run.faults else None
 
 
@@ -425,7 +427,7 @@ def a_warning_that_takes_a_long_wait(run):
 
 
 @scenario("✓✓", faults="expire,break-watch")
-def a_warning_that_does_not_come_again(run):
+def a_warning_that_does_not_recur(run):
     return warning("no-backoff") if run.faults and not run.mode.confirms else None
 
 
@@ -454,7 +456,7 @@ def a_leak_that_needs_an_earlier_fault(run):
 
 @scenario("leak! !", workers=2)
 def a_leak_that_waits_for_the_long_control_run(run):
-    return warning("leak", has_claim=True, age=20) if run.faults else an_activity_that_begins_late(run)
+    return warning("leak", has_claim=True, age=20) if run.faults else an_activity_that_starts_late(run)
 
 
 # -- actors, checks and data
@@ -489,7 +491,7 @@ def an_actor_that_only_seems_to_hang(run):
 
 @scenario("", **ACTORS)
 @scenario("", **ACTORS, replay="default")
-def a_program_that_needs_its_leases_to_run_out(run):
+def a_program_that_needs_its_leases_to_expire(run):
     return {"has_leases": True} | ({} if run.mode.real_time_leases else failure("assertion"))
 
 
@@ -504,7 +506,7 @@ def a_hang_with_leases(run):
 
 
 @scenario("", **ACTORS)
-def a_failure_with_leases_that_comes_by_chance(run):
+def a_failure_with_leases_that_happens_by_chance(run):
     return {"has_leases": True} | ({} if run.mode.confirms or run.plan.deviations else failure("assertion"))
 
 
@@ -536,7 +538,7 @@ def a_repeated_write_of_a_timestamp_that_a_check_accepts(run):
 
 
 @scenario("", **ACTORS)
-def a_mistake_that_does_not_come_again(run):
+def a_mistake_that_does_not_recur(run):
     return mistake("applied-twice", "1") if run.faults and not run.mode.has_trace else {"data": {"k": ("1",)}}
 
 
@@ -574,7 +576,7 @@ def an_actor_with_a_timer_that_fails(run):
 
 @scenario("stops", **ACTORS)
 @scenario("stops", **ACTORS, replay="default")
-def an_actor_that_never_ends(run):
+def an_actor_that_never_exits(run):
     return {"overrun": "the run was too long"}
 
 

@@ -125,24 +125,24 @@ def test_skipping_saves_runs_on_many_programs(faults, depth):
 
 
 INCREMENTS = [[("get", "x"), ("put", "x")]] * 2
-APART = [[("put", "x")] * 3, [("put", "y")] * 3]
+DISJOINT_KEYS = [[("put", "x")] * 3, [("put", "y")] * 3]
 
 
-def test_fewer_departures_come_first_and_no_schedule_comes_twice():
+def test_schedules_with_fewer_deviations_run_first_and_none_runs_twice():
     _, plans, _ = search_all(INCREMENTS, ("lost",), depth=3, skip_equivalent=False)
     sizes = [len(plan.deviations) for plan in plans]
     assert sizes == sorted(sizes)
     assert len(set(plans)) == len(plans)
 
 
-def test_enough_departures_reach_every_order():
-    coverage, _, _ = search_all(APART, depth=9, skip_equivalent=False)
+def test_enough_deviations_reach_every_order():
+    coverage, _, _ = search_all(DISJOINT_KEYS, depth=9, skip_equivalent=False)
     assert coverage.runs == 20  # 6 choose 3
     assert str(coverage) == "all 20 schedules with up to 9 faults or changes of order"
 
 
-def test_actors_with_different_keys_need_no_run_with_two_departures():
-    coverage, plans, _ = search_all(APART, depth=9)
+def test_actors_with_different_keys_need_no_run_with_two_deviations():
+    coverage, plans, _ = search_all(DISJOINT_KEYS, depth=9)
     assert max(len(plan.deviations) for plan in plans) == 1
     assert (
         str(coverage) == "all 20 schedules with up to 9 faults or changes of order "
@@ -150,7 +150,7 @@ def test_actors_with_different_keys_need_no_run_with_two_departures():
     )
 
 
-def test_a_budget_that_ends_is_no_full_coverage():
+def test_an_exhausted_budget_is_not_full_coverage():
     coverage, plans, _ = search_all(INCREMENTS, ("lost", "applied"), runs=15, skip_equivalent=False)
     assert len(plans) == 15
     assert not coverage.complete
@@ -161,11 +161,11 @@ def test_a_budget_that_ends_is_no_full_coverage():
 
 
 def test_a_budget_that_is_just_enough_is_full_coverage():
-    assert search_all(APART, depth=9, runs=20, skip_equivalent=False)[0].complete
-    assert not search_all(APART, depth=9, runs=19, skip_equivalent=False)[0].complete
+    assert search_all(DISJOINT_KEYS, depth=9, runs=20, skip_equivalent=False)[0].complete
+    assert not search_all(DISJOINT_KEYS, depth=9, runs=19, skip_equivalent=False)[0].complete
 
 
-def test_a_small_budget_samples_every_kind_of_departure_and_every_depth():
+def test_a_small_budget_samples_every_kind_of_deviation_and_every_depth():
     program = [[("put", "x")] * 8] * 2
     _, plans, _ = search_all(program, ("lost", "applied"), runs=100, depth=4, skip_equivalent=False)
     kinds = {tuple(sorted(each.fault for each in plan.deviations)) for plan in plans}
@@ -173,14 +173,14 @@ def test_a_small_budget_samples_every_kind_of_departure_and_every_depth():
     assert max(map(len, kinds)) == 4
 
 
-def test_schedules_that_were_not_kept_are_not_claimed():
+def test_dropped_schedules_do_not_count_as_covered():
     search = Search(3, 1, max_waiting=2)
     while plans := search.next_plans():
-        search.record(plans[0], Model(APART, ("lost",)).run(plans[0])[0])
+        search.record(plans[0], Model(DISJOINT_KEYS, ("lost",)).run(plans[0])[0])
     assert search.coverage.full_depth == 0
 
 
-def test_several_plans_at_once_cover_the_same():
+def test_running_plans_in_parallel_gives_the_same_coverage():
     alone, _, results = search_all(INCREMENTS, ("lost",))
     together, _, same_results = search_all(INCREMENTS, ("lost",), jobs=4)
     assert (together.schedules, same_results) == (alone.schedules, results)
@@ -214,11 +214,11 @@ def test_actors_that_poll_let_the_others_go_first():
         "a.idle.1=outage.long,a.after1.idle.1=expire:after:a.after1.leases.1,observe=66s",
     ],
 )
-def test_a_plan_gives_its_token_back(token):
+def test_a_token_round_trips_through_a_plan(token):
     assert Plan.from_token(token).token == token
 
 
-def test_the_name_of_a_move_has_fields():
+def test_a_move_name_is_parsed_into_fields():
     deviation = Deviation.parse("b.after2.put.123.4.late@2=a.event.1")
     assert deviation.at == MoveName("b", Label("put", "123"), number=4, window=2, is_late=True)
     assert (deviation.visit, deviation.instead) == (2, MoveName("a", Label("event")))
@@ -227,6 +227,6 @@ def test_the_name_of_a_move_has_fields():
 @pytest.mark.parametrize(
     "token", ["", "a.txn.1", "a.txn.1=melt", "a.txn.1=lost,", "a=fast", "a.txn.1@x=lost"]
 )
-def test_a_wrong_token_is_refused(token):
+def test_an_invalid_token_is_rejected(token):
     with pytest.raises(ValueError, match="not a replay token"):
         Plan.from_token(token)

@@ -32,7 +32,7 @@ def test_a_failed_test_has_its_own_output(name):
 
 @pytest.mark.full
 @pytest.mark.parametrize("runner", ["pytest", "pytest -q --tb=no", "unittest"])
-def test_the_runners_of_python_are_understood(tmp_path, runner):
+def test_the_output_of_pythons_test_runners_is_understood(tmp_path, runner):
     code = "import unittest\nclass N(unittest.TestCase):\n  def test_n(self): self.fail('want ' + '1')"
     (tmp_path / "test_n.py").write_text(code)
     command = [sys.executable, "-m", *runner.split()]
@@ -41,11 +41,11 @@ def test_the_runners_of_python_are_understood(tmp_path, runner):
     assert test.name.endswith("test_n") and "want 1" in "\n".join(test.output)
 
 
-def test_the_log_of_another_program_names_no_test():
+def test_another_programs_log_is_not_mistaken_for_test_output():
     assert not failed_tests(
         ["ERROR: connect (refused)", "● etcd.service", "  1) retry", "AssertionError: no"]
     )
 
 
-def test_a_line_of_a_log_is_no_failed_test():
+def test_a_log_line_is_not_mistaken_for_a_failed_test():
     assert failed_tests(["ERROR worker::etcd: put failed", "assertion failed: a == b"]) == ()

@@ -22,7 +22,7 @@ from rusd.explore.frontends.script import player
 from rusd.explore.programs.remarks import redirected_to
 from rusd.explore.schedules.coverage import Stop
 from rusd.explore.waits import LAZY_SAMPLE_SECONDS
-from tests.explore.programs import EtcdError, follower, get, put, rest
+from tests.explore.programs import EtcdError, follower, get, put, wait_forever
 from tests.explore.simulated import (
     SimulatedHost,
     pause,
@@ -71,17 +71,24 @@ def test_faults_wait_neither_for_the_control_run_nor_for_a_confirmation():
     assert verdicts(search.result) == [("no-recovery", False)]
     assert search.runs.index("break-watch") < search.runs.index("control")
     assert search.runs.index("lost") < search.runs.index("no-recovery")
-    news = ["first run: a watches k", "suspected after", "so far: ✓", "found after", "Repeat it", "so far: ✗"]
-    assert sorted(news, key=search.screen.getvalue().index) == news
+    messages = [
+        "first run: a watches k",
+        "suspected after",
+        "so far: ✓",
+        "found after",
+        "Repeat it",
+        "so far: ✗",
+    ]
+    assert sorted(messages, key=search.screen.getvalue().index) == messages
 
 
-def test_a_run_that_has_passed_before_the_routine_was_known_is_made_again():
+def test_a_run_that_passed_before_the_steady_state_was_known_is_repeated():
     def serve(address):
         with suppress(EtcdError):
             while True:
                 get(address, "k")
                 pause(0.6)
-        rest(address)
+        wait_forever(address)
 
     search = Search(serve, faults="lost", runs=2, in_background=True)
     assert search.runs[:3] == ["default", "lost", "control"]
@@ -89,7 +96,7 @@ def test_a_run_that_has_passed_before_the_routine_was_known_is_made_again():
 
 
 @pytest.mark.parametrize("is_control", [False, True])
-def test_a_run_that_cannot_start_beside_another_is_made_alone(is_control):
+def test_a_run_that_cannot_start_alongside_another_is_retried_alone(is_control):
     errors = [ExploreError("the port is taken")]
 
     def refuse(mode):
@@ -102,7 +109,7 @@ def test_a_run_that_cannot_start_beside_another_is_made_alone(is_control):
 
 @pytest.mark.parametrize(("failures", "stays_alone"), [(1, False), (2, True)])
 def test_on_an_overloaded_machine_one_clash_does_not_stop_the_workers(failures, stays_alone):
-    errors, remarks = [ExploreError("the client has timed out")] * failures, []
+    errors, remarks = [ExploreError("the client timed out")] * failures, []
 
     def refuse(mode):
         if errors and mode.observes:
@@ -115,7 +122,7 @@ def test_on_an_overloaded_machine_one_clash_does_not_stop_the_workers(failures, 
     assert any("one run at a time" in each for each in remarks) == stays_alone
 
 
-def test_after_a_signal_an_open_suspicion_has_the_command_that_settles_it():
+def test_after_a_signal_an_unconfirmed_failure_is_printed_with_its_replay_command():
     def interrupt(mode):
         if mode.confirms:
             raise KeyboardInterrupt
@@ -125,7 +132,7 @@ def test_after_a_signal_an_open_suspicion_has_the_command_that_settles_it():
     assert "? its watch breaks" in text and "No verdict, with 1 unconfirmed failure" in text
 
 
-def test_a_suspicion_that_does_not_come_again_is_withdrawn():
+def test_an_unconfirmed_failure_that_does_not_recur_is_withdrawn():
     modes = []
 
     def serve(address):
@@ -143,12 +150,12 @@ def test_a_suspicion_that_does_not_come_again_is_withdrawn():
         (3, "✓", "injected at 2 points"),
     ],
 )
-def test_a_fault_has_passed_only_after_each_kind_of_call(runs, sign, text):
+def test_a_fault_passes_only_after_it_is_tried_on_every_kind_of_call(runs, sign, text):
     def serve(address):
         get(address, "jobs/1")
         get(address, "jobs/2")
         put(address, "k", 1)
-        rest(address)
+        wait_forever(address)
 
     (row,) = result_of(services=[serve], faults="lost", runs=runs).rows()
     assert row.sign == sign and text in row.text
@@ -166,7 +173,7 @@ def test_a_search_that_ends_before_it_gets_to_a_late_activity_says_so():
 
 
 @pytest.mark.parametrize("known", ["", "b", "ab"])
-def test_a_bug_of_two_copies_is_one_finding_and_the_line_of_either_accepts_it(known):
+def test_a_bug_in_two_copies_is_one_finding_and_either_baseline_line_accepts_it(known):
     baseline = Baseline("known", entries={f"no-recovery: {name} watches k": 1 for name in known})
     result = Search(*[follower("sleep")] * 2, faults="break-watch", runs=3, baseline=baseline).result
     assert (len(result.failures), len(result.accepted)) == ((0, 1) if known else (1, 0))
@@ -192,7 +199,7 @@ def test_copies_differ_only_in_their_names(one, other, keys, expected):
     assert (copies.shared(f"a keeps up/{first}") == copies.shared(f"b keeps up/{second}")) == expected
 
 
-def test_a_search_whose_time_ends_before_the_first_fault_says_so(monkeypatch, capsys):
+def test_a_search_that_runs_out_of_time_before_the_first_fault_says_so(monkeypatch, capsys):
     def run_exploration(exploration, *_):
         result = exploration.result
         result.steady_states, result.offered_faults = {"a": "watches k"}, {"lost"}

@@ -27,12 +27,12 @@ PUT_COMMAND = f'no_proxy=* {sys.executable} -Sc "$PUT"'
 
 
 @pytest.fixture
-def told(monkeypatch):
+def notices(monkeypatch):
     """The remarks that the explorer prints during the test."""
     monkeypatch.setenv("PUT", PUT)
-    heard = []
-    with remarks.redirected_to(heard.append):
-        yield heard
+    shown = []
+    with remarks.redirected_to(shown.append):
+        yield shown
 
 
 def explore(actor, **options):
@@ -52,16 +52,16 @@ def pause(address):
     [(pause, False), (pause, True), (f"{PUT_COMMAND}; sleep 1; {PUT_COMMAND}", False)],
     ids=["thread", "child", "command"],
 )
-def test_without_proc_a_long_sleep_is_no_hang(actor, processes, told):
+def test_without_proc_a_long_sleep_is_not_a_hang(actor, processes, notices):
     assert explore(actor, processes=processes, patience=0.4).runs == 1
-    assert [text.partition(",")[0] for text in told] == [
+    assert [text.partition(",")[0] for text in notices] == [
         "This system has no schedstat in /proc"
     ] * isinstance(actor, str)
 
 
 @pytest.mark.full
 @pytest.mark.skipif(not system.HAS_PROC, reason="it needs /proc")
-def test_a_sandbox_without_schedstat_needs_no_ps(monkeypatch, told):
+def test_a_sandbox_without_schedstat_needs_no_ps(monkeypatch, notices):
     monkeypatch.setattr(sleep, "HAS_EXACT_EVIDENCE", False)
     monkeypatch.setattr(subprocess, "run", lambda command, **_: pytest.fail(f"there is no {command[0]}"))
     assert explore(f"{PUT_COMMAND}; sleep 1; {PUT_COMMAND}", patience=0.4).runs == 1
@@ -81,7 +81,7 @@ def test_on_macos_a_child_does_not_ask_the_system_for_proxies(monkeypatch):
 
 
 @pytest.mark.usefixtures("like_macos")
-def test_a_child_that_macos_ends_before_its_first_call_is_no_finding(told):
+def test_a_child_that_macos_aborts_before_its_first_call_is_not_a_finding(notices):
     def actor(address):
         os.execv("/bin/sh", ["sh", "-c", "ulimit -c 0; kill -ABRT $$"])
 
@@ -112,7 +112,7 @@ with Jobs(play, 2) as jobs:
 """
 
 
-def test_the_workers_end_in_the_middle_of_their_runs_when_the_explorer_is_killed():
+def test_the_workers_exit_in_mid_run_when_the_explorer_is_killed():
     with started([sys.executable, "-c", BUSY_WORKERS], stdout=subprocess.PIPE, env=environment()) as explorer:
         assert explorer.stdout.read(16).count(b"playing") == 2
         explorer.send_signal(signal.SIGKILL)

@@ -49,14 +49,14 @@ pytestmark = pytest.mark.full
         ("exit", "break-watch,compact", None),
     ],
 )
-def test_a_service_must_come_back_to_its_watch(after_error, faults, expected):
+def test_a_service_must_resume_its_watch(after_error, faults, expected):
     depth = 1 + (expected == "missed-events")
     result = result_of(services=[follower(after_error)], values=["k"], faults=faults, depth=depth)
     assert verdicts(result) == [(expected, False)] * bool(expected)
     assert ("✗" in describe_result(result)) == bool(expected)
 
 
-def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
+def test_the_table_shows_each_faults_result_and_the_token_reproduces_a_finding():
     service, faults = follower("sleep"), "lost,expire,break-watch"
     result = result_of(services=[service], faults=faults)
     assert re.sub(r"[\d.]+ s\b", "X s", describe_result(result)).splitlines()[:6] == [
@@ -85,11 +85,11 @@ def test_a_gap_before_the_first_watch_needs_no_other_fault():
     assert [(each.kind, each.faults) for each in result.failures] == [("missed-events", ["bystander"])]
 
 
-def test_a_bystander_without_a_key_to_write_again_is_not_shown_as_passed():
+def test_a_bystander_without_a_key_to_rewrite_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[follower("read")], faults="bystander").rows()] == ["-"]
 
 
-def test_the_time_also_holds_for_a_finding_that_is_remembered(tmp_path):
+def test_the_time_limit_also_applies_to_a_remembered_finding(tmp_path):
     def test(etcd):
         etcd.explore(services=[follower("sleep")], faults="break-watch", time=3)
 
@@ -101,7 +101,7 @@ def test_the_time_also_holds_for_a_finding_that_is_remembered(tmp_path):
 
 
 @pytest.mark.parametrize("fault", ["outage", "restore"])
-def test_a_careful_service_bears_the_faults_that_last(fault):
+def test_a_correct_service_survives_long_lasting_faults(fault):
     def serve(address):
         while True:
             with suppress(*ERRORS, ValueError):
@@ -113,7 +113,7 @@ def test_a_careful_service_bears_the_faults_that_last(fault):
 
 
 @pytest.mark.parametrize("fault", ["outage", "bad-member", "bad-member.partitioned"])
-def test_a_member_without_a_leader_keeps_a_watch_and_answers_what_it_knows(fault):
+def test_a_leaderless_member_keeps_watches_open_and_serves_only_local_requests(fault):
     runs, ends = [], []
 
     def follow(address):
@@ -227,7 +227,7 @@ def test_a_client_must_leave_a_member_that_keeps_failing(moves_on, expected):
     assert verdicts(result_of(write, faults="bad-member", endpoints=3, first=True)) == expected
 
 
-def test_a_client_may_leave_a_member_without_a_leader_after_a_timeout_of_its_own():
+def test_a_client_may_leave_a_leaderless_member_after_its_own_timeout():
     timeouts = []
 
     def write(address):
@@ -277,7 +277,7 @@ def test_a_client_must_log_in_again(logs_in_again, expected):
     assert verdicts(result_of(write, faults="token", auth=True)) == expected
 
 
-def test_the_data_show_a_lost_update_and_a_write_that_counts_twice():
+def test_the_final_data_reveals_a_lost_update_and_a_write_applied_twice():
     lost = result_of(blind_increment, blind_increment, values=["n"], faults=[])
     assert verdicts(lost) == [("lost-update", False)]
     assert lost.failures[0].details == ("In the end, n is 1. It is 2 when the actors run one at a time.",)
@@ -301,7 +301,7 @@ def test_a_check_that_passes_turns_harm_to_the_data_into_a_warning():
         test(strict=True)
 
 
-def test_values_that_differ_in_every_run_are_no_harm():
+def test_values_that_differ_in_every_run_do_not_count_as_harm():
     numbers = iter(range(10**6))
 
     def stamp(address):
@@ -331,7 +331,7 @@ def test_an_allowed_rule_does_not_hide_the_check():
         run_test(test)
 
 
-def test_a_warning_and_a_bug_in_the_same_place_each_have_a_story():
+def test_a_warning_and_a_bug_at_the_same_location_each_have_a_trace():
     def serve(address):
         with suppress(EtcdError):
             list(watch(address, "k", read(address, "k")[1] + 1))
@@ -352,7 +352,7 @@ def test_a_read_that_cannot_be_out_of_date_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[serve], values=["k"], faults="stale").rows()] == ["-"]
 
 
-def test_waiting_for_a_peer_that_has_given_up_only_warns():
+def test_waiting_for_a_peer_that_gave_up_only_warns():
     def consume(address):
         value, revision = read(address, "k")
         return value or next(watch(address, "k", revision + 1))
@@ -363,7 +363,7 @@ def test_waiting_for_a_peer_that_has_given_up_only_warns():
     ]
 
 
-def test_the_search_goes_on_after_a_finding_and_reports_each_cause_once():
+def test_the_search_continues_after_a_finding_and_reports_each_cause_once():
     def work(address):
         while True:
             with suppress(EtcdError):
@@ -374,24 +374,24 @@ def test_the_search_goes_on_after_a_finding_and_reports_each_cause_once():
     assert [each.faults for each in (caught.value, *caught.value.others)] == [[], ["applied"]]
 
 
-def test_a_service_that_fails_before_its_first_call_is_started_again():
-    lives = []
+def test_a_service_that_fails_before_its_first_call_is_restarted():
+    starts = []
 
     def serve(address):
-        lives.append(address)
-        if len(lives) < 3:
+        starts.append(address)
+        if len(starts) < 3:
             raise OSError("the database is not up yet")
         list(watch(address, "k"))
 
-    assert (verdicts(result_of(services=[serve], depth=0)), len(lives)) == ([], 3 + 1)  # the control run
+    assert (verdicts(result_of(services=[serve], depth=0)), len(starts)) == ([], 3 + 1)  # the control run
 
 
-def test_a_service_that_never_connects_is_no_finding():
+def test_a_service_that_never_connects_is_not_a_finding():
     with pytest.raises(ExploreError, match=r"the service b has never connected(?s:.*)wrong address"):
         result_of(lambda address: put(address, "k", 1), services=[lambda _: print("wrong address")])
 
 
-def test_a_service_that_dies_at_its_start_shows_its_error_when_the_time_is_up():
+def test_a_service_that_dies_at_startup_shows_its_error_when_time_runs_out():
     def test(etcd):
         etcd.explore(services=[die])
 
@@ -409,7 +409,7 @@ def test_a_program_can_have_a_fixed_port():
     assert ports == {port}
 
 
-def test_one_short_line_of_a_log_is_not_folded():
+def test_a_single_short_log_line_is_not_folded():
     def work(address):
         print("INFO starting")
         put(address, "k", 1)
@@ -419,7 +419,7 @@ def test_one_short_line_of_a_log_is_not_folded():
 
 
 @pytest.mark.parametrize(("value", "rules"), [("0", []), ("1", ["lost-update"])])
-def test_no_update_is_lost_if_all_write_the_value_that_they_have_read(value, rules):
+def test_no_update_is_lost_if_every_actor_writes_the_value_that_it_read(value, rules):
     def write(address):
         get(address, "k")
         put(address, "k", value)
@@ -427,13 +427,13 @@ def test_no_update_is_lost_if_all_write_the_value_that_they_have_read(value, rul
     assert [each.kind for each in result_of(write, write, values=["k"], faults=[]).findings] == rules
 
 
-def test_a_second_row_with_the_same_bug_points_to_its_story():
+def test_a_second_row_with_the_same_bug_points_to_its_trace():
     result = result_of(services=[follower("typo")], faults="break-watch,compact")
     assert (len(result.failures), [row.sign for row in result.rows()]) == (1, ["✗", "✗"])
     assert [row.text.endswith('trace as for "its watch breaks"') for row in result.rows()] == [False, True]
 
 
-def test_a_story_is_short_and_cannot_steer_a_terminal(tmp_path):
+def test_a_trace_is_short_and_contains_no_escape_sequences(tmp_path):
     def work(address):
         print("2026-01-01 10:00:00 INFO starting\n2026-01-01 10:00:01 INFO ready")
         put(address, f"nodes/{grant(address)}", "x" * 150)
@@ -473,14 +473,14 @@ def test_after_a_lost_login_the_advice_is_to_log_in_again():
     assert Advice.FAILED_LOGIN in finding.advice
 
 
-def test_a_schedule_whose_call_an_earlier_fault_has_taken_away_gets_a_run_of_its_own():
+def test_a_schedule_whose_call_was_prevented_by_an_earlier_fault_gets_its_own_run():
     result = result_of(
         services=[follower("read")], values=["k"], faults="delete,break-watch", depth=2, runs=14
     )
     assert (signs(result), result.coverage.unrepeated) == ("✓✓", 0)
 
 
-def test_runs_that_went_another_way_are_summed_up_without_tokens():
+def test_runs_that_diverged_are_summarized_without_tokens():
     keys = ("x" + "/x" * number for number in itertools.count())
     text = describe_result(result_of(lambda address: put(address, next(keys), 1), faults="lost"))
     assert 'In 3 runs, the calls did not arrive as planned. For example, a did not reach "put x".' in text

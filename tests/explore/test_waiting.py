@@ -14,7 +14,7 @@ LIMITS = Limits(patience=12, idle=0, without_progress=60, is_patient=True)
 REPLAY = attrs.evolve(LIMITS, idle=12)
 CHATTY = attrs.evolve(LIMITS, chatter=12)
 CALL, POLL, SPIN = move("a.put.1"), move("a.range.1"), move("a.range.9", Kind.SPIN)
-HURRIES = PlanFacts(shortens_waits=True, periodic=[POLL.name.series])
+SHORT_WAITS = PlanFacts(shortens_waits=True, periodic=[POLL.name.series])
 
 
 def actor(name="a", **facts):
@@ -39,11 +39,11 @@ def run(clients, threads, *moves, limits=LIMITS, **facts):
 
 
 AFTER_FAULT = MoveCounts(has_had_fault=True)
-IMPATIENT = LearnedTimings(has_short_timeouts=True)
-IN_VAIN = LearnedTimings(futile_waits={("a", "put")})
+SHORT_TIMEOUTS = LearnedTimings(has_short_timeouts=True)
+FUTILE_WAIT = LearnedTimings(futile_waits={("a", "put")})
 
 SETTLING = {
-    "it has made a call": (run([actor(held_calls=1)], asleep(0)), Settling.DONE),
+    "it made a call": (run([actor(held_calls=1)], asleep(0)), Settling.DONE),
     "it waits for an event": (run([actor(awaits_event=True)], asleep(0)), Settling.DONE),
     "a watcher may retry": (
         run([actor(awaits_event=True, expects_retry=True)], asleep(0.9)),
@@ -59,28 +59,31 @@ SETTLING = {
     ),
     "it pauses": (run([actor()], asleep(0.9)), Settling.PAUSING),
     "it has paused for a second": (run([actor()], asleep(1)), Settling.DONE),
-    "that was in vain before": (run([actor()], asleep(0), timings=IN_VAIN), Settling.DONE),
-    "it starts": (run([actor(cause=None)], asleep(3.9)), Settling.PAUSING),
+    "waiting was futile before": (run([actor()], asleep(0), timings=FUTILE_WAIT), Settling.DONE),
+    "it is starting": (run([actor(cause=None)], asleep(3.9)), Settling.PAUSING),
     "it calls sleep": (run([actor(is_in_sleep=True)], asleep(3.9)), Settling.PAUSING),
     "it computes": (run([actor()], awake(4.9)), Settling.WORKING),
     "it never sleeps": (run([actor()], awake(5.1)), Settling.DONE),
     "it has never slept": (run([actor()], awake(1.3), timings=LearnedTimings(busy_streak=3)), Settling.DONE),
     "a service has some calls": (run([service(held_calls=7)], awake(0)), Settling.WORKING),
     "a service has many calls": (run([service(held_calls=8)], awake(0)), Settling.NEEDLESS),
-    "the server still works": (
+    "the server is still busy": (
         run([service(held_calls=8)], asleep(0, is_quiescent=False, is_served=False)),
         Settling.WORKING,
     ),
     "it was killed": (run([actor(was_crashed=True)], asleep(59)), Settling.WORKING),
     "it doesn't die": (run([actor(was_crashed=True)], asleep(61)), Settling.DONE),
-    "after a heartbeat": (run([service(has_repeated=True)], asleep(0), plan=HURRIES), Settling.DONE),
-    "another one recovers": (
-        run([service(), service("b", held_calls=1)], asleep(0), plan=HURRIES, counts=AFTER_FAULT),
+    "after a heartbeat": (run([service(has_repeated=True)], asleep(0), plan=SHORT_WAITS), Settling.DONE),
+    "another service is recovering": (
+        run([service(), service("b", held_calls=1)], asleep(0), plan=SHORT_WAITS, counts=AFTER_FAULT),
         Settling.DONE,
     ),
-    "another one has a call": (run([service(), service("b", held_calls=1)], asleep(0.5)), Settling.PAUSING),
+    "another service has a call": (
+        run([service(), service("b", held_calls=1)], asleep(0.5)),
+        Settling.PAUSING,
+    ),
     "that call would time out": (
-        run([service(), service("b", held_calls=1)], asleep(0.5), timings=IMPATIENT),
+        run([service(), service("b", held_calls=1)], asleep(0.5), timings=SHORT_TIMEOUTS),
         Settling.DONE,
     ),
     "the trace has a fault next": (
@@ -89,8 +92,8 @@ SETTLING = {
     ),
 }
 
-ENDED = actor("b", is_live=False, has_orphans=True)
-LACKS = PlanFacts(is_move_missing=True)
+EXITED = actor("b", is_live=False, has_orphans=True)
+MOVE_MISSING = PlanFacts(is_move_missing=True)
 
 STATES = {
     "it has a call": (run([actor()], asleep(0), CALL), State.READY),
@@ -105,22 +108,28 @@ STATES = {
     ),
     "it computes": (run([actor()], awake(59)), State.BLOCKED),
     "it computes for too long": (run([actor()], awake(61)), State.STALLED),
-    "it never ends": (run([actor()], asleep(0), CALL, counts=MoveCounts(steps=2000)), State.TOO_LONG),
-    "it waits for a lease": (run([actor(awaits_event=True), ENDED], asleep(0)), State.ORPHANED),
-    "it may only pause": (run([actor(), ENDED], asleep(0.5)), State.BLOCKED),
-    "no actor needs the lease": (run([service(), ENDED], asleep(0)), State.IDLE),
-    "a planned move may come": (run([actor()], asleep(0.5), CALL, plan=LACKS), State.EXPECTING),
-    "a planned move is missing": (run([actor()], asleep(1), CALL, plan=LACKS), State.READY),
+    "it never exits": (run([actor()], asleep(0), CALL, counts=MoveCounts(steps=2000)), State.TOO_LONG),
+    "it waits for a lease": (run([actor(awaits_event=True), EXITED], asleep(0)), State.ORPHANED),
+    "it may just be pausing": (run([actor(), EXITED], asleep(0.5)), State.BLOCKED),
+    "no actor needs the lease": (run([service(), EXITED], asleep(0)), State.IDLE),
+    "a planned move may still arrive": (
+        run([actor()], asleep(0.5), CALL, plan=MOVE_MISSING),
+        State.EXPECTING,
+    ),
+    "a planned move is missing": (run([actor()], asleep(1), CALL, plan=MOVE_MISSING), State.READY),
     "the fault comes first": (
         run([service()], asleep(0), CALL, plan=PlanFacts(has_call_after_fault=True)),
         State.IDLE,
     ),
-    "a replay ends": (run([service()], asleep(1), limits=REPLAY, plan=HURRIES), State.BLOCKED),
+    "a replay ends": (run([service()], asleep(1), limits=REPLAY, plan=SHORT_WAITS), State.BLOCKED),
     "a replay has a fault left": (
-        run([service()], asleep(1), limits=REPLAY, plan=attrs.evolve(HURRIES, has_deviations_left=True)),
+        run([service()], asleep(1), limits=REPLAY, plan=attrs.evolve(SHORT_WAITS, has_deviations_left=True)),
         State.IDLE,
     ),
-    "watchers rest sooner": (run([service(awaits_event=True)], asleep(3), limits=REPLAY), State.IDLE),
+    "watchers count as idle sooner": (
+        run([service(awaits_event=True)], asleep(3), limits=REPLAY),
+        State.IDLE,
+    ),
     "a service repeats a call": (
         run([service()], asleep(0), POLL, counts=MoveCounts(steady_steps=7)),
         State.READY,
@@ -129,12 +138,12 @@ STATES = {
         run([service()], asleep(0), POLL, counts=MoveCounts(steady_steps=8)),
         State.IDLE,
     ),
-    "the run hurries": (
-        run([service()], asleep(0), POLL, plan=HURRIES, counts=MoveCounts(steady_steps=2)),
+    "the run shortens its waits": (
+        run([service()], asleep(0), POLL, plan=SHORT_WAITS, counts=MoveCounts(steady_steps=2)),
         State.IDLE,
     ),
-    "a poll has found work": (
-        run([service()], asleep(0), CALL, plan=HURRIES, counts=MoveCounts(steady_steps=2)),
+    "a poll found work": (
+        run([service()], asleep(0), CALL, plan=SHORT_WAITS, counts=MoveCounts(steady_steps=2)),
         State.READY,
     ),
     "it never repeats a call": (
@@ -163,19 +172,19 @@ STATES = {
 
 
 @pytest.mark.parametrize("case", SETTLING)
-def test_the_others_wait_for_a_program_as_long_as_it_may_still_come(case):
+def test_a_run_waits_for_a_program_as_long_as_it_may_still_call(case):
     facts, expected = SETTLING[case]
     assert settling_of(facts) is expected
 
 
 @pytest.mark.parametrize("case", STATES)
-def test_a_run_that_has_settled_has_one_state(case):
+def test_a_settled_run_is_in_the_expected_state(case):
     facts, expected = STATES[case]
     assert decide(facts) is expected
 
 
 def test_a_run_does_not_linger_after_the_renewal_that_ends_a_recovery():
-    facts = run([service()], asleep(0), plan=HURRIES)
+    facts = run([service()], asleep(0), plan=SHORT_WAITS)
     facts.counts.note_move(CALL, "expire", facts)
     assert settling_of(facts) is Settling.PAUSING
     facts.counts.note_move(move("a.leasekeepalive.1", Kind.RENEWAL), "", facts)
@@ -186,7 +195,7 @@ def test_a_run_does_not_linger_after_the_renewal_that_ends_a_recovery():
     ("client", "steps", "state"),
     [(actor(), 2000, State.TOO_LONG), (service(is_steady=True), 8, State.IDLE)],
 )
-def test_calls_do_not_go_on_for_ever(client, steps, state):
+def test_endless_calls_reach_the_step_limit_or_count_as_idle(client, steps, state):
     facts = run([client], asleep(0), CALL)
     for _ in range(steps):
         assert decide(facts) is State.READY

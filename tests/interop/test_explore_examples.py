@@ -1,4 +1,4 @@
-"""The explorer finds the bug of each program in examples/explore, and none in its repaired twin."""
+"""The explorer finds the bug in each program in examples/explore, and none in its fixed version."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.interop
 
 EXAMPLES = ROOT / "examples" / "explore"
 
-HEADLINES_IN_PYTHON = {
+PYTHON_HEADLINES = {
     "test_lost_update.py": "Two increments gave 1",
     "test_half_transfer.py": "The accounts have 70 of 100",
     "test_blind_retry.py": "Two increments gave 3",
@@ -40,13 +40,13 @@ HEADLINES = {
 BUDGETS = [8, pytest.param(300, marks=pytest.mark.long)]
 
 
-def others_are_long(names, *sample):
-    """Parametrize a test with ``names``.  One program in each language runs always; the others calibrate."""
+def long_except(names, *sample):
+    """Parametrize a test with ``names``, and mark all but the ``sample`` (one per language) as ``long``."""
     cases = [pytest.param(name, marks=() if name in sample else pytest.mark.long) for name in names]
     return pytest.mark.parametrize("name", cases)
 
 
-COMMANDS = others_are_long(HEADLINES, "stm", "claim")
+COMMANDS = long_except(HEADLINES, "stm", "claim")
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def fenced(page, language):
     return [block for kind, block in fences((ROOT / page).read_text()) if kind == language]
 
 
-def test_the_pages_check_finds_the_race_of_the_tutorial(project, python):
+def test_the_guides_check_finds_the_tutorials_race(project, python):
     tutorial = next(block for block in fenced("docs/tutorials/explore.md", "python") if "increment" in block)
     increment = tutorial.partition("def test_")[0]
     (project / "test_count.py").write_text(increment + fenced("docs/explore.md", "python")[0])
@@ -72,14 +72,14 @@ def test_the_pages_check_finds_the_race_of_the_tutorial(project, python):
     assert "An increment is lost (run 3 of the search; no fault)" in output, output
 
 
-@others_are_long(HEADLINES_IN_PYTHON, "test_half_transfer.py")
-def test_a_bug_in_python_is_found_and_its_repair_passes(name, project, python):
+@long_except(PYTHON_HEADLINES, "test_half_transfer.py")
+def test_a_bug_in_python_is_found_and_its_fix_passes(name, project, python):
     shutil.copy(ROOT / "pyproject.toml", project.parent)  # as in a checkout
     shutil.copy(EXAMPLES / "pytest.ini", project)
     shutil.copy(EXAMPLES / "python" / name, project)
     result = run_pytest(project, python=str(python))
     assert f"FAILED {name}::test_bug" in result.output, result.output
-    assert HEADLINES_IN_PYTHON[name] in result.output
+    assert PYTHON_HEADLINES[name] in result.output
     assert "1 failed, 1 passed" in result.output
 
 
@@ -124,7 +124,7 @@ def test_the_commands_of_the_page_find_their_bugs(explore):
 
 
 @COMMANDS
-def test_the_bug_of_a_command_is_found(name, explore):
+def test_each_commands_bug_is_found(name, explore):
     done = explore(f"./run {name} --patience 2")
     assert done.returncode == 1, done
     assert HEADLINES[name] in done.stdout
@@ -132,6 +132,6 @@ def test_the_bug_of_a_command_is_found(name, explore):
 
 @pytest.mark.parametrize("runs", BUDGETS)
 @COMMANDS
-def test_the_repaired_command_passes(name, runs, explore):
+def test_the_fixed_command_passes(name, runs, explore):
     done = explore(f"./run {name} repaired --runs {runs}")
     assert done.returncode == 0, done

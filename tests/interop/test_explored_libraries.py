@@ -1,4 +1,4 @@
-"""The explorer finds known bugs of python-etcd3, etcd3gw and tooz, and they are bugs on a real etcd too."""
+"""The explorer finds known bugs in python-etcd3, etcd3gw and tooz, which also occur on a real etcd."""
 
 from __future__ import annotations
 

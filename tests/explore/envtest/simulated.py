@@ -37,7 +37,7 @@ class Cluster:
     def __init__(self, etcd, refused):
         self._etcd, self._refused = etcd, refused
         self.is_in_pass = False
-        self.notes = {}  # for a test and its controller
+        self.notes = {}  # shared by a test and its controller
         self._changed = trio.Event()
         self.cache = {}
 
@@ -107,7 +107,7 @@ class Cluster:
             self.is_in_pass = False
             with trio.move_on_after(seconds):
                 await self._changed.wait()
-            await trio.sleep(0.001)  # so that events which come together are seen together
+            await trio.sleep(0.001)  # so that events that arrive together are seen together
 
 
 @attrs.define
@@ -120,7 +120,7 @@ class Suite:
     status: int = 0
     fixed_ports: tuple = ()
     has_dumps: bool = True
-    runs: list = attrs.Factory(list)  # the plan and the focus of each
+    runs: list = attrs.Factory(list)  # each run's plan and focus
 
     async def find_packages(self, only):
         return [Package(".", (), ".", {}, "")]
@@ -209,7 +209,7 @@ def signs(result):
 async def _run_test(test, cluster, report):
     try:
         await test(cluster)
-    except (AssertionError, trio.TooSlowError, ConflictError, SystemError) as error:  # but no StatusError
+    except (AssertionError, trio.TooSlowError, ConflictError, SystemError) as error:  # but not StatusError
         report.has_failed, report.failed_at = True, trio.current_time()
         report.has_crashed, report.message = (
             isinstance(error, SystemError),

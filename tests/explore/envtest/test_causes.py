@@ -32,7 +32,7 @@ async def creates_blindly(cluster, app):
     return None
 
 
-async def finalizes(cluster, _, *, trusts_cache=False, goes_first=False):
+async def finalizes(cluster, _, *, trusts_cache=False, removes_finalizer_first=False):
     """Create two child objects, and delete them in a finalizer."""
     app = await cluster.get(APP)
     if app and "deletionTimestamp" not in app["metadata"]:
@@ -40,16 +40,16 @@ async def finalizes(cluster, _, *, trusts_cache=False, goes_first=False):
             if not await cluster.get(path):
                 await cluster.create(path, OWNED)
     elif app:
-        if goes_first:
+        if removes_finalizer_first:
             await cluster.delete(APP, app)
         for path in CHILDREN:
             if child := cluster.cache.get(path) if trusts_cache else await cluster.get(path):
                 await cluster.delete(path, child)
-        if not goes_first:
+        if not removes_finalizer_first:
             await cluster.delete(APP, app)
 
 
-async def lives_and_goes(cluster, gone=(APP, *CHILDREN)):
+async def creates_and_deletes(cluster, gone=(APP, *CHILDREN)):
     async def are_gone():
         return not [path for path in gone if await cluster.get(path)]
 
@@ -59,16 +59,16 @@ async def lives_and_goes(cluster, gone=(APP, *CHILDREN)):
     await until(are_gone)
 
 
-TESTS = {"TestLife": lives_and_goes}
+TESTS = {"TestLife": creates_and_deletes}
 TRUSTS_CACHE = partial(finalizes, trusts_cache=True)
 
 
 async def search_blind_creation(**settings):
-    tests = {"TestLife": partial(lives_and_goes, gone=[APP])}
+    tests = {"TestLife": partial(creates_and_deletes, gone=[APP])}
     return await search(creates_blindly, tests, faults=["timeout"], **settings)
 
 
-async def test_a_create_that_cannot_be_repeated_is_named_with_the_child_that_is_missing(autojump_clock):
+async def test_a_non_idempotent_create_is_reported_with_the_missing_child(autojump_clock):
     [finding] = (await search_blind_creation()).failures
     assert finding.headline.startswith(
         "each reconcile fails to create Secret shop, which already exists, so one Pod is missing"
@@ -77,16 +77,18 @@ async def test_a_create_that_cannot_be_repeated_is_named_with_the_child_that_is_
     assert "This covers only the controllers that the tests start." in str(finding)
 
 
-async def test_a_finalizer_that_goes_before_the_clean_up_is_named(autojump_clock):
-    [finding] = (await search(partial(finalizes, goes_first=True), TESTS, faults=["timeout"])).failures
+async def test_a_finalizer_removed_before_the_clean_up_is_reported(autojump_clock):
+    [finding] = (
+        await search(partial(finalizes, removes_finalizer_first=True), TESTS, faults=["timeout"])
+    ).failures
     assert finding.headline.startswith("the finalizer of App shop is removed too early, so ")
     assert Advice.FINALIZER_LAST in finding.advice
 
 
 async def test_two_children_that_one_finalizer_leaves_behind_are_one_bug(autojump_clock):
     result = await search(TRUSTS_CACHE, TESTS, faults=["lag"])
-    crosses = [row.text for row in result.rows() if row.sign == "✗"]
-    assert sorted('same bug as for "the cache of ' in text for text in crosses) == [False, True]
+    bug_rows = [row.text for row in result.rows() if row.sign == "✗"]
+    assert sorted('same bug as for "the cache of ' in text for text in bug_rows) == [False, True]
     assert last_line(result).startswith("1 bug: ")
     assert Advice.STALE_READ in result.failures[0].advice
 
@@ -135,8 +137,8 @@ async def test_a_step_that_is_skipped_after_a_timeout_and_after_a_second_create_
         await until(has_new_data)
 
     result = await search(restarts_once, {"TestRestart": changes_data}, faults=["lag", "timeout"])
-    crosses = [row.title for row in result.rows() if row.sign == "✗"]
-    assert (crosses, len(result.failures)) == (["the cache of Pods lags", "a write times out"], 1)
+    bug_rows = [row.title for row in result.rows() if row.sign == "✗"]
+    assert (bug_rows, len(result.failures)) == (["the cache of Pods lags", "a write times out"], 1)
 
 
 # -- compatibility with earlier releases
@@ -152,9 +154,9 @@ def baseline_with(*lines):
         (["unfinished: Pod", "unfinished: Secret [lag]"], []),
         (["unfinished: Pod [lag]", "unfinished: Secret [error]"], ["Secret shop is left over"]),
     ],
-    ids=["0.4.0 and 0.5.0", "a new harm"],
+    ids=["0.4.0 and 0.5.0", "a new symptom"],
 )
-async def test_each_harm_of_a_bug_keeps_its_line_in_a_baseline(lines, new_bugs, autojump_clock):
+async def test_each_symptom_of_a_bug_keeps_its_baseline_line(lines, new_bugs, autojump_clock):
     result = await search(TRUSTS_CACHE, TESTS, faults=["lag"], baseline=baseline_with(*lines))
     assert [each.headline.split(", ")[1].removeprefix("so ") for each in result.failures] == new_bugs
 
@@ -167,7 +169,7 @@ async def test_a_baseline_that_calls_the_owner_left_over_still_accepts_the_missi
     assert (result.failures, [*result.accepted.values()]) == ([], [line])
 
 
-async def test_an_allowed_bug_with_two_harms_is_one_warning(autojump_clock):
+async def test_an_allowed_bug_with_two_symptoms_is_one_warning(autojump_clock):
     result = await search(TRUSTS_CACHE, TESTS, faults=["lag"], allow=["unfinished"])
     assert (signs(result), result.failures, len(result.warnings)) == ({"✓", "!"}, [], 1)
 

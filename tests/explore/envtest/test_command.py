@@ -32,7 +32,7 @@ def explore(command, folder, *flags):
         (["--replay", "a.1=lost"], "needs a token from an --envtest finding"),
     ],
 )
-def test_flags_for_other_programs_are_refused(flags, words, capsys):
+def test_flags_that_do_not_apply_to_envtest_are_rejected(flags, words, capsys):
     with pytest.raises(SystemExit):
         parse_flags(["--envtest", "go test", *flags])
     assert words in capsys.readouterr().err
@@ -47,7 +47,7 @@ def test_flags_for_other_programs_are_refused(flags, words, capsys):
         ("echo 'ok  example.com/app (cached)'", "pass -count=1 to go test"),
     ],
 )
-def test_it_says_why_it_can_judge_nothing(command, words, tmp_path):
+def test_the_error_explains_why_there_is_no_verdict(command, words, tmp_path):
     done = explore(command, tmp_path)
     assert done.returncode == 2
     assert words in done.stderr
@@ -81,7 +81,7 @@ subprocess.run([sys.executable, "api_server.py", f"--etcd-servers={url}", sys.ar
     ("prefix", "words"),
     [("registry", "started etcd, but --envtest needs Go tests"), ("other", "--etcd-prefix")],
 )
-def test_an_api_server_that_writes_no_lease_is_not_said_to_have_failed(prefix, words, tmp_path):
+def test_an_api_server_that_writes_no_lease_is_not_reported_as_failed(prefix, words, tmp_path):
     (tmp_path / "api_server.py").write_text(API_SERVER)
     (tmp_path / "tests.py").write_text(TESTS)
     done = explore(
@@ -90,7 +90,7 @@ def test_an_api_server_that_writes_no_lease_is_not_said_to_have_failed(prefix, w
     assert words in done.stderr
 
 
-def test_the_command_that_goes_on_keeps_all_flags_but_the_duration(capsys, monkeypatch, tmp_path):
+def test_the_command_to_continue_keeps_all_flags_except_the_duration(capsys, monkeypatch, tmp_path):
     suite = simulated.Suite(simulated.ready, {"TestReady": simulated.gets_ready}, fixed_ports=(9443,))
     monkeypatch.setattr(envtest, "SuiteCommand", lambda *_: suite)
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=trio.testing.MockClock(autojump_threshold=0)))
@@ -113,7 +113,7 @@ def api_server():
 
 @pytest.mark.long
 @pytest.mark.parametrize("flaky", [0, 1])
-def test_a_scaffold_with_a_manager_is_judged_and_its_flaky_test_is_named(flaky, api_server):
+def test_a_scaffold_with_a_manager_gets_a_verdict_and_its_flaky_test_is_reported(flaky, api_server):
     done = explore(f"FLAKY={flaky} go test ./scaffold", EXAMPLE, "--faults", "conflict")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "✓ an update has a conflict" in done.stdout

@@ -49,7 +49,7 @@ def test_only_a_missing_api_server_gets_the_advice_to_install_it(tmp_path: Path)
 
 
 @pytest.mark.full
-async def test_the_error_of_an_api_server_that_exits_is_quoted(tmp_path: Path) -> None:
+async def test_the_api_servers_error_is_quoted_if_it_exits(tmp_path: Path) -> None:
     command = """
         touch "$TMPDIR/1.steps"
         [ "$KUBEBUILDER_ATTACH_CONTROL_PLANE_OUTPUT" ] && echo 'E1 "command failed" err="no default routes"'

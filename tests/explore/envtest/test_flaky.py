@@ -100,7 +100,7 @@ async def test_a_flaky_test_is_named_in_a_warning(test, capsys, autojump_clock):
 @pytest.mark.parametrize(
     ("test", "fault"), [(reads_cache, "lag"), (updates, "conflict"), (updates_first_copy, "conflict")]
 )
-async def test_the_command_of_a_flaky_test_fails(test, fault, autojump_clock):
+async def test_the_replay_command_for_a_flaky_test_fails(test, fault, autojump_clock):
     [warning] = (await search(ready, {"TestRace": test}, faults=[fault])).warnings
     assert warning.command == f"{warning.replay} --strict flaky"
     again = await search(
@@ -112,11 +112,11 @@ async def test_the_command_of_a_flaky_test_fails(test, fault, autojump_clock):
 @pytest.mark.parametrize(
     "test", [waits_briefly, waits_briefly_and_sleeps, updates_with_retry, updates_when_ready]
 )
-async def test_a_test_that_waits_or_tries_again_is_not_flaky(test, autojump_clock):
+async def test_a_test_that_waits_or_retries_is_not_flaky(test, autojump_clock):
     assert signs(await search(ready, {"TestRace": test}, faults=["lag", "conflict"])) == {"✓"}
 
 
-async def test_a_wrong_state_that_consistently_sees_is_a_question_and_no_flaky_test(autojump_clock):
+async def test_a_failure_in_gomegas_consistently_is_inconclusive_and_not_flaky(autojump_clock):
     async def degrades(cluster, app):
         status = "ready" if "secrets/key" in cluster.cache else "degraded"
         if app and app.get("status") != status:
@@ -132,7 +132,7 @@ async def test_a_wrong_state_that_consistently_sees_is_a_question_and_no_flaky_t
     assert signs(await search(degrades, {"TestSteady": stays_ready}, faults=["lag"])) == {"✓", "?"}
 
 
-async def test_a_flaky_test_is_named_even_if_its_row_has_a_bug(autojump_clock):
+async def test_a_flaky_test_is_reported_even_if_its_row_has_a_bug(autojump_clock):
     async def stamps(cluster, app):
         if app and app.get("status") != (now := f"10:00:{int(trio.current_time()) % 60:02}"):
             await cluster.update(APP, app, status=now)

@@ -134,7 +134,7 @@ def test_each_test_has_its_own_verdict(text, failed):
     ],
     ids=["go", "panic", "ginkgo", "ginkgo-1"],
 )
-def test_a_failed_test_has_its_own_message_and_the_time_of_it(text, test, line, message):
+def test_a_failed_test_has_its_own_message_and_failure_time(text, test, line, message):
     report = read(text)[test]
     assert (report.failed_at, " ".join(map(str.strip, report.message))) == (line, message)
 
@@ -146,7 +146,7 @@ def test_a_worker_is_blocked_unless_it_waits_for_work_or_for_the_api_server(func
     assert read(DUMP.format(function))["TestA"].blocked_at == line
 
 
-def test_the_focus_selects_these_tests():
+def test_the_focus_flag_selects_exactly_the_given_tests():
     assert focused(["x"], ["TestA/a+b", "TestB"]) == ["x", r"-test.run=^TestA$/^a\+b$|^TestB$"]
     [flag] = focused(["-ginkgo.focus=App"], ["App scales (up) [slow] (#2)", "App goes", "TestA"])
     pattern = flag.removeprefix("-ginkgo.focus=")
@@ -155,14 +155,14 @@ def test_the_focus_selects_these_tests():
     assert not re.search(pattern, "Controllers App scales (up) twice")
 
 
-def test_the_fields_of_an_error_of_the_api_server_are_left_out():
+def test_the_fields_of_an_api_error_are_omitted():
     error = ["<*errors.StatusError | 0x1>:", 'pods "a" not found', "{", "    ErrStatus: {", "    },", "}"]
     text = OLD_GINKGO.replace("  Timed out after 1.000s.", "\n".join(f"{' ' * 12}{line}" for line in error))
     [report] = read(text).values()
     assert list(map(str.strip, report.message)) == [*error[:2], "/src/app_test.go:80"]
 
 
-def test_the_name_of_a_spec_may_have_many_lines():
+def test_a_spec_name_may_span_many_lines():
     assert list(read(OLD_GINKGO.replace("  scales at 09:00:00\n", "  goes\n" + "  on\n" * 5))) == [
         "App goes on on on on on"
     ]
@@ -172,11 +172,11 @@ def test_too_many_tests_for_one_argument_get_no_focus():
     assert focused(["x"], [f"a spec with the number {n}" for n in range(5000)]) == ["x"]
 
 
-def test_a_test_is_skipped_beside_those_that_the_user_skips():
+def test_skipping_a_test_preserves_the_users_skip_flag():
     assert without(["-test.skip=Slow"], "TestA")[-1] == "-test.skip=Slow|^TestA$"
 
 
-def test_the_choice_of_tests_is_kept_but_no_report_is_overwritten():
+def test_selection_flags_are_kept_and_report_flags_are_dropped():
     flags = ["-test.coverprofile", "c.out", "-test.run", "A", "--ginkgo.junit-report=j", "-own", "1"]
     assert kept_flags(flags) == ["-test.run=A", "-own", "1"]
 

@@ -64,7 +64,7 @@ TESTS = {"TestDatabase": starts_database}
         ({}, "create", "one Secret is missing"),
         (OWNED, "status", "status of App"),
     ],
-    ids=["a child", "an object without an owner", "a status that has failed in the window too"],
+    ids=["a child", "an object without an owner", "a status update that also failed in the window"],
 )
 async def test_a_dropped_error_is_found(metadata, drops, words, autojump_clock):
     suite = Suite(partial(polls, metadata=metadata, drops=drops), TESTS, watched=["apps"])
@@ -73,7 +73,7 @@ async def test_a_dropped_error_is_found(metadata, drops, words, autojump_clock):
     assert {line.actor for line in finding.lines if line.fault} == {"controller"}
 
 
-async def test_the_token_repeats_it(autojump_clock):
+async def test_a_token_reproduces_the_dropped_error(autojump_clock):
     replay = Replay.from_token("timeout.lost::.:TestDatabase")
     assert signs(await search(partial(polls, drops="create"), TESTS, replay=replay)) == {"✗"}
 
@@ -83,7 +83,7 @@ async def test_a_correct_controller_passes_with_all_its_writes(autojump_clock):
     assert (row.sign, row.text) == ("✓", "6 writes")
 
 
-async def test_a_controller_that_tries_again_after_30_seconds_gets_no_cross(autojump_clock):
+async def test_a_controller_that_retries_after_30_seconds_is_not_reported_as_a_bug(autojump_clock):
     async def waits_long(cluster, app):
         try:
             return await polls(cluster, app)
@@ -93,19 +93,19 @@ async def test_a_controller_that_tries_again_after_30_seconds_gets_no_cross(auto
     assert signs(await search(waits_long, TESTS, faults=["timeout"])) == {"?"}
 
 
-async def test_a_test_that_cannot_be_held_after_the_fault_is_a_question(autojump_clock):
+async def test_a_test_that_cannot_be_blocked_after_the_fault_is_inconclusive(autojump_clock):
     tests = {"TestDatabase": partial(starts_database, cleans_up=False)}
     assert signs(await search(partial(polls, drops="create"), tests, faults=["timeout"])) == {"?"}
 
 
-async def test_without_a_dump_the_writes_of_an_unknown_author_are_counted(autojump_clock):
+async def test_without_a_dump_writes_by_an_unknown_author_are_counted_as_untried(autojump_clock):
     result = await search_suite(Suite(polls, TESTS, has_dumps=False), faults=["timeout"])
     [row] = result.rows()
     assert (row.sign, result.has_judged_no_fault) == ("?", False)
     assert row.text.startswith("2 writes passed; 1 write not tried, because the author may be the test")
 
 
-async def test_a_late_write_of_the_test_never_fails(autojump_clock):
+async def test_a_delayed_write_by_the_test_is_never_failed(autojump_clock):
     async def makes_pod(cluster, app):
         if app and not await cluster.get(POD):
             await cluster.create(POD, OWNED)

@@ -37,7 +37,7 @@ async def idles(cluster, name):
 
 
 @pytest.mark.parametrize("error", [AssertionError, SystemError], ids=["fails", "crashes"])
-async def test_a_failing_test_is_named_and_the_others_go_on(error, capsys, autojump_clock):
+async def test_a_failing_test_is_reported_and_the_others_continue(error, capsys, autojump_clock):
     tests = {"TestBroken": partial(fails, error=error), "TestReady": gets_ready}
     await search(ready, tests, faults=["conflict"])
     aside, row = capsys.readouterr().out.splitlines()[-2:]
@@ -49,11 +49,11 @@ async def test_a_failing_test_is_named_and_the_others_go_on(error, capsys, autoj
 async def test_a_test_that_fails_only_sometimes_without_a_fault_is_set_aside_too(autojump_clock):
     runs = itertools.count()
 
-    async def unsteady(cluster):
+    async def intermittent(cluster):
         await cluster.create("pods/a")
         assert next(runs) == 0
 
-    result = await search(ready, {"TestUnsteady": unsteady, "TestReady": gets_ready}, faults=["conflict"])
+    result = await search(ready, {"TestUnsteady": intermittent, "TestReady": gets_ready}, faults=["conflict"])
     assert [(row.sign, row.title) for row in result.rows()] == [
         ("✓", "an update has a conflict"),
         ("-", "TestUnsteady is set aside"),
@@ -93,7 +93,7 @@ async def test_a_test_that_needs_an_earlier_one_is_judged_with_it(is_visible, au
         await cluster.create("secrets/key")
         await trio.sleep(0 if is_visible else 45)
 
-    async def goes_on(cluster):
+    async def continues(cluster):
         secret = await cluster.get("secrets/key")
         assert secret
         if is_visible:
@@ -101,7 +101,9 @@ async def test_a_test_that_needs_an_earlier_one_is_judged_with_it(is_visible, au
         await creates(cluster)
         await checks(cluster)
 
-    tests = {"TestA": prepares, "TestB": goes_on} | {f"TestIdle{n}": partial(idles, name=n) for n in range(2)}
+    tests = {"TestA": prepares, "TestB": continues} | {
+        f"TestIdle{n}": partial(idles, name=n) for n in range(2)
+    }
     suite = Suite(ready, tests)
     assert signs(await search_suite(suite, faults=["conflict"])) == {"✓"}
     assert next(focus for plan, focus in suite.runs if plan.fault) == (
@@ -109,16 +111,16 @@ async def test_a_test_that_needs_an_earlier_one_is_judged_with_it(is_visible, au
     )
 
 
-async def test_a_token_for_an_unknown_test_says_so(autojump_clock):
+async def test_a_token_for_an_unknown_test_is_rejected_with_a_suggestion(autojump_clock):
     with pytest.raises(ExploreError, match=r"TestRedy, but \. has no such test; did you mean TestReady"):
         await search(ready, replay=Replay.from_token("conflict::.:TestRedy"))
 
 
-def test_an_old_token_with_a_step_of_ginkgo_names_its_spec():
+def test_an_old_token_with_ginkgo_step_output_still_names_its_spec():
     assert Replay.from_token("relist::.:STEP: bootstrapping test environment App scales").test == "App scales"
 
 
-async def test_a_kind_that_cannot_be_decoded_gets_no_tick(capsys, autojump_clock):
+async def test_a_kind_that_cannot_be_decoded_is_not_marked_as_passed(capsys, autojump_clock):
     async def stores_cbor(cluster):
         await cluster.create("secrets/other")
         await cluster.put("pods/a", b"\xd9\xd9\xf7\xa0")
@@ -143,17 +145,17 @@ async def has_secret(cluster):
 
 
 async def test_an_early_round_does_not_hide_what_a_later_test_sees(autojump_clock):
-    async def goes_on(cluster):
+    async def continues(cluster):
         await has_secret(cluster)
         await trio.sleep(45)
         await cluster.delete(APP, await cluster.get(APP))
 
     assert "✓" not in signs(
-        await search(drops_error, {"TestA": creates, "TestB": goes_on}, faults=["timeout"])
+        await search(drops_error, {"TestA": creates, "TestB": continues}, faults=["timeout"])
     )
 
 
-async def test_a_test_that_is_set_aside_does_not_silence_its_namesake(autojump_clock):
+async def test_setting_a_test_aside_does_not_affect_its_namesake_in_another_package(autojump_clock):
     async def creates_with_secret(cluster):
         await creates(cluster)
         await has_secret(cluster)

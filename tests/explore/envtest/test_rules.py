@@ -35,18 +35,18 @@ def verdict(run):
         ("half-done/timeout.lost", "unfinished", "annotations.checksum of Deployment"),
     ],
 )
-def test_a_bug_breaks_its_rule(run, rule, words):
+def test_a_recorded_bug_violates_its_rule(run, rule, words):
     found = verdict(run)
     assert (found.failure.kind, found.needs_pause) == (rule, False)
     assert words in found.failure.headline
 
 
 @pytest.mark.parametrize("run", ["heartbeat/lag.echo", "expectations/lag", "expectations/timeout.applied"])
-def test_a_correct_controller_that_looks_like_a_bug_breaks_none(run):
+def test_a_correct_controller_that_looks_buggy_violates_no_rule(run):
     assert verdict(run) is None
 
 
-def test_a_pod_for_the_next_write_of_a_test_is_no_surplus_even_if_that_write_was_not_recognized():
+def test_a_pod_requested_by_an_unrecognized_test_write_is_not_a_surplus():
     def write(writer, words, name="shop"):
         verb, resource = words.split()
         content = {"kind": resource, "metadata": {"name": name}}

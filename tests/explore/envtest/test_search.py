@@ -46,18 +46,23 @@ async def collector(cluster, app, is_buggy):
     await ready(cluster, app)
 
 
-async def careless(cluster, app, is_buggy=True):
+async def ignores_errors(cluster, app, is_buggy=True):
     if "secrets/key" in cluster.cache:
         with suppress(*[StatusError] * is_buggy):
             await ready(cluster, app)
 
 
-BUGS = {"endless-writes": timestamp, "surplus": replica, "wrong-delete": collector, "unfinished": careless}
+BUGS = {
+    "endless-writes": timestamp,
+    "surplus": replica,
+    "wrong-delete": collector,
+    "unfinished": ignores_errors,
+}
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("rule", BUGS)
-async def test_a_bug_is_found_and_its_token_repeats_it(rule, autojump_clock):
+async def test_a_bug_is_found_and_its_token_reproduces_it(rule, autojump_clock):
     controller = partial(BUGS[rule], is_buggy=True)
     [finding] = (await search(controller)).failures
     [again] = (await search(controller, replay=Replay.from_token(finding.replay))).failures
@@ -67,7 +72,7 @@ async def test_a_bug_is_found_and_its_token_repeats_it(rule, autojump_clock):
 
 
 @pytest.mark.parametrize("rule", BUGS)
-async def test_its_repair_passes_all_faults(rule, autojump_clock):
+async def test_the_fixed_controller_passes_all_faults(rule, autojump_clock):
     assert signs(await search(partial(BUGS[rule], is_buggy=False))) == {"✓"}
 
 
@@ -107,7 +112,7 @@ async def test_the_next_fault_does_not_hide_an_ignored_error(autojump_clock):
 
 @pytest.mark.full
 @pytest.mark.parametrize("period", [None, 0.5, 1.2, 1.7])
-async def test_a_slow_loop_is_told_from_a_timer(period, autojump_clock):
+async def test_a_slow_write_loop_is_distinguished_from_a_timer(period, autojump_clock):
     async def flips(cluster, app):
         while app:
             await trio.sleep(period or 0.19)
@@ -123,7 +128,7 @@ async def test_a_slow_loop_is_told_from_a_timer(period, autojump_clock):
     assert signs(await search(flips, {"TestStay": keeps_running}, faults=["lag"])) == {"✓" if period else "✗"}
 
 
-async def test_an_impatient_test_is_no_bug(capsys, autojump_clock):
+async def test_a_test_with_a_short_timeout_is_not_a_bug(capsys, autojump_clock):
     assert signs(await search(ready, {"TestHasty": partial(gets_ready, seconds=0.1)})) == {"✓"}
     assert "1 test passed only with more time" in capsys.readouterr().out
 
@@ -138,9 +143,9 @@ async def test_the_controller_is_not_blamed_for_what_a_test_writes_from_a_stale_
     assert (result.failures, [each.kind for each in result.warnings]) == ([], ["flaky"])
 
 
-async def test_a_controller_may_try_again_after_30_seconds(autojump_clock):
+async def test_a_controller_may_retry_after_30_seconds(autojump_clock):
     async def slow(cluster, app):
-        await careless(cluster, app)
+        await ignores_errors(cluster, app)
         return 30
 
     assert signs(await search(slow, {"TestLong": partial(gets_ready, seconds=25)}, faults=["timeout"])) == {
@@ -148,29 +153,29 @@ async def test_a_controller_may_try_again_after_30_seconds(autojump_clock):
     }
 
 
-async def test_a_late_write_of_the_controller_meets_faults_too(autojump_clock):
-    async def thoughtful(cluster, app):
+async def test_faults_also_hit_a_controllers_delayed_write(autojump_clock):
+    async def delayed(cluster, app):
         if "secrets/key" in cluster.cache:
             await trio.sleep(2)
-            await careless(cluster, app)
+            await ignores_errors(cluster, app)
 
-    assert signs(await search(thoughtful, faults=["timeout"])) == {"✗"}
+    assert signs(await search(delayed, faults=["timeout"])) == {"✗"}
 
 
-async def test_a_test_that_only_checks_judges_the_one_before(autojump_clock):
+async def test_a_read_only_tests_failure_counts_against_the_previous_test(autojump_clock):
     async def prepares(cluster):
         await creates(cluster)
         await cluster.create("secrets/key")
 
     tests = {"TestA": prepares, "TestB": checks}
-    [finding] = (await search(careless, tests, faults=["timeout"])).failures
-    assert signs(await search(careless, tests, replay=Replay.from_token(finding.replay))) == {"✗"}
+    [finding] = (await search(ignores_errors, tests, faults=["timeout"])).failures
+    assert signs(await search(ignores_errors, tests, replay=Replay.from_token(finding.replay))) == {"✗"}
 
 
-async def test_a_failure_that_no_rule_explains_is_a_question(capsys, autojump_clock):
+async def test_a_failure_that_no_rule_explains_is_inconclusive(capsys, autojump_clock):
     async def counts_revisions(cluster):
         await gets_ready(cluster)
-        assert (await cluster.get(APP))["revision"] == 3, "a write too many"
+        assert (await cluster.get(APP))["revision"] == 3, "one write too many"
 
     result = await search(ready, {"TestCount": counts_revisions}, faults=["conflict"])
     assert (
@@ -179,7 +184,7 @@ async def test_a_failure_that_no_rule_explains_is_a_question(capsys, autojump_cl
     assert result.has_judged_no_fault
     [trace] = map(str, result.failed_tests)
     assert "another client wrote the object first  [conflict]" in trace
-    assert trace.endswith("test  | a write too many\nRepeat it:  conflict::.:TestCount")
+    assert trace.endswith("test  | one write too many\nRepeat it:  conflict::.:TestCount")
 
 
 @pytest.mark.full
@@ -188,7 +193,7 @@ async def test_values_are_shown_on_request_but_never_those_of_a_secret(verbose, 
     async def rotates(cluster, app):
         if (secret := await cluster.get("secrets/key")) and secret["data"] == "old-secret":
             await cluster.update("secrets/key", secret, data="new-secret")
-            await careless(cluster, app)
+            await ignores_errors(cluster, app)
 
     [finding] = (await search(rotates, faults=["timeout"], verbose=verbose, first=True)).failures
     assert "update Secret key: data" in str(finding)
@@ -197,11 +202,11 @@ async def test_values_are_shown_on_request_but_never_those_of_a_secret(verbose, 
 
 
 async def test_an_allowed_rule_only_warns(autojump_clock):
-    result = await search(careless, faults=["timeout"], allow=["unfinished"])
+    result = await search(ignores_errors, faults=["timeout"], allow=["unfinished"])
     assert (signs(result), result.failures) == ({"!"}, [])
 
 
-async def test_faults_for_which_there_was_no_time_get_no_tick(autojump_clock):
+async def test_faults_skipped_for_lack_of_time_are_not_marked_as_passed(autojump_clock):
     result = await search(ready, seconds=0.1)
     assert (signs(result), result.has_judged_no_fault) == ({"-"}, True)
 
@@ -216,7 +221,7 @@ async def test_a_run_whose_envtest_does_not_start_is_repeated(autojump_clock):
     assert signs(await search_suite(Unlucky(ready, {"TestReady": gets_ready}))) == {"✓"}
 
 
-async def test_a_test_is_recognized_while_the_controller_still_works_for_the_last_one(autojump_clock):
+async def test_a_test_is_recognized_while_the_controller_is_still_busy_with_the_previous_one(autojump_clock):
     async def counts(cluster, app):
         if app:
             await trio.sleep(0.15)
@@ -227,7 +232,7 @@ async def test_a_test_is_recognized_while_the_controller_still_works_for_the_las
     assert run.tests["TestB"].inputs == [WriteSignature(Verb.CREATE, "apps")]
 
 
-async def test_a_suite_without_a_cache_is_refused(autojump_clock):
+async def test_a_suite_without_a_cache_is_rejected(autojump_clock):
     suite = Suite(ready, {"TestCreate": creates}, watched=())
     with pytest.raises(ExploreError, match=r"no controller watches.*#start-a-manager"):
         await search_suite(suite)

@@ -13,28 +13,28 @@ SCAFFOLD = {
 }
 
 
-def said(folder, files):
+def warnings_for(folder, files):
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)
     return list(obstacles(folder))
 
 
-def test_a_scaffold_is_told_how_to_start_a_manager(tmp_path):
-    [text] = said(tmp_path, SCAFFOLD)
+def test_a_scaffold_gets_advice_on_starting_a_manager(tmp_path):
+    [text] = warnings_for(tmp_path, SCAFFOLD)
     assert "docs/kubernetes.md#start-a-manager" in text
 
 
 @pytest.mark.parametrize(
     "line", ["ctrl.NewManager(cfg)", "helpers.StartManager(t)", "factory.Pods().Informer()"]
 )
-def test_a_suite_with_a_cache_hears_nothing(line, tmp_path):
-    assert said(tmp_path, SCAFFOLD | {"controller/manager_test.go": line}) == []
+def test_a_suite_with_a_cache_gets_no_warning(line, tmp_path):
+    assert warnings_for(tmp_path, SCAFFOLD | {"controller/manager_test.go": line}) == []
 
 
 def test_the_line_that_downloads_another_etcd_is_named(tmp_path):
     text = SUITE + "\t// DownloadBinaryAssets: true\n\tDownloadBinaryAssets:  true,\nctrl.NewManager(cfg)"
-    [text] = said(tmp_path, {"a/suite_test.go": text})
+    [text] = warnings_for(tmp_path, {"a/suite_test.go": text})
     assert text.startswith("a/suite_test.go:4: With DownloadBinaryAssets")
 
 

@@ -26,7 +26,7 @@ async def test_each_row_gets_a_run_before_any_gets_its_second(bottleneck, autoju
     assert {KubeFault.APPLIED, KubeFault.ECHO} <= {*faults[5:]}
 
 
-async def test_the_rows_that_were_left_out_are_named_with_the_command_that_tries_them(autojump_clock):
+async def test_untried_rows_are_listed_with_the_command_that_tries_them(autojump_clock):
     result = await search_suite(Suite(ready, {"TestReady": gets_ready}), seconds=1.5)
     assert describe_result(result, has_table=False).splitlines() == [
         "Time ran out before these faults were fully tried:",
@@ -43,14 +43,14 @@ async def test_the_rows_that_were_left_out_are_named_with_the_command_that_tries
     ]
 
 
-async def test_a_row_that_has_passed_one_of_its_plans_gets_no_tick_but_is_a_verdict(autojump_clock):
+async def test_a_partly_passed_row_counts_as_a_verdict_but_is_not_marked_as_passed(autojump_clock):
     result = await search_suite(Suite(ready, {"TestReady": gets_ready}), faults=["timeout"], seconds=0.8)
     [row] = result.rows()
     assert (row.sign, result.has_judged_no_fault) == ("-", False)
     assert row.text.endswith("; 1 write passed")
 
 
-async def test_a_row_that_has_seen_only_some_tests_is_not_finished(autojump_clock):
+async def test_a_row_that_covers_only_some_tests_is_not_finished(autojump_clock):
     suite = Suite(ready, {"TestIdle": idles, "TestReady": gets_ready})
     result = await search_suite(suite, faults=["conflict"], seconds=10)
     assert signs(result) == {"✓"}
@@ -71,7 +71,7 @@ async def test_a_finished_search_leaves_nothing_out(autojump_clock):
 
 
 @pytest.mark.parametrize(("port", "is_for_metrics"), [(8080, True), (9443, False)])
-async def test_the_port_for_metrics_comes_with_the_line_that_closes_it(
+async def test_the_metrics_port_is_reported_with_the_line_that_disables_it(
     port, is_for_metrics, capsys, autojump_clock
 ):
     async def gets_status(cluster):

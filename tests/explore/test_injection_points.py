@@ -18,7 +18,7 @@ READ, RETRY = "a.after1.range.75d.1", "a.after1.range.75d.2"
 FIRST = f"a.idle.1=break-watch,{READ}=lost"
 
 
-def test_a_token_names_the_last_move_before_a_fault_that_does_not_come_by_the_clock():
+def test_a_token_names_the_last_non_periodic_move_before_a_fault():
     injection_points, plan = (
         InjectionPointTracker((), [move("a.put.1").name.series]),
         Plan.from_token(f"{FIRST},a.after1.idle.1=outage"),
@@ -47,7 +47,7 @@ def replay(token, seconds, *, is_fragile=False):
                 with suppress(EtcdError):
                     get(address, "k")
                 events.readline()
-        assert not is_fragile, "the second watch has broken"
+        assert not is_fragile, "the second watch broke"
         list(watch(address, "k"))
 
     return run_test(lambda etcd: etcd.explore(services=[serve]), replay=token)
@@ -56,7 +56,7 @@ def replay(token, seconds, *, is_fragile=False):
 @pytest.mark.parametrize(
     ("point", "seconds", "reads"), [(READ, 0, 1), (READ, 0.2, 1), (RETRY, 1.3, 2), (RETRY, 9, 2)]
 )
-def test_a_second_fault_comes_before_or_after_a_retry_as_in_the_story(point, seconds, reads):
+def test_a_second_fault_lands_before_or_after_a_retry_as_in_the_trace(point, seconds, reads):
     with pytest.raises(Finding) as found:
         replay(f"{FIRST},a.after1.idle.1=break-watch:after:{point}", seconds, is_fragile=True)
     lines = found.value.lines
@@ -64,8 +64,8 @@ def test_a_second_fault_comes_before_or_after_a_retry_as_in_the_story(point, sec
     assert sum(line.text == "get k" for line in lines[:last_fault]) == reads
 
 
-def test_a_replay_in_another_order_says_so_and_tries_again():
-    heard = []
-    with remarks.redirected_to(heard.append):
+def test_a_replay_in_a_different_order_is_reported_and_retried():
+    shown = []
+    with remarks.redirected_to(shown.append):
         coverage = replay(f"{FIRST}:after:a.after1.put.75d.1", 0)
-    assert coverage.runs == 3 and "a different order" in str(coverage) and "Trying again" in heard[0]
+    assert coverage.runs == 3 and "a different order" in str(coverage) and "Trying again" in shown[0]

@@ -19,7 +19,7 @@ from rusd.explore.runs.outcome import Mode
 from rusd.explore.schedules.keys import generalize
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.targets import Cell, Target
-from tests.explore.histories import Play, failures, steady_state
+from tests.explore.histories import HistoryBuilder, failures, steady_state
 from tests.explore.programs import (
     ERRORS,
     EtcdError,
@@ -33,7 +33,7 @@ from tests.explore.programs import (
     put_if,
     read,
     renew,
-    rest,
+    wait_forever,
     watch,
 )
 from tests.explore.scripted import World
@@ -84,7 +84,7 @@ def test_each_kind_of_outage_hits_the_first_read(retried, variant):
     def serve(address):
         with suppress(*ERRORS):
             retry(read_with_timeout, address, errors=retried)
-        retry(rest, address)
+        retry(wait_forever, address)
 
     result = result_of(services=[serve], faults="outage", time=1000)
     assert headlines(result) == ["a never retries its failed read of k"]
@@ -109,7 +109,7 @@ def test_a_call_keeps_its_kind_once_the_explorer_has_learned_that_its_key_is_ran
     assert generalize("put vote/my-name3a665b957af6776b") == generalize("put vote/my-ID")
 
 
-def test_an_outage_hits_the_second_of_these_transactions_too():
+def test_an_outage_also_hits_a_second_transaction_with_the_same_guard():
     result = result_of(services=[two_writes_under_one_guard], faults="outage", time=1000)
     assert (cells(result, "outage.refused")["txn member (put job)"], signs(result)) == (Cell.PASSED, "✓")
 
@@ -117,7 +117,7 @@ def test_an_outage_hits_the_second_of_these_transactions_too():
 @pytest.mark.parametrize(
     ("after_error", "keys", "sign"), [("now", "", "-"), ("now", "k", "✗"), ("read", "k", "✓")]
 )
-def test_a_compaction_passes_only_if_the_service_has_missed_a_change(after_error, keys, sign):
+def test_a_compaction_passes_only_if_it_hid_a_change_from_the_service(after_error, keys, sign):
     result = result_of(services=[follower(after_error)], values=keys, faults="compact", depth=2, time=1000)
     assert signs(result) == sign
     assert (cells(result, "compact.missed")["idle"] is Cell.NO_EFFECT) == (not keys)
@@ -160,11 +160,11 @@ def test_a_restarted_service_may_take_over_its_old_lease():
     assert (cells(result, "crash")["idle"], result.findings) == (Cell.PASSED, [])
 
 
-def test_a_mistake_in_the_start_is_not_blamed_on_an_earlier_crash():
+def test_a_mistake_during_startup_is_not_blamed_on_an_earlier_crash():
     def serve(address):
         get(address, "a")
         give_up(get, address, "k")
-        rest(address)
+        wait_forever(address)
 
     assert signs(result_of(services=[serve], faults="lost,crash", processes=True, depth=2, time=1000)) == "!✓"
 
@@ -199,7 +199,7 @@ def exit_on_error(function, *arguments):
 def test_a_failed_call_must_be_retried_although_the_watch_stays_open(handle, verb, call):
     def serve(address):
         handle(call[0], address, *call[1:])
-        rest(address)
+        wait_forever(address)
 
     result = result_of(services=[serve], faults="lost", runs=2, time=1000)
     if handle is give_up:
@@ -209,10 +209,10 @@ def test_a_failed_call_must_be_retried_although_the_watch_stays_open(handle, ver
         assert (recovery_seconds(result) >= 30) == (handle is retry_slowly)
 
 
-def test_an_actor_does_not_excuse_a_call_that_is_abandoned_during_the_start():
+def test_an_actor_does_not_excuse_a_call_that_is_abandoned_during_startup():
     def serve(address):
         give_up(get, address, "k")
-        rest(address)
+        wait_forever(address)
 
     assert signs(result_of(lambda address: put(address, "x", 1), services=[serve], faults="lost")) == "!"
 
@@ -221,12 +221,12 @@ def test_a_retry_may_write_a_key_with_the_next_number():
     def serve(address):
         numbers = iter(range(9))
         retry(lambda: put(address, f"boot/{next(numbers)}", 1))
-        rest(address)
+        wait_forever(address)
 
     assert signs(result_of(services=[serve], faults="lost", runs=2)) == "✓"
 
 
-def test_a_read_that_comes_once_a_minute_needs_no_retry():
+def test_a_read_that_happens_once_a_minute_needs_no_retry():
     def serve(address):
         while True:
             give_up(get, address, "k")
@@ -245,14 +245,14 @@ def test_a_watch_from_the_first_revision_makes_up_for_a_failed_read():
     assert signs(result_of(services=[serve], faults="lost", runs=2)) == "✓"
 
 
-def test_a_warning_that_says_never_is_confirmed_for_each_row():
+def test_a_warning_about_a_missing_activity_is_confirmed_for_each_row():
     def serve(address):
         if get(address, "started"):
             pause(20)
         put(address, "started", 1)
         with suppress(*ERRORS):
             get(address, "k")
-            rest(address)
+            wait_forever(address)
         pause(3600)
 
     assert signs(result_of(services=[serve], faults="lost,crash", processes=True, time=2000)) == "!✓"
@@ -260,20 +260,20 @@ def test_a_warning_that_says_never_is_confirmed_for_each_row():
 
 @pytest.mark.parametrize(("seconds", "is_leak"), [(0.1, False), (2, True)])
 def test_a_renewal_that_was_queued_during_an_outage_is_not_a_leak(seconds, is_leak):
-    play = Play("a")
+    builder = HistoryBuilder("a")
 
     def call(method, lease):
         request, response = (getattr(rpc_pb2, method + part) for part in ("Request", "Response"))
-        play.call("a", f"Lease/{method}", request(ID=lease), response(ID=lease, TTL=9))
+        builder.call("a", f"Lease/{method}", request(ID=lease), response(ID=lease, TTL=9))
 
     call("LeaseGrant", 1)
-    play.strike("a", "outage.silent")
+    builder.inject("a", "outage.silent")
     call("LeaseGrant", 2)
-    play.now += seconds
+    builder.now += seconds
     call("LeaseKeepAlive", 1)
-    play.now += 3
+    builder.now += 3
     call("LeaseKeepAlive", 2)
-    assert bool(failures(leaks_after_faults(play.history, {"a": steady_state(max_leases=1)}))) == is_leak
+    assert bool(failures(leaks_after_faults(builder.history, {"a": steady_state(max_leases=1)}))) == is_leak
 
 
 def candidate(address):
@@ -289,7 +289,7 @@ def candidate(address):
     keep_alive(address, lease, 3)
 
 
-def test_the_run_that_shows_the_harm_stands_for_its_bug():
+def test_a_bug_is_reported_with_the_run_that_shows_the_harm():
     result = result_of(services=[candidate], faults="lost,applied", runs=6, time=1000)
     (bug,) = result.failures
     assert bug.replay.endswith("=lost")
@@ -297,7 +297,7 @@ def test_the_run_that_shows_the_harm_stands_for_its_bug():
     assert bug.headline.removeprefix("a ") in next(result.rows()).text
 
 
-def test_the_baseline_of_the_harmless_run_still_accepts_that_bug():
+def test_a_baseline_line_from_the_harmless_run_still_accepts_the_bug():
     def test(etcd):
         etcd.explore(services=[candidate], faults="lost,applied", depth=1, runs=6, time=1000, first=False)
 
@@ -327,7 +327,7 @@ def test_the_time_to_recover_includes_the_wait_for_the_old_key():
             pause(6)
             renew(address, lease)
         spawn(lambda: keep_alive(address, lease, 6))
-        rest(address)
+        wait_forever(address)
 
     assert 6 <= recovery_seconds(result_of(services=[serve], faults="crash", processes=True, time=1000)) < 9
 
@@ -341,7 +341,7 @@ def test_the_time_to_recover_lasts_until_periodic_calls_resume():
     assert 10 <= recovery_seconds(result_of(services=[serve], faults="lost", runs=2, time=1000)) < 12
 
 
-def test_a_timer_that_the_fault_has_not_disturbed_adds_nothing_to_that_time():
+def test_an_unaffected_timer_adds_nothing_to_the_time_to_recover():
     def serve(address):
         spawn(lambda: [(get(address, "x"), pause(2.5)) for _ in range(999)])
         follower("pause")(address)
@@ -352,7 +352,7 @@ def test_a_timer_that_the_fault_has_not_disturbed_adds_nothing_to_that_time():
 # -- messages
 
 
-def test_a_service_that_has_fetched_the_version_has_connected():
+def test_fetching_the_version_counts_as_connecting():
     def serve(address):
         connection = connect(address.host, address.port)
         connection.request("GET", "/version")

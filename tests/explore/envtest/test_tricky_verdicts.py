@@ -40,7 +40,7 @@ async def finalizes(cluster, _, *, trusts_cache=False, drops_error=False):
         await cluster.delete(APP, app)
 
 
-async def pod_goes(cluster):
+async def deletes_app(cluster):
     async def are_gone():
         return not (await cluster.get(POD) or await cluster.get(APP))
 
@@ -50,14 +50,14 @@ async def pod_goes(cluster):
     await until(are_gone)
 
 
-async def test_no_fault_ends_a_deletion_between_its_two_writes(autojump_clock):
-    assert signs(await search(finalizes, {"TestGo": pod_goes}, faults=["timeout"])) == {"✓"}
+async def test_no_fault_interrupts_a_deletion_between_its_two_writes(autojump_clock):
+    assert signs(await search(finalizes, {"TestGo": deletes_app}, faults=["timeout"])) == {"✓"}
 
 
 @pytest.mark.full
-async def test_the_same_harm_from_two_causes_has_two_stories_each_with_its_advice(autojump_clock):
+async def test_one_symptom_with_two_causes_has_two_traces_each_with_its_own_advice(autojump_clock):
     controller = partial(finalizes, trusts_cache=True, drops_error=True)
-    result = await search(controller, {"TestGo": pod_goes}, faults=["lag", "timeout"])
+    result = await search(controller, {"TestGo": deletes_app}, faults=["lag", "timeout"])
     assert all("Pod shop is left over" in each.headline for each in result.failures)
     assert {each.faults[0]: Advice.STALE_READ in each.advice for each in result.failures} == {
         "lag": True,
@@ -68,7 +68,7 @@ async def test_the_same_harm_from_two_causes_has_two_stories_each_with_its_advic
     assert [each.faults[0] for each in result.failures] == ["lag"]
 
 
-async def test_an_object_that_waits_for_a_finalizer_of_kubernetes_is_a_question(capsys, autojump_clock):
+async def test_waiting_for_a_kubernetes_finalizer_is_inconclusive(capsys, autojump_clock):
     async def starts_over(cluster, app):
         if app and not await cluster.get("secrets/claim"):
             try:
@@ -84,7 +84,7 @@ async def test_an_object_that_waits_for_a_finalizer_of_kubernetes_is_a_question(
     assert "Secret claim is terminating, and only a real cluster would remove it" in capsys.readouterr().out
 
 
-async def test_a_pod_that_only_a_kubelet_would_make_ready_again_is_a_question(capsys, autojump_clock):
+async def test_waiting_for_a_kubelet_to_make_a_pod_ready_is_inconclusive(capsys, autojump_clock):
     async def replaces(cluster, app):
         pod = await cluster.get(POD)
         if app and not pod:
@@ -106,7 +106,7 @@ async def test_a_pod_that_only_a_kubelet_would_make_ready_again_is_a_question(ca
     assert "Pod shop changed after the test set its status" in capsys.readouterr().out
 
 
-async def test_a_worker_that_the_suite_blocks_is_no_lost_retry(capsys, autojump_clock):
+async def test_a_worker_blocked_by_the_suite_is_not_reported_as_a_missing_retry(capsys, autojump_clock):
     async def tells_test(cluster, app):
         if app:
             try:
@@ -133,7 +133,7 @@ async def test_ready_after_a_dropped_error_is_a_bug_although_the_test_fails_at_o
                     await cluster.create("secrets/shop", OWNED)
             await ready(cluster, app)
 
-    async def looks_once(cluster):
+    async def checks_once(cluster):
         await creates(cluster)
         try:
             await checks(cluster)
@@ -141,16 +141,18 @@ async def test_ready_after_a_dropped_error_is_a_bug_although_the_test_fails_at_o
         finally:
             await cluster.delete(APP, await cluster.get(APP))
 
-    result = await search(reports, {"TestOnce": looks_once}, faults=["timeout"])
+    result = await search(reports, {"TestOnce": checks_once}, faults=["timeout"])
     assert signs(result) == {"✗" if is_buggy else "✓"}
 
 
 @pytest.mark.parametrize("is_sorted", [False, True])
-async def test_a_list_in_the_order_of_a_map_is_a_loop_even_if_it_mostly_repeats(is_sorted, autojump_clock):
-    chance = random.Random(1)
+async def test_a_list_in_map_order_is_a_write_loop_even_if_the_order_mostly_repeats(
+    is_sorted, autojump_clock
+):
+    rng = random.Random(1)
 
     async def fills(cluster, app):
-        env = ["A", "B", "C"] if is_sorted or chance.random() < 0.7 else ["B", "C", "A"]
+        env = ["A", "B", "C"] if is_sorted or rng.random() < 0.7 else ["B", "C", "A"]
         if app and not (pod := await cluster.get(POD)):
             await cluster.create(POD, env=env)
         elif app and pod["env"] != env:
@@ -163,13 +165,11 @@ async def test_a_list_in_the_order_of_a_map_is_a_loop_even_if_it_mostly_repeats(
 
 @pytest.mark.parametrize("progresses", [True, False])
 async def test_a_random_order_in_a_status_is_at_most_a_warning(progresses, autojump_clock):
-    chance, steps = random.Random(1), iter(range(6))
+    rng, steps = random.Random(1), iter(range(6))
 
     async def shuffles(cluster, app):
         if app and (step := next(steps, None)) is not None:
-            await cluster.update(
-                APP, app, status={"step": progresses and step, "on": chance.sample("abcde", 5)}
-            )
+            await cluster.update(APP, app, status={"step": progresses and step, "on": rng.sample("abcde", 5)})
 
     async def begins(cluster):
         nonlocal steps
@@ -185,18 +185,18 @@ async def test_a_random_order_in_a_status_is_at_most_a_warning(progresses, autoj
 async def test_an_id_that_is_replaced_from_a_stale_cache_is_a_warning(is_buggy, autojump_clock):
     volumes = itertools.count()
 
-    async def orders(cluster, app):
+    async def provisions(cluster, app):
         if app and "status" not in (app if is_buggy else await cluster.get(APP)):
             if "label" not in (current := await cluster.get(APP)):
                 await cluster.update(APP, current, label="yes")
             await cluster.update(APP, await cluster.get(APP), status=f"volume-{next(volumes)}")
 
-    result = await search(orders, faults=["lag"])
+    result = await search(provisions, faults=["lag"])
     assert (result.failures, len(result.warnings)) == ([], is_buggy)
     assert all("replaces its own status of App shop" in each.headline for each in result.warnings)
 
 
-async def test_a_write_of_the_test_that_was_taken_for_the_controllers_fails_no_row(autojump_clock):
+async def test_a_test_write_mistaken_for_the_controllers_does_not_fail_a_row(autojump_clock):
     async def expires(cluster, app):
         await ready(cluster, app)
         if secret := await cluster.get("secrets/key"):
