@@ -1,4 +1,4 @@
-"""A whole envtest suite: the start of etcd and the API server, the tests of an operator, and the stop."""
+"""Times a whole envtest suite: starting etcd and the API server, an operator's tests, and the shutdown."""
 
 from __future__ import annotations
 

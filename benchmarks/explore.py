@@ -1,9 +1,9 @@
-"""Benchmark of the explorer: runs per second on one core, and what many runs leave behind.
+"""Benchmark of the explorer: runs per second on one core, and the resources that many runs leak.
 
     python -m benchmarks.explore [--runs 5000]
 
-Two actors count with compare-and-swap, with all faults.  The Python actors are threads with a client of
-grpcio, and the Go actors are processes with etcd's client.  The exit status is 1 if something was left.
+Two actors increment a counter with compare-and-swap, under the default faults.  The Python actors are threads
+that use grpcio, and the Go actors are processes that use etcd's client.  The exit status is 1 after a leak.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ GO_ACTOR = Path(__file__).parent / "explored"
 
 
 def increment(address: Any, times: int = 1) -> None:
-    """Add ``times`` to the key n, one by one."""
+    """Increment the key n ``times`` times."""
     with grpc.insecure_channel(address.endpoint, [("grpc.enable_http_proxy", 0)]) as channel:
         get = channel.unary_unary("/etcdserverpb.KV/Range", None, rpc_pb2.RangeResponse.FromString)
         txn = channel.unary_unary("/etcdserverpb.KV/Txn", None, rpc_pb2.TxnResponse.FromString)
@@ -40,7 +40,7 @@ def increment(address: Any, times: int = 1) -> None:
 
 
 def explore(actor: Any, each_run: Callable[[], None] = lambda: None, **options: Any) -> str:
-    """Explore two of ``actor``, and describe the speed."""
+    """Explore two copies of ``actor``, and return a description of the speed."""
 
     def test(etcd: Any) -> None:
         each_run()
@@ -55,7 +55,7 @@ def explore(actor: Any, each_run: Callable[[], None] = lambda: None, **options: 
 
 
 def resources() -> dict[str, int]:
-    """Count what a run must not leave behind.  A port is a descriptor."""
+    """Count the resources that a run must not leak.  Open ports count as descriptors."""
     children = "".join(path.read_text() for path in Path("/proc/self/task").glob("*/children"))
     return {
         "processes": len(children.split()),
@@ -65,14 +65,14 @@ def resources() -> dict[str, int]:
 
 
 def resident_megabytes() -> float:
-    """Return the memory of this process."""
+    """Return this process's resident memory."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE") / 1e6
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.explore", description=__doc__)
-    parser.add_argument("--runs", type=int, default=5000, help="runs for the memory (default: 5000)")
+    parser.add_argument("--runs", type=int, default=5000, help="runs for the memory test (default: 5000)")
     runs = parser.parse_args(arguments).runs
     with tempfile.TemporaryDirectory() as folder:
         program = f"{folder}/increment"

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Starts kube-apiserver with new keys in the folder of the run.
+# Starts kube-apiserver with new keys in the run's folder.
 set -e
 cd "$RUSD_RUN_DIR"
 [ -s accounts.key ] || openssl ecparam -name prime256v1 -genkey -noout -out accounts.key

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Starts Patroni with a new PostgreSQL in the folder of the run. PostgreSQL refuses to run as root.
+# Starts Patroni with a new PostgreSQL in the run's folder. PostgreSQL refuses to run as root.
 set -e
 cd "$RUSD_RUN_DIR"
 cat >patroni.yml <<END

@@ -28,7 +28,7 @@ func main() {
 	programs[os.Args[1]](must(clientv3.New(config)), len(os.Args) > 2)
 }
 
-// must ends the program after an error.  After a fault, the explorer counts that as giving up.
+// must exits on an error.  After a fault, the explorer counts that as giving up.
 func must[T any](result T, err error) T {
 	if err != nil {
 		log.Fatal(err)

@@ -2,7 +2,7 @@ package main
 
 import clientv3 "go.etcd.io/etcd/client/v3"
 
-// stale: a serializable read is answered by a member that may not have the latest writes, even one's own.
+// stale: a serializable read is answered by a member that may not have the latest writes, even the client's own.
 func readOwnWrite(client *clientv3.Client, repaired bool) {
 	must(client.Put(ctx, "user", "new"))
 	options := []clientv3.OpOption{clientv3.WithSerializable()}

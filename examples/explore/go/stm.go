@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// A race: with ReadCommitted, a transaction commits even if a key that it has read was changed.
+// A race: with ReadCommitted, a transaction commits even if a key that it read has changed.
 func incrementInSTM(client *clientv3.Client, repaired bool) {
 	isolation := concurrency.ReadCommitted
 	if repaired {

@@ -9,7 +9,7 @@ import (
 
 // These two services keep the keys under copy/ equal to those under source/.
 
-// break-watch: a new watch without a revision misses the changes since the old one has ended.
+// break-watch: a new watch without a revision misses the changes since the old one ended.
 func copyAcrossBreaks(client *clientv3.Client, repaired bool) {
 	for next := copyAll(client); ; {
 		if compacted := follow(client, next); compacted != 0 || repaired {
@@ -20,7 +20,7 @@ func copyAcrossBreaks(client *clientv3.Client, repaired bool) {
 	}
 }
 
-// compact: going on from the compacted revision skips the changes that were compacted.
+// compact: resuming from the compacted revision skips the changes that were compacted.
 func copyAcrossCompactions(client *clientv3.Client, repaired bool) {
 	for next := copyAll(client); ; {
 		if compacted := follow(client, next); compacted == 0 || repaired {
@@ -31,7 +31,7 @@ func copyAcrossCompactions(client *clientv3.Client, repaired bool) {
 	}
 }
 
-// copyAll copies the present keys, and returns the revision of the next change.
+// copyAll copies the current keys, and returns the revision of the next change.
 func copyAll(client *clientv3.Client) int64 {
 	found := must(client.Get(ctx, "source/", clientv3.WithPrefix()))
 	for _, pair := range found.Kvs {
@@ -40,7 +40,7 @@ func copyAll(client *clientv3.Client) int64 {
 	return found.Header.Revision + 1
 }
 
-// follow copies the changes from a revision on, until the watch ends.  If that is because of a
+// follow copies the changes starting at a revision, until the watch ends.  If that is because of a
 // compaction, it returns the compacted revision.
 func follow(client *clientv3.Client, from int64) (compacted int64) {
 	withLeader := clientv3.WithRequireLeader(ctx)

@@ -13,5 +13,5 @@ for (const pair of found.kvs) await copy(pair);
 
 const watch = client.watch().key("source/a");
 if (process.argv[2] === "repaired") watch.startRevision(String(Number(found.header.revision) + 1));
-const giveUp = () => process.exit(1); // a supervisor starts the service again
+const giveUp = () => process.exit(1); // a supervisor restarts the service
 watch.watcher().on("put", copy).on("disconnected", giveUp).on("error", giveUp).on("end", giveUp);

@@ -1,4 +1,4 @@
-"""``applied``: a write that has timed out may have been carried out, so repeating it counts twice."""
+"""``applied``: a write that timed out may have been applied, so repeating it counts twice."""
 
 import uuid
 from base64 import b64encode

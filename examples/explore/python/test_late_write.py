@@ -1,4 +1,4 @@
-"""``late``: a write that has timed out may still be on its way, and undo a later one."""
+"""``late``: a write that timed out may still be in flight, and undo a later one."""
 
 from contextlib import suppress
 

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// etcdResolver is a client of gRPC that looks its servers up under svc/.
+// etcdResolver is a gRPC client that looks up its servers under svc/.
 func etcdResolver() {
 	names := grpc.WithResolvers(must(resolver.NewBuilder(connect())))
 	connection := must(grpc.NewClient("etcd:///svc", names, grpc.WithTransportCredentials(insecure.NewCredentials())))
@@ -23,7 +23,7 @@ func etcdResolver() {
 	serve()
 }
 
-// etcdLeasing makes the calls that its arguments name, "get" or "put", and goes on after errors.
+// etcdLeasing makes the calls that its arguments name, "get" or "put", and continues after errors.
 func etcdLeasing() {
 	kv, closeKV, err := leasing.NewKV(connect(), "owners/")
 	check(err)

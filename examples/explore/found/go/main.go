@@ -1,4 +1,4 @@
-// Small programs that use public libraries for etcd. The script ../run has the commands that explore them.
+// Small programs that use public etcd libraries. The script ../run has the commands that explore them.
 package main
 
 import (
@@ -39,7 +39,7 @@ func main() {
 	programs[os.Args[1]]()
 }
 
-// check ends the program at an error. So a service is started again whenever its library reports one.
+// check exits on an error, so that a service is restarted whenever its library reports one.
 func check(err error) {
 	if err != nil {
 		log.Fatal(err)
@@ -55,7 +55,7 @@ func connect() *clientv3.Client {
 	return must(clientv3.New(clientv3.Config{Endpoints: endpoints}))
 }
 
-// serve stands for the main work of a service, which goes on for ever.
+// serve stands in for a service's main work, which runs forever.
 func serve() {
 	fmt.Println("serving")
 	select {}
