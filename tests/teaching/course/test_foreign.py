@@ -229,7 +229,7 @@ def test_the_protocols_example_matches_the_solution(tmp_path: Path) -> None:
     assert send == shown[2] | {"message": shown[2]["message"] | {"extra": None}}
     limits = Limits()
     assert f"may take {limits.seconds:g} seconds, and the first one {limits.first_seconds:g}" in page
-    assert f"{limits.actions:,} actions totalling {limits.response_bytes >> 20} MiB" in " ".join(page.split())
+    assert f"{limits.actions:,} actions with {limits.response_bytes >> 20} MiB" in page
 
 
 @pytest.mark.parametrize(
