@@ -31,7 +31,7 @@ def test_each_entry_has_a_description(page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_each_entry_has_an_anchor_of_its_own(page: str) -> None:
+def test_each_entry_has_a_unique_anchor(page: str) -> None:
     anchors = Counter(re.sub("[.`]", "", line.lower()) for line in re.findall("^#+ (.*)", PAGES[page], re.M))
     assert [anchor for anchor, count in anchors.items() if count > 1] == []
 

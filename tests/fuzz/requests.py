@@ -215,7 +215,7 @@ class Session:
             self.answers.append(answers)
             call: Any = ServerCallLike("/etcdserverpb.Watch/Watch")
             self.watches.append(OpenStream(self.etcd.services.watch, self.etcd.context, call, answers))
-        self.watches[-1]._carry_out(request)
+        self.watches[-1]._handle_request(request)
         self.etcd.send_events()
 
     # -- calls with tasks ---------------------------------------------------------------------------
