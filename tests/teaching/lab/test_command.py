@@ -104,7 +104,7 @@ def test_only_rusds_source_files_are_served(lab: Running, path: str) -> None:
 
 def test_other_pages_and_requests_without_the_token_are_rejected(lab: Running) -> None:
     assert lab.api("/heal", {}, Origin="http://evil.example")[0] == 403
-    problem = "the API is not served under the name 'evil.example': use localhost"
+    problem = "the API does not accept the host name 'evil.example'; use localhost"
     assert lab.api("/heal", {}, Host="evil.example") == (421, problem)
     assert Api(lab.url, "wrong")("/heal", {})[0] == 401
     assert Api(lab.url, "wrong")("/events")[0] == 401
@@ -115,7 +115,7 @@ def test_invalid_commands_are_explained(lab: Running) -> None:
     assert lab.api("/cut", {}) == (400, "the argument 'from' is missing")
     assert "POST /kill" in lab.api("/destroy", {})[1]
     assert lab.api("/rule", {"breaks": "\ud800"})[1].startswith("there is no rule ?; the rules are: ")
-    assert lab.api("/speed", {"factor": 10**400}) == (400, f"factor must be a finite number: {10**400}")
+    assert lab.api("/speed", {"factor": 10**400}) == (400, f"factor must be a finite number, not {10**400}")
 
 
 def test_an_invalid_size_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
