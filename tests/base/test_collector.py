@@ -1,4 +1,4 @@
-"""The garbage collector that runs between two passes of the event loop."""
+"""The garbage collector that runs between event loop iterations."""
 
 from __future__ import annotations
 
@@ -51,16 +51,16 @@ def test_few_new_objects_pile_up_while_as_many_old_ones_are_freed(collector: Col
     old: list[list[int]] = [[] for _ in range(50_000)]
     collector.collect()
     new: list[list[int]] = []
-    most = 0
+    peak = 0
 
     while old:
         for _ in range(100):
             old.pop()
             new.append([])
         collector.before_io_wait(0)
-        most = max(most, len(gc.get_objects(generation=0)))
+        peak = max(peak, len(gc.get_objects(generation=0)))
 
-    assert most < 5000
+    assert peak < 5000
 
 
 def test_without_generations_python_decides_when_to_visit_the_heap(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -59,7 +59,7 @@ def test_durations_are_read(text: str, nanoseconds: int) -> None:
         ("2562047h47m16.854775808s", 'time: invalid duration "2562047h47m16.854775808s"'),
     ],
 )
-def test_other_texts_are_refused_in_gos_words(text: str, message: str) -> None:
+def test_invalid_durations_are_refused_with_gos_message(text: str, message: str) -> None:
     with pytest.raises(ValueError, match=f"^{re.escape(message)}$"):
         parse_duration(text)
 
@@ -86,7 +86,7 @@ def test_durations_are_written(nanoseconds: int, text: str) -> None:
 
 
 @given(st.integers(-MAXIMUM_NANOSECONDS - 1, MAXIMUM_NANOSECONDS))
-def test_what_is_written_reads_as_the_same(nanoseconds: int) -> None:
+def test_formatted_durations_parse_to_the_same_value(nanoseconds: int) -> None:
     assert parse_duration(format_duration(nanoseconds)) == nanoseconds
 
 

@@ -40,7 +40,7 @@ def test_ctrl_c_is_an_exception_only_in_the_block_and_stays_ignored_if_it_was(ou
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), ValueError(), ExceptionGroup("", [ValueError()])])
-def test_other_errors_pass_and_keep_their_traceback(error):
+def test_other_errors_propagate_and_keep_their_traceback(error):
     hook = sys.excepthook
     with pytest.raises(type(error)) as caught, quiet_endings():
         raise error

@@ -149,7 +149,7 @@ def test_each_kind_of_value_has_its_form(value: object, written: object, log: Lo
     assert lines.last["field"] == written
 
 
-def test_a_line_is_one_line_and_can_be_written_whatever_is_in_it(log: Logger, lines: Lines) -> None:
+def test_any_content_is_written_as_a_single_line(log: Logger, lines: Lines) -> None:
     log.info('two\nlines "quoted"', field="\n\ud800\x00é")
 
     assert "\n" not in lines.written[0]

@@ -29,5 +29,5 @@ HI = "-----BEGIN X-----\naGk=\n-----END X-----\n"
         (HI.replace("\n", " "), 0),
     ],
 )
-def test_the_blocks_are_those_that_go_finds(text: str, count: int) -> None:
+def test_the_same_blocks_are_found_as_in_go(text: str, count: int) -> None:
     assert [(block.label, block.data) for block in pem.blocks(text.encode())] == [("X", b"hi")] * count

@@ -56,7 +56,7 @@ def test_an_empty_list_stays_empty() -> None:
 
 
 @given(items=st.lists(st.integers(0, 40), max_size=120))
-def test_the_result_is_the_same_as_that_of_sorted(items: list[int]) -> None:
+def test_the_result_matches_sorted(items: list[int]) -> None:
     before = items[:]
     assert finish(sort_steps(items, TimeBudget(2, Sizes(page=3, sort_run=8, sample_every=2)))) == sorted(
         items
@@ -66,7 +66,7 @@ def test_the_result_is_the_same_as_that_of_sorted(items: list[int]) -> None:
 
 @pytest.mark.parametrize("reverse", [False, True])
 @given(values=st.lists(st.integers(0, 40), max_size=120))
-def test_with_a_key_the_result_is_the_same_as_that_of_sorted(values: list[int], reverse: bool) -> None:
+def test_with_a_key_the_result_matches_sorted(values: list[int], reverse: bool) -> None:
     """Equal items keep their order.  They can be told apart by their position."""
     items = list(zip(values, range(len(values)), strict=True))
     before = items[:]
@@ -94,26 +94,26 @@ def test_no_step_sorts_many_more_items_than_a_run(shape: str, monkeypatch: pytes
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("shape", SHAPES)
 def test_with_a_key_no_step_compares_many_more_items_than_allowed(shape: str, reverse: bool) -> None:
-    looks = most = 0
+    key_calls = peak = 0
 
     def key(value: int) -> int:
-        nonlocal looks
-        looks += 1
+        nonlocal key_calls
+        key_calls += 1
         return value
 
     def at_pause() -> None:
-        nonlocal looks, most
-        most = max(most, looks)
-        looks = 0
+        nonlocal key_calls, peak
+        peak = max(peak, key_calls)
+        key_calls = 0
 
     items = SHAPES[shape](random.Random(1))[: 20 * SIZES.sort_run]
     result = run_sliced(lambda budget: sort_by_steps(items, budget, key, reverse=reverse), at_pause, TURN)
     assert result == sorted(items, reverse=reverse)
-    assert most <= TURN + 2 * SIZES.page
+    assert peak <= TURN + 2 * SIZES.page
 
 
 @given(st.lists(st.lists(st.sampled_from([b"\0", b"a", b"\xff", b"long" * 40]), max_size=5).map(b"".join)))
-def test_keys_are_sorted_also_if_some_are_prefixes_of_others(keys: list[bytes]) -> None:
+def test_keys_are_sorted_even_if_some_are_prefixes_of_others(keys: list[bytes]) -> None:
     keys = [*keys, *reversed(keys)] * 8
     budget = TimeBudget(2, Sizes(page=3, sort_run=8, sample_every=2))
     assert finish(sort_keys_steps(keys[:], budget)) == sorted(keys)

@@ -99,7 +99,7 @@ def test_a_log_gets_a_newer_version_with_its_first_newer_entry_and_keeps_it() ->
         wal.open(disk, "/wal")
 
 
-def test_a_change_of_the_members_has_the_version_of_its_type(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_membership_change_has_the_version_of_its_type(monkeypatch: pytest.MonkeyPatch) -> None:
     change = rusd_pb2.ConfigurationChange(type=rusd_pb2.ConfigurationChange.ADD_LEARNER)
     _, entries = bootstrap([(1, change.SerializeToString())])
     assert format_of_entries([*entries, Entry(2, 2)]) == FIRST_FORMAT
@@ -159,7 +159,7 @@ async def test_a_member_refuses_a_snapshot_of_a_newer_format_and_says_what_to_do
     async with running_cluster("a", "b", "c", snapshot_count=5, snapshot_catchup_entries=1) as cluster:
         leader, (old, _) = await cluster.leader(), await cluster.followers()
         cluster.isolate(old)
-        monkeypatch.setitem(formats.PARTS, "leases", NEXT)  # the members know already which formats they read
+        monkeypatch.setitem(formats.PARTS, "leases", NEXT)  # the members already know which formats they read
         await leader.call("Lease/LeaseGrant", GRANT)
         await trio.sleep(10)
         for _ in range(20):

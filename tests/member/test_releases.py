@@ -111,9 +111,9 @@ def writing_to_each(members: Members) -> Iterator[Acknowledged]:
             with Client(server.target) as client:
                 while members[name] is server and not stopped.wait(0.01):  # leaves time for the starts
                     key = next(keys)
-                    answer = client.call("KV/Put", rpc_pb2.PutRequest(key=key, value=key), timeout=2)
-                    if answer.ok:
-                        acknowledged[name].append((key, answer.message.header.revision))
+                    response = client.call("KV/Put", rpc_pb2.PutRequest(key=key, value=key), timeout=2)
+                    if response.ok:
+                        acknowledged[name].append((key, response.message.header.revision))
 
     with ThreadPoolExecutor(len(acknowledged)) as pool:
         writers = [pool.submit(keep_writing, name) for name in acknowledged]
@@ -185,7 +185,7 @@ def test_a_member_that_waits_for_its_vote_gets_it_after_a_change_of_the_release(
 
 
 @pytest.mark.long
-def test_an_upgraded_leader_gives_the_vote_that_an_older_one_has_kept_back(
+def test_an_upgraded_leader_grants_the_vote_that_an_older_one_withheld(
     tmp_path: Path, program_of: Callable[[str], str]
 ) -> None:
     old = program_of("c390aa74")
@@ -226,17 +226,17 @@ HASH_CHECKS = (
 
 
 def succeed(server: Server, method: str, request: Message) -> None:
-    """Repeat a call until it has had its effect, which a try that an election has failed may have had."""
+    """Repeat a call until it takes effect.  An attempt that failed in an election may already have."""
 
     def is_done() -> bool:
-        answer = call(server, method, request)
-        return answer.ok or "already exists" in answer.details
+        response = call(server, method, request)
+        return response.ok or "already exists" in response.details
 
     eventually(is_done, method)
 
 
 def wait_for_hash_checks(members: Members) -> None:
-    """Wait until both checks have run from their beginning, and see that they raised no alarm."""
+    """Wait until both checks have run from their beginning, and check that they raised no alarm."""
 
     def count(text: str) -> int:
         return sum(server.log_path.read_text().count(text) for server in members.servers.values())
@@ -253,7 +253,7 @@ def compact(server: Server, revision: int | None = None) -> None:
     call(server, "KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
 
 
-def meet_etcds_bugs(server: Server, *, is_upgraded: bool) -> None:
+def trigger_etcds_bugs(server: Server, *, is_upgraded: bool) -> None:
     """Send ordinary requests, and those for which 26797c24 has etcd's bugs.  No key is left afterwards."""
     for kind, end in ((READ, b""), (READWRITE, b"c"), (READ, b"c")):
         permission = auth_pb2.Permission(permType=kind, key=b"a", range_end=end)
@@ -301,7 +301,7 @@ def test_an_upgrade_from_a_release_with_etcds_bugs_raises_no_alarm_and_can_be_ro
                 wait_for_writes(acknowledged)
             for leader in leaders:
                 make_leader(members, leader)
-                meet_etcds_bugs(members[leader], is_upgraded=kinds[leader] != old)
+                trigger_etcds_bugs(members[leader], is_upgraded=kinds[leader] != old)
                 # Two members of the old release could raise a false alarm between themselves.
                 if kinds[leader] != old or list(kinds.values()).count(old) == 1:
                     compact(members[leader])

@@ -1,7 +1,7 @@
 """A pytest plugin that breaks one rule of Raft, for the tests of ``tests/raft``.
 
 ``python -m pytest -p tests.raft.breaking --broken VotesTwice tests/raft/test_elections.py``
-has every node be of that class, so that one can see which tests notice.  The
+makes every node an instance of that class, to show which tests notice.  The
 classes are those of :mod:`rusd.teaching.learn.mutants`.
 """
 

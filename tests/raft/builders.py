@@ -13,7 +13,7 @@ ACK = MessageType.APPEND_RESPONSE
 
 
 def entries(*terms: int, first: int = 1, data: bytes = b"x") -> list[Entry]:
-    """Entries of the given terms, at ``first`` and on."""
+    """Return entries with the given terms, starting at index ``first``."""
     return [Entry(term, index, data=data) for index, term in enumerate(terms, first)]
 
 
@@ -47,7 +47,7 @@ def append(term: int, index: int, log_term: int, new: Sequence[Entry] = (), **fi
 
 
 def carry_out(node: Node) -> Ready:
-    """Do everything the node says, at once; returns all of it as one."""
+    """Do all of the node's pending work immediately, and return it as one ``Ready``."""
     total = Ready(
         hard_state=None,
         entries=[],
@@ -76,13 +76,13 @@ def carry_out(node: Node) -> Ready:
 
 
 def sent(node: Node) -> list[Message]:
-    """Everything the node sends when carried out."""
+    """Do the node's pending work, and return the messages that it sends."""
     total = carry_out(node)
     return total.messages + total.messages_after_persist
 
 
-def answer(node: Node, to_message: Message) -> Message:
-    """The one answer that ``to_message`` gets."""
+def response_to(node: Node, to_message: Message) -> Message:
+    """Return the node's only response to ``to_message``."""
     carry_out(node)
     node.step(to_message)
     (only,) = sent(node)
@@ -90,7 +90,7 @@ def answer(node: Node, to_message: Message) -> Message:
 
 
 def make_leader(terms: Sequence[int] = (), **kwargs: Any) -> Node:
-    """A leader of three (or as given), its first entry appended and durable, everybody else silent so far."""
+    """Return a leader (of three by default) whose first entry is durable.  No peer has responded yet."""
     node = make_node(terms, **{"pre_vote": False, **kwargs})
     node.campaign()
     for request in sent(node):
@@ -107,12 +107,12 @@ def acknowledge(node: Node, from_: int, index: int) -> None:
 
 
 def appends(node: Node, to: int) -> list[Message]:
-    """The appends that the node sends to one peer when carried out."""
+    """Do the node's pending work, and return the appends that it sends to one peer."""
     return [m for m in sent(node) if m.type is APPEND and m.to == to]
 
 
 def replicating(node: Node, *peers: int) -> Node:
-    """Bring ``peers`` up to date, so that they are sent to without asking."""
+    """Bring ``peers`` up to date, so that the leader pipelines appends to them."""
     for peer in peers:
         acknowledge(node, peer, node.last_index)
     carry_out(node)
@@ -120,7 +120,7 @@ def replicating(node: Node, *peers: int) -> Node:
 
 
 def silence(node: Node, *peers: int) -> None:
-    """Nothing has been heard of ``peers`` for two election timeouts."""
+    """Mark ``peers`` as silent for the last two election timeouts."""
     for peer in peers:
         node.progress[peer].active = node.progress[peer].was_active = False
 

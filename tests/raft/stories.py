@@ -1,6 +1,6 @@
-"""The beginning of a story with several servers, on the cluster that the lessons of ``rusd learn`` use.
+"""The start of a scenario with several servers, on the cluster that the lessons of ``rusd learn`` use.
 
-The servers are named by letters, and ``a`` has the id 1.  The cluster checks the promises of figure 3 after
+The servers are named by letters, and ``a`` has the id 1.  The cluster checks the properties of figure 3 after
 each step, and counts the broken ones in ``violations``.
 """
 
@@ -19,6 +19,6 @@ def led_by_a(names: str, node_class: type[Node], *, pre_vote: bool = False) -> C
 
 
 def elect(cluster: Cluster, name: str) -> None:
-    """Let a server win an election.  Its first messages as the leader are still on their way."""
+    """Let a server win an election.  Its first messages as the leader are still in flight."""
     cluster.time_out(name)
     assert cluster.deliver(until=lambda: cluster.running(name).role is Role.LEADER)

@@ -1,4 +1,4 @@
-"""What keeps a healthy leader in office, and how it leaves on its own: thesis 9.6, 4.2.3, 6.2, 3.10."""
+"""What keeps a healthy leader in office, and how it steps down by itself: thesis 9.6, 4.2.3, 6.2, 3.10."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from rusd.raft import (
 from rusd.raft.messages import TRANSFER
 from tests.raft.builders import (
     acknowledge,
-    answer,
     carry_out,
     make_leader,
     make_node,
     message,
+    response_to,
     sent,
     tick,
 )
@@ -68,7 +68,7 @@ def test_granting_a_pre_vote_takes_no_vote_and_no_term() -> None:
     """9.6: PreVotes promise nothing, so several candidates may get one."""
     node = make_node([1])
     for candidate in (2, 3):
-        reply = answer(node, message(REQUEST_PRE_VOTE, 2, from_=candidate, index=1, log_term=1))
+        reply = response_to(node, message(REQUEST_PRE_VOTE, 2, from_=candidate, index=1, log_term=1))
         assert (reply.type, reply.reject, reply.term) == (PRE_VOTE, False, 2)
     assert (node.term, node.vote) == (1, 0)
 
@@ -103,7 +103,7 @@ def test_without_a_leader_candidates_are_heard() -> None:
     carry_out(node)
     tick(node, 20)
     carry_out(node)
-    assert not answer(node, message(REQUEST_VOTE, 8, from_=3, index=9, log_term=7)).reject
+    assert not response_to(node, message(REQUEST_VOTE, 8, from_=3, index=9, log_term=7)).reject
 
 
 def test_a_leader_that_hears_from_no_majority_steps_down() -> None:
@@ -126,7 +126,7 @@ def test_a_leader_that_hears_from_a_majority_stays() -> None:
 
 
 def _beat(node: Node, peers: Sequence[int], timeouts: int) -> None:
-    """Let election timeouts pass in which ``peers`` show that they live."""
+    """Let election timeouts pass in which ``peers`` show that they are alive."""
     for _ in range(timeouts):
         for peer in peers:
             node.step(message(MessageType.HEARTBEAT_RESPONSE, node.term, from_=peer))
@@ -134,7 +134,7 @@ def _beat(node: Node, peers: Sequence[int], timeouts: int) -> None:
 
 
 def test_a_leader_whose_disk_hangs_steps_down() -> None:
-    """The others commit without it and would follow it for ever."""
+    """The others commit without it and would follow it forever."""
     node = make_leader(election_ticks=10)
     node.propose(b"x")
     ready = node.ready()
@@ -157,7 +157,7 @@ def test_a_leader_whose_disk_is_slow_stays() -> None:
     assert node.role is Role.LEADER
 
 
-def test_a_leader_that_nobody_could_follow_waits_for_its_disk() -> None:
+def test_a_leader_with_no_possible_successor_waits_for_its_disk() -> None:
     node = make_leader(voters=(1,), learners=(2,), election_ticks=10)
     node.propose(b"x")
     assert node.ready().must_sync
@@ -204,7 +204,7 @@ def test_a_leader_accepts_no_proposals_during_a_transfer() -> None:
     assert caught.value.target == 2
 
 
-def test_a_transfer_that_takes_too_long_is_given_up() -> None:
+def test_a_transfer_that_takes_too_long_is_aborted() -> None:
     """3.10: after about an election timeout the leader resumes."""
     node = make_leader(election_ticks=10)
     node.transfer_leadership(2)
@@ -223,7 +223,7 @@ def test_a_transfer_target_campaigns_at_once_and_gets_votes() -> None:
     assert request.context == TRANSFER
     other = make_node([1], me=3)
     other.step(message(HEARTBEAT, 1, from_=1, to=3))
-    assert not answer(other, request).reject
+    assert not response_to(other, request).reject
 
 
 def test_leadership_goes_to_voters_only() -> None:

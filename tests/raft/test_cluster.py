@@ -1,4 +1,4 @@
-"""Stories of whole clusters, told step by step.  ``tests/simulation`` runs clusters under random faults."""
+"""Step-by-step scenarios with whole clusters.  ``tests/simulation`` runs clusters under random faults."""
 
 from __future__ import annotations
 

@@ -14,12 +14,12 @@ from rusd.raft import (
 )
 from rusd.raft.messages import TRANSFER
 from tests.raft.builders import (
-    answer,
     append,
     carry_out,
     make_leader,
     make_node,
     message,
+    response_to,
     sent,
     tick,
 )
@@ -39,7 +39,7 @@ def test_a_server_starts_as_a_follower() -> None:
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER])
 def test_a_higher_term_makes_any_server_a_follower(role: Role) -> None:
-    """§5.1: whoever finds its term out of date becomes a follower at once."""
+    """§5.1: a server that finds its term out of date becomes a follower at once."""
     node = make_leader() if role is Role.LEADER else make_node(pre_vote=False)
     if role is Role.CANDIDATE:
         node.campaign()
@@ -58,9 +58,9 @@ def test_a_higher_term_makes_any_server_a_follower(role: Role) -> None:
     ],
 )
 def test_a_request_of_a_stale_term_is_rejected(request_kind: MessageType, answer_kind: MessageType) -> None:
-    """§5.1: a request with a stale term is rejected, and the answer carries the newer one."""
+    """§5.1: a request with a stale term is rejected, and the response carries the newer one."""
     node = make_node([1], term=5)
-    reply = answer(node, message(request_kind, 4))
+    reply = response_to(node, message(request_kind, 4))
     assert (reply.type, reply.term, reply.reject) == (answer_kind, 5, True)
 
 
@@ -103,7 +103,7 @@ def test_election_timeouts_are_drawn_from_an_interval() -> None:
     assert drawn == set(range(10, 20))
 
 
-def test_timeouts_are_drawn_anew_for_each_election() -> None:
+def test_timeouts_are_drawn_again_for_each_election() -> None:
     """§5.2: a candidate restarts its randomised timeout at the start of an election."""
     node = make_node(pre_vote=False, election_ticks=10)
     spans, span = [], 0
@@ -120,8 +120,8 @@ def test_timeouts_are_drawn_anew_for_each_election() -> None:
     assert max(spans) < 20
 
 
-def test_a_follower_draws_another_timeout_with_each_leader() -> None:
-    """Or it would keep a long one for good, and with it the next election would be long in coming."""
+def test_a_follower_draws_a_new_timeout_with_each_leader() -> None:
+    """Otherwise it would keep a long timeout forever, which would delay the next election."""
     node = make_node(election_ticks=10)
     spans = set()
     for term in range(1, 100):
@@ -142,7 +142,7 @@ def test_a_follower_draws_another_timeout_with_each_leader() -> None:
 def test_a_server_votes_for_one_candidate_in_a_term(vote: int, candidate: int, granted: bool) -> None:
     """§5.2: at most one vote in a given term, first come first served."""
     node = make_node([1], term=3, vote=vote)
-    reply = answer(node, message(REQUEST_VOTE, 3, from_=candidate, index=1, log_term=1))
+    reply = response_to(node, message(REQUEST_VOTE, 3, from_=candidate, index=1, log_term=1))
     assert reply.reject is not granted
     assert node.vote == (candidate if granted else vote)
 
@@ -167,7 +167,7 @@ def test_only_an_up_to_date_candidate_gets_a_vote(
 ) -> None:
     """§5.4.1: later last term first, then length, decides which of two logs is more up to date."""
     node = make_node(mine, term=3)
-    reply = answer(node, message(kind, 4, index=index, log_term=log_term))
+    reply = response_to(node, message(kind, 4, index=index, log_term=log_term))
     assert reply.reject is not granted
 
 
@@ -185,7 +185,7 @@ def test_a_vote_leaves_only_after_it_is_durable() -> None:
 def test_a_vote_survives_a_restart() -> None:
     """§5.2: one vote in a term, restarts included."""
     node = make_node([1], term=2, vote=2)
-    assert answer(node, message(REQUEST_VOTE, 2, from_=3, index=9, log_term=2)).reject
+    assert response_to(node, message(REQUEST_VOTE, 2, from_=3, index=9, log_term=2)).reject
 
 
 def test_granting_a_vote_restarts_the_clock_and_refusing_does_not() -> None:
@@ -211,8 +211,8 @@ def test_candidates_with_short_logs_do_not_delay_other_candidates() -> None:
     pytest.fail("it never stood for election")
 
 
-def test_a_leader_that_is_deposed_waits_as_long_as_anybody() -> None:
-    """Its clock ran for its quorum."""
+def test_a_deposed_leader_waits_a_full_election_timeout() -> None:
+    """As the leader, it used its timer for the quorum check."""
     node = make_leader(check_quorum=False, election_ticks=10)
     tick(node, 9)
     node.step(message(REQUEST_VOTE, 5, index=0, log_term=0))
@@ -246,8 +246,8 @@ def test_a_majority_of_votes_wins(size: int, grants: list[int], refusals: list[i
     assert node.role is role
 
 
-def test_votes_of_strangers_do_not_count() -> None:
-    """Thesis 4.2.1: learners, and servers that are no members, do not decide."""
+def test_votes_of_non_voters_do_not_count() -> None:
+    """Thesis 4.2.1: learners, and servers that are not members, do not decide."""
     node = make_node(voters=(1, 2, 3), learners=(4,), pre_vote=False)
     node.campaign()
     carry_out(node)
@@ -342,7 +342,7 @@ def test_the_same_seed_gives_the_same_timeouts() -> None:
     assert [one.election_timeout() for _ in range(9)] == [other.election_timeout() for _ in range(9)]
 
 
-def test_a_candidate_that_meets_a_higher_term_stands_again_when_its_own_time_is_over() -> None:
+def test_a_candidate_that_sees_a_higher_term_campaigns_again_when_its_own_timeout_expires() -> None:
     """§5.2 (figure 2, candidates): a candidate's clock starts with its election."""
     node = make_node([1, 1], pre_vote=False, check_quorum=False, election_ticks=10)
     node.campaign()
@@ -356,7 +356,7 @@ def test_a_candidate_that_meets_a_higher_term_stands_again_when_its_own_time_is_
 
 
 def test_after_resigning_a_replica_does_not_follow_its_old_leader_again() -> None:
-    """Messages that the old leader has sent before may still arrive."""
+    """Messages that the old leader sent earlier may still arrive."""
     node = make_node([1])
     node.step(message(HEARTBEAT, 1))
     assert node.leader_id == 2

@@ -66,11 +66,11 @@ def test_a_conflict_is_found_at_the_first_entry_not_held(
     ("index", "term", "found"),
     [(10, 6, 10), (10, 5, 9), (10, 3, 7), (9, 3, 7), (50, 4, 9), (8, 1, 6), (8, 0, 4), (3, 9, 3)],
 )
-def test_the_place_to_look_next_skips_whole_terms(index: int, term: int, found: int) -> None:
+def test_the_next_index_to_probe_skips_whole_terms(index: int, term: int, found: int) -> None:
     assert make_log().last_at_or_below_term(index, term) == found
 
 
-def test_truncation_takes_the_marks_back() -> None:
+def test_truncation_moves_the_marks_back() -> None:
     log = make_log()
     log.truncate(8)
     assert (log.last_index, log.last_term) == (7, 2)
@@ -121,8 +121,8 @@ def test_persisted_does_not_count_for_an_entry_of_another_term() -> None:
     assert log.persisted(7, 11)
 
 
-def test_persisted_does_not_count_for_an_entry_that_went_and_came_back() -> None:
-    """Its write is done, but the write of the entry that took its place meanwhile may still be to come."""
+def test_persisted_does_not_count_for_an_entry_that_was_deleted_and_appended_again() -> None:
+    """Its write is done, but the write of the entry that replaced it in between may still be pending."""
     log = make_log()
     log.append(Entry(6, 11))
     log.take_unpersisted()
@@ -134,7 +134,7 @@ def test_persisted_does_not_count_for_an_entry_that_went_and_came_back() -> None
     assert log.persisted_index == 10
 
 
-def test_a_snapshot_takes_the_place_of_everything() -> None:
+def test_a_snapshot_replaces_all_entries() -> None:
     log = make_log()
     log.reset(40, 9)
     assert (log.base_index, log.base_term, log.last_index, log.persisted_index) == (40, 9, 40, 40)
@@ -179,7 +179,7 @@ def test_a_log_over_its_limit_of_bytes_is_trimmed_once_a_quarter_can_go() -> Non
     log.check()
 
 
-def test_what_is_not_durable_is_never_trimmed() -> None:
+def test_entries_that_are_not_durable_are_never_trimmed() -> None:
     log = Log(max_entries=1)
     for entry in entries(1, 1, 1):
         log.append(entry)

@@ -70,7 +70,7 @@ def test_a_change_is_a_single_step(
 @pytest.mark.parametrize(
     ("kind", "member"), [(ADD, 1), (ADD, 0), (LEARN, 1), (LEARN, 3), (REMOVE, 9), (REMOVE, 0)]
 )
-def test_a_change_that_makes_no_sense_is_refused(kind: ChangeKind, member: int) -> None:
+def test_an_invalid_change_is_refused(kind: ChangeKind, member: int) -> None:
     with pytest.raises(ChangeRefused):
         changed(configuration({1, 2}, {3}), Change(kind, member))
 
@@ -104,7 +104,7 @@ def test_a_new_cluster_begins_with_one_entry_per_member() -> None:
 
 
 @pytest.mark.parametrize("members", [[], [(1, b""), (1, b"")], [(0, b"")]])
-def test_a_cluster_of_nobody_or_of_twins_is_refused(members: list[tuple[int, bytes]]) -> None:
+def test_an_empty_cluster_or_duplicate_ids_are_refused(members: list[tuple[int, bytes]]) -> None:
     with pytest.raises((ValueError, ChangeRefused)):
         bootstrap(members)
 
@@ -172,7 +172,7 @@ def test_one_change_at_a_time() -> None:
 
 
 def test_no_change_before_the_leader_has_committed_in_its_term() -> None:
-    """The correction to 4.1: else two leaders' changes could both count majorities that do not meet."""
+    """The correction to 4.1: otherwise two leaders' changes could use majorities that don't overlap."""
     node = make_leader()
     with pytest.raises(ChangeRefused):
         node.propose_configuration(Change(ADD, 4))
@@ -211,7 +211,7 @@ def test_a_removed_leader_steps_down_when_that_is_committed() -> None:
     assert node.role is Role.FOLLOWER
 
 
-def test_who_holds_the_only_copy_of_its_own_removal_can_still_be_elected() -> None:
+def test_a_server_with_the_only_copy_of_its_own_removal_can_still_be_elected() -> None:
     """4.2.2: such a server may be needed until the entry is committed; its own vote does not count."""
     cluster = led_by_a("ab", Node, pre_vote=True)
     cluster.remove("a", "a")
@@ -266,7 +266,7 @@ def test_a_malformed_configuration_entry_stops_the_replica() -> None:
 def test_why_a_leader_commits_in_its_own_term_before_it_changes_the_configuration(
     node_class: type[Node], caught: bool
 ) -> None:
-    """The story that corrected 4.1, with four servers.
+    """The counterexample that corrected 4.1, with four servers.
 
     Server a adds e, and only e hears of it.  Meanwhile b is elected by b, c and d.  It removes a, which b and
     c commit.  Then a restarts, is elected by a, d and e, and knows nothing of what was committed.

@@ -61,14 +61,14 @@ def test_the_first_leader_of_a_new_single_member_has_term_2() -> None:
     assert done.messages_after_persist == []
 
 
-def test_a_single_member_leads_by_the_clock_too() -> None:
+def test_a_single_member_is_also_elected_by_timeout() -> None:
     node = lone_node(election_ticks=10)
     tick(node, 20)
     carry_out(node)
     assert node.role is Role.LEADER
 
 
-def test_a_write_is_committed_when_the_own_disk_has_it() -> None:
+def test_a_write_is_committed_when_the_local_disk_has_it() -> None:
     node = lone_leader()
     assert node.propose(b"x") == (2, 3)
     ready = node.ready()
@@ -102,8 +102,8 @@ def test_a_restarted_single_member_keeps_everything_it_wrote() -> None:
     assert [entry.data for entry in done.committed[2:]] == [b"0", b"1", b"2", b"3", b"4", b""]
 
 
-def test_a_batch_holds_all_that_came_in_during_the_one_before() -> None:
-    """Group commit: one batch is out at a time."""
+def test_a_batch_holds_everything_that_arrived_during_the_previous_one() -> None:
+    """Group commit: only one batch is being written at a time."""
     node = lone_leader()
     node.propose(b"a")
     first = node.ready()
@@ -117,7 +117,7 @@ def test_a_batch_holds_all_that_came_in_during_the_one_before() -> None:
     assert [entry.data for entry in second.committed] == [b"a"]
 
 
-def test_reads_are_answered_while_a_batch_is_out() -> None:
+def test_reads_are_answered_while_a_batch_is_being_written() -> None:
     node = lone_leader()
     node.propose(b"a")
     ready = node.ready()
@@ -159,7 +159,7 @@ def test_the_commit_index_alone_asks_for_no_sync_and_rides_with_the_next_batch()
     assert node.ready().hard_state == HardState(2, 1, 3)
 
 
-def test_answers_to_what_came_in_meanwhile_wait_for_its_own_batch() -> None:
+def test_responses_to_later_messages_wait_for_their_own_batch() -> None:
     node = make_node([1])
     node.step(append(1, 1, 1, entries(1, first=2)))
     first = node.ready()
@@ -173,7 +173,7 @@ def test_answers_to_what_came_in_meanwhile_wait_for_its_own_batch() -> None:
     assert second.entries == entries(1, first=3)
 
 
-def test_an_answer_that_needs_nothing_new_on_disk_comes_without_a_sync() -> None:
+def test_a_response_that_needs_nothing_new_on_disk_is_sent_without_a_sync() -> None:
     node = make_node([1])
     node.step(append(1, 9, 1))
     ready = node.ready()
@@ -181,7 +181,7 @@ def test_an_answer_that_needs_nothing_new_on_disk_comes_without_a_sync() -> None
 
 
 def test_persisted_does_not_count_for_replaced_entries() -> None:
-    """The batch that was out held entry 2 of term 1; meanwhile the log holds another one there."""
+    """The batch being written held entry 2 of term 1, which has since been replaced in the log."""
     node = make_node([1])
     node.step(append(1, 1, 1, entries(1, 1, first=2)))
     first = node.ready()
@@ -204,26 +204,26 @@ def test_committed_entries_are_handed_out_when_they_are_durable_here() -> None:
     assert [entry.index for entry in node.ready().committed] == [2, 3]
 
 
-def test_persisted_needs_something_to_have_been_asked_for() -> None:
+def test_persisted_requires_an_outstanding_batch() -> None:
     node = lone_leader()
     with pytest.raises(ContractError):
         node.persisted(2, 2)
 
 
-def test_applied_needs_something_to_have_been_handed_out() -> None:
+def test_applied_requires_entries_that_were_handed_out() -> None:
     node = lone_leader()
     with pytest.raises(ContractError):
         node.applied(3)
-    node.applied(1)  # going back is nothing new
+    node.applied(1)  # a lower index has no effect
     assert node.applied_index == 2
 
 
-def test_a_message_for_somebody_else_is_refused() -> None:
+def test_a_message_for_another_replica_is_refused() -> None:
     with pytest.raises(ValueError, match="reached"):
         make_node().step(message(MessageType.HEARTBEAT, 1, to=2))
 
 
-def test_only_a_leader_takes_proposals_and_others_name_it() -> None:
+def test_only_a_leader_accepts_proposals_and_the_others_name_it() -> None:
     node = make_node()
     with pytest.raises(NotLeader):
         node.propose(b"x")
@@ -255,7 +255,7 @@ def test_the_log_in_memory_is_bounded() -> None:
         (1, HardState(2, 0, 0), 4),
     ],
 )
-def test_pieces_that_do_not_fit_together_are_refused(me: int, hard_state: HardState, applied: int) -> None:
+def test_inconsistent_arguments_are_refused(me: int, hard_state: HardState, applied: int) -> None:
     with pytest.raises(ValueError, match=r"."):
         Node(me, Log(entries(1, 2, 2)), hard_state, Configuration(), applied=applied, random=random.Random(1))
 

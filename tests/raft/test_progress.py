@@ -24,7 +24,6 @@ from tests.raft.builders import (
     ACK,
     APPEND,
     acknowledge,
-    answer,
     append,
     appends,
     carry_out,
@@ -33,6 +32,7 @@ from tests.raft.builders import (
     make_node,
     message,
     replicating,
+    response_to,
     sent,
     silence,
     tick,
@@ -52,7 +52,7 @@ FIGURE_7 = {
 
 
 def converse(leader: Node, follower: Node) -> int:
-    """Carry messages to and fro until both are silent; the number of appends it took."""
+    """Exchange messages until both nodes are silent.  Return the number of appends that it took."""
     tick(leader, 1)  # its first probes are lost: a heartbeat makes it try again
     count = 0
     while True:
@@ -78,7 +78,7 @@ def test_the_leader_makes_every_log_of_figure_7_its_own(name: str) -> None:
 
 
 def test_a_rejection_skips_whole_terms() -> None:
-    """§5.3: with the conflicting term in the answer, one round trip per term is enough, not one per entry."""
+    """§5.3: with the conflicting term in the response, it takes one round trip per term, not per entry."""
     leader = make_leader([1] * 3 + [5] * 200, term=5)
     follower = make_node([1] * 3 + [2] * 150 + [3] * 100, me=2, term=5)
     assert converse(leader, follower) <= 4
@@ -98,14 +98,14 @@ def test_a_probe_is_sent_once_until_there_is_a_sign_of_life() -> None:
     node.propose(b"x")
     assert appends(node, 2) == []
     node.step(message(MessageType.HEARTBEAT_RESPONSE, 1))
-    # The entries of the first probe may still be on their way.  If they are lost, this one's answer shows it.
+    # The entries of the first probe may still be in flight.  If they are lost, this response shows it.
     assert [len(m.entries) for m in appends(node, 2)] == [0]
     node.step(message(ACK, 1, index=0))
     assert [len(m.entries) for m in appends(node, 2)] == [2]
 
 
 def test_appends_are_pipelined_up_to_the_window() -> None:
-    """Thesis 10.2.1: the leader sends the next entries without waiting for the answer to the last."""
+    """Thesis 10.2.1: the leader sends the next entries without waiting for the previous response."""
     node = replicating(make_leader(limits=ReplicationLimits(inflight_messages=2, append_bytes=1)), 2, 3)
     for _ in range(4):
         node.propose(b"x")
@@ -203,7 +203,7 @@ def test_a_failed_snapshot_is_offered_again_at_the_next_sign_of_life() -> None:
     assert [m.type for m in sent(node)] == [APPEND]
 
 
-def test_a_snapshot_takes_the_place_of_the_log() -> None:
+def test_a_snapshot_replaces_the_log() -> None:
     """§7: the follower discards its entire log; it is all superseded by the snapshot."""
     node = make_node([1, 1, 2])
     node.step(install())
@@ -240,7 +240,7 @@ def test_a_snapshot_that_describes_a_prefix_of_the_log_keeps_what_follows() -> N
 
 def test_an_old_snapshot_changes_nothing() -> None:
     node = make_node([4] * 9, commit=9)
-    reply = answer(node, install())
+    reply = response_to(node, install())
     assert (reply.type, reply.index, node.last_index) == (ACK, 9, 9)
 
 
@@ -287,7 +287,7 @@ def test_the_log_after_a_snapshot_that_is_sent_is_kept_until_it_is_released() ->
     node.release_log(9)
 
 
-def test_a_silent_peer_is_offered_no_snapshot_until_it_shows_life() -> None:
+def test_a_silent_peer_is_offered_no_snapshot_until_it_responds() -> None:
     node = replicating(make_leader(), 3)
     node.log._max_entries = 4
     silence(node, 2)
@@ -303,10 +303,10 @@ def test_a_silent_peer_is_offered_no_snapshot_until_it_shows_life() -> None:
     assert [m.type for m in sent(node) if m.to == 2] == [MessageType.INSTALL_SNAPSHOT]
 
 
-def test_who_is_owed_what_is_gone_and_falls_silent_again_is_not_owed_it_for_ever(
+def test_a_peer_that_needs_deleted_entries_and_goes_silent_is_not_owed_them_forever(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its window was full while the log was cut, and opens just before its silence is noticed."""
+    """Its window was full while the log was trimmed, and opens just before its silence is noticed."""
     node = replicating(make_leader(limits=ReplicationLimits(inflight_messages=2, append_bytes=1)), 2, 3)
     node.log._max_entries = 4
     window_end = node.last_index + 2
@@ -319,11 +319,11 @@ def test_who_is_owed_what_is_gone_and_falls_silent_again_is_not_owed_it_for_ever
     assert node.log.base_index > window_end
     acknowledge(node, 2, window_end)
     tick(node, node.options.election_ticks)
-    looks = itertools.count()
+    attempts = itertools.count()
     is_owed = Progress.is_owed
 
     def counted(self: Progress, last_index: int, commit_index: int) -> bool:
-        assert next(looks) < 100, "it is owed something for ever"
+        assert next(attempts) < 100, "the peer is owed entries forever"
         return is_owed(self, last_index, commit_index)
 
     monkeypatch.setattr(Progress, "is_owed", counted)

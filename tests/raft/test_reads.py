@@ -108,7 +108,7 @@ def test_learners_do_not_hold_up_a_quorum_of_one() -> None:
     assert node.ready().reads == [ReadState(1, b"a")]
 
 
-def test_reads_that_come_in_together_share_one_round() -> None:
+def test_reads_that_arrive_together_share_one_round() -> None:
     """6.4: a single round of heartbeats serves any number of reads that have accumulated."""
     node = settled_leader()
     for number in range(50):
@@ -119,7 +119,7 @@ def test_reads_that_come_in_together_share_one_round() -> None:
     assert len(carry_out(node).reads) == 50
 
 
-def test_reads_that_come_in_during_a_round_share_the_next() -> None:
+def test_reads_that_arrive_during_a_round_share_the_next() -> None:
     node = settled_leader()
     node.read_index(b"first")
     first = heartbeat_round(node)
@@ -144,7 +144,7 @@ def test_a_lost_round_is_made_up_for_by_the_next_heartbeat() -> None:
     assert carry_out(node).reads == [ReadState(1, b"r")]
 
 
-def test_the_read_index_is_that_of_the_beginning() -> None:
+def test_the_read_index_is_the_commit_index_when_the_round_starts() -> None:
     """6.4, step 2: entries committed while the round is under way need not be waited for."""
     node = settled_leader()
     node.read_index(b"r")
@@ -180,12 +180,12 @@ def test_a_follower_asks_its_leader() -> None:
     assert carry_out(follower).reads == [ReadState(1, b"r")]
 
 
-def test_without_a_leader_nobody_can_be_asked() -> None:
+def test_a_read_without_a_leader_is_refused() -> None:
     with pytest.raises(NoLeader):
         make_node().read_index(b"r")
 
 
-def test_a_question_to_somebody_who_does_not_lead_is_lost() -> None:
+def test_a_read_request_to_a_non_leader_is_dropped() -> None:
     node = make_node([1])
     node.step(message(MessageType.READ_INDEX, 1, context=b"r"))
     assert not node.has_ready()

@@ -17,7 +17,6 @@ from tests.raft.builders import (
     ACK,
     APPEND,
     acknowledge,
-    answer,
     append,
     carry_out,
     entries,
@@ -25,6 +24,7 @@ from tests.raft.builders import (
     make_node,
     message,
     replicating,
+    response_to,
     sent,
     tick,
 )
@@ -142,7 +142,7 @@ def test_an_entry_of_an_earlier_term_is_not_committed_by_counting(
     assert (node.commit_index == 2) is committed
     voter = make_node([1, 2], me=2, term=4, vote=1, voters=range(1, 6))
     request = message(MessageType.REQUEST_VOTE, 5, from_=5, to=2, index=2, log_term=3)
-    assert not answer(voter, request).reject
+    assert not response_to(voter, request).reject
 
 
 def test_an_entry_of_the_current_term_commits_all_before_it() -> None:
@@ -160,7 +160,7 @@ def test_an_acknowledgement_of_what_was_never_sent_stops_the_leader() -> None:
         acknowledge(node, 2, 9)
 
 
-def test_answers_of_strangers_are_ignored() -> None:
+def test_responses_from_non_members_are_ignored() -> None:
     node = make_leader()
     acknowledge(node, 9, 1)
     node.step(message(MessageType.HEARTBEAT_RESPONSE, 1, from_=9))
@@ -196,7 +196,7 @@ def test_a_new_leader_counts_what_its_predecessors_left_uncommitted() -> None:
 def test_an_append_needs_the_entry_before_it(index: int, log_term: int, accepted: bool) -> None:
     """§5.3: a follower refuses new entries if it finds no entry with the same index and term before them."""
     node = make_node([1, 2])
-    reply = answer(node, append(3, index, log_term))
+    reply = response_to(node, append(3, index, log_term))
     assert (reply.type, reply.reject, reply.index) == (ACK, not accepted, index)
 
 
@@ -207,7 +207,7 @@ def test_an_append_needs_the_entry_before_it(index: int, log_term: int, accepted
         (1, 1, [3, 4], [1, 3, 4]),
         (0, 0, [1, 2], [1, 2]),
         (0, 0, [3], [3]),
-        (0, 0, [1], [1, 2]),  # an old message takes nothing back
+        (0, 0, [1], [1, 2]),  # an old message undoes nothing
         (0, 0, [1, 2, 2, 2], [1, 2, 2, 2]),
     ],
 )
@@ -216,7 +216,7 @@ def test_a_follower_deletes_only_what_conflicts(
 ) -> None:
     """§5.3: an entry that conflicts is deleted with all that follow; what agrees stays."""
     node = make_node([1, 2])
-    reply = answer(node, append(4, index, log_term, entries(*new, first=index + 1)))
+    reply = response_to(node, append(4, index, log_term, entries(*new, first=index + 1)))
     assert [entry.term for entry in node.log.slice(1, node.last_index)] == result
     assert (reply.reject, reply.index) == (False, index + len(new))
 
@@ -237,14 +237,14 @@ def test_an_append_is_answered_after_it_is_durable() -> None:
 def test_a_follower_commits_up_to_its_last_new_entry(commit: int, new: list[int], result: int) -> None:
     """Figure 2, AppendEntries 5: the minimum of leaderCommit and the index of the last new entry."""
     node = make_node([1, 2, 2])
-    answer(node, append(3, 2, 2, entries(*new, first=3), commit=commit))
+    response_to(node, append(3, 2, 2, entries(*new, first=3), commit=commit))
     assert node.commit_index == result
 
 
 def test_committed_entries_are_never_deleted() -> None:
     """§5.4: a leader that would delete them cannot have been elected; seeing it stops the replica."""
     node = make_node([1, 1], commit=2, check_quorum=False)
-    reply = answer(node, append(3, 0, 0, entries(3)))
+    reply = response_to(node, append(3, 0, 0, entries(3)))
     assert (reply.reject, reply.index) == (False, 2)  # all before the commit index agrees already
     with pytest.raises(InvariantViolation):
         node.delete_from(2)

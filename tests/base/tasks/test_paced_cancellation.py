@@ -8,9 +8,9 @@ import trio.testing
 from rusd.base.tasks.paced_cancellation import Pacer, Sleeper
 
 
-async def test_only_a_few_tasks_end_in_one_pass_also_if_they_are_woken_meanwhile() -> None:
+async def test_only_a_few_tasks_end_per_iteration_even_if_they_are_woken_meanwhile() -> None:
     pacer = Pacer(max_at_once=3)
-    for _ in range(2):  # the pacer has all its room again afterwards
+    for _ in range(2):  # the pacer has its full capacity again afterwards
         sleepers = [Sleeper(pacer) for _ in range(10)]
         async with trio.open_nursery() as nursery:
             for sleeper in sleepers:

@@ -1,4 +1,4 @@
-"""Members in one event loop, on a network in memory whose links a test can cut, hold and spoil."""
+"""Members in one event loop, on a network in memory whose links a test can cut, stall and corrupt."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CLUSTER = 0xC1
 
 
 class PeerNetwork(MemoryTransport):
-    """The members' network.  It notes attempts to connect, and can leave them without an answer."""
+    """The members' network.  It records connection attempts, and can leave them unanswered."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -60,7 +60,7 @@ class PeerNetwork(MemoryTransport):
 
 
 class Inbox:
-    """A replica that writes down what reaches it."""
+    """A replica that records what it receives."""
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
@@ -123,7 +123,7 @@ class Node:
         return len(self.sink.events(message))
 
     async def until_active(self, *others: Node) -> None:
-        """Wait until ``others`` have let this one in."""
+        """Wait until ``others`` have accepted this member."""
         while not all(self._is_let_in_by(other) for other in others):
             await trio.sleep(0.001)
 
@@ -133,7 +133,7 @@ class Node:
 
 
 class PeerCluster:
-    """Makes members; they end with the ``async with``."""
+    """Creates members, which stop when the ``async with`` block ends."""
 
     def __init__(self, network: PeerNetwork, nursery: trio.Nursery) -> None:
         self.network = network
@@ -204,7 +204,7 @@ class PeerCluster:
 
 
 def introduce(*nodes: Node) -> None:
-    """Tell all of each other."""
+    """Tell each member about the others."""
     for node in nodes:
         node.transport.set_members({other.id: [other.url] for other in nodes})
 
@@ -222,7 +222,7 @@ def heartbeat(from_: int, to: int, index: int = 0, **fields: Any) -> Message:
 
 
 def append(from_: int, to: int, index: int = 0, data: bytes = b"x", count: int = 1) -> Message:
-    entries = [Entry(1, index + place, data=data) for place in range(1, count + 1)]
+    entries = [Entry(1, index + offset, data=data) for offset in range(1, count + 1)]
     return Message(
         type=MessageType.APPEND_ENTRIES,
         from_=from_,

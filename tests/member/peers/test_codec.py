@@ -1,4 +1,4 @@
-"""Everything members say survives the way, and nothing else gets through."""
+"""Every message between members survives a round trip, and invalid ones are rejected."""
 
 from __future__ import annotations
 
@@ -61,25 +61,25 @@ def messages(draw: Any) -> Message:
 
 @pytest.mark.full
 @given(st.lists(messages(), max_size=5))
-def test_messages_come_out_as_they_went_in(sent: list[Message]) -> None:
+def test_messages_survive_a_round_trip(sent: list[Message]) -> None:
     assert decode(Encoder().messages(sent), 1, 2) == sent
 
 
 @given(st.sampled_from(EntryType), st.binary(max_size=100))
-def test_so_do_forwards(kind: EntryType, data: bytes) -> None:
+def test_forwards_survive_a_round_trip(kind: EntryType, data: bytes) -> None:
     forward = Forward(1, 2, kind, data)
     assert decode(encode_forward(forward), 1, 2) == forward
 
 
 @given(st.none() | SNAPSHOTS, st.binary(max_size=100), NUMBERS)
-def test_so_do_the_heads_of_snapshots(snapshot: Snapshot | None, header: bytes, index: int) -> None:
+def test_snapshot_heads_survive_a_round_trip(snapshot: Snapshot | None, header: bytes, index: int) -> None:
     message = Message(
         type=MessageType.INSTALL_SNAPSHOT, from_=1, to=2, term=3, index=index, snapshot=snapshot
     )
     assert decode_head(Encoder().head(message, header), 1, 2) == (message, header)
 
 
-def test_sender_and_receiver_are_the_streams_whatever_the_message_said() -> None:
+def test_sender_and_receiver_come_from_the_stream_and_not_the_message() -> None:
     message = Message(type=MessageType.HEARTBEAT, from_=66, to=77, term=3)
     assert decode(Encoder().messages([message]), 1, 2) == [message.replace(from_=1, to=2)]
 
@@ -108,14 +108,14 @@ def test_entries_sent_to_several_peers_are_packed_once_and_others_are_not_mistak
 @example(b"\x01")
 @example(b"\x02")
 @example(b"\x02\x07")
-def test_any_bytes_are_messages_or_refused(data: bytes) -> None:
+def test_any_bytes_are_decoded_or_refused(data: bytes) -> None:
     for read in (decode, decode_head):
         with contextlib.suppress(MalformedError):
             read(data, 1, 2)
 
 
 @given(st.lists(messages(), min_size=1, max_size=3), st.data())
-def test_cut_anywhere_it_is_refused_or_shorter_by_whole_messages(sent: list[Message], data: Any) -> None:
+def test_a_truncated_payload_is_refused_or_loses_whole_messages(sent: list[Message], data: Any) -> None:
     whole = Encoder().messages(sent)
     cut = whole[: data.draw(st.integers(0, len(whole) - 1))]
     try:
@@ -128,7 +128,7 @@ def test_cut_anywhere_it_is_refused_or_shorter_by_whole_messages(sent: list[Mess
 
 
 @given(st.lists(messages(), min_size=1, max_size=3), st.data())
-def test_a_changed_byte_gives_nothing_that_can_not_be_sent(sent: list[Message], data: Any) -> None:
+def test_a_changed_byte_never_yields_a_message_that_cannot_be_encoded(sent: list[Message], data: Any) -> None:
     changed = bytearray(Encoder().messages(sent))
     changed[data.draw(st.integers(0, len(changed) - 1))] ^= data.draw(st.integers(1, 255))
     try:
@@ -171,7 +171,7 @@ def configured(*voters: int, learners: tuple[int, ...] = ()) -> bytes:
         packed(count=1) + entry(kind=1, data=configured(2, 1)),
         packed(count=1) + entry(kind=1, data=configured(0)),
         packed(flags=2) + struct.pack("<QQI", 1, 1, len(configured(1, 1))) + configured(1, 1),
-        packed(count=1) + entry(term=3),  # terms never fall along a log
+        packed(count=1) + entry(term=3),  # terms never decrease along a log
         packed(count=2) + entry(term=5) + entry(term=4),
         packed(count=1) + entry(term=6),  # nor are they above the sender's
         packed(count=1, type=7) + entry(),
@@ -185,12 +185,12 @@ def configured(*voters: int, learners: tuple[int, ...] = ()) -> bytes:
         packed(count=1) + entry(data=b"abc")[:-1],
     ],
 )
-def test_what_raft_would_stop_for_does_not_reach_it(data: bytes) -> None:
+def test_messages_that_would_crash_raft_do_not_reach_it(data: bytes) -> None:
     with pytest.raises(MalformedError):
         decode(data, 1, 2)
 
 
-def test_what_is_packed_by_hand_above_is_right_where_nothing_is_wrong() -> None:
+def test_the_hand_packed_messages_are_valid_without_their_defects() -> None:
     assert configured(1, 2, learners=(3,)) == encode_configuration(
         Configuration(frozenset({1, 2}), frozenset({3}))
     )

@@ -37,7 +37,7 @@ class Chunks:
 
 @asynccontextmanager
 async def behind_a_firewall(kit, *, leader_is_old=False):
-    """Yield a leader, and a member that gets its messages only as answers."""
+    """Yield a leader, and a member that gets its messages only as responses."""
     async with kit.running() as cluster:
         leader, member = await cluster.start(1), await cluster.start(2, urls=[CLOSED])
         if leader_is_old:
@@ -59,7 +59,7 @@ async def test_a_member_that_cannot_be_called_gets_one_snapshot_after_the_other(
         assert member.inbox.snapshots == [(INSTALL, b"header", [bytes(1_000_000)] * 10)] * 2
 
 
-async def test_a_slow_member_makes_the_leader_hold_little_and_wait(kit, autojump_clock):
+async def test_the_leader_buffers_little_and_waits_for_a_slow_member(kit, autojump_clock):
     chunks, ahead = Chunks(40), []
 
     async def take(_message, _header, arriving):
@@ -103,12 +103,12 @@ async def test_a_member_that_dies_during_the_snapshot_does_not_count_as_having_i
             await leader.transport.send_snapshot(INSTALL, b"", Chunks(2))
 
 
-async def test_with_an_older_leader_the_member_says_once_what_to_do(kit, autojump_clock):
+async def test_with_an_older_leader_the_member_logs_advice_once(kit, autojump_clock):
     async with behind_a_firewall(kit, leader_is_old=True) as (_, member):
         assert sum("open its peer port" in event["msg"] for event in member.sink.events()) == 1
 
 
-async def test_a_snapshot_takes_the_url_that_works_after_another_was_put_before_it(kit, autojump_clock):
+async def test_a_snapshot_uses_the_working_url_after_another_is_put_before_it(kit, autojump_clock):
     async with kit.running() as cluster:
         leader, member = await cluster.join(1, 2)
         leader.transport.set_members({2: [CLOSED, member.url]})

@@ -1,4 +1,4 @@
-"""What a member that joins asks before it has a cluster."""
+"""The HTTP requests that a joining member makes before it has a cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.state.members import Member
 from rusd.testing import make_environment
 
-# As etcd 3.5.1 answers, to the byte.
+# The response of etcd 3.5.1, byte for byte.
 MEMBERS = (
     b'[{"id":10276657743932975437,"peerURLs":["http://localhost:2380"],"name":"default",'
     b'"clientURLs":["http://localhost:2379"]},'
@@ -39,9 +39,7 @@ def answering(
     return answer
 
 
-async def test_the_members_are_those_that_the_first_peer_to_answer_lists(
-    kit: Any, autojump_clock: Any
-) -> None:
+async def test_the_member_list_comes_from_the_first_peer_that_responds(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1, http=answering(MEMBERS))
         number, members = await fetch_members(a.environment, ["http://127.0.0.1:1", a.url])
@@ -54,7 +52,7 @@ async def test_the_members_are_those_that_the_first_peer_to_answer_lists(
         ]
 
 
-async def test_the_version_is_both_the_servers_and_the_clusters(kit: Any, autojump_clock: Any) -> None:
+async def test_the_version_includes_the_server_and_cluster_versions(kit: Any, autojump_clock: Any) -> None:
     body = b'{"etcdserver":"3.5.1","etcdcluster":"not_decided"}'
     async with kit.running() as cluster:
         a = await cluster.start(1, http=answering(body))
@@ -83,7 +81,7 @@ async def test_the_version_is_both_the_servers_and_the_clusters(kit: Any, autoju
         (answering(b" " * 5_000_000), "exceeds"),
     ],
 )
-async def test_an_answer_that_is_none_is_an_error_that_says_why(
+async def test_an_invalid_response_is_an_error_that_says_why(
     kit: Any, autojump_clock: Any, handler: Any, reason: str
 ) -> None:
     async with kit.running() as cluster:
@@ -94,7 +92,7 @@ async def test_an_answer_that_is_none_is_an_error_that_says_why(
         assert a.url in str(caught.value)
 
 
-async def test_what_go_leaves_out_or_writes_as_null_is_empty(kit: Any, autojump_clock: Any) -> None:
+async def test_fields_that_go_omits_or_writes_as_null_are_empty(kit: Any, autojump_clock: Any) -> None:
     body = b'[{"id":1,"peerURLs":null,"clientURLs":null},{"id":2,"peerURLs":["http://\\ud800:1"]}]'
     async with kit.running() as cluster:
         a = await cluster.start(1, http=answering(body))
@@ -106,14 +104,14 @@ async def test_what_go_leaves_out_or_writes_as_null_is_empty(kit: Any, autojump_
     "body",
     [b"[]", b"{}", b'{"etcdserver":"3.6.0"}', json.dumps({"etcdserver": 3, "etcdcluster": "x"}).encode()],
 )
-async def test_so_it_is_with_versions(kit: Any, autojump_clock: Any, body: bytes) -> None:
+async def test_an_invalid_version_response_is_an_error(kit: Any, autojump_clock: Any, body: bytes) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1, http=answering(body))
         with pytest.raises(PeerError, match="no version"):
             await fetch_version(a.environment, a.url)
 
 
-async def test_a_peer_that_says_nothing_is_waited_for_only_so_long(kit: Any, autojump_clock: Any) -> None:
+async def test_a_request_to_a_silent_peer_times_out(kit: Any, autojump_clock: Any) -> None:
     async def hang(_: HttpRequest) -> HttpResponse:
         await trio.sleep_forever()
         raise AssertionError
@@ -127,9 +125,7 @@ async def test_a_peer_that_says_nothing_is_waited_for_only_so_long(kit: Any, aut
         assert trio.current_time() - began == pytest.approx(10)
 
 
-async def test_a_peer_that_goes_in_the_middle_of_its_answer_is_an_error(
-    kit: Any, autojump_clock: Any
-) -> None:
+async def test_a_disconnect_in_the_middle_of_the_response_is_an_error(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1)
         listener = await a.environment.transport.listen("127.0.0.1", 0)
@@ -147,7 +143,7 @@ async def test_a_peer_that_goes_in_the_middle_of_its_answer_is_an_error(
 
 
 @pytest.mark.parametrize("host", ["a..b", ".", "a" * 70, "\u0130" * 40])
-async def test_a_name_that_is_none_is_one_that_is_not_found(host: str) -> None:
+async def test_an_invalid_host_name_counts_as_not_found(host: str) -> None:
     with pytest.raises(PeerError, match="bad host name"):
         await fetch_version(real_environment(), f"http://{host}:1")
 
@@ -155,7 +151,7 @@ async def test_a_name_that_is_none_is_one_that_is_not_found(host: str) -> None:
 @pytest.mark.parametrize(
     "url", ["ftp://h:1", "unixs://", "unix://", "http://h", "https://h:99999", "h:1", ""]
 )
-async def test_urls_that_can_not_be_reached_are_named(kit: Any, url: str) -> None:
+async def test_unreachable_urls_are_named_in_the_error(kit: Any, url: str) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1)
         with pytest.raises(PeerError, match="peer URL"):

@@ -1,4 +1,4 @@
-"""Whom a member listens to, and what the others hear of it."""
+"""Which peers a member accepts, and what it tells the ones that it rejects."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from rusd.rpc.net import connect
 
 
 class Endless:
-    """Chunks that never come."""
+    """Chunks that never arrive."""
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self
@@ -27,7 +27,7 @@ class Endless:
         raise AssertionError
 
 
-async def test_another_cluster_is_refused_and_that_is_said_seldom(kit: Any, autojump_clock: Any) -> None:
+async def test_another_cluster_is_refused_with_a_throttled_warning(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1)
         b = await cluster.start(2, cluster=0xC2)
@@ -71,7 +71,9 @@ async def test_a_removed_member_is_told_so_on_its_open_stream_and_on_every_new_o
         assert a.transport.active_since(2) is None
 
 
-async def test_a_removed_member_is_no_stranger_that_is_called_back(kit: Any, autojump_clock: Any) -> None:
+async def test_a_removed_member_is_not_called_back_like_an_unknown_peer(
+    kit: Any, autojump_clock: Any
+) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1)
         b = await cluster.start(2)
@@ -85,7 +87,7 @@ async def test_a_removed_member_is_no_stranger_that_is_called_back(kit: Any, aut
         assert attempts == [attempt for attempt in cluster.network.attempts if attempt[1] == "n1"]
 
 
-async def test_a_peer_with_a_certificate_is_not_spoken_to_in_the_clear(kit: Any, autojump_clock: Any) -> None:
+async def test_a_tls_peer_is_never_sent_plain_text(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.start(1), await cluster.start(2)
         a.transport.set_members({2: [b.url.replace("http:", "https:")]})
@@ -121,8 +123,8 @@ async def until_disconnected(node, other):
         await trio.sleep(0.001)
 
 
-async def test_messages_in_answers_are_refused_unless_they_were_asked_for(kit, autojump_clock, monkeypatch):
-    """With a revocation list, a member takes messages only from callers, whose certificates it looks up."""
+async def test_messages_in_responses_are_refused_unless_they_were_requested(kit, autojump_clock, monkeypatch):
+    """With a revocation list, a member accepts messages only from callers, whose certificates it checks."""
     monkeypatch.setattr("rusd.member.peers.service.offered_way_back", lambda _call: False)
     async with kit.running() as cluster:
         a, b = (
@@ -133,12 +135,14 @@ async def test_messages_in_answers_are_refused_unless_they_were_asked_for(kit, a
         await trio.sleep(1)
         b.transport.send([kit.heartbeat(2, 1)])
         await trio.sleep(1)
-        # Either stream, because b takes both for ways back, and answers on the one that was opened last.
+        # Either stream, because b can send back on both, and uses the one that was opened last.
         assert a.logged("lost TCP streaming connection with remote peer") == 1
         assert not a.inbox.messages
 
 
-async def test_what_can_not_be_read_ends_the_stream_and_reaches_nobody(kit: Any, autojump_clock: Any) -> None:
+async def test_a_malformed_message_ends_the_stream_and_is_not_delivered(
+    kit: Any, autojump_clock: Any
+) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         a.transport.channels[2].heartbeats.send(b"\x01garbage")
@@ -150,7 +154,7 @@ async def test_what_can_not_be_read_ends_the_stream_and_reaches_nobody(kit: Any,
         await b.inbox.until(lambda: len(b.inbox.messages) == 1)
 
 
-async def test_a_defect_behind_the_inbox_ends_the_stream_and_no_other(kit: Any, autojump_clock: Any) -> None:
+async def test_a_bug_in_the_inbox_ends_only_that_stream(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b, c = await cluster.join(1, 2, 3)
 
@@ -166,7 +170,7 @@ async def test_a_defect_behind_the_inbox_ends_the_stream_and_no_other(kit: Any, 
         await a.until_active(b)
 
 
-async def test_a_client_without_a_name_is_refused_every_method(kit: Any, autojump_clock: Any) -> None:
+async def test_an_unidentified_client_is_refused_for_every_method(kit: Any, autojump_clock: Any) -> None:
     async def never(*_: object) -> bytes:
         raise AssertionError("this must not be reached")
 
@@ -183,7 +187,7 @@ async def test_a_client_without_a_name_is_refused_every_method(kit: Any, autojum
 
 
 @pytest.mark.parametrize(("scheme", "is_reached"), [("http", True), ("https", False)])
-async def test_a_peer_with_an_outdated_url_is_reached_at_the_one_it_gives_unless_that_drops_tls(
+async def test_a_peer_with_an_outdated_url_is_reached_at_its_advertised_one_unless_that_drops_tls(
     scheme: str, is_reached: bool, kit: Any, autojump_clock: Any
 ) -> None:
     """A new member that replays a long log knows only the URL that the leader had at first."""
@@ -193,4 +197,4 @@ async def test_a_peer_with_an_outdated_url_is_reached_at_the_one_it_gives_unless
         leader.transport.set_members({1: [new.url]})
         await trio.sleep(5)
         assert (("n1", leader.port) in {attempt[1:] for attempt in cluster.network.attempts}) == is_reached
-        assert new.transport.can_talk_to(2)  # if need be, in the answers to the leader's calls
+        assert new.transport.can_talk_to(2)  # if necessary, in the responses to the leader's calls

@@ -1,4 +1,4 @@
-"""Slow links, dead links, real sockets: what the way to a peer makes of each."""
+"""How the connection to a peer handles slow links, dead links and real sockets."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rusd.rpc.net.poller import Poller
 from rusd.testing import ListSink, MemoryDisk
 
 
-async def test_a_link_that_moves_now_and_then_is_not_given_up_while_much_waits(
+async def test_a_link_with_occasional_progress_is_kept_despite_a_large_backlog(
     kit: Any, autojump_clock: Any
 ) -> None:
     async with kit.running() as cluster:
@@ -26,7 +26,7 @@ async def test_a_link_that_moves_now_and_then_is_not_given_up_while_much_waits(
         sent = [kit.append(1, 2, index, bytes(1_000_000)) for index in range(10)]
         a.transport.send(sent)
         for _ in range(10):
-            await trio.sleep(3.5)  # the answers to pings wait behind all that was sent
+            await trio.sleep(3.5)  # the ping acks wait behind all the data that was sent
             network.heal()  # for a moment, in which little gets through
             for _ in range(3):
                 await trio.lowlevel.checkpoint()
@@ -36,10 +36,10 @@ async def test_a_link_that_moves_now_and_then_is_not_given_up_while_much_waits(
         network.heal()
         await b.inbox.until(lambda: len(b.inbox.messages) == 10)
         assert b.inbox.messages == sent
-        assert not a.inbox.lost  # nor for the pings that came all at once
+        assert not a.inbox.lost  # nor for the pings that arrived all at once
 
 
-async def test_a_connection_that_takes_too_long_to_make_is_made_anew_when_the_peer_calls(
+async def test_a_slow_connection_attempt_is_restarted_when_the_peer_calls(
     kit: Any, autojump_clock: Any
 ) -> None:
     async with kit.running() as cluster:
@@ -48,7 +48,7 @@ async def test_a_connection_that_takes_too_long_to_make_is_made_anew_when_the_pe
         a.transport.set_members({2: [b.url]})
         await trio.sleep(30.3)
         attempts = len(cluster.network.attempts)
-        cluster.network.heal()  # the attempt under way has been lost for good
+        cluster.network.heal()  # the current attempt is lost for good
         began = trio.current_time()
         b.transport.set_members({1: [a.url]})
         await a.until_active(b)
@@ -71,17 +71,17 @@ async def test_urls_are_tried_in_turn(kit: Any, autojump_clock: Any) -> None:
 
 
 async def test_members_talk_over_sockets_with_one_poller_for_all_of_a_members_connections(kit: Any) -> None:
-    """Turns are bracketed on the way in: what a message asks for is carried out at the end of the pass."""
+    """Messages are read within a poller batch, so the work that they cause runs when the batch ends."""
     rounds = 200
     done = trio.Event()
-    story: list[str] = []
+    events: list[str] = []
 
     class Around:
         def begin_turns(self) -> None:
-            story.append("(")
+            events.append("(")
 
         def end_turns(self) -> None:
-            story.append(")")
+            events.append(")")
 
         def expects_peers(self):
             return True
@@ -132,7 +132,7 @@ async def test_members_talk_over_sockets_with_one_poller_for_all_of_a_members_co
 
             def serve_back(messages: Any) -> None:
                 (message,) = messages
-                story.append("m")
+                events.append("m")
                 if message.index == rounds:
                     done.set()
                 else:
@@ -147,12 +147,12 @@ async def test_members_talk_over_sockets_with_one_poller_for_all_of_a_members_co
             members[2].set_members({1: [f"http://127.0.0.1:{ports[1]}"]})
             while members[1].active_since(2) is None or members[2].active_since(1) is None:
                 await trio.sleep(0.001)
-            story.clear()
+            events.clear()
             members[1].send([kit.append(1, 2, 0)])
             await done.wait()
             nursery.cancel_scope.cancel()
     depth = 0
-    for step in story:
+    for step in events:
         depth += {"(": 1, ")": -1, "m": 0}[step]
         assert step != "m" or depth == 1
-    assert story.count("m") == rounds + 1
+    assert events.count("m") == rounds + 1

@@ -1,4 +1,4 @@
-"""A member whose peer's URL leads to a proxy that doesn't pass TCP."""
+"""A member whose peer's URL leads to a proxy that doesn't forward TCP."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ BAD_REQUEST = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n"
 BAD_GATEWAY = FRAMES.settings() + FRAMES.headers(1, [(b":status", b"502"), (b"content-type", b"text/html")])
 
 
-async def complaints(kit, scheme, respond, **options):
+async def logged_errors(kit, scheme, respond, **options):
     """Return what a member logs in 9 s about a peer at whose address ``respond`` gets each connection."""
 
     async def serve(channel):
@@ -54,13 +54,13 @@ async def complaints(kit, scheme, respond, **options):
     ],
     ids=["HTTP/1.1", "no status line", "HTTP/2 only up to the proxy"],
 )
-async def test_the_answer_of_a_proxy_is_logged_with_the_remedy(kit, autojump_clock, answer, cause):
+async def test_a_proxys_response_is_logged_with_advice(kit, autojump_clock, answer, cause):
     async def respond(channel):
         await receive_some(channel, wait_readable)
         channel.try_send(answer)
         channel.close()
 
-    first, second = await complaints(kit, "http", respond)
+    first, second = await logged_errors(kit, "http", respond)
     assert first == second
     assert cause in first
     assert "must forward TCP" in first
@@ -70,9 +70,9 @@ async def test_a_proxy_that_waits_for_the_end_of_the_stream_is_named(kit, autoju
     async def respond(channel):
         channel.try_send(FRAMES.settings())
         while await receive_some(channel, wait_readable):
-            channel.try_send(FRAMES.window_update(0, 1))  # a sign of life, like the answer to a ping
+            channel.try_send(FRAMES.window_update(0, 1))  # a sign of life, like a ping ack
 
-    (line,) = await complaints(kit, "http", respond)
+    (line,) = await logged_errors(kit, "http", respond)
     assert "doesn't answer the call" in line
     assert "must forward TCP" in line
 
@@ -122,6 +122,6 @@ async def test_a_proxy_that_refuses_http2_in_its_handshake_is_named_too(kit, aut
     environment = make_environment(threads=InlineThreads())
     log = make_logger(environment.log_sink, environment.clock)
     dialer = TlsDialer(TlsSettings(self_signed=True), environment, log)
-    first, _ = await complaints(kit, "https", respond, dialer=dialer)
+    first, _ = await logged_errors(kit, "https", respond, dialer=dialer)
     assert "does not support HTTP/2" in first
     assert "must forward TCP" in first

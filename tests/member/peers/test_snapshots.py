@@ -54,7 +54,7 @@ async def test_a_snapshot_arrives_as_it_was_sent_chunk_by_chunk(kit: Any, autoju
 
 
 @pytest.mark.parametrize("was_started", [True, False])
-async def test_a_blank_member_takes_none_from_a_peer_that_refuses_it(
+async def test_a_blank_member_accepts_no_snapshot_from_a_peer_that_refuses_it(
     kit: Any, autojump_clock: Any, was_started: bool
 ) -> None:
     async with kit.running() as cluster:
@@ -67,7 +67,9 @@ async def test_a_blank_member_takes_none_from_a_peer_that_refuses_it(
         assert len(b.inbox.snapshots) == (0 if was_started else 1)
 
 
-async def test_it_is_not_sent_before_the_receiver_has_stored_it(kit: Any, autojump_clock: Any) -> None:
+async def test_sending_does_not_finish_before_the_receiver_stores_the_snapshot(
+    kit: Any, autojump_clock: Any
+) -> None:
     stored = trio.Event()
 
     async def take(_message: Message, _header: bytes, chunks: AsyncIterator[bytes]) -> None:
@@ -92,7 +94,7 @@ async def test_it_is_not_sent_before_the_receiver_has_stored_it(kit: Any, autoju
             await done.wait()
 
 
-async def test_chunks_are_asked_for_only_as_the_receiver_takes_them(kit: Any, autojump_clock: Any) -> None:
+async def test_chunks_are_requested_only_as_the_receiver_reads_them(kit: Any, autojump_clock: Any) -> None:
     taken = 0
 
     async def take(_message: Message, _header: bytes, chunks: AsyncIterator[bytes]) -> None:
@@ -113,7 +115,7 @@ async def test_chunks_are_asked_for_only_as_the_receiver_takes_them(kit: Any, au
         assert taken == 40_000_000
 
 
-async def test_messages_go_on_beside_a_snapshot(kit: Any, autojump_clock: Any) -> None:
+async def test_messages_continue_during_a_snapshot(kit: Any, autojump_clock: Any) -> None:
     async def take(_message: Message, _header: bytes, chunks: AsyncIterator[bytes]) -> None:
         await chunks.__anext__()
         await trio.sleep(8)
@@ -138,9 +140,7 @@ async def refused(node: Any, chunks: AsyncIterator[bytes]) -> str:
     return str(caught.value)
 
 
-async def test_what_the_receiver_says_against_it_is_what_the_sender_hears(
-    kit: Any, autojump_clock: Any
-) -> None:
+async def test_the_sender_gets_the_receivers_reason_for_refusing(kit: Any, autojump_clock: Any) -> None:
     async def take(*_: object) -> None:
         raise PeerError("not wanted: it is older than the log")
 
@@ -153,7 +153,7 @@ async def test_what_the_receiver_says_against_it_is_what_the_sender_hears(
         assert a.transport.active_since(2) is not None
 
 
-async def test_a_defect_of_the_receiver_is_an_error_of_the_sender_and_no_end_of_either(
+async def test_a_bug_in_the_receiver_fails_the_send_but_stops_neither_member(
     kit: Any, autojump_clock: Any
 ) -> None:
     async def take(*_: object) -> None:
@@ -167,7 +167,7 @@ async def test_a_defect_of_the_receiver_is_an_error_of_the_sender_and_no_end_of_
         await a.transport.send_snapshot(INSTALL, b"", Chunks(b"x"))
 
 
-async def test_what_fails_in_the_sender_leaves_the_receiver_with_nothing_whole(
+async def test_a_failure_in_the_sender_leaves_no_complete_snapshot_at_the_receiver(
     kit: Any, autojump_clock: Any
 ) -> None:
     ends: list[str] = []
@@ -197,7 +197,7 @@ async def test_what_fails_in_the_sender_leaves_the_receiver_with_nothing_whole(
         assert ends[0] in ("PeerError", "Cancelled")
 
 
-async def test_broken_half_way_neither_side_waits_for_long(kit: Any, autojump_clock: Any) -> None:
+async def test_neither_side_waits_long_after_a_transfer_breaks(kit: Any, autojump_clock: Any) -> None:
     ended: list[float] = []
 
     async def take(_message: Message, _header: bytes, chunks: AsyncIterator[bytes]) -> None:
@@ -237,7 +237,7 @@ async def test_broken_half_way_neither_side_waits_for_long(kit: Any, autojump_cl
         assert len(b.inbox.snapshots) == 1
 
 
-async def test_a_receiver_that_takes_nothing_is_given_up(kit: Any, autojump_clock: Any) -> None:
+async def test_a_receiver_that_stops_reading_times_out(kit: Any, autojump_clock: Any) -> None:
     async def take(*_: object) -> None:
         await trio.sleep_forever()
 
@@ -251,7 +251,7 @@ async def test_a_receiver_that_takes_nothing_is_given_up(kit: Any, autojump_cloc
 
 
 @pytest.mark.full
-async def test_only_a_few_are_received_at_a_time(kit: Any, autojump_clock: Any) -> None:
+async def test_only_a_few_snapshots_are_received_at_a_time(kit: Any, autojump_clock: Any) -> None:
     async def take(*_: object) -> None:
         await trio.sleep(60)
 
@@ -272,7 +272,7 @@ async def test_only_a_few_are_received_at_a_time(kit: Any, autojump_clock: Any) 
         assert errors == ["too many snapshots are being received"]
 
 
-async def test_nobody_to_send_it_to_is_said_at_once(kit: Any, autojump_clock: Any) -> None:
+async def test_sending_to_an_unreachable_peer_fails_immediately(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1)
         assert "is unknown" in await refused(a, Chunks())
@@ -291,7 +291,7 @@ class _Sent:
 
 
 @pytest.mark.parametrize("changed", [None, 0, 1, 2])
-async def test_where_a_chunk_ends_is_as_sure_as_what_is_in_it(changed: int | None) -> None:
+async def test_chunk_boundaries_are_checksummed_like_their_contents(changed: int | None) -> None:
     pieces = snapshots.Pieces(b"head", piece_bytes=2)
     payloads = [bytearray(piece) for chunk in (b"abcd", b"ef") for piece in pieces.of(chunk)]
     if changed is not None:

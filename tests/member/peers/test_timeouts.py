@@ -11,7 +11,7 @@ from tests.support.cluster import Cluster, running_cluster
 
 
 async def assert_given_up_after(cluster: Cluster, seconds: float) -> None:
-    """Check that the leader gives its peer up then, and not before."""
+    """Check that the leader disconnects its peer at that time, and not before."""
     log = (await cluster.leader()).sink
     cluster.network.part([("a", "b"), ("b", "a")])
     lost = "lost TCP streaming connection with remote peer"
@@ -22,7 +22,7 @@ async def assert_given_up_after(cluster: Cluster, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("timeout", [5.0, 20.0])
-async def test_a_peer_that_sends_nothing_is_given_up_after_the_read_timeout(
+async def test_a_peer_that_sends_nothing_is_disconnected_after_the_read_timeout(
     autojump_clock: MockClock, timeout: float
 ) -> None:
     async with running_cluster("a", "b", raft_read_timeout=timeout) as cluster:
@@ -30,7 +30,7 @@ async def test_a_peer_that_sends_nothing_is_given_up_after_the_read_timeout(
 
 
 @pytest.mark.parametrize("timeout", [5.0, 20.0])
-async def test_a_peer_that_reads_nothing_is_given_up_after_the_write_timeout(
+async def test_a_peer_that_reads_nothing_is_disconnected_after_the_write_timeout(
     autojump_clock: MockClock, timeout: float
 ) -> None:
     async with running_cluster("a", "b", raft_read_timeout=100.0, raft_write_timeout=timeout) as cluster:

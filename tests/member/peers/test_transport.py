@@ -1,4 +1,4 @@
-"""Members that reach each other: messages, forwards, calls, and what happens when the network fails them."""
+"""Members that reach each other: messages, forwards, calls, and what happens when the network fails."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ async def test_an_acknowledgement_is_repeated_only_after_a_while(kit, autojump_c
         assert b.inbox.messages == [response(5), response(6), response(6, reject=True), response(6)]
 
 
-async def test_what_is_sent_in_one_turn_leaves_in_it(kit: Any, autojump_clock: Any) -> None:
+async def test_messages_are_sent_in_the_same_event_loop_iteration(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         before = b.server.connections
         a.transport.send([kit.heartbeat(1, 2)])
-        await trio.lowlevel.checkpoint()  # the only turn that the reader gets
+        await trio.lowlevel.checkpoint()  # the reader's only chance to run
         await trio.lowlevel.checkpoint()
         await trio.lowlevel.checkpoint()
         assert len(b.inbox.messages) == 1
@@ -69,7 +69,7 @@ async def test_forwards_arrive_once_with_their_senders_id(kit: Any, autojump_clo
         ]
 
 
-async def test_forwards_that_can_not_leave_are_given_back(kit: Any, autojump_clock: Any) -> None:
+async def test_forwards_that_cannot_be_sent_are_returned(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         there, nobody = Forward(1, 2, EntryType.NORMAL, b"write"), Forward(1, 9, EntryType.NORMAL, b"write")
@@ -77,7 +77,9 @@ async def test_forwards_that_can_not_leave_are_given_back(kit: Any, autojump_clo
         await b.inbox.until(lambda: len(b.inbox.forwards) == 1)
 
 
-async def test_appends_to_nobody_are_told_and_heartbeats_are_not(kit: Any, autojump_clock: Any) -> None:
+async def test_undeliverable_appends_are_reported_but_heartbeats_are_not(
+    kit: Any, autojump_clock: Any
+) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1)
         a.transport.send([kit.heartbeat(1, 9)])
@@ -95,9 +97,7 @@ async def test_large_appends_arrive_in_several_parts(kit: Any, autojump_clock: A
         assert b.inbox.messages == sent
 
 
-async def test_an_append_that_is_larger_than_what_may_wait_leaves_all_the_same(
-    kit: Any, autojump_clock: Any
-) -> None:
+async def test_an_append_larger_than_the_queue_limit_is_still_sent(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         sent = kit.append(1, 2, 1, bytes(40_000_000))
@@ -107,7 +107,7 @@ async def test_an_append_that_is_larger_than_what_may_wait_leaves_all_the_same(
         assert not a.inbox.lost
 
 
-async def test_a_lost_connection_is_told_and_made_again_within_a_heartbeat_or_two(
+async def test_a_lost_connection_is_reported_and_restored_within_a_heartbeat_or_two(
     kit: Any, autojump_clock: Any
 ) -> None:
     async with kit.running() as cluster:
@@ -141,7 +141,7 @@ async def test_a_restarted_peer_is_reached_at_once_because_it_calls_first(
         assert trio.current_time() - began < 0.1
 
 
-async def test_a_silent_network_is_noticed_and_messages_flow_soon_after_it_speaks_again(
+async def test_a_silent_network_is_noticed_and_messages_flow_soon_after_it_recovers(
     kit: Any, autojump_clock: Any
 ) -> None:
     async with kit.running() as cluster:
@@ -169,23 +169,23 @@ async def test_one_way_silence_is_noticed_by_both(kit: Any, autojump_clock: Any)
         assert b.transport.active_since(1) is None
 
 
-async def test_a_peer_that_takes_nothing_costs_a_bounded_amount_of_memory(
+async def test_a_peer_that_reads_nothing_costs_a_bounded_amount_of_memory(
     kit: Any, autojump_clock: Any
 ) -> None:
     async with kit.running() as cluster:
         a, _ = await cluster.join(1, 2)
         cluster.network.hold("n1", "n2")
-        most = 0
+        peak = 0
         for index in range(200):
             a.transport.send([kit.append(1, 2, index, bytes(1_000_000))])
-            most = max(most, a.transport.held_bytes)
-        assert 30_000_000 < most < 34_000_000
+            peak = max(peak, a.transport.held_bytes)
+        assert 30_000_000 < peak < 34_000_000
         assert a.inbox.lost.count(2) > 150
         dropped = a.transport.channels[2].dropped
         a.transport.send([kit.heartbeat(1, 2)])
         assert a.transport.channels[2].dropped == dropped
         await trio.sleep(10)
-        assert a.transport.held_bytes == 0  # given up, and with it what waited
+        assert a.transport.held_bytes == 0  # disconnected, and its queue is dropped
 
 
 async def test_a_peer_that_moves_is_followed(kit: Any, autojump_clock: Any) -> None:
@@ -267,7 +267,7 @@ async def test_fetched_members_are_called_whatever_an_old_log_says_until_they_ar
         assert not new.transport.channels
 
 
-async def test_a_member_that_is_none_any_more_is_not_reached(kit: Any, autojump_clock: Any) -> None:
+async def test_a_former_member_is_not_reached(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b, c = await cluster.join(1, 2, 3)
         a.transport.set_members({3: [c.url]})
@@ -287,7 +287,7 @@ async def test_the_members_may_be_known_before_anything_runs(kit: Any, autojump_
         await a.until_active(b)
 
 
-async def test_a_stranger_can_be_answered_at_the_url_it_names(kit: Any, autojump_clock: Any) -> None:
+async def test_an_unknown_peer_is_reached_at_its_advertised_url(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a = await cluster.start(1)
         b = await cluster.start(2)
@@ -304,7 +304,7 @@ async def test_a_stranger_can_be_answered_at_the_url_it_names(kit: Any, autojump
         assert len(cluster.network.attempts) == attempts  # forgotten with its last stream
 
 
-async def test_going_away_makes_a_peer_let_go(kit: Any, autojump_clock: Any) -> None:
+async def test_goaway_makes_a_peer_close_its_connection(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         began = trio.current_time()
@@ -326,7 +326,7 @@ async def test_a_call_is_answered_by_the_peers_handler(kit: Any, autojump_clock:
         assert await a.transport.call(2, "Reverse", b"", 5) == b"1:"
 
 
-async def test_a_handlers_status_is_the_callers_and_everything_else_a_peer_error(
+async def test_a_handlers_status_reaches_the_caller_and_other_failures_are_peer_errors(
     kit: Any, autojump_clock: Any
 ) -> None:
     async def refuse(_: int, payload: bytes) -> bytes:
@@ -367,7 +367,7 @@ async def test_a_call_waits_for_a_peer_that_comes_back_in_time(kit: Any, autojum
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_who_is_turned_away_knows_it_before_its_open_calls_fail(
+async def test_a_rejected_member_finds_out_before_its_open_calls_fail(
     seed: int, kit: Any, autojump_clock: Any, monkeypatch: Any
 ) -> None:
     seed_task_order(seed, monkeypatch)

@@ -21,9 +21,9 @@ MEMBER = 7
 
 
 class Scripted:
-    """A state machine that notes what it applies; a put of ``refuse`` is refused, one of ``bug`` raises.
+    """A state machine that records what it applies.  A put of ``refuse`` is refused, and ``bug`` raises.
 
-    One whose key begins with ``slow`` takes four steps.
+    A put whose key begins with ``slow`` takes four steps.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class Scripted:
 
 
 class Caller:
-    """A waiter that keeps what it is told, and fails if it is told twice."""
+    """A callback that stores its result, and fails if it is called twice."""
 
     def __init__(self) -> None:
         self.outcome: tuple[object, Exception | None] | None = None
@@ -107,13 +107,13 @@ class Replica:
         return None if self.core.read_index(caller) else caller
 
     def persist(self) -> None:
-        """Carry out all effects but applying."""
+        """Do all pending work except applying."""
         while (ready := self.core.ready()) is not None:
             if ready.must_sync:
                 self.core.persisted(ready)
 
     def run(self) -> None:
-        """Carry out everything there is to do."""
+        """Do all pending work."""
         self.persist()
         while self.core.has_work:
             self.core.apply(1000)

@@ -48,7 +48,7 @@ Outcomes = list[tuple[object, Exception | None]]
 
 
 class KeyList:
-    """Notes the keys that are put and the changes of the configuration."""
+    """Records the keys that are put, and the configuration changes."""
 
     def __init__(self) -> None:
         self.applied: list[bytes] = []
@@ -82,13 +82,13 @@ class CoreCluster:
         self.cores = {me: self._start(me, boot=1) for me in (1, 2, 3)}
         self.now = 100.0
         self.lost: Callable[[Message | Forward], bool] = lambda _thing: False
-        self.hung = 0  # whose disk is done with nothing
+        self.hung = 0  # the members whose disk finishes no write
         self.cores[1].node.campaign()
         self.settle()
         assert {core.node.leader_id for core in self.cores.values()} == {1}
 
     def restart(self, me: int) -> None:
-        """Another life, with the log of the one before."""
+        """Start a new incarnation with the previous one's log."""
         node = self.cores[me].node
         self.machines[me].applied.clear()
         self.cores[me] = self._start(me, 2, node.hard_state(), node.log.slice(1, node.last_index))
@@ -106,7 +106,7 @@ class CoreCluster:
         return Core(node, self.machines[me], member=me, boot=boot, max_unapplied=self._max_unapplied)
 
     def settle(self) -> None:
-        """Deliver everything, and what comes of it."""
+        """Deliver all messages, including the ones that they cause."""
         busy = True
         while busy:
             things = [thing for core in self.cores.values() for thing in self.pump(core)]
@@ -120,7 +120,7 @@ class CoreCluster:
                     self.cores[thing.to].node.step(thing)
 
     def pump(self, core: Core) -> list[Message | Forward]:
-        """Carry out what a core says; returns what it sends."""
+        """Do a core's pending work, and return what it sends."""
         sent: list[Message | Forward] = []
         while (ready := core.ready()) is not None:
             sent += ready.messages
@@ -169,7 +169,7 @@ def cluster() -> CoreCluster:
 # -- forwarding ---------------------------------------------------------------------------------
 
 
-def test_a_write_at_a_follower_is_answered_where_it_was_asked(cluster: CoreCluster) -> None:
+def test_a_write_at_a_follower_is_answered_by_that_follower(cluster: CoreCluster) -> None:
     outcomes = cluster.put(2, b"k")
     assert outcomes == []
     cluster.settle()
@@ -183,7 +183,7 @@ def test_equal_numbers_of_two_members_are_not_confused(cluster: CoreCluster) -> 
     assert outcomes == {me: [(b"%d" % me, None)] for me in (1, 2, 3)}
 
 
-def test_what_a_leader_decided_by_itself_is_not_forwarded(cluster: CoreCluster) -> None:
+def test_a_leaders_own_decision_is_not_forwarded(cluster: CoreCluster) -> None:
     with pytest.raises(NoLeaderError):
         cluster.put(2, b"k", term=cluster.cores[2].node.term)
     assert cluster.cores[2].take_forwards() == []
@@ -196,8 +196,8 @@ def test_a_forward_is_handed_out_once(cluster: CoreCluster) -> None:
     assert cluster.cores[2].take_forwards() == []
 
 
-def test_who_leads_no_more_drops_what_is_forwarded_to_it(cluster: CoreCluster) -> None:
-    """Sent on, it might go round in circles, or come twice."""
+def test_a_former_leader_drops_forwarded_proposals(cluster: CoreCluster) -> None:
+    """If it passed them on, they might loop or arrive twice."""
     cluster.put(2, b"k")
     (forward,) = cluster.cores[2].take_forwards()
     cluster.cores[3].receive_forward(forward)
@@ -206,7 +206,7 @@ def test_who_leads_no_more_drops_what_is_forwarded_to_it(cluster: CoreCluster) -
     assert cluster.machines[3].applied == []
 
 
-def test_a_leader_whose_disk_hangs_takes_only_so_much_from_its_followers() -> None:
+def test_a_leader_whose_disk_hangs_accepts_a_limited_number_of_forwards() -> None:
     """They commit without it, so nothing else would keep its log in memory from growing."""
     cluster = CoreCluster(max_unapplied=10)
     cluster.hung = 1
@@ -236,7 +236,7 @@ def test_reads_wait_for_a_disk_that_hangs_but_not_for_an_ordinary_sync(cluster: 
     assert reads[1] == [(None, None)]
 
 
-def test_the_others_go_on_without_a_leader_whose_disk_hangs(cluster: CoreCluster) -> None:
+def test_the_others_continue_without_a_leader_whose_disk_hangs(cluster: CoreCluster) -> None:
     cluster.hung = 1
     waiting = cluster.put(1, b"lost")
     cluster.settle()
@@ -256,7 +256,7 @@ def test_the_others_go_on_without_a_leader_whose_disk_hangs(cluster: CoreCluster
 
 
 @pytest.mark.parametrize("kind", EntryType)
-def test_a_forward_that_makes_no_sense_is_dropped(cluster: CoreCluster, kind: EntryType) -> None:
+def test_an_invalid_forward_is_dropped(cluster: CoreCluster, kind: EntryType) -> None:
     cluster.cores[1].receive_forward(Forward(2, 1, kind, b"\xff" * 5))
     cluster.cores[1].receive_forward(Forward(2, 1, kind, b"\xff" * 50))
     cluster.settle()
@@ -266,7 +266,7 @@ def test_a_forward_that_makes_no_sense_is_dropped(cluster: CoreCluster, kind: En
 # -- reads --------------------------------------------------------------------------------------
 
 
-def test_reads_of_one_turn_ask_the_leader_together(cluster: CoreCluster) -> None:
+def test_reads_in_one_iteration_share_a_request_to_the_leader(cluster: CoreCluster) -> None:
     reads = [cluster.read(2) for _ in range(3)]
     ready = cluster.cores[2].ready()
     assert ready is not None
@@ -293,12 +293,12 @@ def test_a_read_at_a_follower_sees_what_was_committed_before_it(cluster: CoreClu
 
 
 @pytest.mark.parametrize("lost", [MessageType.READ_INDEX, MessageType.READ_INDEX_RESPONSE])
-def test_a_read_whose_question_or_answer_was_lost_is_asked_again(
+def test_a_read_is_retried_if_its_request_or_response_is_lost(
     cluster: CoreCluster, lost: MessageType
 ) -> None:
     cluster.tick(2, RETRY_TICKS)
     cluster.tick(1)
-    cluster.settle()  # the leader lives
+    cluster.settle()  # the leader is alive
     cluster.lost = lambda thing: isinstance(thing, Message) and thing.type is lost
     outcomes = cluster.read(2)
     cluster.settle()
@@ -310,12 +310,14 @@ def test_a_read_whose_question_or_answer_was_lost_is_asked_again(
     assert outcomes == [(None, None)]
 
 
-def test_a_read_under_way_is_told_of_another_leader(cluster: CoreCluster) -> None:
+def test_a_pending_read_fails_when_the_leader_changes(cluster: CoreCluster) -> None:
     cluster.tick(2)
     cluster.lost = lambda thing: thing.to == 1
     outcomes = cluster.read(2)
     cluster.settle()
-    cluster.cores[3].node._elapsed = cluster.cores[2].node._elapsed = 99  # nobody heard from it for long
+    cluster.cores[3].node._elapsed = cluster.cores[2].node._elapsed = (
+        99  # no member has heard from it for a long time
+    )
     cluster.cores[3].node.campaign()
     cluster.settle()
     assert cluster.cores[2].node.leader_id == 3
@@ -325,7 +327,7 @@ def test_a_read_under_way_is_told_of_another_leader(cluster: CoreCluster) -> Non
     assert again == [(None, None)]
 
 
-def test_a_read_at_a_leader_that_was_deposed_is_told_of_its_successor(cluster: CoreCluster) -> None:
+def test_a_read_at_a_deposed_leader_fails_when_it_learns_of_its_successor(cluster: CoreCluster) -> None:
     cluster.tick(1)
     cluster.lost = lambda thing: 1 in (thing.from_, thing.to)
     outcomes = cluster.read(1)
@@ -340,8 +342,8 @@ def test_a_read_at_a_leader_that_was_deposed_is_told_of_its_successor(cluster: C
     assert [type(error) for _, error in outcomes] == [LeaderChangedError]
 
 
-def test_an_answer_to_a_read_of_an_earlier_life_confirms_none_of_this_one(cluster: CoreCluster) -> None:
-    """Read numbers begin anew with each start; an answer may be on its way across it."""
+def test_a_read_response_from_before_a_restart_confirms_no_new_read(cluster: CoreCluster) -> None:
+    """Read numbers start over after a restart, and a response may be in flight during the restart."""
     late: list[Message] = []
 
     def keep(thing: Message | Forward) -> bool:
@@ -369,10 +371,10 @@ def test_an_answer_to_a_read_of_an_earlier_life_confirms_none_of_this_one(cluste
 
 
 @pytest.mark.parametrize("become", ["alone", "with a learner"])
-def test_who_is_left_as_the_only_voter_still_shows_what_others_have_answered(
+def test_the_last_remaining_voter_still_shows_writes_that_others_acknowledged(
     cluster: CoreCluster, become: str
 ) -> None:
-    """A quorum of one may leave entries for later that nobody was told of; these were answered elsewhere."""
+    """A sole voter's reads may skip entries that no client knows of, but other members answered these."""
     kinds = rusd_pb2.ConfigurationChange
     cluster.lost = lambda thing: 3 in (thing.from_, thing.to)
     cluster.change(1, kinds.REMOVE_MEMBER, 3)
@@ -407,7 +409,7 @@ def test_who_is_left_as_the_only_voter_still_shows_what_others_have_answered(
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_a_change_of_the_configuration_is_answered_where_it_was_asked(
+def test_a_configuration_change_is_answered_by_the_member_that_proposed_it(
     cluster: CoreCluster, asked: int
 ) -> None:
     add = rusd_pb2.ConfigurationChange.ADD_LEARNER
@@ -433,13 +435,13 @@ def test_a_member_is_promoted_and_removed(cluster: CoreCluster) -> None:
         assert cluster.cores[2].node.configuration.voters == voters
 
 
-def test_a_change_while_another_is_under_way_is_refused(cluster: CoreCluster) -> None:
+def test_a_change_is_refused_while_another_is_in_progress(cluster: CoreCluster) -> None:
     cluster.change(1, rusd_pb2.ConfigurationChange.ADD_LEARNER, 8)
     with pytest.raises(ChangeRefusedError):
         cluster.change(1, rusd_pb2.ConfigurationChange.ADD_LEARNER, 9)
 
 
-def test_a_change_that_makes_no_sense_to_the_leader_is_refused_whoever_asked(cluster: CoreCluster) -> None:
+def test_the_leader_refuses_an_invalid_change_from_any_member(cluster: CoreCluster) -> None:
     """The follower that asks may be behind, and not know of the member."""
     cluster.machines[1].refuses = {9}
     outcomes = cluster.change(2, rusd_pb2.ConfigurationChange.ADD_MEMBER, 9)
@@ -451,7 +453,7 @@ def test_a_change_that_makes_no_sense_to_the_leader_is_refused_whoever_asked(clu
 
 
 def test_a_change_waits_until_the_one_before_is_applied(cluster: CoreCluster) -> None:
-    """Only then does the state say what makes sense."""
+    """Only then can the change be validated against the state."""
     cluster.lost = lambda thing: thing.to == 9
     core = cluster.cores[1]
     cluster.change(1, rusd_pb2.ConfigurationChange.ADD_LEARNER, 9)
@@ -468,7 +470,7 @@ def test_a_change_without_a_leader_waits_for_one(cluster: CoreCluster) -> None:
     outcomes = cluster.change(2, rusd_pb2.ConfigurationChange.ADD_LEARNER, 9)
     cluster.settle()
     assert outcomes == []
-    cluster.tick(1)  # a heartbeat tells who leads
+    cluster.tick(1)  # a heartbeat identifies the leader
     cluster.settle()
     assert [error for _, error in outcomes] == [None]
     assert cluster.cores[1].node.configuration.learners == {9}
@@ -506,7 +508,7 @@ def test_nothing_is_applied_or_read_until_a_snapshot_is_installed(cluster: CoreC
     core.check()
 
 
-def test_of_two_snapshots_on_the_way_the_newer_is_installed(cluster: CoreCluster) -> None:
+def test_the_newer_of_two_pending_snapshots_is_installed(cluster: CoreCluster) -> None:
     core = cluster.cores[2]
     for index in (50, 80):
         receive_snapshot(core, index)

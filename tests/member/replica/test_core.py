@@ -1,4 +1,4 @@
-"""The core of a replica: who is answered, when, and with what."""
+"""A replica's core: which callers get which result, and when."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_callers_are_answered_in_log_order(make: Make) -> None:
     assert replica.machine.applied == [b"%d" % number for number in range(10)]
 
 
-def test_what_the_state_refuses_is_told_and_the_log_goes_on(make: Make) -> None:
+def test_a_refusal_by_the_state_machine_is_reported_and_later_entries_still_apply(make: Make) -> None:
     replica = make().lead()
     refused, fine = replica.put(b"refuse"), replica.put(b"k")
     replica.run()
@@ -64,7 +64,7 @@ def test_what_the_state_refuses_is_told_and_the_log_goes_on(make: Make) -> None:
     assert fine.outcome == (b"k", None)
 
 
-def test_a_bug_in_the_state_machine_comes_through(make: Make) -> None:
+def test_a_bug_in_the_state_machine_propagates(make: Make) -> None:
     replica = make().lead()
     earlier = replica.put(b"k")
     replica.put(b"bug")
@@ -73,7 +73,7 @@ def test_a_bug_in_the_state_machine_comes_through(make: Make) -> None:
     assert earlier.outcome == (b"k", None)
 
 
-def test_each_callback_of_a_batch_can_tell_its_entry(make):
+def test_each_callback_of_a_batch_can_identify_its_entry(make):
     replica, told, appended = make().lead(), [], []
     core = replica.core
     for key in (b"a", b"b", b"slow", b"c", b"d"):
@@ -85,17 +85,17 @@ def test_each_callback_of_a_batch_can_tell_its_entry(make):
 
 
 def test_a_caller_that_may_read_the_state_is_answered_before_the_next_entry(make, monkeypatch):
-    replica, story = make().lead(), []
-    monkeypatch.setattr(replica.machine, "apply", lambda kind, *_: story.append("apply") or kind.name)
+    replica, events = make().lead(), []
+    monkeypatch.setattr(replica.machine, "apply", lambda kind, *_: events.append("apply") or kind.name)
     put, alarm = (RequestKind.PUT, rpc_pb2.PutRequest(key=b"k")), (RequestKind.ALARM, rpc_pb2.AlarmRequest())
     for kind, request in (put, alarm, put, put):
-        replica.core.propose(kind, request, lambda result, _: story.append(result), replica.now)
+        replica.core.propose(kind, request, lambda result, _: events.append(result), replica.now)
     replica.run()
-    assert story == ["apply", "apply", "PUT", "ALARM", "apply", "apply", "PUT", "PUT"]
+    assert events == ["apply", "apply", "PUT", "ALARM", "apply", "apply", "PUT", "PUT"]
 
 
 def test_entries_of_another_boot_are_applied_and_complete_no_call(make: Make) -> None:
-    """A restarted process counts from 1 again; its log still has the numbers of the life before."""
+    """A restarted process counts from 1 again, but its log still has the previous incarnation's numbers."""
     first = make(boot=1).lead()
     for number in range(5):
         first.put(b"old %d" % number)
@@ -114,7 +114,7 @@ def test_entries_of_another_boot_are_applied_and_complete_no_call(make: Make) ->
 def test_entries_of_another_member_complete_no_call(make: Make, entry: Any) -> None:
     replica = make().lead()
     caller = replica.put(b"mine")
-    for member, boot in ((99, 1), (7, 99)):  # the same number: of another member, of another life of this one
+    for member, boot in ((99, 1), (7, 99)):  # the same number, from another member and from another boot
         foreign = proposal.encode(RequestKind.PUT, member, boot, 1, rpc_pb2.PutRequest(key=b"theirs"))
         replica.node.propose(foreign)
     replica.run()
@@ -122,7 +122,7 @@ def test_entries_of_another_member_complete_no_call(make: Make, entry: Any) -> N
     assert replica.machine.applied == [b"mine", b"theirs", b"theirs"]
 
 
-def test_what_a_leader_decided_in_an_earlier_term_is_dropped(make: Make) -> None:
+def test_a_leaders_decision_from_an_earlier_term_is_dropped(make: Make) -> None:
     replica = make().lead()
     term = replica.node.term
     current, late = replica.put(b"current", term=term), replica.put(b"late", term=term - 1)
@@ -141,14 +141,14 @@ def test_a_superseded_entry_is_dropped_on_replay_too(make: Make) -> None:
     assert second.machine.applied == [b"k"]
 
 
-def test_configuration_entries_reach_the_machine_with_what_is_beside_them(make: Make) -> None:
+def test_configuration_entries_reach_the_machine_with_their_payload(make: Make) -> None:
     assert make().lead().machine.configurations == [b"member 7"]
 
 
 # -- reads ---------------------------------------------------------------------------------------
 
 
-def test_a_read_of_what_is_applied_needs_no_wait(make: Make) -> None:
+def test_a_read_does_not_wait_if_everything_is_applied(make: Make) -> None:
     replica = make().lead()
     assert replica.read() is None
     replica.put(b"k")
@@ -199,7 +199,7 @@ def test_a_read_before_the_first_entry_of_the_term_waits_for_it(make: Make) -> N
     assert caller.outcome == (None, None)
 
 
-def test_proposals_without_a_leader_wait_for_one_in_their_order(make: Make) -> None:
+def test_proposals_wait_for_a_leader_in_order(make: Make) -> None:
     replica = make()
     callers = [replica.put(b"%d" % number) for number in range(3)]
     replica.run()
@@ -209,12 +209,12 @@ def test_proposals_without_a_leader_wait_for_one_in_their_order(make: Make) -> N
     assert replica.machine.applied == [b"0", b"1", b"2"]
 
 
-def test_what_a_leader_decided_by_itself_does_not_wait_for_another(make: Make) -> None:
+def test_a_leaders_own_decision_does_not_wait_for_another_leader(make: Make) -> None:
     with pytest.raises(NoLeaderError):
         make().put(b"k", term=1)
 
 
-def test_a_proposal_that_waits_for_a_leader_too_long_is_given_up_for_good(make: Make) -> None:
+def test_a_proposal_that_times_out_waiting_for_a_leader_is_never_applied(make: Make) -> None:
     replica = make(voters=(7, 8, 9))
     replica.node.campaign()
     replica.persist()
@@ -229,7 +229,7 @@ def test_a_proposal_that_waits_for_a_leader_too_long_is_given_up_for_good(make: 
 
 
 @pytest.mark.full
-def test_only_so_much_waits_for_a_leader(make: Make) -> None:
+def test_the_proposals_waiting_for_a_leader_are_limited(make: Make) -> None:
     replica = make()
     for _ in range(forwarding.MAX_HELD_PROPOSALS):
         replica.put(b"k")
@@ -239,7 +239,7 @@ def test_only_so_much_waits_for_a_leader(make: Make) -> None:
     replica.put(b"room again")
 
 
-def test_a_read_that_waits_for_a_leader_is_told_when_there_is_one(make: Make) -> None:
+def test_a_read_that_waits_for_a_leader_fails_when_one_is_elected(make: Make) -> None:
     replica = make()
     caller = replica.read()
     assert caller is not None
@@ -248,7 +248,7 @@ def test_a_read_that_waits_for_a_leader_is_told_when_there_is_one(make: Make) ->
     assert replica.read() is None
 
 
-def test_a_call_from_before_the_election_that_is_not_answered_is_put_down_to_the_former_leader(
+def test_a_timeout_of_a_call_from_before_the_election_is_blamed_on_the_former_leader(
     make: Make,
 ) -> None:
     replica = make(voters=(7, 8, 9))
@@ -279,7 +279,7 @@ def test_a_call_from_before_the_election_that_is_not_answered_is_put_down_to_the
 # -- bounds ------------------------------------------------------------------------------------------
 
 
-def test_a_caller_that_waits_too_long_is_given_up_and_its_write_may_still_happen(make: Make) -> None:
+def test_a_caller_that_waits_too_long_times_out_and_its_write_may_still_happen(make: Make) -> None:
     replica = make().lead()
     old = replica.put(b"old")
     replica.tick(4.0)
@@ -318,7 +318,7 @@ def test_a_write_that_waits_for_a_leader_ends_when_its_caller_gives_up(make: Mak
 
 
 @pytest.mark.parametrize("has_asked", [False, True])
-def test_a_dropped_read_leaves_the_others_of_its_request(make: Make, has_asked: bool) -> None:
+def test_dropping_a_read_keeps_the_others_of_its_request(make: Make, has_asked: bool) -> None:
     replica = make().lead()
     replica.core.applying_is_delayed = True
     replica.put(b"k")
@@ -331,7 +331,7 @@ def test_a_dropped_read_leaves_the_others_of_its_request(make: Make, has_asked: 
     assert (dropped.outcome, kept.outcome) == (None, (None, None))
 
 
-def test_a_read_that_waits_too_long_is_given_up(make: Make) -> None:
+def test_a_read_that_waits_too_long_times_out(make: Make) -> None:
     replica = make().lead()
     replica.core.applying_is_delayed = True
     replica.put(b"k")
@@ -346,7 +346,7 @@ def test_a_read_that_waits_too_long_is_given_up(make: Make) -> None:
     assert unconfirmed.outcome is None
     replica.tick(0.2)
     assert isinstance(unconfirmed.error, RequestTimeoutError)
-    replica.run()  # neither is told again
+    replica.run()  # neither callback is called again
     last = replica.read()
     assert last is None
 
@@ -363,7 +363,7 @@ def test_reads_that_are_answered_leave_nothing_behind(make: Make) -> None:
     assert replica.core.pending_calls == 0
 
 
-def test_too_much_that_is_committed_and_not_applied_is_refused(make: Make) -> None:
+def test_proposals_are_refused_if_too_many_committed_entries_are_unapplied(make: Make) -> None:
     replica = make().lead()
     for _ in range(MAX_UNAPPLIED_ENTRIES):
         replica.put(b"k")
@@ -376,7 +376,7 @@ def test_too_much_that_is_committed_and_not_applied_is_refused(make: Make) -> No
     replica.put(b"k")
 
 
-def test_too_much_that_is_not_committed_is_refused(make: Make) -> None:
+def test_proposals_are_refused_if_too_much_is_uncommitted(make: Make) -> None:
     replica = make().lead()
     replica.node.options = attrs.evolve(
         replica.node.options, limits=ReplicationLimits(uncommitted_bytes=1000)
@@ -388,7 +388,7 @@ def test_too_much_that_is_not_committed_is_refused(make: Make) -> None:
     replica.put(b"k")
 
 
-def test_everybody_is_told_when_the_server_stops(make: Make) -> None:
+def test_all_callers_fail_when_the_server_stops(make: Make) -> None:
     replica = make().lead()
     replica.core.applying_is_delayed = True
     replica.put(b"a")
@@ -398,7 +398,7 @@ def test_everybody_is_told_when_the_server_stops(make: Make) -> None:
     waiting = [replica.put(b"b"), replica.read(), confirmed]
     replica.core.fail_all(StoppedError())
     assert all(isinstance(caller.error, StoppedError) for caller in waiting)
-    replica.run()  # and what is applied later answers nobody
+    replica.run()  # and entries that are applied later complete no call
 
 
 def test_a_core_with_nothing_to_apply_has_no_work(make: Make) -> None:
@@ -430,7 +430,7 @@ def test_an_entry_that_is_applied_in_steps_holds_back_those_behind_it(make: Make
     assert behind.outcome == (b"b", None)
 
 
-def test_what_the_state_refuses_in_a_later_step_is_told(make: Make) -> None:
+def test_a_refusal_in_a_later_step_is_reported(make: Make) -> None:
     replica = make().lead()
     refused, fine = replica.put(b"slow refuse"), replica.put(b"k")
     replica.run()
@@ -459,9 +459,9 @@ def test_a_sole_leader_does_not_read_before_it_has_applied_what_it_found_in_its_
     assert caller.outcome == (None, None)
 
 
-def test_elsewhere_a_read_waits_for_the_entry_under_way(make: Make) -> None:
+def test_with_several_voters_a_read_waits_for_the_entry_in_progress(make: Make) -> None:
     replica = make().lead()
-    replica.core.applying_is_delayed = True  # as good as a quorum of several: reads go by the commit index
+    replica.core.applying_is_delayed = True  # as with several voters: reads use the commit index
     replica.put(b"slow")
     replica.persist()
     replica.core.apply(100)
@@ -473,7 +473,7 @@ def test_elsewhere_a_read_waits_for_the_entry_under_way(make: Make) -> None:
     assert caller.outcome == (None, None)
 
 
-def test_the_caller_of_an_entry_under_way_is_told_when_time_is_up_or_the_server_stops(make: Make) -> None:
+def test_the_caller_of_an_entry_in_progress_fails_on_timeout_or_stop(make: Make) -> None:
     replica = make().lead()
     late, stopped = replica.put(b"slow"), replica.put(b"slow")
     replica.persist()

@@ -12,7 +12,7 @@ from rusd.raft import Message, MessageType
 from tests.support.cluster import Cluster, Machine, running_cluster
 
 PROMPT_SECONDS = 0.5
-"""Much less than the election timeout, after which a transfer that has failed is given up."""
+"""Much less than the election timeout, after which a failed transfer is aborted."""
 
 TIMEOUT_SECONDS = 7.0
 
@@ -44,7 +44,7 @@ async def test_a_leader_hands_over_to_a_member_that_is_connected(
         assert leader.replica.leader_id in [machine.id for machine in connected]
 
 
-async def test_without_a_majority_a_leader_does_not_wait_for_an_heir(autojump_clock: MockClock) -> None:
+async def test_without_a_majority_a_leader_does_not_wait_for_a_successor(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, followers = await leader_and_followers(cluster)
         for machine in followers:
@@ -59,7 +59,7 @@ async def test_a_follower_has_nothing_to_hand_over(autojump_clock: MockClock) ->
         assert await cluster.leader() is leader
 
 
-async def test_if_the_heir_stops_during_the_transfer_the_next_one_takes_over(
+async def test_if_the_successor_stops_during_the_transfer_the_next_one_takes_over(
     autojump_clock: MockClock,
 ) -> None:
     async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:

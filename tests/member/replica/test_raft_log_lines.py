@@ -1,4 +1,4 @@
-"""What the log says of elections and configurations: lines that operators and test tools know from etcd."""
+"""Log lines about elections and configurations, which operators and test tools know from etcd."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rusd.raft import Configuration, HardState, Log, Message, MessageType, Node
 from rusd.testing import ListSink, ManualClock
 
 
-class Told:
+class LoggedNode:
     """A node of three, and the lines about it."""
 
     def __init__(self, *, voters: tuple[int, ...] = (10, 11, 12)) -> None:
@@ -39,52 +39,52 @@ class Told:
         self.node.step(Message(type=type_, to=10, from_=sender, term=term))
 
 
-def test_a_start_is_told_with_the_peers_and_the_place_in_the_log() -> None:
-    told = Told()
-    told.lines.log_start()
-    assert told.new() == [
+def test_startup_is_logged_with_the_peers_and_the_log_position() -> None:
+    logged = LoggedNode()
+    logged.lines.log_start()
+    assert logged.new() == [
         "newRaft a [peers: [a,b,c], term: 1, commit: 0, applied: 0, lastindex: 0, lastterm: 0]",
         "a became follower at term 1",
     ]
 
 
 def test_a_leader_is_elected_changes_and_is_lost() -> None:
-    told = Told()
-    told.hear(11, MessageType.HEARTBEAT, 1)
-    assert told.new() == ["raft.node: a elected leader b at term 1"]
-    told.hear(12, MessageType.HEARTBEAT, 2)
-    assert told.new() == [
+    logged = LoggedNode()
+    logged.hear(11, MessageType.HEARTBEAT, 1)
+    assert logged.new() == ["raft.node: a elected leader b at term 1"]
+    logged.hear(12, MessageType.HEARTBEAT, 2)
+    assert logged.new() == [
         "a became follower at term 2",
         "raft.node: a changed leader from b to c at term 2",
     ]
-    while told.node.leader_id:
-        told.node.tick()
-    assert told.new() == [
+    while logged.node.leader_id:
+        logged.node.tick()
+    assert logged.new() == [
         "a is starting a new election at term 2",
         "a became pre-candidate at term 2",
         "raft.node: a lost leader c at term 2",
     ]
 
 
-def test_a_member_alone_tells_of_its_election_though_it_takes_no_time() -> None:
-    told = Told(voters=(10,))
-    while not told.node.leader_id:
-        told.node.tick()
-        while told.node.has_ready():
-            ready = told.node.ready()
+def test_a_single_member_logs_its_election_although_it_is_instant() -> None:
+    logged = LoggedNode(voters=(10,))
+    while not logged.node.leader_id:
+        logged.node.tick()
+        while logged.node.has_ready():
+            ready = logged.node.ready()
             if ready.must_sync:
-                told.node.persisted(*ready.mark)
-    assert told.new() == [
+                logged.node.persisted(*ready.mark)
+    assert logged.new() == [
         "a is starting a new election at term 1",
         "a became leader at term 2",
         "raft.node: a elected leader a at term 2",
     ]
 
 
-def test_nothing_is_told_twice() -> None:
-    told = Told()
-    told.hear(11, MessageType.HEARTBEAT, 1)
-    assert told.new()
-    told.hear(11, MessageType.HEARTBEAT, 1)
-    told.node.tick()
-    assert told.new() == []
+def test_nothing_is_logged_twice() -> None:
+    logged = LoggedNode()
+    logged.hear(11, MessageType.HEARTBEAT, 1)
+    assert logged.new()
+    logged.hear(11, MessageType.HEARTBEAT, 1)
+    logged.node.tick()
+    assert logged.new() == []

@@ -1,4 +1,4 @@
-"""The Trio half: what reaches the disk before anybody is answered, inline and in a thread."""
+"""The Trio half: what reaches the disk before a caller is answered, inline and in a thread."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ unwaited_paths = pytest.mark.parametrize(
 
 
 class Syncs(Hooks):
-    """Counts syncs; holds those in a thread back while closed."""
+    """Counts syncs.  While closed, it blocks the ones that run in a thread."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -142,7 +142,7 @@ async def running(
 
 
 @all_paths
-async def test_what_is_proposed_in_one_turn_is_one_batch(path) -> None:
+async def test_proposals_in_one_iteration_form_one_batch(path) -> None:
     hooks = Syncs()
     async with running(MemoryDisk(), **path, hooks=hooks) as run:
         before = hooks.count
@@ -154,7 +154,7 @@ async def test_what_is_proposed_in_one_turn_is_one_batch(path) -> None:
 
 
 @unwaited_paths
-async def test_what_is_proposed_during_a_sync_is_the_next_batch(path) -> None:
+async def test_proposals_during_a_sync_form_the_next_batch(path) -> None:
     hooks = Syncs()
     async with running(MemoryDisk(), **path, hooks=hooks) as run:
         hooks.close()
@@ -191,7 +191,7 @@ async def test_nothing_is_answered_before_it_is_on_disk(path) -> None:
 
 @all_paths
 @pytest.mark.parametrize("operation", ["sync", "write"])
-async def test_a_failed_write_or_sync_ends_it_and_answers_nobody(path, operation: Any) -> None:
+async def test_a_failed_write_or_sync_stops_the_replica_and_answers_no_caller(path, operation: Any) -> None:
     disk = FaultDisk(memory := MemoryDisk())
     run = None
     with pytest.RaisesGroup(WalFailedError, flatten_subgroups=True, allow_unwrapped=True):
@@ -213,11 +213,11 @@ async def test_a_failed_write_or_sync_ends_it_and_answers_nobody(path, operation
 
 
 @all_paths
-async def test_after_a_restart_all_that_was_answered_is_there_once(path) -> None:
+async def test_after_a_restart_each_acknowledged_write_is_there_once(path) -> None:
     disk = MemoryDisk()
-    for life in range(4):
-        async with running(disk, **path, seed=life) as run:
-            assert run.machine.store.current_revision == 1 + 25 * life
+    for boot in range(4):
+        async with running(disk, **path, seed=boot) as run:
+            assert run.machine.store.current_revision == 1 + 25 * boot
             for number in range(25):
                 run.put(number)
             await run.until(25)
@@ -249,7 +249,7 @@ async def test_the_event_loop_never_touches_the_log_of_a_disk_that_can_hang(monk
 
 
 @unwaited_paths
-async def test_a_cancelled_replica_lets_a_started_write_end(path) -> None:
+async def test_a_cancelled_replica_lets_a_started_write_finish(path) -> None:
     hooks, disk = Syncs(), MemoryDisk()
     async with trio.open_nursery() as nursery:
         async with running(disk, **path, hooks=hooks) as run:
@@ -257,12 +257,14 @@ async def test_a_cancelled_replica_lets_a_started_write_end(path) -> None:
             run.put(1)
             await trio.to_thread.run_sync(hooks.begun.wait, NEVER)
             nursery.start_soon(trio.to_thread.run_sync, hooks.open)
-    assert [type(error) for error in run.errors] == [StoppedError]  # it was told: unknown
+    assert [type(error) for error in run.errors] == [
+        StoppedError
+    ]  # the caller was told that the outcome is unknown
     async with running(disk.crash(), seed=1) as recovered:
         assert recovered.machine.store.get(b"1") is not None
 
 
-async def test_a_stopped_replica_takes_nothing() -> None:
+async def test_a_stopped_replica_accepts_no_requests() -> None:
     async with running(MemoryDisk()) as run:
         run.replica.stop()
         with pytest.raises(StoppedError):
@@ -271,7 +273,7 @@ async def test_a_stopped_replica_takes_nothing() -> None:
             await run.replica.wait_linearizable()
 
 
-async def test_applies_that_are_held_back_hold_back_answers_and_nothing_else() -> None:
+async def test_delayed_applies_delay_only_the_responses() -> None:
     gate = ApplyGate()
     async with running(MemoryDisk(), hooks=gate) as run:
         gate.close()
@@ -286,7 +288,7 @@ async def test_applies_that_are_held_back_hold_back_answers_and_nothing_else() -
         await run.until(2)
 
 
-async def test_a_call_is_given_up_after_its_time() -> None:
+async def test_a_call_times_out() -> None:
     gate = ApplyGate()
     async with running(MemoryDisk(), hooks=gate) as run:
         gate.close()
@@ -309,7 +311,7 @@ async def test_many_entries_are_applied_in_slices() -> None:
         assert run.slices - before >= 4
 
 
-async def test_propose_and_wait_gives_the_result_or_raises_what_was_wrong() -> None:
+async def test_propose_and_wait_returns_the_result_or_raises_the_error() -> None:
     async with running(MemoryDisk()) as run:
         result: Any = await run.replica.propose_and_wait(RequestKind.PUT, rpc_pb2.PutRequest(key=b"k"))
         assert result.revision == 2
@@ -318,7 +320,7 @@ async def test_propose_and_wait_gives_the_result_or_raises_what_was_wrong() -> N
 
 
 @unwaited_paths
-async def test_work_on_the_log_takes_its_turn_between_batches(path) -> None:
+async def test_a_job_on_the_log_runs_between_batches(path) -> None:
     hooks = Syncs()
     async with running(MemoryDisk(), **path, hooks=hooks) as run:
         seen: list[tuple[int, int]] = []
@@ -338,11 +340,11 @@ async def test_work_on_the_log_takes_its_turn_between_batches(path) -> None:
         with pytest.raises(OSError, match="no"):
             await run.replica.with_log(_fail)
         run.put(3)
-        await run.until(3)  # a failed job harms nobody
+        await run.until(3)  # a failed job does no harm
 
 
 @pytest.mark.parametrize("path", [{"wait": 0.0}, {"inline": False}], ids=["late thread", "slow disk"])
-async def test_work_on_the_log_comes_while_there_is_always_another_batch(path) -> None:
+async def test_a_job_on_the_log_runs_even_if_there_is_always_another_batch(path) -> None:
     hooks = AlwaysAnother()
     async with running(MemoryDisk(), **path, hooks=hooks) as run:
         hooks.put = run.put

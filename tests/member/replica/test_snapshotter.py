@@ -1,4 +1,4 @@
-"""Snapshots of a server at work: taken under load, started from, retried, and the log cut behind them."""
+"""Snapshots of a running server: taken under load, loaded at startup, retried, and used to trim the log."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ class SmallDisk(MemoryDisk):
         return sum(self.open(f"{SNAPSHOTS}/{name}").size() for name in self.list_directory(SNAPSHOTS))
 
 
-async def test_a_defragmentation_leaves_the_last_space_to_the_log_and_says_so() -> None:
+async def test_a_defragmentation_leaves_the_last_free_space_for_the_log_and_says_so() -> None:
     disk = SmallDisk()
     async with running(disk=disk) as etcd:
         await write(etcd, 60, size=10_000)
@@ -125,7 +125,7 @@ async def test_a_defragmentation_leaves_the_last_space_to_the_log_and_says_so() 
         assert len(snapshots(disk)) == 1
 
 
-async def test_the_spare_snapshot_gives_way_on_a_full_disk() -> None:
+async def test_the_spare_snapshot_is_removed_on_a_full_disk() -> None:
     disk = SmallDisk()
     async with running(disk=disk) as etcd:
         take = etcd.server.components.replication.snapshotter.take
@@ -180,7 +180,7 @@ async def test_a_defragmentation_does_not_wait_for_the_retry_of_a_snapshot() -> 
 
 
 class SlowChunks:
-    """Has ``clock`` go on with each chunk of a snapshot, and counts them."""
+    """Advances ``clock`` with each chunk of a snapshot, and counts the chunks."""
 
     def __init__(self, clock: ManualClock, seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
         self.count = 0
@@ -197,7 +197,7 @@ class SlowChunks:
 @pytest.mark.parametrize(
     ("chunk_seconds", "rest_seconds"), [(0.004, 0.008), (3.0, snapshotter.MAX_REST_SECONDS)]
 )
-async def test_a_snapshot_that_is_being_written_rests_between_its_chunks(
+async def test_a_snapshot_pauses_between_its_chunks(
     chunk_seconds: float, rest_seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Twice as long as the chunk took, but not for long because the disk was slow."""
@@ -260,7 +260,7 @@ async def test_the_file_of_a_cancelled_snapshot_is_not_removed_in_the_event_loop
     assert removed_in != [threading.current_thread()]
 
 
-async def test_a_snapshot_does_not_rest_while_another_one_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_snapshot_does_not_pause_while_another_one_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     clock, disk = ManualClock(), MemoryDisk()
     chunks = SlowChunks(clock, 0.004, monkeypatch)
     async with running(clock=clock, disk=disk, snapshot_count=50) as etcd, trio.open_nursery() as nursery:
@@ -270,12 +270,12 @@ async def test_a_snapshot_does_not_rest_while_another_one_waits(monkeypatch: pyt
         nursery.start_soon(taker.take)  # waits, as a received one would
         await trio.testing.wait_all_tasks_blocked()
         assert taker.writing.statistics().tasks_waiting
-        await etcd.pass_time(snapshotter.MAX_REST_SECONDS)  # ends the rest that had already begun
+        await etcd.pass_time(snapshotter.MAX_REST_SECONDS)  # ends the pause that had already begun
         await etcd.until(lambda: bool(snapshots(disk)))
         nursery.cancel_scope.cancel()
 
 
-async def test_a_small_state_that_is_written_over_is_not_written_out_too_often() -> None:
+async def test_a_small_state_that_is_overwritten_is_not_snapshotted_too_often() -> None:
     """All snapshots together stay within a small multiple of the log."""
     disk, by_default = MemoryDisk(), Scaled(usual_snapshot_count=10, min_log_bytes=0)
     async with running(disk=disk, snapshot_count=10, hooks=by_default) as etcd:
@@ -289,7 +289,7 @@ async def test_a_small_state_that_is_written_over_is_not_written_out_too_often()
         assert len(seen) <= 3
 
 
-async def test_the_log_before_the_older_of_two_snapshots_is_given_up() -> None:
+async def test_the_log_before_the_older_of_two_snapshots_is_deleted() -> None:
     disk = MemoryDisk()
     async with running(disk=disk, snapshot_count=20) as etcd:
         kept: set[str] = set()
@@ -321,8 +321,8 @@ async def test_a_snapshot_that_fails_harms_nothing_and_is_tried_again(operation:
         assert await etcd.value(b"k") == b"after"
 
 
-async def test_a_snapshot_that_cannot_be_noted_in_the_log_ends_the_server() -> None:
-    """The note is a write of the log like any other: after it failed nothing can be acknowledged."""
+async def test_a_snapshot_that_cannot_be_recorded_in_the_log_stops_the_server() -> None:
+    """The marker is a log write like any other: after it fails, nothing can be acknowledged."""
     memory = MemoryDisk()
     disk = FaultDisk(memory)
     with pytest.raises(BaseExceptionGroup) as caught:  # noqa: PT012
@@ -346,7 +346,7 @@ async def test_a_snapshot_that_cannot_be_noted_in_the_log_ends_the_server() -> N
 
 @pytest.mark.full
 async def test_a_crash_at_any_write_of_the_first_start_leaves_no_half_member() -> None:
-    """The first files of a member: whatever power cut there is, the next start founds or finds it."""
+    """Wherever the power fails, the next start either creates the member or finds it complete."""
     for nth in range(1, 40):
         memory = MemoryDisk()
         disk = FaultDisk(memory)
@@ -402,7 +402,7 @@ async def test_large_values_cause_no_snapshot_until_they_are_compacted() -> None
         await etcd.until(lambda: bool(snapshots(disk)))
 
 
-async def test_a_small_count_holds_however_large_the_state_is() -> None:
+async def test_a_small_count_applies_however_large_the_state_is() -> None:
     disk = MemoryDisk()
     async with running(disk=disk, snapshot_count=10, log_level="info", hooks=Scaled()) as etcd:
         await etcd.put(b"large", bytes(200_000))

@@ -1,4 +1,4 @@
-"""Whether the event loop waits for a sync, by what the disk has shown so far."""
+"""Whether the event loop waits for a sync, depending on how fast the disk has been."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_a_disk_with_other_work_is_left_to_the_thread() -> None:
     assert policy.inline(0.0, disk_is_shared=False)
 
 
-def test_syncs_that_share_the_disk_say_nothing_of_it() -> None:
+def test_syncs_on_a_shared_disk_are_ignored() -> None:
     policy = SyncPolicy()
     for _ in range(SLOW_SYNCS):
         policy.observe(0.0, SLOW, disk_is_shared=True)

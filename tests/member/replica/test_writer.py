@@ -1,4 +1,4 @@
-"""A received snapshot and what follows it get onto the disk in an order that a crash cannot spoil."""
+"""A received snapshot and the entries after it are written in a crash-safe order."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def reopen(disk: MemoryDisk) -> Recovered:
     return recovered
 
 
-def test_the_log_goes_on_after_the_snapshot() -> None:
+def test_the_log_continues_after_the_snapshot() -> None:
     disk = MemoryDisk()
     log = wal.create(disk, "/wal", b"id", hard_state=OLD, entries=entries(1, 5, 1))
     write_ready(log, make_ready())
@@ -68,10 +68,10 @@ def test_a_snapshot_alone_needs_no_entries() -> None:
 
 
 @pytest.mark.parametrize("survive", [False, True])
-def test_a_crash_on_the_way_leaves_the_old_log_or_the_new_or_the_new_without_its_entries(
+def test_a_crash_leaves_the_old_log_or_the_new_one_with_or_without_its_entries(
     survive: bool,
 ) -> None:
-    """And what is committed never lies beyond what is in the log."""
+    """Also, the commit index never points beyond the end of the log."""
     old = (None, OLD, 5)
     alone = (SnapshotMarker(9, 6, MEMBERS), attrs.evolve(NEW, commit=9), 9)
     whole = (SnapshotMarker(9, 6, MEMBERS), NEW, 11)

@@ -122,7 +122,7 @@ def test_recovery_makes_the_name_of_the_last_segment_durable() -> None:
 
 
 @pytest.mark.parametrize("is_prepared", [False, True])
-def test_a_crash_while_a_new_segment_is_begun(is_prepared: bool) -> None:
+def test_a_crash_while_a_new_segment_is_started(is_prepared: bool) -> None:
     def run(faults: FaultDisk) -> Iterator[int]:
         log = wal.create(faults, DIRECTORY, b"id", segment_bytes=LIMIT)
         for index in range(1, 9):

@@ -19,7 +19,7 @@ DIRECTORY = "/wal"
 LIMIT = 8 * SECTOR_BYTES
 
 Row = tuple[int, bytes]
-Places = Callable[..., list[int]]
+Offsets = Callable[..., list[int]]
 
 
 @attrs.frozen
@@ -132,7 +132,7 @@ def disk_with(files: dict[str, bytes]) -> MemoryDisk:
 @pytest.fixture(
     params=[pytest.param(37, id="some bytes"), pytest.param(1, id="all bytes", marks=pytest.mark.full)]
 )
-def places(request: pytest.FixtureRequest) -> Places:
+def offsets(request: pytest.FixtureRequest) -> Offsets:
     """A function like ``range``.  In the quick tests it leaves out most bytes in the middle of a sector."""
     borders = {0, 1, SECTOR_BYTES - 2, SECTOR_BYTES - 1}
     return lambda *ends: [
@@ -141,7 +141,7 @@ def places(request: pytest.FixtureRequest) -> Places:
 
 
 @pytest.mark.parametrize("kind", LOGS)
-def test_a_cut_in_the_last_segment_keeps_every_complete_batch(kind: str, places: Places) -> None:
+def test_a_cut_in_the_last_segment_keeps_every_complete_batch(kind: str, offsets: Offsets) -> None:
     log = LOGS[kind]
     data = log.files[log.last]
     opening_end = log.batch_ends[0][0]
@@ -150,41 +150,41 @@ def test_a_cut_in_the_last_segment_keeps_every_complete_batch(kind: str, places:
     needed |= {len(data[: end - 1].rstrip(b"\0")): count for end, count in log.batch_ends[1:]}
     # All cuts in a run of zeros give the same file, once it is filled up with zeros.
     recover_once = functools.cache(functools.partial(recover, log, log.last))
-    for cut in places(opening_end, len(data)):
+    for cut in offsets(opening_end, len(data)):
         whole = max(count for bytes_needed, count in needed.items() if bytes_needed <= cut)
         for torn in (data[:cut], data[:cut].ljust(len(data), b"\0")):
             assert recover_once(torn) == log.rows[:whole], f"cut at {cut}"
 
 
 @pytest.mark.parametrize("kind", ["small"])
-def test_a_cut_before_the_last_batch_is_refused(kind: str, places: Places) -> None:
+def test_a_cut_before_the_last_batch_is_refused(kind: str, offsets: Offsets) -> None:
     log = LOGS[kind]
     for name, data in log.files.items():
         used = len(data.rstrip(b"\0")) if name != log.last else SECTOR_BYTES
-        for cut in places(used):
+        for cut in offsets(used):
             assert refuses(log, name, data[:cut]), f"{name} cut at {cut}"
 
 
 @pytest.mark.parametrize("kind", LOGS)
-def test_a_flipped_bit_anywhere_is_refused(kind: str, places: Places) -> None:
+def test_a_flipped_bit_anywhere_is_refused(kind: str, offsets: Offsets) -> None:
     log = LOGS[kind]
     disk = disk_with(log.files)
     for name, data in log.files.items():
         if kind != "small" and name != log.last and data == LOGS["small"].files[name]:
             continue  # the logs begin alike
-        for at in places(len(data)):
+        for at in offsets(len(data)):
             for mask in (0xFF, 1 << at % 8):
                 assert refuses_byte(log, disk, name, at, data[at] ^ mask), f"{name}: flip at {at}"
 
 
 @pytest.mark.parametrize("kind", LOGS)
-def test_a_byte_that_becomes_zero_never_loses_an_entry(kind: str, places: Places) -> None:
+def test_a_byte_that_becomes_zero_never_loses_an_entry(kind: str, offsets: Offsets) -> None:
     """Such a byte may look unwritten.  Then no acknowledged entry may be dropped with it."""
     log = LOGS[kind]
     name, data = log.last, log.files[log.last]
     assert recover(log, name, data) == log.rows  # for all bytes that have the value already
     disk = disk_with(log.files)
-    for at in places(len(data)):
+    for at in offsets(len(data)):
         values = (
             (0, MAGIC[0], CONTINUATION[0], END[0]) if at % SECTOR_BYTES in {0, SECTOR_BYTES - 1} else (0,)
         )
@@ -287,7 +287,9 @@ def test_a_marker_after_the_end_of_the_log_is_refused() -> None:
 
 @pytest.mark.parametrize("sectors", [1, 2, 3, 5])
 @pytest.mark.parametrize("fill", [0, 4 * SECTOR_BYTES])
-def test_a_scan_in_small_windows_judges_like_one_of_whole_segments(sectors: int, fill: int) -> None:
+def test_a_scan_in_small_windows_gives_the_same_result_as_one_of_whole_segments(
+    sectors: int, fill: int
+) -> None:
     def verdict(files: dict[str, bytes], window_bytes: int) -> object:
         try:
             log = scan(disk_with(files), DIRECTORY, window_bytes=window_bytes)

@@ -113,7 +113,7 @@ def test_a_start_with_another_wal_directory_creates_no_second_log(
 
 
 @pytest.mark.parametrize("wal_directory", [None, "/fast/wal"])
-def test_a_member_whose_log_is_missing_is_not_created_anew(wal_directory: str | None) -> None:
+def test_a_member_whose_log_is_missing_is_not_recreated(wal_directory: str | None) -> None:
     """This happens when the disk with the log is not mounted."""
     disk = MemoryDisk()
     start(disk, wal_directory)
@@ -156,7 +156,7 @@ def test_trying_a_locked_directory_needs_no_sync() -> None:
         DataDir(faults, PATH)
 
 
-def test_the_data_of_an_etcd_is_refused_and_not_changed() -> None:
+def test_etcds_data_is_refused_and_not_changed() -> None:
     disk = MemoryDisk()
     disk.make_directory(f"{PATH}/member/snap")
     disk.open(f"{PATH}/member/snap/db", create=True)
@@ -166,7 +166,7 @@ def test_the_data_of_an_etcd_is_refused_and_not_changed() -> None:
 
 
 def test_an_empty_database_that_etcd_left_is_ignored() -> None:
-    """An etcd that is started by mistake on a member of rusd fails, but leaves an empty database."""
+    """If etcd is started on a rusd data directory by mistake, it fails, but leaves an empty database."""
     disk = MemoryDisk()
     member, log = new_member(disk)
     fill(log, 1, 5)
@@ -177,7 +177,7 @@ def test_an_empty_database_that_etcd_left_is_ignored() -> None:
     assert len(opened.recovered.entries) == 5
 
 
-def test_a_database_with_the_log_of_an_etcd_is_refused() -> None:
+def test_a_database_with_an_etcd_log_is_refused() -> None:
     disk = MemoryDisk()
     for path, content in (("snap/db", b"bbolt"), (f"wal/{0:016x}-{0:016x}.wal", bytes(8) + b"\x08\x04")):
         disk.make_directory(f"{PATH}/member/{path.partition('/')[0]}")

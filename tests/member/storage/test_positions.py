@@ -45,7 +45,7 @@ def test_every_entry_is_found_by_reading_on_from_a_mark(seed: int) -> None:
     """Keep all batches in a list, and read on from the start of each span, as the log does."""
     chance = random.Random(seed)
     positions = Positions()
-    file: list[tuple[BatchPosition, int, int]] = []  # place, first, count
+    file: list[tuple[BatchPosition, int, int]] = []  # position, first, count
     live: dict[int, BatchPosition] = {}
     sequence, offset = 1, 0
     for _ in range(200):

@@ -108,7 +108,7 @@ def test_conflicting_entries_are_replaced() -> None:
     assert plain(log.entries(2, 4)) == expected[1:3]
 
 
-def test_a_new_segment_is_begun_when_one_is_full() -> None:
+def test_a_new_segment_is_started_when_one_is_full() -> None:
     disk = MemoryDisk()
     log = wal.create(disk, DIRECTORY, b"id", segment_bytes=SMALL)
     for index in range(1, 30):
@@ -577,7 +577,7 @@ def test_nothing_can_be_written_to_a_closed_log() -> None:
         log.write(None, entries(1, b"a"))
 
 
-def test_files_that_are_no_log_of_rusd_are_refused() -> None:
+def test_files_that_are_not_a_rusd_log_are_refused() -> None:
     disk = MemoryDisk()
     disk.make_directory(DIRECTORY)
     with pytest.raises(FormatError, match="no log in this directory"):

@@ -60,7 +60,7 @@ class Stream:
 
 
 class Pair:
-    """An engine, a client, and the host between them, which is this."""
+    """An engine and a client.  This object is also the engine's host."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class Pair:
         drop: Sequence[bytes] = (),
         **fields: bytes,
     ) -> int:
-        """Open a stream; keyword names stand for headers, ``path`` and ``method`` for the pseudo ones."""
+        """Open a stream; keywords are headers, and ``path`` and ``method`` are pseudo-headers."""
         names = {"path": b":path", "method": b":method"}
         given = {names.get(name, name.replace("_", "-").encode()): value for name, value in fields.items()}
         headers = [(name, given.pop(name, value)) for name, value in REQUEST if name not in drop]
@@ -126,7 +126,7 @@ class Pair:
         self.exchange()
 
     def exchange(self) -> None:
-        """Carry bytes both ways until there are none."""
+        """Pass bytes in both directions until neither side has more."""
         while True:
             up, down = self.client.sender.data_to_send(), self.server.http2.sender.data_to_send()
             if not up and not down:
@@ -191,7 +191,7 @@ class Pair:
     def grew(self) -> None:
         self.growths += 1
         self.server.held.weigh()
-        if self.growths == self.last_growth:  # the server as a whole holds too much
+        if self.growths == self.last_growth:  # the whole server is over its memory budget
             self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much data is buffered")
 
     def end(self, code: ErrorCode, reason: str) -> None:

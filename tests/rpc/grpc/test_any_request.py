@@ -1,4 +1,4 @@
-"""Any request of a client: every stream ends, and the engine's invariants hold."""
+"""Arbitrary client requests: every stream ends, and the engine's invariants hold."""
 
 from __future__ import annotations
 

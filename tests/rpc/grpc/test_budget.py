@@ -1,4 +1,4 @@
-"""The weight of connections, and the limit on all weights together."""
+"""The memory use (weight) of each connection, and the limit on the total."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Holder:
         self.budget.check()
 
 
-def test_the_heaviest_connection_is_closed_when_too_much_is_held() -> None:
+def test_the_largest_connection_is_closed_when_the_budget_is_exceeded() -> None:
     budget = Budget(1000)
     holders = [Holder(budget) for _ in range(4)]
     for holder, held in zip(holders, (100, 500, 300, 100), strict=True):
@@ -49,7 +49,7 @@ def test_the_heaviest_connection_is_closed_when_too_much_is_held() -> None:
     assert budget.evicted == 1
 
 
-def test_all_connections_are_weighed_again_before_one_is_closed() -> None:
+def test_all_connections_are_measured_again_before_one_is_closed() -> None:
     budget = Budget(1000)
     old, new = Holder(budget), Holder(budget)
     old.hold(900)
@@ -74,8 +74,8 @@ def test_only_as_many_are_closed_as_necessary() -> None:
     assert sum(holder.gone for holder in holders) == 7
 
 
-def test_a_single_connection_may_hold_an_answer_of_any_size() -> None:
-    """Such an answer must be possible, because etcd's answers have no limit."""
+def test_a_single_connection_may_buffer_a_response_of_any_size() -> None:
+    """This must be possible, because etcd's responses have no size limit."""
     budget = Budget(1000)
     only = Holder(budget)
     only.answer = 4500
@@ -83,7 +83,7 @@ def test_a_single_connection_may_hold_an_answer_of_any_size() -> None:
     assert not only.gone
 
 
-def test_a_single_connection_may_not_hold_too_much_besides_it() -> None:
+def test_a_single_connection_is_limited_apart_from_its_largest_response() -> None:
     budget = Budget(1000)
     only = Holder(budget)
     only.answer = 3000
@@ -92,7 +92,7 @@ def test_a_single_connection_may_not_hold_too_much_besides_it() -> None:
     assert budget.total == 0
 
 
-def test_a_closed_connection_weighs_nothing() -> None:
+def test_a_closed_connection_is_not_counted() -> None:
     budget = Budget(1000)
     one, two = Holder(budget), Holder(budget)
     one.hold(900)
@@ -106,7 +106,7 @@ def test_a_closed_connection_weighs_nothing() -> None:
 # -- the weight of a connection ---------------------------------------------------------------------------
 
 
-def test_a_request_in_pieces_weighs_until_it_is_whole(pair: Any, message: Any) -> None:
+def test_a_fragmented_request_is_counted_until_it_is_complete(pair: Any, message: Any) -> None:
     whole = message("x" * 500_000)
     stream_id = pair.request(whole[:400_000], end=False)
     assert pair.server.held.weigh() == 400_000
@@ -115,7 +115,7 @@ def test_a_request_in_pieces_weighs_until_it_is_whole(pair: Any, message: Any) -
     assert pair.server.held.weigh() == 0
 
 
-def test_a_request_in_pieces_that_comes_to_nothing_weighs_nothing(pair: Any, message: Any) -> None:
+def test_a_fragmented_request_that_fails_is_no_longer_counted(pair: Any, message: Any) -> None:
     for ending in ("reset", "garbage", "deadline"):
         extra = {"grpc_timeout": b"1S"} if ending == "deadline" else {"grpc_encoding": b"gzip"}
         stream_id = pair.request(message(b"x" * 10_000, 1)[:9_000], end=False, **extra)
@@ -135,7 +135,7 @@ def test_a_request_in_pieces_that_comes_to_nothing_weighs_nothing(pair: Any, mes
 
 @pytest.mark.parametrize("size", [2000, 16_000, 100_000])
 @pytest.mark.parametrize("end", [True, False])
-def test_a_complete_request_weighs_until_it_is_answered(
+def test_a_complete_request_is_counted_until_it_is_answered(
     pair: Any, message: Any, size: int, end: bool
 ) -> None:
     stream_id = pair.request(message("x" * size), path=b"/test.Test/Task", end=end)
@@ -146,7 +146,9 @@ def test_a_complete_request_weighs_until_it_is_answered(
     assert pair.server.held.weigh() == 0
 
 
-def test_a_request_that_was_given_up_weighs_while_it_waits(pair: Any, message: Any, registry: Any) -> None:
+def test_an_abandoned_request_is_counted_while_its_work_continues(
+    pair: Any, message: Any, registry: Any
+) -> None:
     pending = PendingAnswer()
     registry.inline("/test.Test/Later", StringValue, lambda *_: pending)
     pair.request(message("x" * 10_000), path=b"/test.Test/Later", grpc_timeout=b"1S")
@@ -157,7 +159,7 @@ def test_a_request_that_was_given_up_weighs_while_it_waits(pair: Any, message: A
     assert pair.server.held.weigh() == 0
 
 
-def test_a_request_in_one_frame_that_is_too_much_is_not_carried_out(pair: Any, message: Any) -> None:
+def test_a_single_frame_request_over_the_budget_is_not_handled(pair: Any, message: Any) -> None:
     pair.last_growth = 1
     for _ in range(3):
         pair.request(message("x" * 16_000), path=b"/test.Test/Task")
@@ -166,7 +168,9 @@ def test_a_request_in_one_frame_that_is_too_much_is_not_carried_out(pair: Any, m
     assert pair.server.held.weigh() == 0
 
 
-def test_answers_that_wait_weigh_until_they_are_read(make_pair: Callable[..., Any], message: Any) -> None:
+def test_queued_responses_are_counted_until_they_are_read(
+    make_pair: Callable[..., Any], message: Any
+) -> None:
     pair = make_pair(client_settings=Settings(initial_window_size=0))
     stream_id = pair.request(message("x" * 300_000))
     assert BOUNDS.stream_bytes + 300_000 < pair.server.held.weigh() < BOUNDS.stream_bytes + 300_100
@@ -176,7 +180,7 @@ def test_answers_that_wait_weigh_until_they_are_read(make_pair: Callable[..., An
     assert pair.server.held.weigh() == 0
 
 
-def test_messages_that_a_stream_handler_has_not_received_weigh(pair: Any, message: Any) -> None:
+def test_messages_are_counted_until_the_stream_handler_receives_them(pair: Any, message: Any) -> None:
     stream_id = pair.request(path=b"/test.Test/Stream", end=False)
     call = pair.started[0]
     for _ in range(3):
@@ -191,7 +195,7 @@ def test_messages_that_a_stream_handler_has_not_received_weigh(pair: Any, messag
     assert pair.server.held.weigh() == 0
 
 
-def test_messages_to_a_stream_that_is_not_read_weigh(make_pair: Callable[..., Any]) -> None:
+def test_unread_messages_of_a_stream_are_counted(make_pair: Callable[..., Any]) -> None:
     pair = make_pair(client_settings=Settings(initial_window_size=0))
     pair.request(path=b"/test.Test/Stream", end=False)
     pair.started[0].send(bytes(BOUNDS.grain_bytes))
@@ -199,7 +203,7 @@ def test_messages_to_a_stream_that_is_not_read_weigh(make_pair: Callable[..., An
     assert pair.server.held.weigh() > BOUNDS.grain_bytes
 
 
-def test_above_the_limit_on_calls_only_the_connection_with_the_most_is_refused(make_pair, message) -> None:
+def test_over_the_call_limit_only_the_connection_with_the_most_calls_is_refused(make_pair, message) -> None:
     limit = CallLimit(1280)
     heavy, light = make_pair(call_limit=limit), make_pair(call_limit=limit)
     streams = [heavy.request(path=b"/test.Test/Stream", end=False) for _ in range(1281)]
@@ -225,7 +229,7 @@ def test_the_number_of_calls_is_bounded_however_they_are_spread() -> None:
     assert min(connections) >= 8
 
 
-def test_parts_of_a_long_answer_that_is_not_read_weigh(make_pair: Callable[..., Any], registry: Any) -> None:
+def test_unread_parts_of_a_long_response_are_counted(make_pair: Callable[..., Any], registry: Any) -> None:
     async def never(_: object) -> None:
         raise AssertionError("this host starts nothing")
 
@@ -244,7 +248,7 @@ def test_parts_of_a_long_answer_that_is_not_read_weigh(make_pair: Callable[..., 
 # --------------------------------------------
 
 
-def test_a_request_whose_end_is_too_much_is_not_carried_out(pair: Any, message: Any) -> None:
+def test_a_request_whose_last_frame_exceeds_the_budget_is_not_handled(pair: Any, message: Any) -> None:
     whole = message("x" * BOUNDS.grain_bytes)
     stream_id = pair.request(whole[:1000], end=False)
     pair.last_growth = pair.growths + 1
@@ -254,7 +258,7 @@ def test_a_request_whose_end_is_too_much_is_not_carried_out(pair: Any, message: 
     assert not pair.streams[stream_id].ended
 
 
-def test_a_message_of_a_stream_that_is_too_much_weighs_nothing_afterwards(pair: Any, message: Any) -> None:
+def test_a_stream_message_over_the_budget_is_not_counted_afterwards(pair: Any, message: Any) -> None:
     stream_id = pair.request(path=b"/test.Test/Stream", end=False)
     pair.last_growth = pair.growths + 1
     pair.send(stream_id, message("x" * BOUNDS.grain_bytes))
@@ -262,7 +266,7 @@ def test_a_message_of_a_stream_that_is_too_much_weighs_nothing_afterwards(pair: 
     assert pair.server.held.weigh() == 0
 
 
-def test_an_answer_that_is_too_much_leaves_no_stream_to_listen_to(make_pair: Callable[..., Any]) -> None:
+def test_a_response_over_the_budget_leaves_no_lingering_stream(make_pair: Callable[..., Any]) -> None:
     pair = make_pair(client_settings=Settings(initial_window_size=0))
     pair.request(b"\0\0\0\0\0", path=b"/test.Test/Task", end=False)
     call = pair.started[0]

@@ -36,7 +36,7 @@ class IdleHost:
 
 
 def exchange(client: ClientConnection, server: Server) -> None:
-    """Carry bytes both ways until there are none."""
+    """Pass bytes in both directions until neither side has more."""
     while (up := client.http2.sender.data_to_send()) + (down := server.http2.sender.data_to_send()):
         assert not server.http2.receive(up)
         assert not client.http2.receive(down)

@@ -8,7 +8,7 @@ from rusd.rpc.grpc import Deadline, Deadlines
 
 
 class DeadlinesMachine(RuleBasedStateMachine):
-    """Against a dictionary of what is due when."""
+    """Compares the heap with a dictionary of due times."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -71,7 +71,7 @@ def test_cancelled_entries_do_not_pile_up() -> None:
     assert kept.action is not None
 
 
-def test_the_alarm_is_set_anew_only_for_something_earlier() -> None:
+def test_the_wakeup_is_rescheduled_only_for_an_earlier_deadline() -> None:
     calls: list[float] = []
     deadlines = Deadlines(lambda: calls.append(1))
     deadlines.add(5.0, lambda: None)

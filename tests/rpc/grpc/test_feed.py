@@ -1,4 +1,4 @@
-"""Feeds: calls whose messages are handled in the turn in which they come."""
+"""Feeds: calls whose messages are handled in the read callback that receives them."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_the_client_is_told_at_once_that_it_is_refused(pair: Any, feeds: list[Fe
     assert len(pair.crashes) == 1
 
 
-def test_messages_are_taken_as_they_come_however_they_are_cut(
+def test_messages_are_delivered_on_arrival_however_they_are_split(
     pair: Any, feeds: list[Feed], message: Any
 ) -> None:
     stream_id = begin(pair)
@@ -86,7 +86,7 @@ def test_messages_are_taken_as_they_come_however_they_are_cut(
     assert not feeds[0].over
 
 
-def test_messages_are_given_back_to_the_clients_window(pair: Any, feeds: list[Feed], message: Any) -> None:
+def test_consumed_messages_replenish_the_clients_window(pair: Any, feeds: list[Feed], message: Any) -> None:
     stream_id = begin(pair)
     for _ in range(100):
         pair.send(stream_id, message(bytes(50_000)))
@@ -116,7 +116,9 @@ def test_an_end_inside_a_message_is_an_error(pair: Any, feeds: list[Feed], messa
     assert feeds[0].over == 1
 
 
-def test_no_more_is_taken_once_the_call_has_ended(pair: Any, feeds: list[Feed], message: Any) -> None:
+def test_no_more_messages_are_delivered_after_the_call_ends(
+    pair: Any, feeds: list[Feed], message: Any
+) -> None:
     stream_id = begin(pair)
     feeds[0].error = StatusError(Code.INVALID_ARGUMENT, "what is this")
     pair.send(stream_id, message(b"a") + message(b"b"))
@@ -137,7 +139,7 @@ def test_a_bug_in_the_handler_ends_the_call_and_is_reported(
     assert feeds[0].over == 1
 
 
-def test_the_server_may_end_it_at_any_time_and_only_once(pair: Any, feeds: list[Feed]) -> None:
+def test_the_server_may_end_a_feed_at_any_time_but_only_once(pair: Any, feeds: list[Feed]) -> None:
     stream_id = begin(pair)
     feeds[0].end(StatusError(Code.ABORTED, "enough"))
     feeds[0].end(StatusError(Code.ABORTED, "more than enough"))
@@ -146,7 +148,7 @@ def test_the_server_may_end_it_at_any_time_and_only_once(pair: Any, feeds: list[
     assert feeds[0].over == 1
 
 
-def test_a_message_that_is_too_large_ends_it(pair: Any, feeds: list[Feed], message: Any) -> None:
+def test_an_oversized_message_ends_the_feed(pair: Any, feeds: list[Feed], message: Any) -> None:
     stream_id = begin(pair)
     pair.send(stream_id, message(bytes(3_000_000)))
     assert pair.streams[stream_id].status[0] == Code.RESOURCE_EXHAUSTED

@@ -18,7 +18,7 @@ def test_a_message_is_a_flag_a_length_and_the_payload() -> None:
 
 
 @given(st.lists(st.sampled_from([1, 4, 5, 4095, 4096, 16_384, 19_995]), max_size=20))
-def test_large_messages_come_out_whole_and_are_counted(cuts: list[int]) -> None:
+def test_large_messages_are_reassembled_and_counted(cuts: list[int]) -> None:
     payloads = [(bytes(range(251)) * 200)[:size] for size in (20_000, 3, 50_000)]
     wire = b"".join(map(frame, payloads))
     reader = MessageReader(50_000)
@@ -38,7 +38,7 @@ def test_large_messages_come_out_whole_and_are_counted(cuts: list[int]) -> None:
 
 
 @given(st.lists(st.binary(max_size=60), max_size=8), st.lists(st.integers(1, 30), max_size=30))
-def test_messages_come_out_whole_however_the_bytes_are_cut(payloads: list[bytes], cuts: list[int]) -> None:
+def test_messages_are_reassembled_however_the_bytes_are_split(payloads: list[bytes], cuts: list[int]) -> None:
     wire = b"".join(map(frame, payloads))
     reader = MessageReader(LIMIT)
     found: list[bytes] = []
@@ -58,7 +58,7 @@ def test_messages_come_out_whole_however_the_bytes_are_cut(payloads: list[bytes]
     assert not reader.inside_message
 
 
-def test_a_waiting_message_holds_its_window_back_and_an_unfinished_one_does_not() -> None:
+def test_an_unread_message_withholds_credit_but_an_incomplete_one_does_not() -> None:
     reader = MessageReader(LIMIT)
     reader.feed(frame(b"x" * 10)[:8])
     assert reader.take_credit() == 8
@@ -70,7 +70,7 @@ def test_a_waiting_message_holds_its_window_back_and_an_unfinished_one_does_not(
     assert reader.take_credit() == 10
 
 
-def test_a_length_over_the_limit_is_refused_before_the_payload_comes() -> None:
+def test_a_length_over_the_limit_is_refused_before_the_payload_arrives() -> None:
     reader = MessageReader(LIMIT)
     reader.feed(struct.pack(">BI", 0, LIMIT + 1))
     with pytest.raises(StatusError) as caught:
@@ -79,7 +79,7 @@ def test_a_length_over_the_limit_is_refused_before_the_payload_comes() -> None:
     assert caught.value.message == "grpc: received message larger than max (1001 vs. 1000)"
 
 
-def test_a_message_of_just_the_limit_is_taken() -> None:
+def test_a_message_of_exactly_the_limit_is_accepted() -> None:
     reader = MessageReader(LIMIT)
     reader.feed(frame(b"x" * LIMIT))
     assert reader.next_message() == b"x" * LIMIT
@@ -177,7 +177,7 @@ PACKED = gzip.compress(b"hello" * 20)
         "unknown-encoding",
     ],
 )
-def test_broken_compression_is_refused_in_grpc_gos_words(
+def test_broken_compression_is_refused_with_grpc_gos_message(
     data: bytes, encoding: bytes, code: Code, text: str
 ) -> None:
     with pytest.raises(StatusError) as caught:
@@ -185,14 +185,14 @@ def test_broken_compression_is_refused_in_grpc_gos_words(
     assert (caught.value.code, caught.value.message) == (code, text)
 
 
-def test_a_bomb_is_not_unpacked() -> None:
+def test_a_gzip_bomb_is_not_decompressed() -> None:
     bomb = gzip.compress(bytes(50 * 1024 * 1024), 9)
     with pytest.raises(StatusError, match="larger than max"):
         decompress(bomb, b"gzip", LIMIT)
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_message_or_a_status(data: bytes) -> None:
+def test_any_bytes_yield_a_message_or_a_status_error(data: bytes) -> None:
     reader = MessageReader(LIMIT, b"gzip")
     reader.feed(data)
     try:

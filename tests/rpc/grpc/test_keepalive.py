@@ -13,7 +13,7 @@ TOO_MANY = (ErrorCode.ENHANCE_YOUR_CALM, b"too_many_pings")
 
 
 def judge(policy: PingPolicy, *pings: tuple[float, int, int]) -> list[bool]:
-    """The verdicts on pings of (time, open streams, sent so far)."""
+    """Return the verdict for each ping, given as (time, open streams, bytes sent so far)."""
     return [policy.is_one_too_many(*ping) for ping in pings]
 
 
@@ -21,16 +21,16 @@ def test_the_fourth_ping_in_a_row_is_one_too_many() -> None:
     assert judge(PingPolicy(5.0), *[(n, 1, 0) for n in range(5)]) == [False, False, False, True, True]
 
 
-def test_pings_that_keep_their_distance_are_fine() -> None:
+def test_pings_that_are_far_enough_apart_are_allowed() -> None:
     assert not any(judge(PingPolicy(5.0), *[(5.0 * n, 1, 0) for n in range(100)]))
 
 
-def test_the_distance_is_measured_to_the_last_ping_even_if_that_was_a_strike() -> None:
+def test_the_interval_is_measured_from_the_last_ping_even_if_that_was_a_strike() -> None:
     times = [0.0, 1.0, 2.0, 7.0, 8.0]
     assert judge(PingPolicy(5.0), *[(at, 1, 0) for at in times]) == [False] * 4 + [True]
 
 
-def test_a_sent_answer_clears_the_strikes_and_allows_one_ping() -> None:
+def test_a_sent_response_clears_the_strikes_and_allows_one_ping() -> None:
     policy = PingPolicy(5.0)
     assert not any(judge(policy, (0, 1, 0), (0, 1, 0), (0, 1, 0)))
     assert judge(policy, (0, 1, 64), (0, 1, 64), (0, 1, 64), (0, 1, 64)) == [False, False, False, True]
@@ -44,7 +44,7 @@ def test_without_streams_a_client_may_ping_every_two_hours() -> None:
     assert judge(policy, *[(later + 60.0 * n, 0, 0) for n in (1, 2, 3)]) == [False, False, True]
 
 
-def test_a_minimum_of_zero_means_grpcs_own() -> None:
+def test_a_minimum_of_zero_means_grpcs_default() -> None:
     near = [(n * (DEFAULT_MIN_TIME - 1), 1, 0) for n in range(4)]
     assert judge(PingPolicy(0.0), *near)[-1]
     assert not any(judge(PingPolicy(0.0), *[(n * DEFAULT_MIN_TIME, 1, 0) for n in range(4)]))
@@ -83,8 +83,8 @@ def test_an_open_call_allows_a_ping_in_five_seconds(pair: Any) -> None:
 
 
 @pytest.mark.parametrize("answers", ["data", "status"])
-def test_a_client_that_is_answered_may_ping_as_it_likes(pair: Any, message: Any, answers: str) -> None:
-    """A gRPC client measures the way with a ping for each burst of data."""
+def test_a_client_that_receives_responses_may_ping_freely(pair: Any, message: Any, answers: str) -> None:
+    """A gRPC client measures the bandwidth with a ping for each burst of data."""
     for _ in range(50):
         pair.request(message("hi"), path=b"/test.Test/Echo" if answers == "data" else b"/no.Such/Method")
         ping(pair, 2)

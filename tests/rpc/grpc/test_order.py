@@ -1,4 +1,4 @@
-"""Unary requests wait for the second half of a turn, but no later event overtakes them."""
+"""Unary requests wait for the second half of a read callback, but no later event overtakes them."""
 
 import gzip
 
@@ -12,7 +12,7 @@ from tests.rpc.grpc.conftest import REQUEST, message
 
 @pytest.fixture
 def served(registry):
-    """The requests that the method ``Note`` has got."""
+    """The requests that the method ``Note`` has received."""
     values = []
 
     def note(_call, request):
@@ -63,7 +63,7 @@ def test_a_web_request_starts_after_the_calls_before_it(make_pair):
     assert [call.stream_id for call in pair.started] == calls
 
 
-def test_an_answer_excuses_the_ping_behind_its_request(served, pair):
+def test_a_response_allows_the_ping_that_follows_its_request(served, pair):
     for _ in range(5):
         queue(pair, message("a"))
         pair.client.ping(bytes(8))

@@ -34,7 +34,7 @@ def test_a_unary_call_gets_headers_a_message_and_trailers(pair: Any, message: An
     assert len(pair.server.http2.sender.streams) == 0
 
 
-def test_a_request_may_come_byte_by_byte(pair: Any, message: Any) -> None:
+def test_a_request_may_arrive_byte_by_byte(pair: Any, message: Any) -> None:
     stream_id = pair.request(end=False)
     for byte in message("slowly"):
         pair.send(stream_id, bytes((byte,)))
@@ -49,13 +49,13 @@ def test_a_unary_call_is_answered_before_the_client_half_closes(pair: Any, messa
     assert len(pair.server.http2.sender.streams) == 0
 
 
-def test_of_two_messages_in_a_unary_call_the_first_is_served(pair: Any, message: Any) -> None:
+def test_only_the_first_of_two_messages_in_a_unary_call_is_served(pair: Any, message: Any) -> None:
     stream = pair.streams[pair.request(message("one") + message("two"))]
     assert stream.values == ["one"]
     assert stream.status == OK
 
 
-def test_a_subtype_of_the_content_type_is_repeated(pair: Any, message: Any) -> None:
+def test_the_content_subtype_is_echoed(pair: Any, message: Any) -> None:
     for sent, answered in [
         (b"application/grpc+proto", b"application/grpc+proto"),
         (b"application/grpc;x", b"application/grpc+x"),
@@ -147,7 +147,7 @@ def test_a_message_that_is_too_large_is_stopped_at_once(pair: Any) -> None:
 
 
 @pytest.mark.parametrize("flag", [0, 1])
-def test_a_request_in_gzip_is_answered_in_gzip(pair: Any, message: Any, flag: int) -> None:
+def test_a_gzip_request_gets_a_gzip_response(pair: Any, message: Any, flag: int) -> None:
     plain = StringValue(value="squeezed").SerializeToString()
     body = message(gzip.compress(plain) if flag else plain, flag)
     stream = pair.streams[pair.request(body, grpc_encoding=b"gzip")]
@@ -157,13 +157,13 @@ def test_a_request_in_gzip_is_answered_in_gzip(pair: Any, message: Any, flag: in
     assert stream.status == OK
 
 
-def test_a_large_answer_is_not_compressed(pair: Any, message: Any) -> None:
+def test_a_large_response_is_not_compressed(pair: Any, message: Any) -> None:
     stream = pair.streams[pair.request(message("x" * 100_000), grpc_encoding=b"gzip")]
     assert stream.data[0] == 0
     assert stream.values == ["x" * 100_000]
 
 
-def test_accepting_gzip_is_not_asking_for_it(pair: Any, message: Any) -> None:
+def test_accepting_gzip_does_not_enable_compression(pair: Any, message: Any) -> None:
     stream = pair.streams[pair.request(message("hi"), grpc_accept_encoding=b"gzip")]
     assert b"grpc-encoding" not in stream.fields
     assert stream.values == ["hi"]
@@ -227,7 +227,7 @@ def test_a_status_error_becomes_trailers_with_its_metadata(
     ]
 
 
-def test_a_crash_in_a_handler_is_unknown_and_the_connection_lives(
+def test_a_handler_crash_gives_unknown_and_the_connection_survives(
     pair: Any, registry: Registry, message: Any
 ) -> None:
     registry.inline("/test.Test/Crash", StringValue, lambda *_: {}["missing"])  # type: ignore[misc]
@@ -238,7 +238,7 @@ def test_a_crash_in_a_handler_is_unknown_and_the_connection_lives(
 
 
 @pytest.mark.parametrize("answer", [None, "text", bytearray(b"x")])
-def test_an_answer_of_the_wrong_type_is_a_crash_of_its_call(
+def test_a_response_of_the_wrong_type_counts_as_a_handler_crash(
     pair: Any, registry: Registry, message: Any, answer: Any
 ) -> None:
     registry.inline("/test.Test/Wrong", StringValue, lambda *_: answer)
@@ -259,18 +259,18 @@ def pendings(registry: Registry) -> list[PendingAnswer]:
     return made
 
 
-def test_a_pending_answer_leaves_when_it_settles(
+def test_a_pending_response_is_sent_when_it_settles(
     pair: Any, pendings: list[PendingAnswer], message: Any
 ) -> None:
     stream_id = pair.request(message("hi"), path=b"/test.Test/Later")
     assert pair.streams[stream_id].headers == []
     pendings[0].settle(StringValue(value="late").SerializeToString())
-    assert pair.marks == 1, "the network side must hear of it"
+    assert pair.marks == 1, "the network layer must be notified"
     pair.exchange()
     assert pair.streams[stream_id].values == ["late"]
 
 
-def test_a_pending_settles_once(pair: Any, pendings: list[PendingAnswer], message: Any) -> None:
+def test_a_pending_response_settles_only_once(pair: Any, pendings: list[PendingAnswer], message: Any) -> None:
     stream_id = pair.request(message("hi"), path=b"/test.Test/Later")
     pendings[0].fail(StatusError(Code.UNAVAILABLE, "etcdserver: no leader"))
     pendings[0].settle(b"")
@@ -279,7 +279,7 @@ def test_a_pending_settles_once(pair: Any, pendings: list[PendingAnswer], messag
     assert pair.streams[stream_id].status == (14, "etcdserver: no leader")
 
 
-def test_an_answer_that_is_not_bytes_fails_only_its_call(
+def test_a_response_that_is_not_bytes_fails_only_its_call(
     pair: Any, pendings: list[PendingAnswer], message: Any
 ) -> None:
     stream_id = pair.request(message("hi"), path=b"/test.Test/Later")
@@ -289,7 +289,7 @@ def test_an_answer_that_is_not_bytes_fails_only_its_call(
     assert len(pair.crashes) == 1
 
 
-def test_a_pending_that_is_settled_already_is_an_answer(pair: Any, registry: Registry, message: Any) -> None:
+def test_an_already_settled_response_is_sent_immediately(pair: Any, registry: Registry, message: Any) -> None:
     def handler(*_: Any) -> PendingAnswer:
         pending = PendingAnswer()
         pending.settle(b"")
@@ -300,7 +300,7 @@ def test_a_pending_that_is_settled_already_is_an_answer(pair: Any, registry: Reg
     assert pair.marks == 0
 
 
-def test_a_deadline_answers_for_a_pending_and_drops_it(
+def test_a_deadline_fails_a_pending_call_and_drops_its_response(
     pair: Any, pendings: list[PendingAnswer], message: Any
 ) -> None:
     stream_id = pair.request(message("hi"), path=b"/test.Test/Later", grpc_timeout=b"3S")
@@ -326,7 +326,7 @@ def test_a_call_that_ends_in_time_leaves_no_deadline(
     assert len(pair.deadlines) == 0
 
 
-def test_a_deadline_also_ends_a_call_whose_request_never_comes(pair: Any) -> None:
+def test_a_deadline_also_ends_a_call_whose_request_never_arrives(pair: Any) -> None:
     stream_id = pair.request(end=False, grpc_timeout=b"1S")
     pair.pass_time(1)
     assert pair.streams[stream_id].status[0] == 4
@@ -334,7 +334,7 @@ def test_a_deadline_also_ends_a_call_whose_request_never_comes(pair: Any) -> Non
 
 @pytest.fixture
 def long_call(make_pair: Callable[..., Any], registry: Registry, message: Any) -> Any:
-    """A call whose long answer has begun, and the pair it belongs to.  The client reads nothing."""
+    """Return a call whose long response has started, and its pair.  The client reads nothing."""
 
     async def never(_: object) -> None:
         raise AssertionError("this host starts nothing")
@@ -381,12 +381,12 @@ def test_a_deadline_does_not_wait_behind_unread_messages(make_pair: Callable[...
     assert pair.streams[streams[1]].reset == ErrorCode.CANCEL
 
 
-def test_a_deadline_of_zero_is_past_at_once(pair: Any, message: Any) -> None:
+def test_a_deadline_of_zero_expires_immediately(pair: Any, message: Any) -> None:
     stream = pair.streams[pair.request(message("hi"), grpc_timeout=b"0S")]
     assert stream.status == (4, "context deadline exceeded")
 
 
-def test_a_reset_drops_the_pending(pair: Any, pendings: list[PendingAnswer], message: Any) -> None:
+def test_a_reset_drops_the_pending_response(pair: Any, pendings: list[PendingAnswer], message: Any) -> None:
     stream_id = pair.request(message("hi"), path=b"/test.Test/Later")
     pair.client.sender.reset_stream(stream_id, ErrorCode.CANCEL)
     pair.exchange()
@@ -447,7 +447,7 @@ def test_a_stream_carries_messages_both_ways(pair: Any, message: Any) -> None:
     assert len(pair.server.http2.sender.streams) == 0
 
 
-def test_a_stream_without_answers_ends_in_trailers_alone(pair: Any) -> None:
+def test_a_stream_without_responses_ends_with_trailers_only(pair: Any) -> None:
     stream_id, call = start_stream(pair)
     pair.server.finish(call)
     pair.exchange()
@@ -461,7 +461,7 @@ def test_a_stream_without_answers_ends_in_trailers_alone(pair: Any) -> None:
     ]
 
 
-def test_a_stream_that_fails_after_an_answer_has_its_status_in_the_trailers(pair: Any) -> None:
+def test_a_stream_that_fails_after_a_response_has_its_status_in_the_trailers(pair: Any) -> None:
     stream_id, call = start_stream(pair)
     call.send(b"")
     pair.server.fail(call, StatusError(Code.UNAVAILABLE, "etcdserver: no leader"))
@@ -508,9 +508,7 @@ def test_a_client_that_may_send_one_message_must_send_exactly_one(pair: Any, mes
         call.take()
 
 
-def test_requests_that_are_not_received_stop_at_the_window(
-    make_pair: Callable[..., Any], message: Any
-) -> None:
+def test_unread_requests_are_limited_by_the_window(make_pair: Callable[..., Any], message: Any) -> None:
     pair = make_pair()
     stream_id, call = start_stream(pair)
     one = message("x" * 1000)
@@ -555,7 +553,7 @@ def test_a_message_larger_than_the_window_arrives(pair: Any, message: Any) -> No
     assert len(call.take().value) == 1_000_000
 
 
-def test_a_slow_client_makes_its_stream_unwritable_and_says_when_it_is_again(pair: Any) -> None:
+def test_a_slow_client_makes_its_stream_unwritable_until_it_reads(pair: Any) -> None:
     pair.acknowledging = False
     stream_id, call = start_stream(pair)
     rung: list[bool] = []
@@ -572,7 +570,7 @@ def test_a_slow_client_makes_its_stream_unwritable_and_says_when_it_is_again(pai
     assert len(pair.streams[stream_id].data) == 200_005
 
 
-def test_a_stream_that_is_over_no_longer_blocks_its_handler(pair: Any) -> None:
+def test_an_ended_stream_no_longer_blocks_its_handler(pair: Any) -> None:
     pair.acknowledging = False
     stream_id, call = start_stream(pair)
     rung: list[bool] = []
@@ -600,11 +598,11 @@ def test_a_deadline_ends_a_stream(pair: Any) -> None:
     pair.server.fail(call, StatusError(Code.INTERNAL))
 
 
-# -- clients that send after the answer
+# -- clients that send after the response
 # -----------------------------------------------------------------------------
 
 
-def test_a_client_may_finish_its_request_after_the_answer(pair: Any, message: Any) -> None:
+def test_a_client_may_finish_its_request_after_the_response(pair: Any, message: Any) -> None:
     stream_id = pair.request(path=b"/no.Such/Method", end=False)
     assert pair.streams[stream_id].status[0] == 12
     pair.send(stream_id, message("hi"))
@@ -613,19 +611,19 @@ def test_a_client_may_finish_its_request_after_the_answer(pair: Any, message: An
     assert len(pair.server.http2.sender.streams) == 0
 
 
-def test_a_client_that_never_stops_is_told_to(pair: Any) -> None:
+def test_a_client_that_never_stops_sending_is_reset(pair: Any) -> None:
     stream_id = pair.request(path=b"/no.Such/Method", end=False)
     for _ in range(BOUNDS.lingering_bytes // 10_000 + 1):
         pair.send(stream_id, bytes(10_000))
     assert pair.streams[stream_id].reset == ErrorCode.NO_ERROR
 
 
-def test_only_so_many_streams_may_linger(pair: Any) -> None:
+def test_the_number_of_lingering_streams_is_limited(pair: Any) -> None:
     ids = [pair.request(path=b"/no.Such/Method", end=False) for _ in range(BOUNDS.lingering_streams + 3)]
     assert [i for i in ids if pair.streams[i].reset is not None] == ids[:3]
 
 
-def test_answers_that_are_never_read_have_a_bound(make_pair: Callable[..., Any], message: Any) -> None:
+def test_unread_responses_are_limited(make_pair: Callable[..., Any], message: Any) -> None:
     pair = make_pair(bounds=Bounds(unread_bytes=100_000), client_settings=Settings(initial_window_size=0))
     sent = 0
     while not pair.server.http2.closed:
@@ -635,7 +633,7 @@ def test_answers_that_are_never_read_have_a_bound(make_pair: Callable[..., Any],
     assert pair.goaways[-1][1] == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_answers_that_are_read_late_are_fine(make_pair: Callable[..., Any], message: Any) -> None:
+def test_responses_may_be_read_late(make_pair: Callable[..., Any], message: Any) -> None:
     pair = make_pair(bounds=Bounds(unread_bytes=100_000), client_settings=Settings(initial_window_size=1000))
     for _ in range(60):
         stream_id = pair.request(message("x" * 5000))
@@ -658,12 +656,12 @@ def test_draining_warns_first_and_then_names_the_last_stream(
     pendings[0].settle(b"")
     pair.exchange()
     assert pair.streams[stream_id].status == OK
-    assert not pair.server.drained, "for all we know, the answer is still on its way"
+    assert not pair.server.drained, "the response may still be in flight"
     pair.exchange()
     assert pair.server.drained
 
 
-def test_draining_ends_calls_that_may_last_for_ever(pair: Any, registry: Registry, message: Any) -> None:
+def test_draining_ends_open_ended_calls(pair: Any, registry: Registry, message: Any) -> None:
     registry.stream("/test.Test/Watch", StringValue, lambda *_: None, open_ended=True)
     registry.task("/test.Test/Wait", StringValue, lambda *_: None, open_ended=True)
     before = [
@@ -699,7 +697,7 @@ def test_draining_does_not_wait_for_a_watch_that_is_not_read(
 
 def test_a_client_that_does_not_answer_the_ping_is_still_told_the_last_stream(pair: Any) -> None:
     pair.server.drain()
-    pair.server.http2.sender.data_to_send()  # lost on the way
+    pair.server.http2.sender.data_to_send()  # lost in transit
     pair.pass_time(4.9)
     assert not pair.server.drained
     pair.pass_time(0.2)
@@ -707,7 +705,7 @@ def test_a_client_that_does_not_answer_the_ping_is_still_told_the_last_stream(pa
     assert pair.server.drained
 
 
-def test_a_single_answer_of_any_size_may_wait(make_pair: Callable[..., Any], message: Any) -> None:
+def test_a_single_response_of_any_size_may_be_queued(make_pair: Callable[..., Any], message: Any) -> None:
     pair = make_pair(bounds=Bounds(unread_bytes=100_000), client_settings=Settings(initial_window_size=0))
     pair.request(message("x" * 300_000))
     for _ in range(19):
@@ -733,13 +731,15 @@ def test_a_connection_without_calls_is_drained_after_one_round_trip(pair: Any) -
     assert pair.server.drained
 
 
-@pytest.mark.parametrize(("size", "turns"), [(100, 1), (100_000, 3)])
-def test_a_turn_ends_when_much_was_decompressed(pair: Any, message: Any, size: int, turns: int) -> None:
+@pytest.mark.parametrize(("size", "callbacks"), [(100, 1), (100_000, 3)])
+def test_a_read_callback_ends_after_decompressing_a_lot_of_data(
+    pair: Any, message: Any, size: int, callbacks: int
+) -> None:
     body = message(gzip.compress(StringValue(value="x" * size).SerializeToString()), 1)
     for stream_id in [pair.request(end=False, grpc_encoding=b"gzip") for _ in range(3)]:
         pair.client.sender.send_data(stream_id, body, end_stream=True)
     data = pair.client.sender.data_to_send()
-    for _ in range(turns - 1):
+    for _ in range(callbacks - 1):
         assert pair.server.receive(data)
         data = b""
     assert not pair.server.receive(data)

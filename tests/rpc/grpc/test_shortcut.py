@@ -100,7 +100,7 @@ def test_an_error_ends_the_stream(pair: Any, message: Message, token: bytes, wor
     assert not pair.started
 
 
-def test_answers_do_not_pile_up_for_a_client_that_does_not_read(make_pair: Any, message: Message) -> None:
+def test_responses_do_not_pile_up_for_a_client_that_does_not_read(make_pair: Any, message: Message) -> None:
     pair = make_pair(client_settings=Settings(initial_window_size=0))
     stream = pair.request(path=PATH, end=False)
     for _ in range(20):
@@ -121,12 +121,12 @@ def test_a_deadline_and_a_stopping_server_end_a_stream_without_a_task(pair: Any,
 
 @pytest.mark.full
 @pytest.mark.parametrize("half_close", [True, False])
-def test_resetting_each_stream_after_its_answer_is_no_flood(
+def test_resetting_each_stream_after_its_response_is_not_a_flood(
     pair: Any, message: Message, half_close: bool
 ) -> None:
     for _ in range(2500):  # more than all limits, and the clock stands still
         stream = pair.request(message("a"), path=PATH, end=False)
-        pair.client.ping(b"estimate")  # as grpc-go does it after each answer
+        pair.client.ping(b"estimate")  # as grpc-go does after each response
         if half_close:
             pair.client.sender.send_data(stream, b"", end_stream=True)
         pair.client.sender.reset_stream(stream, ErrorCode.CANCEL)

@@ -1,4 +1,4 @@
-"""Statuses, metadata, time-outs, quoting: the small parts that end up in headers."""
+"""Statuses, metadata, timeouts, quoting: the small parts that end up in headers."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_percent_signs_controls_and_unicode_are_escaped_byte_by_byte() -> None:
     assert encode_message("100% ä\n€") == b"100%25 %C3%A4%0A%E2%82%AC"
 
 
-def test_a_space_at_either_end_is_escaped_as_a_header_may_have_none_there() -> None:
+def test_a_space_at_either_end_is_escaped_because_headers_forbid_it() -> None:
     assert encode_message(" unknown service ") == b"%20unknown service%20"
     assert encode_message(" ") == b"%20"
     assert encode_message("a  ") == b"a %20"
@@ -67,7 +67,7 @@ def test_both_spellings_of_cancelled_are_one_code() -> None:
         ("\u2028".encode(), '"\\u2028"'),
     ],
 )
-def test_quoting_is_gos(raw: bytes, quoted: str) -> None:
+def test_quoting_matches_go(raw: bytes, quoted: str) -> None:
     assert quote(raw) == quoted
 
 
@@ -94,7 +94,7 @@ def test_binary_metadata_is_decoded_and_reserved_headers_are_hidden() -> None:
     assert list(from_headers(headers).pairs()) == [("x-bin", b"\0\1"), ("token", b"t")]
 
 
-def test_metadata_to_send_can_not_forge_reserved_headers() -> None:
+def test_outgoing_metadata_cannot_forge_reserved_headers() -> None:
     reserved = [("grpc-status", b"0"), (":path", b"/"), ("content-type", b"text/html")]
     assert to_headers(reserved) == []
     pairs = [*reserved, ("X-Bin", b"\xff"), ("ok", b"yes")]
@@ -108,7 +108,7 @@ def test_binary_values_survive_with_and_without_padding(value: bytes) -> None:
 
 
 @pytest.mark.parametrize(("value", "offset"), [(b"a!k", 1), (b"abcde", 4), (b"=", 0), (b"ab=", 2)])
-def test_invalid_base64_is_refused_in_grpc_gos_words(value: bytes, offset: int) -> None:
+def test_invalid_base64_is_refused_with_grpc_gos_message(value: bytes, offset: int) -> None:
     with pytest.raises(StatusError) as caught:
         decode_binary(b"k-bin", value)
     assert caught.value.code is Code.INTERNAL
@@ -118,14 +118,14 @@ def test_invalid_base64_is_refused_in_grpc_gos_words(value: bytes, offset: int) 
     )
 
 
-# -- time-outs ------------------------------------------------------------------------------
+# -- timeouts -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("value", "seconds"),
     [(b"2H", 7200), (b"3M", 180), (b"5S", 5), (b"250m", 0.25), (b"10u", 1e-5), (b"7n", 7e-9), (b"0S", 0)],
 )
-def test_time_outs_have_six_units(value: bytes, seconds: float) -> None:
+def test_timeouts_have_six_units(value: bytes, seconds: float) -> None:
     assert decode_timeout(value) == pytest.approx(seconds)
 
 
@@ -140,14 +140,14 @@ def test_time_outs_have_six_units(value: bytes, seconds: float) -> None:
         (b"1_0S", 'strconv.ParseUint: parsing "1_0": invalid syntax'),
     ],
 )
-def test_malformed_time_outs_are_refused_in_grpc_gos_words(value: bytes, problem: str) -> None:
+def test_malformed_timeouts_are_refused_with_grpc_gos_message(value: bytes, problem: str) -> None:
     with pytest.raises(StatusError) as caught:
         decode_timeout(value)
     assert caught.value.message == f"malformed grpc-timeout: {problem}"
 
 
 @given(st.floats(min_value=0, max_value=3e11))
-def test_a_time_out_is_never_sent_shorter_than_asked_and_at_most_a_little_longer(seconds: float) -> None:
+def test_a_timeout_is_rounded_up_only_slightly_when_encoded(seconds: float) -> None:
     value = encode_timeout(seconds)
     assert len(value) <= 9
     sent = decode_timeout(value)
@@ -158,7 +158,7 @@ def test_a_time_out_is_never_sent_shorter_than_asked_and_at_most_a_little_longer
 # -- registry ----------------------------------------------------------------------------------
 
 
-def test_a_path_can_be_registered_once_and_must_be_one() -> None:
+def test_a_path_must_be_valid_and_can_be_registered_only_once() -> None:
     from google.protobuf.empty_pb2 import Empty
 
     registry = Registry()

@@ -38,7 +38,7 @@ def test_a_request_without_a_body_is_answered(make_pair: Callable[..., Any]) -> 
     assert pair.server.open_calls == 0
 
 
-async def test_a_request_weighs_more_than_a_stream_while_its_handler_works(
+async def test_a_request_is_charged_more_than_a_stream_while_its_handler_runs(
     make_pair: Callable[..., Any],
 ) -> None:
     pair, clock, weights = make_pair(web_bytes=100), TrioClock(), []
@@ -89,7 +89,7 @@ def test_a_response_without_content_has_its_headers(make_pair: Callable[..., Any
     assert pair.streams[stream_id].ended
 
 
-def test_what_is_kept_for_a_response_counts_until_the_call_ends(make_pair: Callable[..., Any]) -> None:
+def test_memory_held_for_a_response_counts_until_the_call_ends(make_pair: Callable[..., Any]) -> None:
     pair = make_pair(web_bytes=100)
     pair.request(b"body", drop=PLAIN)
     call = started(pair)
@@ -112,7 +112,7 @@ def test_a_client_that_resets_the_request_cancels_it(make_pair: Callable[..., An
     started(pair).end()  # harmless
 
 
-def test_they_are_refused_where_only_grpc_is_served(make_pair: Callable[..., Any]) -> None:
+def test_web_requests_are_refused_where_only_grpc_is_served(make_pair: Callable[..., Any]) -> None:
     pair = make_pair()
     stream_id = pair.request(drop=PLAIN)
 

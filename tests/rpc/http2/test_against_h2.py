@@ -1,7 +1,7 @@
 """The ``h2`` library as the other end, in both roles.
 
 Both ends run in this process, joined by byte strings.  h2 is strict about what it receives, so
-that it takes what we send is worth as much as that we understand it.
+these tests check our output as well as our parsing.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Pair:
         self.run()
 
     def run(self) -> None:
-        """Carry bytes both ways until there are none.  h2 consumes content at once."""
+        """Pass bytes in both directions until neither side has more.  h2 consumes content at once."""
         while True:
             to_us = self.theirs.data_to_send()
             more = self.ours.connection.receive(to_us, 3)
@@ -107,7 +107,7 @@ def test_we_call_h2(make_endpoint: Any, frames: Any) -> None:
     assert len(pair.ours.connection.sender.streams) == 0
 
 
-def test_a_large_answer_passes_small_windows(make_endpoint: Any, frames: Any) -> None:
+def test_a_large_response_passes_through_small_windows(make_endpoint: Any, frames: Any) -> None:
     pair = Pair(make_endpoint(Role.SERVER, Settings()), h2_is_client=True)
     pair.theirs.update_settings({WINDOW: 1000, FRAME: 20_000})
     body = bytes(range(256)) * 4000
@@ -123,7 +123,7 @@ def test_a_large_answer_passes_small_windows(make_endpoint: Any, frames: Any) ->
     assert len(pair.ours.connection.sender.streams) == 0
 
 
-def test_h2_without_a_header_table_takes_our_blocks(make_endpoint: Any, frames: Any) -> None:
+def test_h2_without_a_header_table_accepts_our_blocks(make_endpoint: Any, frames: Any) -> None:
     pair = Pair(make_endpoint(Role.SERVER, Settings()), h2_is_client=True)
     pair.theirs.update_settings({TABLE: 0})
     for stream_id in (1, 3):
@@ -134,7 +134,7 @@ def test_h2_without_a_header_table_takes_our_blocks(make_endpoint: Any, frames: 
     assert len(list(pair.of("StreamEnded"))) == 2
 
 
-def test_resets_pings_and_the_end_are_understood(make_endpoint: Any, frames: Any) -> None:
+def test_resets_pings_and_goaway_are_understood(make_endpoint: Any, frames: Any) -> None:
     pair = Pair(make_endpoint(Role.SERVER, Settings()), h2_is_client=True)
     pair.theirs.ping(b"12345678")
     pair.ours.connection.ping(b"abcdefgh")
@@ -158,7 +158,7 @@ sends = st.lists(st.tuples(st.integers(0, 4), st.integers(0, 40_000)), max_size=
 
 @given(sends, st.integers(200, 70_000), st.integers(16_384, 30_000), st.none() | st.integers(200, 30_000))
 @settings(max_examples=40)
-def test_any_mix_of_answers_arrives_whole_and_in_order(
+def test_any_mix_of_responses_arrives_complete_and_in_order(
     make_endpoint: Any,
     frames: Any,
     sends: list[tuple[int, int]],

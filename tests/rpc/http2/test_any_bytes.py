@@ -1,4 +1,4 @@
-"""Any bytes, cut anywhere: nothing is raised, and the cuts make no difference."""
+"""Any bytes, split anywhere: nothing is raised, and the splits make no difference."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ SESSION = session()
 
 
 def echo(endpoint: Any) -> None:
-    """Answer everything from inside the calls, as a server does."""
+    """Answer everything from inside the callbacks, as a server does."""
     connection = endpoint.connection
 
     def on_headers(stream_id: int, _headers: Any, end: bool) -> None:
@@ -108,8 +108,8 @@ def replay(make_endpoint: Any, role: Role, pieces: list[bytes], budget: int = 25
     return endpoint.events, endpoint.connection.sender.data_to_send()
 
 
-def cut(data: bytes, places: list[int]) -> list[bytes]:
-    bounds = [0, *sorted(place % (len(data) + 1) for place in places), len(data)]
+def cut(data: bytes, offsets: list[int]) -> list[bytes]:
+    bounds = [0, *sorted(offset % (len(data) + 1) for offset in offsets), len(data)]
     return [data[start:stop] for start, stop in pairwise(bounds)]
 
 
@@ -132,47 +132,47 @@ def test_the_session_is_valid(make_endpoint: Any) -> None:
 
 
 @pytest.mark.parametrize("budget", [1, 2, 256])
-def test_the_session_may_come_octet_by_octet(make_endpoint: Any, budget: int) -> None:
+def test_the_session_may_arrive_octet_by_octet(make_endpoint: Any, budget: int) -> None:
     whole = replay(make_endpoint, Role.SERVER, [SESSION])
     assert replay(make_endpoint, Role.SERVER, [bytes((octet,)) for octet in SESSION], budget) == whole
 
 
 @pytest.mark.parametrize("role", list(Role))
-@given(data=st.binary(max_size=300), places=cuts)
+@given(data=st.binary(max_size=300), offsets=cuts)
 @settings(max_examples=150)
-def test_any_bytes_at_all(make_endpoint: Any, role: Role, data: bytes, places: list[int]) -> None:
+def test_any_bytes_at_all(make_endpoint: Any, role: Role, data: bytes, offsets: list[int]) -> None:
     prefix = PREFACE if role is Role.SERVER else b""
     for start in (b"", prefix + bytes.fromhex("000000040000000000")):
         whole = replay(make_endpoint, role, [start + data])
-        assert replay(make_endpoint, role, cut(start + data, places), budget=1) == whole
+        assert replay(make_endpoint, role, cut(start + data, offsets), budget=1) == whole
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("role", list(Role))
-@given(sequence=st.lists(random_frames, max_size=25), places=cuts)
+@given(sequence=st.lists(random_frames, max_size=25), offsets=cuts)
 @settings(max_examples=300)
 def test_any_frames_in_any_order(
-    make_endpoint: Any, role: Role, sequence: list[bytes], places: list[int]
+    make_endpoint: Any, role: Role, sequence: list[bytes], offsets: list[int]
 ) -> None:
     start = (PREFACE if role is Role.SERVER else b"") + bytes.fromhex("000000040000000000")
     data = start + b"".join(sequence)
     whole = replay(make_endpoint, role, [data])
-    assert replay(make_endpoint, role, cut(data, places), budget=2) == whole
+    assert replay(make_endpoint, role, cut(data, offsets), budget=2) == whole
 
 
 @given(
     changes=st.lists(st.tuples(st.integers(0, len(SESSION) - 1), st.integers(0, 255)), max_size=4),
     removed=st.tuples(st.integers(0, len(SESSION)), st.integers(0, 12)),
-    places=cuts,
+    offsets=cuts,
 )
 @settings(max_examples=300)
 def test_any_mutation_of_a_valid_session(
-    make_endpoint: Any, changes: list[tuple[int, int]], removed: tuple[int, int], places: list[int]
+    make_endpoint: Any, changes: list[tuple[int, int]], removed: tuple[int, int], offsets: list[int]
 ) -> None:
     mutated = bytearray(SESSION)
-    for place, octet in changes:
-        mutated[place] = octet
+    for offset, octet in changes:
+        mutated[offset] = octet
     start, length = removed
     del mutated[start : start + length]
     whole = replay(make_endpoint, Role.SERVER, [bytes(mutated)])
-    assert replay(make_endpoint, Role.SERVER, cut(bytes(mutated), places)) == whole
+    assert replay(make_endpoint, Role.SERVER, cut(bytes(mutated), offsets)) == whole

@@ -19,7 +19,7 @@ def test_requests_get_odd_ids_in_order(make_client: Any, frames: Any) -> None:
     ]
 
 
-def test_a_response_with_content_and_trailers_is_announced_and_forgotten(
+def test_a_response_with_content_and_trailers_is_reported_and_its_stream_closed(
     make_client: Any, frames: Any
 ) -> None:
     client = make_client()
@@ -48,7 +48,7 @@ def test_trailers_alone_may_be_the_whole_response(make_client: Any, frames: Any)
     assert len(client.connection.sender.streams) == 0
 
 
-def test_an_early_answer_leaves_the_stream_until_we_end_it(make_client: Any, frames: Any) -> None:
+def test_an_early_response_leaves_the_stream_open_until_we_end_it(make_client: Any, frames: Any) -> None:
     client = make_client()
     client.connection.open_stream(frames.request)
     client.feed(frames.headers(1, frames.response, end=True))
@@ -94,7 +94,7 @@ def test_a_server_opens_no_streams(make_client: Any, frames: Any, stream_id: int
     assert client.close_code == ErrorCode.PROTOCOL_ERROR
 
 
-def test_the_servers_limit_of_streams_is_kept(make_client: Any, frames: Any) -> None:
+def test_the_servers_stream_limit_is_respected(make_client: Any, frames: Any) -> None:
     client = make_client(peer=[(3, 1)])
     client.connection.open_stream(frames.request, end_stream=True)
     with pytest.raises(NoNewStreamsError):
@@ -118,7 +118,7 @@ def test_a_goaway_refuses_requests_that_the_server_has_not_seen(make_client: Any
         client.connection.open_stream(frames.request)
 
 
-def test_a_goaway_survives_resets_from_inside_its_calls(make_client: Any, frames: Any) -> None:
+def test_a_goaway_tolerates_resets_from_inside_its_callbacks(make_client: Any, frames: Any) -> None:
     client = make_client()
     for _ in range(3):
         client.connection.open_stream(frames.request)
@@ -127,7 +127,7 @@ def test_a_goaway_survives_resets_from_inside_its_calls(make_client: Any, frames
     assert [event[:2] for event in client.events] == [("reset", 3), ("goaway", 1)]
 
 
-def test_answers_to_a_cancelled_call_are_ignored(make_client: Any, frames: Any) -> None:
+def test_responses_to_a_cancelled_call_are_ignored(make_client: Any, frames: Any) -> None:
     client = make_client()
     client.connection.open_stream(frames.request, end_stream=True)
     client.connection.sender.reset_stream(1, ErrorCode.CANCEL)
@@ -136,7 +136,9 @@ def test_answers_to_a_cancelled_call_are_ignored(make_client: Any, frames: Any) 
     assert client.events == []
 
 
-def test_a_server_opens_none_either_and_ids_run_out(make_server: Any, make_client: Any, frames: Any) -> None:
+def test_a_server_cannot_call_open_stream_and_ids_can_run_out(
+    make_server: Any, make_client: Any, frames: Any
+) -> None:
     with pytest.raises(NoNewStreamsError):
         make_server().connection.open_stream(frames.request)
     client = make_client()

@@ -37,7 +37,7 @@ def without(name: bytes) -> list[tuple[bytes, bytes]]:
         (b"x", b"v\t", False),
     ],
 )
-def test_a_field_is_sound_or_not(name: bytes, value: bytes, sound: bool) -> None:
+def test_fields_are_classified_as_well_formed_or_not(name: bytes, value: bytes, sound: bool) -> None:
     assert is_sound(name, value) is sound
 
 
@@ -52,7 +52,7 @@ def test_a_field_is_sound_or_not(name: bytes, value: bytes, sound: bool) -> None
         ([(b":method", b"CONNECT"), (b":authority", b"host:1")], -1),
     ],
 )
-def test_a_valid_request_tells_its_content_length(headers: list[tuple[bytes, bytes]], length: int) -> None:
+def test_a_valid_request_reports_its_content_length(headers: list[tuple[bytes, bytes]], length: int) -> None:
     assert check_request(headers) == length
 
 
@@ -85,7 +85,7 @@ def test_a_malformed_request_is_refused(headers: list[tuple[bytes, bytes]]) -> N
         check_request(headers)
 
 
-def test_a_response_has_one_status_before_all_else() -> None:
+def test_a_response_starts_with_exactly_one_status() -> None:
     assert check_response([(b":status", b"200"), (b"content-length", b"5")]) == (False, 5)
     assert check_response([(b":status", b"103")]) == (True, -1)
 
@@ -108,7 +108,7 @@ def test_a_malformed_response_is_refused(headers: list[tuple[bytes, bytes]]) -> 
         check_response(headers)
 
 
-def test_trailers_have_no_pseudo_headers_and_nothing_of_the_connection() -> None:
+def test_trailers_have_no_pseudo_headers_or_connection_specific_fields() -> None:
     check_trailers([(b"grpc-status", b"0"), (b"te", b"trailers")])
     for field in [(b":status", b"200"), (b":path", b"/"), (b"connection", b"close")]:
         with pytest.raises(MalformedMessageError):

@@ -1,4 +1,4 @@
-"""Each kind of flood ends its connection, and honest traffic does not (RFC 9113 §10.5)."""
+"""Each kind of flood ends its connection, and legitimate traffic does not (RFC 9113 §10.5)."""
 
 from __future__ import annotations
 
@@ -79,8 +79,8 @@ def test_the_same_idle_frames_are_fine_over_a_longer_time(make_server: Any, fram
     assert server.close_code is None
 
 
-def test_window_updates_that_follow_what_was_sent_are_no_flood(make_server: Any, frames: Any) -> None:
-    """A client that gives each answer's bytes back at once, to the stream and to the connection."""
+def test_window_updates_for_sent_data_are_not_a_flood(make_server: Any, frames: Any) -> None:
+    """The client immediately returns the credit for each response, to the stream and to the connection."""
     server = make_server(limits=LIMITS)
     for stream_id in range(1, 2001, 2):
         server.feed(frames.headers(stream_id, end=True))
@@ -117,7 +117,7 @@ def test_requests_may_time_out_one_after_the_other(make_server: Any, frames: Any
     assert server.close_code is None
 
 
-def test_data_may_cross_more_resets_than_are_remembered(make_server: Any, frames: Any) -> None:
+def test_data_may_race_with_more_resets_than_are_remembered(make_server: Any, frames: Any) -> None:
     server = make_server(limits=LIMITS)
     streams = range(1, 2401, 2)
     for stream_id in streams:
@@ -180,7 +180,7 @@ def test_making_the_server_reset_is_no_better_than_resetting(
     assert server.close_code == CALM
 
 
-def test_malformed_requests_are_spoilt_streams_too(make_server: Any, frames: Any) -> None:
+def test_malformed_requests_count_towards_the_reset_limit(make_server: Any, frames: Any) -> None:
     server = make_server(limits=LIMITS)
     for stream_id in range(1, 31, 2):
         server.feed(frames.block(stream_id, b""))
@@ -190,7 +190,7 @@ def test_malformed_requests_are_spoilt_streams_too(make_server: Any, frames: Any
 # -- for the owner of a connection -----------------------------------------------------------------------
 
 
-def test_an_unfinished_frame_is_told_from_the_next_one(make_server: Any, frames: Any) -> None:
+def test_an_unfinished_frame_is_distinguished_from_the_next_one(make_server: Any, frames: Any) -> None:
     server = make_server()
     ping = frames.ping()
     assert server.connection.unfinished == 0
@@ -214,7 +214,7 @@ def test_an_unfinished_header_block_counts_as_one_frame(make_server: Any, frames
         assert server.connection.unfinished == block
 
 
-def test_opening_and_acknowledging_can_be_seen(make_endpoint: Any, frames: Any) -> None:
+def test_the_opening_and_the_settings_acknowledgement_are_exposed(make_endpoint: Any, frames: Any) -> None:
     server = make_endpoint(Role.SERVER, Settings())
     server.connection.initiate()
     server.feed(frames.preface)
@@ -226,7 +226,7 @@ def test_opening_and_acknowledging_can_be_seen(make_endpoint: Any, frames: Any) 
     assert server.connection.settings_acknowledged
 
 
-def test_queued_bytes_are_those_of_all_streams(make_server: Any, frames: Any) -> None:
+def test_queued_bytes_cover_all_streams(make_server: Any, frames: Any) -> None:
     server = make_server(peer=[(4, 10)])
     server.feed(*[frames.headers(n, end=True) for n in (1, 3, 5)])
     for stream_id in (1, 3, 5):
@@ -239,7 +239,7 @@ def test_queued_bytes_are_those_of_all_streams(make_server: Any, frames: Any) ->
     assert server.connection.sender.queued_bytes == 0
 
 
-def test_the_peers_limit_of_a_header_list_can_be_asked_about(make_server: Any, frames: Any) -> None:
+def test_the_peers_header_list_limit_can_be_queried(make_server: Any, frames: Any) -> None:
     field = (b"name", b"value")  # 41 with its overhead
     assert make_server().connection.sender.peer_accepts([field] * 1000)
     limited = make_server(peer=[(6, 82)]).connection
@@ -247,7 +247,7 @@ def test_the_peers_limit_of_a_header_list_can_be_asked_about(make_server: Any, f
     assert not limited.sender.peer_accepts([field] * 3)
 
 
-def test_moving_the_windows_of_many_streams_counts_for_more(make_server: Any, frames: Any) -> None:
+def test_changing_the_windows_of_many_streams_costs_more(make_server: Any, frames: Any) -> None:
     """The server must change each of them, so thousands of such frames would keep it busy."""
     server = make_server(limits=LIMITS, now=Time())
     for stream_id in range(1, 1281, 2):

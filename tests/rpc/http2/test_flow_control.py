@@ -21,7 +21,7 @@ def sizes(out: Any) -> list[int]:
 # -- sending ---------------------------------------------------------------
 
 
-def test_data_goes_as_far_as_the_stream_window_and_on_with_updates(make_server: Any, frames: Any) -> None:
+def test_data_stops_at_the_stream_window_and_resumes_with_updates(make_server: Any, frames: Any) -> None:
     server = make_server(peer=[(WINDOW, 10)])
     server.feed(frames.headers(1))
     server.connection.sender.send_data(1, b"0123456789abcdef", end_stream=True)
@@ -105,7 +105,7 @@ def test_a_smaller_initial_window_makes_windows_negative(make_server: Any, frame
     assert sizes(server.feed(frames.settings((WINDOW, 100)))) == [4]
 
 
-def test_bare_ends_pass_a_negative_window(make_server: Any, frames: Any) -> None:
+def test_a_bare_end_stream_is_sent_despite_a_negative_window(make_server: Any, frames: Any) -> None:
     server = make_server(peer=[(WINDOW, 100)])
     server.feed(frames.headers(1))
     server.connection.sender.send_data(1, bytes(80))
@@ -114,7 +114,7 @@ def test_bare_ends_pass_a_negative_window(make_server: Any, frames: Any) -> None
     assert [(frame.kind, frame.flags) for frame in server.output()] == [("DATA", 1)]
 
 
-def test_streams_share_the_connection_window_in_turns(make_server: Any, frames: Any) -> None:
+def test_streams_share_the_connection_window_round_robin(make_server: Any, frames: Any) -> None:
     server = make_server(peer=[(WINDOW, 1 << 20)])
     server.feed(frames.headers(1), frames.headers(3), frames.headers(5))
     server.connection.sender.send_data(1, bytes(65_535))
@@ -262,14 +262,14 @@ def test_an_output_limit_cuts_no_small_chunk_and_keeps_the_order(make_server: An
     assert [size for out in outputs for size in sizes(out)] == [900, 200, 900, 900]
 
 
-def test_a_stream_relieved_by_another_ones_send_is_told(make_server: Any, frames: Any) -> None:
+def test_a_stream_drained_during_another_streams_send_is_notified(make_server: Any, frames: Any) -> None:
     server = make_server(peer=[(WINDOW, 1 << 20)], output_limit=40_000, low_water_mark=10_000)
     server.feed(frames.headers(1), frames.headers(3), frames.window_update(0, 1 << 20))
     server.connection.sender.send_data(1, bytes(60_000))
     assert sum(sizes(server.output())) == 40_000
     assert server.connection.sender.queued(1) == 20_000  # congested: the caller waits
     server.take()
-    server.connection.sender.send_data(3, bytes(20_000))  # more than a frame: all that wait have a turn
+    server.connection.sender.send_data(3, bytes(20_000))  # more than a frame: all waiting streams get to send
     assert server.connection.sender.queued(1) == server.connection.sender.queued(3) == 0
     server.connection.check()
     assert sum(sizes(server.output())) == 40_000
@@ -284,7 +284,7 @@ def test_a_stream_relieved_by_another_ones_send_is_told(make_server: Any, frames
         st.tuples(st.sampled_from([1, 3, 5]), st.sampled_from([0, 100, 17_000, 55_000])), max_size=30
     )
 )
-def test_a_caller_that_must_wait_is_told_when_to_go_on(
+def test_a_caller_that_must_wait_is_told_when_to_continue(
     make_server: Any, frames: Any, steps: list[tuple[int, int]]
 ) -> None:
     server = make_server(peer=[(WINDOW, 1 << 30)], output_limit=40_000, low_water_mark=10_000)
@@ -333,7 +333,7 @@ def test_unconsumed_bytes_stop_the_peer(make_server: Any, frames: Any) -> None:
     assert server.events[-1] == ("reset", 1, ErrorCode.FLOW_CONTROL_ERROR)
 
 
-def test_unconsumed_bytes_do_not_keep_the_connection_window(make_server: Any, frames: Any) -> None:
+def test_unconsumed_bytes_do_not_hold_the_connection_window(make_server: Any, frames: Any) -> None:
     server = make_server(Settings(initial_window_size=1 << 20), connection_window=70_000)
     server.feed(frames.headers(1), frames.headers(3))
     out = server.feed(*[frames.data(1, bytes(10_000)), frames.data(3, bytes(10_000))] * 6)
@@ -349,10 +349,10 @@ def test_a_frame_beyond_the_connection_window_ends_the_connection(make_server: A
     assert server.close_code == ErrorCode.FLOW_CONTROL_ERROR
 
 
-def test_padding_counts_and_is_given_back_at_once(make_server: Any, frames: Any) -> None:
+def test_padding_counts_and_is_credited_back_immediately(make_server: Any, frames: Any) -> None:
     server = make_server(connection_window=65_535)
     server.feed(frames.headers(1))
-    out = server.feed(*[frames.data(1, b"", pad=255)] * 400)  # 102,400 octets of nothing
+    out = server.feed(*[frames.data(1, b"", pad=255)] * 400)  # 102,400 octets of padding
     assert server.close_code is None
     assert sum(frame.number for frame in out if not frame.stream_id) >= 102_400 - 32_768
 
@@ -375,7 +375,7 @@ def test_an_ended_request_gets_no_more_stream_window(make_server: Any, frames: A
     assert server.output() == []
 
 
-def test_consuming_more_than_was_delivered_is_an_error_of_the_caller(make_server: Any, frames: Any) -> None:
+def test_consuming_more_than_was_delivered_is_a_caller_error(make_server: Any, frames: Any) -> None:
     server = make_server()
     server.feed(frames.headers(1), frames.data(1, b"12345"))
     with pytest.raises(ValueError, match="delivered"):
@@ -384,9 +384,7 @@ def test_consuming_more_than_was_delivered_is_an_error_of_the_caller(make_server
     server.connection.check()
 
 
-def test_a_smaller_window_of_ours_binds_the_peer_only_once_acknowledged(
-    make_endpoint: Any, frames: Any
-) -> None:
+def test_our_smaller_window_applies_only_once_acknowledged(make_endpoint: Any, frames: Any) -> None:
     server = make_endpoint(Role.SERVER, Settings(initial_window_size=1000))
     server.connection.initiate()
     server.feed(frames.preface, frames.settings(), frames.headers(1), frames.data(1, bytes(5000)))
@@ -406,7 +404,7 @@ def test_a_window_that_shrinks_to_what_was_consumed_is_announced(make_endpoint: 
     server.feed(frames.preface, frames.settings(), frames.headers(1), frames.data(1, bytes(1000)))
     server.connection.acknowledge(1, 1000)
     assert server.output() == []
-    [update] = server.feed(frames.settings_ack())  # else the peer would wait for ever
+    [update] = server.feed(frames.settings_ack())  # otherwise the peer would wait forever
     assert (update.kind, update.stream_id, update.number) == ("WINDOW_UPDATE", 1, 1000)
 
 
@@ -438,7 +436,7 @@ def test_no_byte_of_a_receive_window_is_lost(limit: int, steps: list[tuple[str, 
 
 
 @given(st.integers(-MAX_WINDOW, MAX_WINDOW), st.integers(0, MAX_WINDOW))
-def test_a_send_window_never_passes_its_maximum(window: int, increment: int) -> None:
+def test_a_send_window_never_exceeds_its_maximum(window: int, increment: int) -> None:
     flow = FlowControl(window, 0)
     fits = window + increment <= MAX_WINDOW
     assert flow.widen_send_window(increment) is fits

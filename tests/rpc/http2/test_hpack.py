@@ -15,7 +15,7 @@ from rusd.rpc.http2.hpack import Decoder, decode_huffman, encode_static
 
 LIMIT = 64 * 1024
 
-# Appendix C, one line a field.  Literals in C.3 and C.5 are plain, in C.4 and C.6 Huffman-coded.
+# Appendix C, one field per line.  Literals in C.3 and C.5 are plain, in C.4 and C.6 Huffman-coded.
 FIRST_REQUEST = [
     (b":method", b"GET"),
     (b":scheme", b"http"),
@@ -195,7 +195,7 @@ def test_an_entry_may_take_its_name_from_the_entry_that_it_evicts() -> None:
     decoder.check()
 
 
-def test_after_our_limit_went_down_the_next_block_must_begin_with_an_update() -> None:
+def test_after_we_lower_our_limit_the_next_block_must_start_with_an_update() -> None:
     decoder = Decoder(LIMIT)
     decoder.set_limit(100)
     with pytest.raises(ConnectionViolationError):
@@ -206,14 +206,14 @@ def test_after_our_limit_went_down_the_next_block_must_begin_with_an_update() ->
     assert decoder.decode(b"\x82") == [(b":method", b"GET")]
 
 
-def test_a_raised_limit_may_be_used_but_need_not() -> None:
+def test_using_a_raised_limit_is_optional() -> None:
     decoder = Decoder(LIMIT)
     decoder.set_limit(8192)
     assert decoder.decode(b"\x82") == [(b":method", b"GET")]
     assert decoder.decode(b"\x3f\xe1\x3f\x82") == [(b":method", b"GET")]  # 8192
 
 
-def test_a_list_over_its_limit_is_cut_but_the_table_stays_in_step() -> None:
+def test_an_oversized_list_is_truncated_but_the_table_stays_in_sync() -> None:
     decoder = Decoder(100)
     block = b"".join(b"\x40" + text(bytes((n,))) + text(b"v" * 10) for n in b"abcd")
     fields = decoder.decode(block)
@@ -231,7 +231,7 @@ def test_a_bomb_of_references_ends_soon_after_the_limit() -> None:
     assert caught.value.code is ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_an_unsound_field_is_noticed_also_when_it_comes_from_the_table() -> None:
+def test_a_malformed_field_is_also_detected_when_it_comes_from_the_table() -> None:
     decoder = Decoder(LIMIT)
     decoder.decode(b"\x40" + text(b"Upper") + text(b"v"))
     assert decoder.unsound
@@ -285,7 +285,7 @@ def test_the_library_decodes_our_blocks_without_its_table(
 
 @given(st.lists(st.binary(max_size=60), max_size=6))
 @settings(max_examples=300)
-def test_any_bytes_decode_or_are_an_error_of_the_connection(blocks: list[bytes]) -> None:
+def test_any_bytes_decode_or_cause_a_connection_error(blocks: list[bytes]) -> None:
     decoder = Decoder(1000)
     code = ErrorCode.COMPRESSION_ERROR
     for block in blocks:
@@ -312,7 +312,7 @@ def test_blocks_that_both_accept_mean_the_same_to_the_library(blocks: list[bytes
         assert fields == expected
 
 
-def test_credentials_are_marked_never_to_be_indexed() -> None:
+def test_credentials_are_marked_as_never_indexed() -> None:
     [field] = hpack.Decoder().decode(encode_static([(b"authorization", b"token")]), raw=True)
     assert isinstance(field, hpack.NeverIndexedHeaderTuple)
 
@@ -322,7 +322,7 @@ def test_long_names_and_values_are_encoded_with_long_integers() -> None:
     assert Decoder(LIMIT).decode(encode_static(fields)) == fields
 
 
-# -- traits: which requests need no look at their fields -------------------------------------
+# -- traits: which requests need no further field validation ---------------------------------
 
 CALL = [
     (b":method", b"POST"),
@@ -370,7 +370,7 @@ def test_a_request_is_common_only_if_the_full_check_accepts_it(
         assert is_common(headers) == (accepted and set(headers) <= ALWAYS_FINE), headers
 
 
-def test_the_traits_of_a_request_are_not_those_of_the_one_before() -> None:
+def test_a_request_does_not_inherit_the_traits_of_the_previous_one() -> None:
     decoder = Decoder(LIMIT)
     decoder.decode(encode_static([*CALL, (b"connection", b"close")]))
     assert decoder.traits not in COMMON_REQUESTS
@@ -378,7 +378,7 @@ def test_the_traits_of_a_request_are_not_those_of_the_one_before() -> None:
     assert decoder.traits in COMMON_REQUESTS
 
 
-def test_a_repeated_block_is_read_against_the_table_as_it_is_now() -> None:
+def test_a_repeated_block_is_decoded_with_the_current_table() -> None:
     decoder = Decoder(LIMIT)
     decoder.decode(b"\x40" + text(b"k") + text(b"old"))
     reads_then_adds = b"\xbe\x7e" + text(b"new")

@@ -51,7 +51,7 @@ def test_a_connection_window_below_the_initial_one_is_refused(make_endpoint: Any
         make_endpoint(Role.SERVER, Settings(), connection_window=65_534)
 
 
-def test_the_preface_may_come_in_pieces(make_endpoint: Any, frames: Any) -> None:
+def test_the_preface_may_arrive_in_pieces(make_endpoint: Any, frames: Any) -> None:
     server = make_endpoint(Role.SERVER, Settings())
     for octet in PREFACE + frames.settings():
         server.feed(bytes((octet,)))
@@ -109,13 +109,13 @@ def test_a_server_may_not_enable_push(make_client: Any, frames: Any) -> None:
     assert client.close_code == ErrorCode.PROTOCOL_ERROR
 
 
-def test_an_acknowledgement_that_was_not_asked_for_changes_nothing(make_server: Any, frames: Any) -> None:
+def test_an_unsolicited_acknowledgement_changes_nothing(make_server: Any, frames: Any) -> None:
     server = make_server()
     assert server.feed(frames.settings_ack(), frames.settings_ack()) == []
     assert server.close_code is None
 
 
-def test_a_peer_that_shrinks_the_header_table_is_told_that_we_did(make_server: Any, frames: Any) -> None:
+def test_a_peer_that_shrinks_the_header_table_gets_a_size_update(make_server: Any, frames: Any) -> None:
     server = make_server()
     server.feed(frames.settings((HEADER_TABLE_SIZE, 100)), frames.headers(1), frames.headers(3))
     server.connection.sender.send_headers(1, frames.response)
@@ -125,7 +125,7 @@ def test_a_peer_that_shrinks_the_header_table_is_told_that_we_did(make_server: A
     assert second.payload == first.payload[1:]
 
 
-def test_our_header_table_size_holds_once_it_is_acknowledged(make_endpoint: Any, frames: Any) -> None:
+def test_our_header_table_size_applies_once_it_is_acknowledged(make_endpoint: Any, frames: Any) -> None:
     server = make_endpoint(Role.SERVER, Settings(header_table_size=0))
     server.connection.initiate()
     indexing = bytes.fromhex("828684418cf1e3c2e5f23a6ba0ab90f4ff")

@@ -14,12 +14,12 @@ from rusd.rpc.http2.sending import PROBE
 
 def test_a_ping_is_answered_and_reported(make_server: Any, frames: Any) -> None:
     server = make_server()
-    [answer] = server.feed(frames.ping(b"abcdefgh"))
-    assert (answer.kind, answer.flags, answer.payload) == ("PING", 1, b"abcdefgh")
+    [ack] = server.feed(frames.ping(b"abcdefgh"))
+    assert (ack.kind, ack.flags, ack.payload) == ("PING", 1, b"abcdefgh")
     assert server.events == [("ping",)]
 
 
-def test_the_answer_to_a_probe_follows_the_content_that_could_widen_a_window(make_server, frames):
+def test_a_probe_is_acknowledged_after_the_content_that_could_widen_a_window(make_server, frames):
     server = make_server()
     server.feed(frames.headers(1), frames.window_update(0, 1 << 20), frames.window_update(1, 1 << 20))
 
@@ -44,12 +44,12 @@ def test_a_probe_during_a_large_transfer_is_answered_at_once(make_server, frames
 
 def test_only_one_probe_waits_and_other_pings_pass_it(make_server, frames):
     server = make_server()
-    answers = server.feed(frames.ping(PROBE), frames.ping(b"abcdefgh"), frames.ping(PROBE))
-    assert [answer.payload for answer in answers] == [b"abcdefgh", PROBE]
+    acks = server.feed(frames.ping(PROBE), frames.ping(b"abcdefgh"), frames.ping(PROBE))
+    assert [ack.payload for ack in acks] == [b"abcdefgh", PROBE]
     assert server.events == [("ping",)] * 3
 
 
-def test_our_ping_goes_out_and_its_answer_is_reported(make_server: Any, frames: Any) -> None:
+def test_our_ping_is_sent_and_its_acknowledgement_is_reported(make_server: Any, frames: Any) -> None:
     server = make_server()
     server.connection.ping(b"12345678")
     [ping] = server.output()
@@ -77,13 +77,15 @@ def test_a_broken_ping_or_goaway_ends_the_connection(
     assert server.close_code == code
 
 
-def test_a_clients_goaway_is_reported_and_its_streams_go_on(make_server: Any, frames: Any) -> None:
+def test_a_clients_goaway_is_reported_and_its_streams_continue(make_server: Any, frames: Any) -> None:
     server = make_server()
     server.feed(frames.headers(1), frames.goaway(0, 0, b"bye"), frames.data(1, b"x", end=True))
     assert server.events[1:] == [("goaway", 0, 0, b"bye"), ("data", 1, b"x", True)]
 
 
-def test_after_our_goaway_open_streams_go_on_and_new_ones_are_ignored(make_server: Any, frames: Any) -> None:
+def test_after_our_goaway_open_streams_continue_and_new_ones_are_ignored(
+    make_server: Any, frames: Any
+) -> None:
     server = make_server()
     server.feed(frames.headers(1))
     server.connection.goaway(ErrorCode.NO_ERROR, b"draining")
@@ -121,7 +123,7 @@ def test_a_goaway_with_an_error_closes_at_once(make_server: Any, frames: Any) ->
     assert [event[0] for event in server.events] == ["headers"]
 
 
-def test_unread_answers_are_bounded(make_server: Any, frames: Any) -> None:
+def test_unread_acknowledgements_are_limited(make_server: Any, frames: Any) -> None:
     server = make_server(limits=FloodLimits(unsent_answers=10))
     for _ in range(5):
         server.feed(*[frames.ping()] * 5, *[frames.settings()] * 5)  # taken each time: fine
@@ -130,7 +132,7 @@ def test_unread_answers_are_bounded(make_server: Any, frames: Any) -> None:
     assert server.close_code == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_an_endless_header_block_is_cut(make_server: Any, frames: Any) -> None:
+def test_an_endless_header_block_is_rejected(make_server: Any, frames: Any) -> None:
     server = make_server(limits=FloodLimits(continuations=3))
     server.feed(frames.block(1, b"", done=False), *[frames.continuation(1, b"", done=False)] * 3)
     assert server.close_code is None
@@ -138,7 +140,7 @@ def test_an_endless_header_block_is_cut(make_server: Any, frames: Any) -> None:
     assert server.close_code == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_a_huge_header_block_is_cut_before_it_is_complete(make_server: Any, frames: Any) -> None:
+def test_a_huge_header_block_is_rejected_before_it_is_complete(make_server: Any, frames: Any) -> None:
     server = make_server(Settings(max_header_list_size=10_000))
     server.feed(frames.block(1, bytes(10_000), done=False), frames.continuation(1, bytes(10_001), done=False))
     assert server.close_code == ErrorCode.ENHANCE_YOUR_CALM
@@ -170,7 +172,7 @@ def test_a_client_that_does_not_know_our_limit_yet_is_not_blamed(make_endpoint: 
     assert server.close_code == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_cancelling_answered_streams_is_no_offence(make_server: Any, frames: Any) -> None:
+def test_cancelling_answered_streams_is_not_penalized(make_server: Any, frames: Any) -> None:
     server = make_server(limits=FloodLimits(spoilt_streams=10))
     for stream_id in range(1, 101, 2):
         server.feed(frames.headers(stream_id))

@@ -9,7 +9,7 @@ import pytest
 from rusd.rpc.http2 import ErrorCode, Settings, encode_static
 
 
-def test_a_request_with_content_and_trailers_is_announced_in_order(make_server: Any, frames: Any) -> None:
+def test_a_request_with_content_and_trailers_is_reported_in_order(make_server: Any, frames: Any) -> None:
     server = make_server()
     server.feed(frames.headers(1), frames.data(1, b"one"), frames.data(1, b"two"), frames.trailers(1))
     assert server.events == [
@@ -57,7 +57,7 @@ def test_a_continuation_needs_headers_before_it(make_server: Any, frames: Any) -
     assert server.close_code == ErrorCode.PROTOCOL_ERROR
 
 
-def test_padding_and_priority_are_taken_off(make_server: Any, frames: Any) -> None:
+def test_padding_and_priority_are_stripped(make_server: Any, frames: Any) -> None:
     server = make_server()
     block = encode_static(frames.request)
     server.feed(
@@ -95,7 +95,7 @@ def test_a_broken_frame_ends_the_connection(make_server: Any, frames: Any, frame
     assert server.close_code == code
 
 
-def test_a_frame_that_is_too_large_is_refused_by_its_head(make_server: Any, frames: Any) -> None:
+def test_an_oversized_frame_is_refused_based_on_its_header(make_server: Any, frames: Any) -> None:
     server = make_server()
     head = frames.data(1, bytes(16_385))[:9]
     server.feed(frames.headers(1), head)
@@ -129,7 +129,7 @@ def test_the_reserved_bit_of_a_stream_id_is_ignored(make_server: Any, frames: An
         pytest.param([(b"connection", b"close")], id="connection-specific"),
     ],
 )
-def test_a_malformed_request_costs_its_stream_only(make_server: Any, frames: Any, fields: Any) -> None:
+def test_a_malformed_request_resets_only_its_stream(make_server: Any, frames: Any, fields: Any) -> None:
     server = make_server()
     [reset] = server.feed(frames.headers(1, [*frames.request, *fields]))
     assert (reset.kind, reset.stream_id, reset.code) == ("RST_STREAM", 1, ErrorCode.PROTOCOL_ERROR)
@@ -183,7 +183,7 @@ def test_an_announced_length_needs_content(make_server: Any, frames: Any) -> Non
     assert (reset.kind, reset.code) == ("RST_STREAM", ErrorCode.PROTOCOL_ERROR)
 
 
-def test_a_header_list_over_our_limit_costs_its_stream_only(make_server: Any, frames: Any) -> None:
+def test_an_oversized_header_list_resets_only_its_stream(make_server: Any, frames: Any) -> None:
     server = make_server(Settings(max_header_list_size=1000))
     [reset] = server.feed(frames.headers(1, [*frames.request, (b"x", b"v" * 700)]))
     assert (reset.kind, reset.code) == ("RST_STREAM", ErrorCode.FRAME_SIZE_ERROR)
@@ -203,7 +203,7 @@ def test_streams_beyond_the_limit_are_refused_and_may_be_tried_again(make_server
     assert len(server.connection.sender.streams) == 2
 
 
-def test_a_refused_stream_keeps_the_header_table_in_step(make_server: Any, frames: Any) -> None:
+def test_a_refused_stream_keeps_the_header_table_in_sync(make_server: Any, frames: Any) -> None:
     server = make_server(Settings(max_concurrent_streams=1))
     indexing = bytes.fromhex("828684418cf1e3c2e5f23a6ba0ab90f4ff")
     server.feed(frames.headers(1, end=True), frames.block(3, indexing, end=True))
@@ -212,7 +212,7 @@ def test_a_refused_stream_keeps_the_header_table_in_step(make_server: Any, frame
     assert (b":authority", b"www.example.com") in server.events[-1][2]
 
 
-def test_a_budget_bounds_one_call_and_says_if_more_is_there(make_server: Any, frames: Any) -> None:
+def test_receive_stops_at_its_frame_limit_and_reports_remaining_frames(make_server: Any, frames: Any) -> None:
     server = make_server()
     data = b"".join(frames.headers(n, end=True) for n in (1, 3, 5)) + frames.headers(7)[:12]
     assert server.connection.receive(data, 2) is True
@@ -221,7 +221,7 @@ def test_a_budget_bounds_one_call_and_says_if_more_is_there(make_server: Any, fr
     assert len(server.events) == 3
 
 
-def test_an_exception_of_a_callback_passes_and_the_frame_counts_as_parsed(
+def test_a_callback_exception_propagates_and_the_frame_counts_as_parsed(
     make_server: Any, frames: Any
 ) -> None:
     server = make_server()

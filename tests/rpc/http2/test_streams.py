@@ -1,4 +1,4 @@
-"""The life of a stream, and frames that come too late (RFC 9113 §5.1)."""
+"""The lifecycle of a stream, and frames that arrive too late (RFC 9113 §5.1)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_an_input_with_end_stream_is_the_next_number() -> None:
             assert Input[event.name.removesuffix("_END")] + 1 == event
 
 
-def test_no_way_leads_out_of_closed_or_back_to_idle() -> None:
+def test_no_transition_leaves_closed_or_returns_to_idle() -> None:
     assert all(after is None for after in NEXT[StreamState.CLOSED])
     assert StreamState.IDLE not in TRANSITIONS.values()
 
@@ -49,7 +49,7 @@ def test_a_stream_is_forgotten_when_both_sides_have_ended_it(make_server: Any, f
     assert len(server.connection.sender.streams) == 0
 
 
-def test_the_answer_may_come_from_inside_the_call(make_server: Any, frames: Any) -> None:
+def test_the_response_may_be_sent_from_inside_the_callback(make_server: Any, frames: Any) -> None:
     server = make_server()
 
     def answer(stream_id: int, data: bytes, _end: bool) -> None:
@@ -126,7 +126,7 @@ PROTOCOL = ("connection", ErrorCode.PROTOCOL_ERROR)
         (idle, "priority", IGNORED),
     ],
 )
-def test_a_late_frame_is_judged_by_how_its_stream_ended(
+def test_a_late_frame_is_handled_according_to_how_its_stream_ended(
     make_server: Any, frames: Any, before: Callable[[Any, Any], None], late: str, expected: Any
 ) -> None:
     server = make_server()
@@ -140,7 +140,7 @@ def test_a_late_frame_is_judged_by_how_its_stream_ended(
     assert all(event[0] == "closed" for event in server.events)
 
 
-def test_late_content_gives_its_window_back(make_server: Any, frames: Any) -> None:
+def test_late_content_is_credited_back_to_the_window(make_server: Any, frames: Any) -> None:
     server = make_server(connection_window=65_535)
     reset_here(server, frames)
     server.output()
@@ -163,9 +163,7 @@ def test_stream_ids_must_increase(make_server: Any, frames: Any) -> None:
     assert server.close_code == ErrorCode.PROTOCOL_ERROR
 
 
-def test_a_reset_of_the_peer_is_reported_and_what_is_sent_later_is_dropped(
-    make_server: Any, frames: Any
-) -> None:
+def test_a_reset_by_the_peer_is_reported_and_later_sends_are_dropped(make_server: Any, frames: Any) -> None:
     server = make_server()
     server.feed(frames.headers(1), frames.rst_stream(1, 8))
     assert server.events[-1] == ("reset", 1, 8)
@@ -211,7 +209,7 @@ def test_a_reset_of_wrong_length_ends_the_connection(make_server: Any, frames: A
 
 
 @pytest.mark.parametrize("window", [0, 10, 1000])
-def test_sending_after_our_own_end_stream_is_an_error_of_the_caller(
+def test_sending_after_our_own_end_stream_is_a_caller_error(
     make_server: Any, frames: Any, window: int
 ) -> None:
     server = make_server(peer=[(4, window)])

@@ -37,7 +37,7 @@ class Lines:
 
 
 class TrioClock:
-    """Trio's own time, so that Trio's mock clock rules it."""
+    """Trio's own time, so that Trio's mock clock controls it."""
 
     def monotonic(self) -> float:
         return trio.current_time()
@@ -54,7 +54,7 @@ class Service:
 
     The unary ``Echo`` and ``Task`` answer with their request; ``Later`` is answered
     by :meth:`settle`; ``Fail`` raises what the request says.  ``Up`` counts, ``Down``
-    repeats its one request as often as it says, ``Both`` echoes, and ``Hang`` waits for ever.
+    repeats its one request as often as it says, ``Both`` echoes, and ``Hang`` waits forever.
     """
 
     def __init__(self) -> None:
@@ -88,7 +88,7 @@ class Service:
         return pending
 
     def settle(self) -> None:
-        """Answer all that are pending."""
+        """Answer all pending calls."""
         for pending, value in self.pending:
             pending.settle(StringValue(value=value).SerializeToString())
         self.pending.clear()
@@ -146,7 +146,7 @@ class Service:
 
 
 class Running:
-    """A server that serves."""
+    """A running server."""
 
     def __init__(
         self, environment: Environment, log: Logger, sink: Lines, server: Server, flusher: Flusher

@@ -14,7 +14,7 @@ LIMITS = ConnectionLimits(handshake_window=2, max_delayed_handshakes=3)
 
 
 class Clients:
-    """Clients with names of one letter, in the order in which they were admitted or refused."""
+    """Clients with one-letter names, in the order in which they were admitted or refused."""
 
     def __init__(self) -> None:
         self._now = 0.0

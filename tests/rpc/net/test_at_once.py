@@ -1,4 +1,4 @@
-"""Streams that answer most messages in the turn in which they come, and leave some to a task."""
+"""Streams that answer most messages in the read callback, and leave some to a task."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ AT_ONCE = "/test.Test/AtOnce"
 
 
 class Handler:
-    """Echoes each word, but the word "slow" only after ``go_on`` is released."""
+    """Echoes each word, but the word "slow" only after ``proceed`` is released."""
 
     def __init__(self) -> None:
-        self.go_on = trio.Semaphore(0)
+        self.proceed = trio.Semaphore(0)
         self.at_once = 0
 
     async def __call__(self, _call: Call, requests: Requests, responses: Responses) -> None:
@@ -40,7 +40,7 @@ class Handler:
             except EndOfRequests:
                 return
             if request.value.startswith("slow"):
-                await self.go_on.acquire()
+                await self.proceed.acquire()
             await responses.send(request.SerializeToString())
 
 
@@ -74,13 +74,13 @@ async def test_every_message_is_answered_in_order_by_callback_or_task(
         await trio.testing.wait_all_tasks_blocked()
         assert handler.at_once == 1  # none overtakes the one that waits
         for _ in range(3):
-            handler.go_on.release()
+            handler.proceed.release()
         assert [await stream.receive() for _ in words] == [encode(word) for word in words]
         assert await stream.receive() is None
     assert handler.at_once == 4
 
 
-async def test_a_client_that_waits_for_each_answer_costs_no_switch_of_tasks(
+async def test_a_client_that_waits_for_each_response_causes_no_task_switch(
     client: Any, handler: Handler, encode: Encode
 ) -> None:
     async with client.stream(AT_ONCE) as stream:
@@ -90,7 +90,7 @@ async def test_a_client_that_waits_for_each_answer_costs_no_switch_of_tasks(
     assert handler.at_once == 20
 
 
-async def test_more_messages_than_fit_in_one_turn_are_answered(
+async def test_more_messages_than_fit_in_one_callback_are_answered(
     client: Any, handler: Handler, encode: Encode
 ) -> None:
     words = ["slow", *map(str, range(5 * OFFERED_AT_ONCE))]
@@ -99,13 +99,13 @@ async def test_more_messages_than_fit_in_one_turn_are_answered(
             await stream.send(encode(word))
         await trio.testing.wait_all_tasks_blocked()
         assert not handler.at_once
-        handler.go_on.release()  # and all the others are there at once
+        handler.proceed.release()  # and all the others are there at once
         assert [await stream.receive() for _ in words] == [encode(word) for word in words]
         stream.end()
         assert await stream.receive() is None
 
 
-async def test_a_reader_that_does_not_read_holds_its_requests_back(
+async def test_a_client_that_does_not_read_gets_backpressure_on_its_requests(
     client: Any, handler: Handler, encode: Encode
 ) -> None:
     word = "x" * 60_000
@@ -131,10 +131,10 @@ async def test_a_reader_that_does_not_read_holds_its_requests_back(
     ids=["broken", "crash"],
 )
 @pytest.mark.parametrize("before", [[], ["a"], ["slow"]], ids=["first", "second", "behind a slow one"])
-async def test_an_invalid_message_and_an_error_of_the_handler_end_the_stream(
+async def test_an_invalid_message_or_a_handler_error_ends_the_stream(
     client: Any, handler: Handler, encode: Encode, message: bytes, code: Code, before: list[str]
 ) -> None:
-    handler.go_on.release()
+    handler.proceed.release()
     async with client.stream(AT_ONCE) as stream:
         for word in before:
             await stream.send(encode(word))

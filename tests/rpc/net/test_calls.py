@@ -27,23 +27,25 @@ async def client(running: Any) -> Any:
         yield client
 
 
-async def test_inline_task_and_pending_answers(client: Any, service: Any, running: Any, encode: Any) -> None:
+async def test_inline_task_and_pending_responses(
+    client: Any, service: Any, running: Any, encode: Any
+) -> None:
     for name in ("Echo", "Task"):
         assert await client.unary(f"/test.Test/{name}", encode("hi")) == encode("hi")
-    answers = []
+    responses = []
 
     async def call() -> None:
-        answers.append(await client.unary("/test.Test/Later", encode("later")))
+        responses.append(await client.unary("/test.Test/Later", encode("later")))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(call)
         await service.pending_came.wait()
         service.settle()
         running.flusher.flush()
-    assert answers == [encode("later")]
+    assert responses == [encode("later")]
 
 
-async def test_a_settled_answer_is_sent_without_a_flush(client: Any, service: Any, encode: Any) -> None:
+async def test_a_settled_response_is_sent_without_a_flush(client: Any, service: Any, encode: Any) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(client.unary, "/test.Test/Later", encode("later"))
         await service.pending_came.wait()
@@ -65,7 +67,7 @@ async def test_metadata_reaches_the_handler_and_trailers_the_client(
     assert dict(caught.value.trailers)["detail-bin"] == b"\0\xff"
 
 
-async def test_a_status_out_of_a_handlers_nursery_is_still_that_status(client: Any, encode: Any) -> None:
+async def test_a_status_raised_in_a_handlers_nursery_is_preserved(client: Any, encode: Any) -> None:
     with pytest.raises(StatusError) as caught:
         await client.unary("/test.Test/FailTask", encode("no"))
     assert caught.value.code is Code.FAILED_PRECONDITION
@@ -104,7 +106,7 @@ async def test_streams_of_every_kind(client: Any, encode: Any) -> None:
         assert await stream.receive() is None
 
 
-async def test_a_stream_may_fail_after_its_first_answers(client: Any, encode: Any) -> None:
+async def test_a_stream_may_fail_after_its_first_responses(client: Any, encode: Any) -> None:
     async with client.stream("/test.Test/FailStream") as stream:
         await stream.send(encode("why"))
         assert await stream.receive() == encode("why")
@@ -191,13 +193,13 @@ async def test_a_server_that_disconnects_makes_calls_unavailable(
 
 
 async def test_a_thousand_streams_at_once(client: Any, encode: Any) -> None:
-    answers: list[bytes] = []
+    responses: list[bytes] = []
 
     async def talk(number: int) -> None:
         async with client.stream(BOTH) as stream:
             for word in ("first", "second"):
                 await stream.send(encode(f"{word} {number}"))
-                answers.append(await stream.receive())
+                responses.append(await stream.receive())
             stream.end()
             assert await stream.receive() is None
 
@@ -205,8 +207,8 @@ async def test_a_thousand_streams_at_once(client: Any, encode: Any) -> None:
         for number in range(1000):
             nursery.start_soon(talk, number)
     expected = {encode(f"{word} {number}") for word in ("first", "second") for number in range(1000)}
-    assert set(answers) == expected
-    assert len(answers) == 2000
+    assert set(responses) == expected
+    assert len(responses) == 2000
 
 
 async def test_a_slow_reader_holds_back_only_its_own_stream(client: Any, encode: Any, service: Any) -> None:

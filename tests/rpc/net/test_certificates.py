@@ -1,4 +1,4 @@
-"""What the certificate of a client must say."""
+"""The requirements for a client's certificate."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ class Connection:
             self._other = None
 
 
-def test_each_marked_connection_is_sent_from_once() -> None:
+def test_each_marked_connection_is_flushed_once() -> None:
     flusher = Flusher()
     first, second, clean = Connection(), Connection(), Connection()
     for connection in (first, second, first, first):
@@ -91,7 +91,7 @@ async def test_a_task_that_ends_with_marks_left_hands_them_to_another() -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert connection.sends == 0
         async with trio.open_nursery() as short:
-            short.start_soon(flusher.run)  # would flush in its first turn
+            short.start_soon(flusher.run)  # would flush as soon as it runs
             short.cancel_scope.cancel()
         await trio.testing.wait_all_tasks_blocked()
         assert connection.sends == 1
@@ -116,7 +116,7 @@ async def test_marks_of_a_broken_promise_to_flush_wait_for_the_next_flush() -> N
         nursery.cancel_scope.cancel()
 
 
-async def test_many_answers_of_one_connection_leave_in_one_send(
+async def test_many_responses_of_one_connection_share_one_send(
     serve: Any, service: Any, network: Any, encode: Any, monkeypatch: Any
 ) -> None:
     async with (
@@ -141,7 +141,7 @@ async def test_many_answers_of_one_connection_leave_in_one_send(
         assert len(sends) == 1
 
 
-async def test_a_ring_is_remembered_and_rings_melt_into_one() -> None:
+async def test_a_signal_is_remembered_and_repeated_sets_are_merged() -> None:
     wake = Signal()
     wake.set()
     wake.set()
@@ -196,5 +196,5 @@ async def test_a_writer_that_flushes_while_it_is_being_flushed_keeps_the_order(
         client.stream("/test.Test/Pour") as stream,
     ):
         for number in range(200):
-            answer = StringValue.FromString(await stream.receive())
-            assert answer.value.startswith(f"{number} ")
+            response = StringValue.FromString(await stream.receive())
+            assert response.value.startswith(f"{number} ")

@@ -102,7 +102,7 @@ async def test_a_message_over_the_limit_is_refused(running: Any) -> None:
     await in_thread(with_stub, running.port, calls)
 
 
-async def test_metadata_and_errors_arrive_unharmed(running: Any, service: Any) -> None:
+async def test_metadata_and_errors_arrive_intact(running: Any, service: Any) -> None:
     def calls(stub: Stub) -> None:
         metadata = [("token", "secret"), ("blob-bin", b"\0\1\xfe"), ("twice", "1"), ("twice", "2")]
         stub.echo(value("hi"), metadata=metadata)
@@ -172,8 +172,8 @@ async def test_a_thousand_calls_at_once_in_the_aio_client(running: Any) -> None:
         if number % 2:
             assert await stub.echo(value(str(number))) == value(str(number))
         else:
-            answers = [answer async for answer in stub.both(words())]
-            assert answers == [value(f"a{number}"), value(f"b{number}")]
+            responses = [response async for response in stub.both(words())]
+            assert responses == [value(f"a{number}"), value(f"b{number}")]
 
     async def calls() -> None:
         async with grpc.aio.insecure_channel(f"127.0.0.1:{running.port}") as channel:
@@ -324,7 +324,7 @@ async def test_our_clients_deadline_reaches_the_server(
     assert 900 < handlers.seconds_left < 1010  # grpcio rounds up
 
 
-async def test_our_client_talks_to_nothing_but_grpc(running: Any, serve: Any) -> None:
+async def test_our_client_rejects_a_server_that_is_not_grpc(running: Any, serve: Any) -> None:
     from rusd.rpc.net import HttpRequest, HttpResponse
 
     async def web(_: HttpRequest) -> HttpResponse:

@@ -68,9 +68,9 @@ async def running(serve: Any, site: Site, network: Any) -> Any:
 async def exchange(running: Any, data: bytes) -> bytes:
     """Send ``data``, and return the response once all tasks wait."""
     channel = await running.connect()
-    answer = await on(channel, data)
+    response = await on(channel, data)
     channel.close()
-    return answer
+    return response
 
 
 async def on(channel: Any, data: bytes) -> bytes:
@@ -89,12 +89,14 @@ def get(path: bytes, *more: bytes, method: bytes = b"GET", body: bytes = b"") ->
 
 
 async def test_a_request_reaches_the_handler_whole(running: Any, site: Site) -> None:
-    answer = await exchange(running, get(b"/v3/kv/range?x=1", b"X-Name: v", method=b"POST", body=b"payload"))
+    response = await exchange(
+        running, get(b"/v3/kv/range?x=1", b"X-Name: v", method=b"POST", body=b"payload")
+    )
     (request,) = site.requests
     assert (request.method, request.target, request.body) == ("POST", "/v3/kv/range?x=1", b"payload")
     assert request.header(b"x-name") == b"v"
     assert request.peer.startswith("127.0.0.1:")
-    head, _, body = answer.partition(b"\r\n\r\n")
+    head, _, body = response.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200")
     assert b"content-length: 7" in head.lower()
     assert b"x-kind: echo" in head.lower()
@@ -111,19 +113,19 @@ async def test_a_connection_is_kept_for_further_requests(running: Any, site: Sit
 
 
 @pytest.mark.parametrize(("buffered_bytes", "is_whole"), [(8 << 20, True), (3 << 20, False)])
-async def test_a_line_is_one_chunk_unless_memory_is_scarce(
+async def test_a_line_is_one_chunk_unless_memory_is_low(
     serve: Any, site: Site, network: Any, buffered_bytes: int, is_whole: bool
 ) -> None:
     limits = ConnectionLimits(buffered_bytes=buffered_bytes)
     async with serve(None, site, transport=network, limits=limits, clock=ManualClock()) as running:
         channel = await running.connect()
-        answer = await on(channel, get(b"/lines"))
+        response = await on(channel, get(b"/lines"))
         while more := await on(channel, b""):
-            answer += more
+            response += more
         channel.close()
-    assert b"\r\n\r\n3\r\nab\n\r\n2\r\nc\n\r\n" in answer
-    assert answer.count(0) == 4 << 20
-    assert (b"\r\n400000\r\n" in answer) is is_whole
+    assert b"\r\n\r\n3\r\nab\n\r\n2\r\nc\n\r\n" in response
+    assert response.count(0) == 4 << 20
+    assert (b"\r\n400000\r\n" in response) is is_whole
 
 
 async def test_connection_close_is_honoured(running: Any) -> None:
@@ -134,9 +136,9 @@ async def test_connection_close_is_honoured(running: Any) -> None:
 
 
 async def test_head_gets_the_length_and_no_body(running: Any) -> None:
-    answer = await exchange(running, get(b"/", method=b"HEAD"))
-    assert b"content-length: 7" in answer.lower()
-    assert answer.endswith(b"\r\n\r\n")
+    response = await exchange(running, get(b"/", method=b"HEAD"))
+    assert b"content-length: 7" in response.lower()
+    assert response.endswith(b"\r\n\r\n")
 
 
 async def test_a_body_may_be_chunked(running: Any, site: Site) -> None:
@@ -147,28 +149,28 @@ async def test_a_body_may_be_chunked(running: Any, site: Site) -> None:
 
 async def test_a_client_that_waits_for_100_continue_gets_it(running: Any) -> None:
     channel = await running.connect()
-    answer = await on(channel, get(b"/", b"expect: 100-continue", b"content-length: 2", method=b"POST"))
-    assert answer.startswith(b"HTTP/1.1 100")
+    response = await on(channel, get(b"/", b"expect: 100-continue", b"content-length: 2", method=b"POST"))
+    assert response.startswith(b"HTTP/1.1 100")
     assert (await on(channel, b"hi")).endswith(b"hi")
     channel.close()
 
 
-async def test_a_body_over_the_bound_is_413(running: Any, site: Site) -> None:
-    answer = await exchange(running, get(b"/", method=b"POST", body=bytes(1001)))
-    assert answer.startswith(b"HTTP/1.1 413")
-    assert b"connection: close" in answer.lower()
+async def test_a_body_over_the_limit_is_413(running: Any, site: Site) -> None:
+    response = await exchange(running, get(b"/", method=b"POST", body=bytes(1001)))
+    assert response.startswith(b"HTTP/1.1 413")
+    assert b"connection: close" in response.lower()
     assert not site.requests
 
 
 async def test_bytes_that_are_not_http_are_400(running: Any, site: Site) -> None:
-    answer = await exchange(running, b"\0\1\2 what?\r\n\r\n")
-    assert answer.startswith(b"HTTP/1.1 400")
+    response = await exchange(running, b"\0\1\2 what?\r\n\r\n")
+    assert response.startswith(b"HTTP/1.1 400")
     assert not site.requests
 
 
 async def test_connect_is_refused_before_a_handler_can_make_a_tunnel_of_it(running: Any, site: Site) -> None:
-    answer = await exchange(running, get(b"x:1", method=b"CONNECT"))
-    assert answer.startswith(b"HTTP/1.1 405")
+    response = await exchange(running, get(b"x:1", method=b"CONNECT"))
+    assert response.startswith(b"HTTP/1.1 405")
     assert site.requests == []
 
 
@@ -181,16 +183,16 @@ async def test_a_crashing_handler_is_500_and_logged(running: Any) -> None:
     channel.close()
 
 
-async def test_a_body_may_be_made_piece_by_piece(running: Any) -> None:
+async def test_a_response_body_may_be_streamed(running: Any) -> None:
     channel = await running.connect()
-    answer = await on(channel, get(b"/parts"))
-    assert b"transfer-encoding: chunked" in answer.lower()
-    assert answer.endswith(b"4\r\none \r\n4\r\ntwo \r\n5\r\nthree\r\n0\r\n\r\n")
+    response = await on(channel, get(b"/parts"))
+    assert b"transfer-encoding: chunked" in response.lower()
+    assert response.endswith(b"4\r\none \r\n4\r\ntwo \r\n5\r\nthree\r\n0\r\n\r\n")
     assert (await on(channel, get(b"/"))).endswith(b"nothing")
     channel.close()
 
 
-async def test_a_client_that_goes_ends_the_making_of_its_body(running: Any, site: Site) -> None:
+async def test_a_disconnect_cancels_the_streamed_body(running: Any, site: Site) -> None:
     channel = await running.connect()
     assert (await on(channel, get(b"/endless"))).endswith(b"5\r\nfirst\r\n")
     channel.close()
@@ -199,7 +201,7 @@ async def test_a_client_that_goes_ends_the_making_of_its_body(running: Any, site
     assert running.server.connections == 0
 
 
-async def test_a_connection_with_half_a_request_is_closed_in_the_end(running: Any) -> None:
+async def test_a_connection_with_half_a_request_is_eventually_closed(running: Any) -> None:
     channel = await running.connect()
     await on(channel, get(b"/")[:-1])
     running.environment.clock.advance(300)
@@ -208,7 +210,7 @@ async def test_a_connection_with_half_a_request_is_closed_in_the_end(running: An
     assert running.server.connections == 0
 
 
-async def test_a_large_answer_waits_for_its_reader(serve: Any, network: Any) -> None:
+async def test_a_large_response_waits_for_its_reader(serve: Any, network: Any) -> None:
     body = random.Random(0).randbytes(1_000_000)
 
     async def large(_: HttpRequest) -> HttpResponse:
@@ -217,7 +219,7 @@ async def test_a_large_answer_waits_for_its_reader(serve: Any, network: Any) -> 
     async with serve(None, large, transport=network, clock=ManualClock()) as running:
         channel = await running.connect()
         received = await on(channel, get(b"/"))
-        assert len(received) < len(body), "the connection must be too small for the answer"
+        assert len(received) < len(body), "the connection must be too small for the response"
         while piece := await on(channel, b""):
             received += piece
             await trio.testing.wait_all_tasks_blocked()
@@ -226,16 +228,16 @@ async def test_a_large_answer_waits_for_its_reader(serve: Any, network: Any) -> 
         channel.close()
 
 
-async def test_head_for_a_body_made_piece_by_piece_makes_none(running: Any) -> None:
+async def test_head_does_not_generate_a_streamed_body(running: Any) -> None:
     channel = await running.connect()
-    answer = await on(channel, get(b"/parts", method=b"HEAD"))
-    assert answer.startswith(b"HTTP/1.1 200")
-    assert b"one" not in answer
+    response = await on(channel, get(b"/parts", method=b"HEAD"))
+    assert response.startswith(b"HTTP/1.1 200")
+    assert b"one" not in response
     assert (await on(channel, get(b"/"))).endswith(b"nothing")
     channel.close()
 
 
-async def test_a_body_that_breaks_halfway_breaks_the_connection_off(running: Any) -> None:
+async def test_a_body_that_fails_halfway_aborts_the_connection(running: Any) -> None:
     channel = await running.connect()
     assert (await on(channel, get(b"/half"))).endswith(b"4\r\nhalf\r\n")
     assert channel.try_receive(10) == b"", "and not as if it were complete"
@@ -243,7 +245,9 @@ async def test_a_body_that_breaks_halfway_breaks_the_connection_off(running: Any
     channel.close()
 
 
-async def test_requests_that_come_too_early_count_as_held(serve: Any, site: Site, network: Any) -> None:
+async def test_pipelined_requests_count_towards_the_memory_budget(
+    serve: Any, site: Site, network: Any
+) -> None:
     limits = ConnectionLimits(buffered_bytes=1_000_000)
     async with serve(None, site, transport=network, limits=limits) as running:
         greedy, modest = await running.connect(), await running.connect()
@@ -259,15 +263,15 @@ async def test_requests_that_come_too_early_count_as_held(serve: Any, site: Site
         modest.close()
 
 
-async def test_a_head_may_come_byte_by_byte_after_an_empty_line(running: Any) -> None:
+async def test_a_head_may_arrive_byte_by_byte_after_an_empty_line(running: Any) -> None:
     channel = await running.connect()
-    answers = [await on(channel, bytes([octet])) for octet in b"\r\n" + get(b"/")]
-    assert not any(answers[:-1])
-    assert answers[-1].startswith(b"HTTP/1.1 200")
+    responses = [await on(channel, bytes([octet])) for octet in b"\r\n" + get(b"/")]
+    assert not any(responses[:-1])
+    assert responses[-1].startswith(b"HTTP/1.1 200")
     channel.close()
 
 
-async def test_a_whole_url_names_the_host(running: Any, site: Site) -> None:
+async def test_an_absolute_url_sets_the_host(running: Any, site: Site) -> None:
     await exchange(running, get(b"http://user@other:1/a?b"))
     assert (site.requests[0].target, site.requests[0].header(b"host")) == ("/a?b", b"other:1")
 

@@ -1,4 +1,4 @@
-"""Handshakes in memory: whom each side trusts, and what it tells the other one."""
+"""Handshakes in memory: which peers each side trusts, and which alerts it sends."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_a_refused_client_gets_the_alert_that_etcd_sends(
         ("localhost", {"trusted_ca_file": ""}, "x509: certificate signed by unknown authority"),
     ],
 )
-def test_a_refused_server_hears_of_a_bad_certificate(
+def test_a_refused_server_gets_a_bad_certificate_alert(
     authority: Authority, version: str, host: str, more: dict[str, Any], reason: str
 ) -> None:
     server = settings(authority.issue("member"), authority, max_version=version)
@@ -94,7 +94,7 @@ def test_a_refused_server_hears_of_a_bad_certificate(
 
 @VERSIONS
 @pytest.mark.parametrize("is_forged", [False, True])
-def test_certificates_that_openssl_does_not_link_are_judged_too(
+def test_certificates_that_openssl_does_not_link_are_verified_too(
     authority: Authority, tmp_path: Path, version: str, is_forged: bool
 ) -> None:
     plan = Plan("a", 1, random.Random(1))
@@ -137,7 +137,7 @@ def changed_client(own: TlsSettings, function: str, value: Any) -> Session:
         ("TLS1.3", "SSL_CTX_set1_curves_list", b"X448:ffdhe2048", False),
     ],
 )
-def test_the_default_algorithms_are_those_of_go(
+def test_the_default_algorithms_match_go(
     authority: Authority, version: str, function: str, value: bytes, is_accepted: bool
 ) -> None:
     both = settings(authority.issue("member"), authority, max_version=version)
@@ -167,7 +167,7 @@ def test_a_client_that_names_protocols_must_offer_http(
 
 @pytest.mark.parametrize("position", [0, 1])
 def test_a_certificate_that_is_not_der_is_refused(authority: Authority, position: int) -> None:
-    """OpenSSL sends only DER, so the bytes are changed on their way, which TLS 1.2 notices only later."""
+    """OpenSSL sends only DER, so the bytes are changed in transit, which TLS 1.2 notices only later."""
     issued = authority.issue("member")
     both = settings(issued, authority, max_version="TLS1.2")
     client, server = pair(both, both)
@@ -273,7 +273,7 @@ def test_a_server_names_the_cas_that_it_accepts(authority: Authority, tmp_path: 
 
 
 @pytest.mark.parametrize("variable", ["SSL_CERT_DIR", "SSL_CERT_FILE"])
-def test_without_a_ca_file_the_cas_of_the_system_count(
+def test_without_a_ca_file_the_system_cas_are_trusted(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str
 ) -> None:
     monkeypatch.setenv(

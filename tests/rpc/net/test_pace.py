@@ -16,7 +16,7 @@ from rusd.testing.clock import ManualClock
 CLIENTS = 60
 
 
-def test_long_passes_let_more_connections_go_on() -> None:
+def test_long_iterations_admit_more_connections() -> None:
     clock = ManualClock()
     pace = Pace(clock.monotonic, 1000)
     allowed = []
@@ -27,9 +27,9 @@ def test_long_passes_let_more_connections_go_on() -> None:
 
 
 async def steps_to(running: Any, clock: ManualClock, target: int, seconds: float) -> list[int]:
-    """Return by how much the number of connections changes in each pass of the event loop, up to ``target``.
+    """Return by how much the number of connections changes per event loop iteration, up to ``target``.
 
-    A pass takes ``seconds``.
+    An iteration takes ``seconds``.
     """
     steps = []
     while running.server.connections != target:
@@ -41,7 +41,7 @@ async def steps_to(running: Any, clock: ManualClock, target: int, seconds: float
 
 
 @pytest.mark.skipif(not hasattr(select, "epoll"), reason="no epoll here")
-async def test_only_a_few_new_connections_begin_or_end_in_one_pass(serve: Any, service: Any) -> None:
+async def test_only_a_few_new_connections_start_or_end_in_one_iteration(serve: Any, service: Any) -> None:
     clock = ManualClock()
     async with serve(service.registry, clock=clock) as running:
         with trio.fail_after(120):
@@ -52,7 +52,7 @@ async def test_only_a_few_new_connections_begin_or_end_in_one_pass(serve: Any, s
             assert max(await steps_to(running, clock, 0, 0.0)) <= 2
 
 
-async def test_new_clients_get_in_while_each_pass_is_long(serve: Any, service: Any) -> None:
+async def test_new_clients_are_admitted_while_iterations_are_long(serve: Any, service: Any) -> None:
     clock = ManualClock()
     async with serve(service.registry, clock=clock) as running:
         with trio.fail_after(120), ExitStack() as clients:

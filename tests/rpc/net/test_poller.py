@@ -33,7 +33,7 @@ def pairs() -> Iterator[list[tuple[SocketChannel, socket.socket]]]:
 Pairs = list[tuple[SocketChannel, socket.socket]]
 
 
-async def test_a_turn_is_called_for_all_that_comes_until_it_declines(
+async def test_the_callback_runs_for_all_input_until_it_returns_false(
     nursery: trio.Nursery, pairs: Pairs
 ) -> None:
     poller = Poller()
@@ -42,49 +42,49 @@ async def test_a_turn_is_called_for_all_that_comes_until_it_declines(
     seen: list[bytes | None] = []
     called = trio.Event()
 
-    def turn() -> bool:
+    def callback() -> bool:
         seen.append(channel.try_receive(100))
         called.set()
         return seen[-1] != b"last"
 
-    attended: list[bool] = []
+    results: list[bool] = []
 
     async def monitor() -> None:
-        attended.append(await poller.monitor(channel, turn))
+        results.append(await poller.monitor(channel, callback))
 
     nursery.start_soon(monitor)
     await wait_all_tasks_blocked()
     peer.send(b"first")
     await called.wait()
-    assert (seen, attended) == ([b"first"], [])
+    assert (seen, results) == ([b"first"], [])
     peer.send(b"last")
     with trio.fail_after(120):
-        while not attended:
+        while not results:
             await trio.lowlevel.checkpoint()
     peer.send(b"more")
     await wait_all_tasks_blocked(0.01)
-    assert (seen, attended) == ([b"first", b"last"], [True])
+    assert (seen, results) == ([b"first", b"last"], [True])
 
 
-async def test_a_channel_that_an_earlier_turn_closed_gets_no_turn(
+async def test_a_channel_closed_by_an_earlier_callback_gets_no_callback(
     nursery: trio.Nursery, pairs: Pairs
 ) -> None:
     poller = Poller()
     nursery.start_soon(poller.run)
-    turns: list[int] = []
+    callbacks: list[int] = []
     ended: list[int] = []
 
     async def monitor(mine: int) -> None:
-        def turn() -> bool:
-            turns.append(mine)
+        def callback() -> bool:
+            callbacks.append(mine)
             other = pairs[1 - mine][0]
             poller.forget(other)
             other.close()
-            poller.forget(pairs[mine][0])  # closing oneself and declining is one ending, not two
+            poller.forget(pairs[mine][0])  # closing and returning False must wake the task only once
             pairs[mine][0].close()
             return False
 
-        assert await poller.monitor(pairs[mine][0], turn)
+        assert await poller.monitor(pairs[mine][0], callback)
         ended.append(mine)
 
     for _, peer in pairs:
@@ -93,11 +93,11 @@ async def test_a_channel_that_an_earlier_turn_closed_gets_no_turn(
         async with trio.open_nursery() as tasks:
             tasks.start_soon(monitor, 0)
             tasks.start_soon(monitor, 1)
-    assert len(turns) == 1
+    assert len(callbacks) == 1
     assert sorted(ended) == [0, 1]
 
 
-async def test_a_cancelled_task_gets_no_more_turns(nursery: trio.Nursery, pairs: Pairs) -> None:
+async def test_a_cancelled_task_gets_no_more_callbacks(nursery: trio.Nursery, pairs: Pairs) -> None:
     poller = Poller()
     nursery.start_soon(poller.run)
     channel, peer = pairs[0]
@@ -118,7 +118,9 @@ async def test_without_a_descriptor_the_caller_waits_by_itself(nursery: trio.Nur
     assert not await poller.monitor(channel, lambda: pytest.fail("called"))
 
 
-async def test_when_the_poller_ends_every_task_goes_on_by_itself(nursery: trio.Nursery, pairs: Pairs) -> None:
+async def test_when_the_poller_stops_every_task_continues_by_itself(
+    nursery: trio.Nursery, pairs: Pairs
+) -> None:
     poller = Poller()
     channel = pairs[0][0]
     async with trio.open_nursery() as running:
@@ -130,61 +132,61 @@ async def test_when_the_poller_ends_every_task_goes_on_by_itself(nursery: trio.N
     assert not await poller.monitor(channel, lambda: pytest.fail("called"))
 
 
-async def test_polling_is_given_up_where_nothing_comes(nursery: trio.Nursery, pairs: Pairs) -> None:
+async def test_polling_backs_off_when_nothing_arrives(nursery: trio.Nursery, pairs: Pairs) -> None:
     poller = Poller()
     channel, peer = pairs[0]
-    turns = 0
+    callbacks = 0
 
-    def turn() -> bool:
-        nonlocal turns
-        turns += 1
+    def callback() -> bool:
+        nonlocal callbacks
+        callbacks += 1
         return channel.try_receive(1) != b"!"
 
-    looks = Looks(poller)
+    polls = PollCounter(poller)
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.monitor, channel, turn)
+    nursery.start_soon(poller.monitor, channel, callback)
     await wait_all_tasks_blocked()
     for number in range(1, 41):
         peer.send(b"x")
         with trio.fail_after(120):
-            while turns < number:
+            while callbacks < number:
                 await trio.lowlevel.checkpoint()
         await wait_all_tasks_blocked()
-    # Each wait in vain takes a hundred looks or so; of forty passes only five waited.
-    assert 100 < looks.count < 40 * 100 / 4
+    # Each failed busy-poll takes about a hundred polls.  Only five of the forty batches were followed by one.
+    assert 100 < polls.count < 40 * 100 / 4
 
 
 async def test_a_rare_success_does_not_keep_up_the_polling(nursery, pairs, monkeypatch):
     channel, peer = pairs[0]
-    turns, yields_after = [], set()
+    callbacks, yields_after = [], set()
 
     def let_another_process_run():
-        if len(turns) not in yields_after:
-            yields_after.add(len(turns))
+        if len(callbacks) not in yields_after:
+            yields_after.add(len(callbacks))
             if len(yields_after) % 3 == 0:  # every third try succeeds
                 peer.send(b"x")
 
-    def turn():
-        turns.append(channel.try_receive(1))
+    def callback():
+        callbacks.append(channel.try_receive(1))
         return True
 
     monkeypatch.setattr(os, "sched_yield", let_another_process_run)
     poller = Poller()
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.monitor, channel, turn)
+    nursery.start_soon(poller.monitor, channel, callback)
     for _ in range(100):
         peer.send(b"x")
         await wait_all_tasks_blocked()
     assert len(yields_after) < 20
 
 
-@pytest.mark.parametrize(("turn_seconds", "max_turns"), [(0.0, 9), (0.0006, 4)])
+@pytest.mark.parametrize(("callback_seconds", "max_callbacks"), [(0.0, 9), (0.0006, 4)])
 async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
-    nursery: trio.Nursery, pairs: Pairs, turn_seconds: float, max_turns: int
+    nursery: trio.Nursery, pairs: Pairs, callback_seconds: float, max_callbacks: int
 ) -> None:
     channel, peer = pairs[0]
-    passes = 0
-    turns: list[int] = []
+    iterations = 0
+    callbacks: list[int] = []
 
     class Client:
         """Sends its next request after each batch."""
@@ -199,28 +201,28 @@ async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
 
         def end_polling(self): ...
 
-    def turn() -> bool:
+    def callback() -> bool:
         channel.try_receive(1)
-        turns.append(passes)
-        return len(turns) < 200
+        callbacks.append(iterations)
+        return len(callbacks) < 200
 
-    poller = Poller(Client(), now=lambda: len(turns) * turn_seconds)
+    poller = Poller(Client(), now=lambda: len(callbacks) * callback_seconds)
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.monitor, channel, turn)
+    nursery.start_soon(poller.monitor, channel, callback)
     peer.send(b"x")
-    while len(turns) < 200:
+    while len(callbacks) < 200:
         await trio.lowlevel.checkpoint()
-        passes += 1
-    # Trio runs the tasks of a pass in random order, so two passes of the poller can have the same number.
-    assert 1 < max(Counter(turns).values()) <= 2 * max_turns
+        iterations += 1
+    # Trio runs an iteration's tasks in random order, so two runs of the poller can have the same number.
+    assert 1 < max(Counter(callbacks).values()) <= 2 * max_callbacks
 
 
-@pytest.mark.parametrize("has_busy_neighbour", [False, True])
-async def test_it_sleeps_in_its_own_epoll_only_while_no_other_task_has_work(
-    nursery, pairs, monkeypatch, has_busy_neighbour
+@pytest.mark.parametrize("has_busy_task", [False, True])
+async def test_the_poller_blocks_in_its_epoll_only_while_no_other_task_has_work(
+    nursery, pairs, monkeypatch, has_busy_task
 ):
     channel, peer = pairs[0]
-    done, story = trio.Event(), []
+    done, events = trio.Event(), []
 
     class Epoll:
         def __init__(self, real=select.epoll):
@@ -229,9 +231,9 @@ async def test_it_sleeps_in_its_own_epoll_only_while_no_other_task_has_work(
         def __getattr__(self, name):
             return getattr(self._real, name)
 
-        def poll(self, timeout, most):
-            story.extend(["sleep"] * (timeout > 0))
-            return self._real.poll(timeout, most)
+        def poll(self, timeout, max_events):
+            events.extend(["sleep"] * (timeout > 0))
+            return self._real.poll(timeout, max_events)
 
     class Member:
         def begin_turns(self): ...
@@ -243,25 +245,25 @@ async def test_it_sleeps_in_its_own_epoll_only_while_no_other_task_has_work(
             return True
 
         def end_polling(self):
-            story.append("end of pass")
+            events.append("end of pass")
 
-    def turn():
+    def callback():
         channel.try_receive(1)
-        story.append("turn")
-        if story.count("turn") == 100:
+        events.append("read")
+        if events.count("read") == 100:
             done.set()
         return not done.is_set()
 
     monkeypatch.setattr(select, "epoll", Epoll)
     poller = Poller(Member())
     nursery.start_soon(poller.run)
-    nursery.start_soon(poller.monitor, channel, turn)
+    nursery.start_soon(poller.monitor, channel, callback)
     peer.send(b"x")
-    while has_busy_neighbour and not done.is_set():
+    while has_busy_task and not done.is_set():
         await trio.lowlevel.checkpoint()
     await done.wait()
-    assert ("sleep" in story) is not has_busy_neighbour
-    assert story.count("end of pass") >= 10
+    assert ("sleep" in events) is not has_busy_task
+    assert events.count("end of pass") >= 10
 
 
 @pytest.mark.parametrize(("yield_seconds", "expected"), [(0.0001, 50), (0.003, 1)])
@@ -275,7 +277,7 @@ async def test_the_processor_is_not_yielded_again_to_a_process_that_keeps_it(
         nonlocal yields
         yields += 1
         if yields < 50:
-            peer.send(b"x")  # the next request comes meanwhile, so the polling succeeds
+            peer.send(b"x")  # the next request arrives meanwhile, so the polling succeeds
 
     monkeypatch.setattr(os, "sched_yield", let_another_process_run)
     poller = Poller(now=lambda: yields * yield_seconds)
@@ -286,60 +288,60 @@ async def test_the_processor_is_not_yielded_again_to_a_process_that_keeps_it(
     assert min(yields, 50) == expected
 
 
-async def test_other_tasks_run_between_long_turns_and_every_channel_gets_its_turn(
+async def test_other_tasks_run_between_long_callbacks_and_every_channel_is_read(
     nursery: trio.Nursery, pairs: Pairs
 ) -> None:
     time = 0.0
-    passes = 0
-    turns: list[tuple[int, int]] = []
+    iterations = 0
+    callbacks: list[tuple[int, int]] = []
     enough = trio.Event()
 
-    def turn(mine: int) -> bool:  # a long one, and there is more to read after it
+    def callback(mine: int) -> bool:  # a long one, and there is more to read after it
         nonlocal time
         time += 1.0
-        turns.append((mine, passes))
-        if len(turns) == 8:
+        callbacks.append((mine, iterations))
+        if len(callbacks) == 8:
             enough.set()
-        return len(turns) < 8
+        return len(callbacks) < 8
 
     async def count() -> None:
-        nonlocal passes
+        nonlocal iterations
         while True:
             await trio.lowlevel.checkpoint()
-            passes += 1
+            iterations += 1
 
     poller = Poller(now=lambda: time)
     for mine, (_, peer) in enumerate(pairs):
         peer.send(b"x")
-        nursery.start_soon(poller.monitor, pairs[mine][0], lambda mine=mine: turn(mine))
+        nursery.start_soon(poller.monitor, pairs[mine][0], lambda mine=mine: callback(mine))
     await wait_all_tasks_blocked()
     nursery.start_soon(count)
     nursery.start_soon(poller.run)
     with trio.fail_after(120):
         await enough.wait()
-    assert [mine for mine, _ in turns[:8]] in ([0, 1] * 4, [1, 0] * 4)
-    assert len({number for _, number in turns[:8]}) > 3  # in each pass of the event loop the order is another
+    assert [mine for mine, _ in callbacks[:8]] in ([0, 1] * 4, [1, 0] * 4)
+    assert len({number for _, number in callbacks[:8]}) > 3  # the order varies between iterations
     nursery.cancel_scope.cancel()
 
 
-class Looks:
-    """Counts how often the poller looks at its epoll."""
+class PollCounter:
+    """Counts how often the poller polls its epoll."""
 
     def __init__(self, poller: Poller) -> None:
         self.count = 0
         self._epoll = poller._open()
         poller._epoll = self  # type: ignore[assignment]
 
-    def poll(self, timeout: float, most: int) -> list[tuple[int, int]]:
+    def poll(self, timeout: float, max_events: int) -> list[tuple[int, int]]:
         self.count += 1
         assert self._epoll is not None
-        return self._epoll.poll(timeout, most)
+        return self._epoll.poll(timeout, max_events)
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._epoll, name)
 
 
-async def test_connections_send_together_after_at_most_eight_turns(nursery: trio.Nursery) -> None:
+async def test_connections_send_together_after_at_most_eight_callbacks(nursery: trio.Nursery) -> None:
     poller = Poller()
     happened: list[str] = []
 
@@ -347,10 +349,10 @@ async def test_connections_send_together_after_at_most_eight_turns(nursery: trio
         def flush(self) -> None:
             happened.append("sent")
 
-    def turn(channel: SocketChannel) -> bool:
-        happened.append("turn")
+    def callback(channel: SocketChannel) -> bool:
+        happened.append("read")
         poller.flush_soon(Connection())
-        return channel.try_receive(1) is None  # each connection has one turn
+        return channel.try_receive(1) is None  # each connection gets one callback
 
     sockets = [socket.socketpair() for _ in range(10)]
     with contextlib.ExitStack() as stack:
@@ -359,13 +361,13 @@ async def test_connections_send_together_after_at_most_eight_turns(nursery: trio
             channel = SocketChannel(ours, ("127.0.0.1", 1))
             stack.callback(channel.close)
             theirs.send(b"x")
-            nursery.start_soon(poller.monitor, channel, partial(turn, channel))
+            nursery.start_soon(poller.monitor, channel, partial(callback, channel))
         await wait_all_tasks_blocked()
         nursery.start_soon(poller.run)
         with trio.fail_after(120):
             while len(happened) < 20:
                 await trio.lowlevel.checkpoint()
-    assert happened == ["turn"] * 8 + ["sent"] * 8 + ["turn"] * 2 + ["sent"] * 2
+    assert happened == ["read"] * 8 + ["sent"] * 8 + ["read"] * 2 + ["sent"] * 2
 
 
 @pytest.mark.parametrize(
@@ -377,44 +379,44 @@ async def test_connections_send_together_after_at_most_eight_turns(nursery: trio
     ],
 )
 async def test_connections_are_served_together_until_the_time_is_up(nursery, pairs, slow_step, expected):
-    story, done = [], trio.Event()
+    events, done = [], trio.Event()
 
     class Connection:
         def __init__(self, channel):
             self.channel = channel
 
-        def turn(self):
+        def callback(self):
             assert self.channel.try_receive(1)
-            story.append("parse")
+            events.append("parse")
             if not poller.serve_soon(self) and self.serve():
                 poller.flush_soon(self)
             return True
 
         def serve(self):
-            story.append("serve")
+            events.append("serve")
             return True
 
         def flush(self):
-            story.append("flush")
+            events.append("flush")
 
     class Member:
         def begin_turns(self): ...
 
         def end_turns(self):
-            story.append("end")
+            events.append("end")
 
         def expects_peers(self):
             return False
 
         def end_polling(self):
-            if story.count("flush") == 2:
+            if events.count("flush") == 2:
                 done.set()
 
-    poller = Poller(Member(), now=lambda: float(story.count(slow_step)))
+    poller = Poller(Member(), now=lambda: float(events.count(slow_step)))
     for channel, peer in pairs:
-        nursery.start_soon(poller.monitor, channel, Connection(channel).turn)
+        nursery.start_soon(poller.monitor, channel, Connection(channel).callback)
         peer.send(b"x")
     await wait_all_tasks_blocked()
     nursery.start_soon(poller.run)
     await done.wait()
-    assert story == expected.split()
+    assert events == expected.split()

@@ -66,12 +66,12 @@ async def test_its_client_makes_every_kind_of_call(serve: Any, service: Any) -> 
             assert await stub.echo(value("hi")) == value("hi")
             assert await stub.task(value("hi")) == value("hi")
         assert await stub.up(values("a", "b", "c")) == value("3")
-        assert [answer async for answer in stub.down(value("3 times"))] == [value("3 times")] * 3
-        assert [answer async for answer in stub.both(values("a", "b"))] == [value("a"), value("b")]
+        assert [response async for response in stub.down(value("3 times"))] == [value("3 times")] * 3
+        assert [response async for response in stub.both(values("a", "b"))] == [value("a"), value("b")]
         assert await stub.echo(value("x" * 1_000_000)) == value("x" * 1_000_000)
 
 
-async def test_its_client_understands_errors_and_goes_on(serve: Any, service: Any) -> None:
+async def test_its_client_understands_errors_and_continues(serve: Any, service: Any) -> None:
     async with (
         serve(service.registry) as running,
         purerpc.insecure_channel("127.0.0.1", running.port) as channel,

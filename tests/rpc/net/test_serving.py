@@ -1,4 +1,4 @@
-"""The server around the calls: accepting, finding out protocols, bad clients, draining."""
+"""The server around the calls: accepting, protocol detection, bad clients, draining."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def hello(request: HttpRequest) -> HttpResponse:
 
 
 async def read_all(channel: Any) -> bytes:
-    """Return everything that comes until the other side closes."""
+    """Return everything that arrives until the other side closes."""
     data = b""
     while True:
         await channel.wait_readable()
@@ -53,11 +53,11 @@ async def read_all(channel: Any) -> bytes:
         (b"\0", Protocol.HTTP1),
     ],
 )
-def test_first_bytes_tell_the_protocol(first: bytes, protocol: Protocol | None) -> None:
+def test_the_first_bytes_identify_the_protocol(first: bytes, protocol: Protocol | None) -> None:
     assert classify(first) is protocol
 
 
-async def test_a_preface_may_come_in_pieces(serve: Any, service: Any, network: Any) -> None:
+async def test_a_preface_may_arrive_in_pieces(serve: Any, service: Any, network: Any) -> None:
     async with serve(service.registry, hello, transport=network) as running:
         channel = await running.connect()
         for byte in PREFACE + SETTINGS:
@@ -77,7 +77,7 @@ async def test_one_port_serves_both_protocols(serve: Any, service: Any, encode: 
             assert await client.unary("/test.Test/Echo", encode("hi")) == encode("hi")
 
 
-async def test_tls_and_unserved_protocols_are_turned_away(serve: Any, service: Any, network: Any) -> None:
+async def test_tls_and_unserved_protocols_are_rejected(serve: Any, service: Any, network: Any) -> None:
     async with serve(service.registry, None, transport=network) as running:
         for first in (b"\x16\x03\x01\0\0", b"GET / HTTP/1.1\r\n\r\n"):
             channel = await running.connect()
@@ -122,7 +122,7 @@ async def test_garbage_closes_its_connection_with_a_reason(
         assert await client.unary("/test.Test/Echo", encode("after")) == encode("after")
 
 
-async def test_a_bug_in_a_turn_closes_that_connection_alone(
+async def test_a_bug_in_a_read_callback_closes_only_that_connection(
     serve: Any, service: Any, network: Any, encode: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with serve(service.registry, transport=network) as running:
@@ -138,7 +138,7 @@ async def test_a_bug_in_a_turn_closes_that_connection_alone(
         assert "ZeroDivisionError" in line["stacktrace"]
 
 
-async def test_no_file_descriptors_left_is_waited_out(
+async def test_the_server_waits_and_retries_when_it_runs_out_of_file_descriptors(
     serve: Any, service: Any, network: Any, encode: Any
 ) -> None:
     clock = ManualClock()
@@ -199,11 +199,11 @@ async def test_a_client_that_never_reads_fills_no_memory_and_is_closed(
     serve: Any, service: Any, network: Any, encode: Any
 ) -> None:
     """Its windows are wide open, and it asks for far more than any buffer holds."""
-    answers: list[bytes] = []
+    responses: list[bytes] = []
 
     def big(*_: Any) -> bytes:
-        answers.append(encode("x" * 15_000))
-        return answers[-1]
+        responses.append(encode("x" * 15_000))
+        return responses[-1]
 
     service.registry.inline("/test.Test/Big", StringValue, big)
     clock = ManualClock()
@@ -216,9 +216,9 @@ async def test_a_client_that_never_reads_fills_no_memory_and_is_closed(
             if not sent:
                 break
             requests = requests[sent:]
-        # A turn is 128 calls.  The first one's answers may stay under the bound on what the socket has
-        # not taken, the rest waiting in their streams; the second one's can't.
-        assert 10 < len(answers) <= 2 * 128
+        # A read callback handles 128 calls.  The first one's responses may stay under the limit on unsent
+        # bytes, with the rest queued in their streams.  The second one's can't.
+        assert 10 < len(responses) <= 2 * 128
         assert running.server.connections == 1
         clock.advance(29)
         await trio.testing.wait_all_tasks_blocked()
@@ -230,7 +230,7 @@ async def test_a_client_that_never_reads_fills_no_memory_and_is_closed(
         channel.close()
 
 
-async def test_a_client_that_reads_in_the_end_gets_everything(
+async def test_a_client_that_eventually_reads_gets_everything(
     serve: Any, service: Any, network: Any, encode: Any
 ) -> None:
     service.registry.inline("/test.Test/Big", StringValue, lambda *_: encode("x" * 15_000))
@@ -250,7 +250,7 @@ async def test_a_client_that_reads_in_the_end_gets_everything(
 async def test_a_client_that_reads_slowly_is_served_meanwhile(
     serve: Any, service: Any, network: Any, encode: Any
 ) -> None:
-    """It can ping and cancel before it has read all that waits for it."""
+    """It can ping and cancel before it has read all its queued responses."""
     service.registry.inline("/test.Test/Big", StringValue, lambda *_: encode("x" * 500_000))
     async with serve(service.registry, transport=network, clock=ManualClock()) as running:
         channel = await running.connect()
@@ -268,8 +268,8 @@ async def test_a_client_that_reads_slowly_is_served_meanwhile(
 
 
 def many_requests(count: int) -> bytes:
-    """A client's bytes: its preface, ``count`` calls of ``Big``, and that it takes the server's settings."""
-    http2 = Connection(Role.CLIENT, Deaf(), Settings(initial_window_size=2**31 - 1), 2**31 - 1)
+    """A client's bytes: its preface, ``count`` calls of ``Big``, and a SETTINGS acknowledgement."""
+    http2 = Connection(Role.CLIENT, IgnoredEvents(), Settings(initial_window_size=2**31 - 1), 2**31 - 1)
     return ask(http2, count) + bytes.fromhex("000000040100000000")
 
 
@@ -288,7 +288,7 @@ def ask(http2: Connection, count: int) -> bytes:
     return http2.sender.data_to_send()
 
 
-class Deaf:
+class IgnoredEvents:
     """HTTP/2 events that are ignored."""
 
     def __getattr__(self, name: str) -> Any:
@@ -319,10 +319,10 @@ async def test_draining_lets_open_calls_finish(serve: Any, service: Any, network
         serve(service.registry, transport=network, clock=clock) as running,
         connect(running.environment, "127.0.0.1", running.port, running.log) as client,
     ):
-        answers = []
+        responses = []
 
         async def call() -> None:
-            answers.append(await client.unary("/test.Test/Later", encode("last")))
+            responses.append(await client.unary("/test.Test/Later", encode("last")))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call)
@@ -336,11 +336,11 @@ async def test_draining_lets_open_calls_finish(serve: Any, service: Any, network
             assert caught.value.code is Code.UNAVAILABLE
             assert not running.ended.is_set()
             service.settle()
-        assert answers == [encode("last")]
+        assert responses == [encode("last")]
         await running.ended.wait()
 
 
-async def test_draining_waits_until_the_answers_are_read(serve: Any, service: Any, encode: Any) -> None:
+async def test_draining_waits_until_the_responses_are_read(serve: Any, service: Any, encode: Any) -> None:
     """The kernel may drop sent bytes if the socket is closed while the client still sends."""
     service.registry.inline("/test.Test/Big", StringValue, lambda *_: encode("x" * 3_000_000))
     async with serve(service.registry) as running:
@@ -363,7 +363,7 @@ async def test_draining_waits_until_the_answers_are_read(serve: Any, service: An
 
 
 class Reader:
-    """A client that asks for one large answer, and gives back windows as it reads."""
+    """A client that asks for one large response, and sends window updates as it reads."""
 
     def __init__(self) -> None:
         self.received = 0
@@ -430,7 +430,7 @@ async def test_a_listener_without_connections_drains_at_once(serve: Any, service
         await running.ended.wait()
 
 
-async def test_a_connection_that_is_over_is_freed_without_the_collector(
+async def test_a_closed_connection_is_freed_without_the_collector(
     serve: Any, service: Any, network: Any, encode: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Connections live long, and a server process does not collect cycles among old objects."""

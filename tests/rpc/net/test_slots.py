@@ -54,7 +54,7 @@ def test_the_oldest_idle_connection_makes_room_but_no_new_one() -> None:
     assert [connection.closed for connection in connections] == [False, True, True, False]
 
 
-def test_a_client_between_two_calls_is_spared_until_it_falls_silent() -> None:
+def test_a_client_between_two_calls_is_kept_until_it_goes_silent() -> None:
     slots = Slots(1, closes_idle=True, grace_seconds=1.0, spares_active=True)
     connection = Connection()
     slots.add(connection, 0)

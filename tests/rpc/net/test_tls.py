@@ -102,7 +102,7 @@ async def test_bytes_arrive_in_both_directions(settings: TlsSettings) -> None:
         ({"max_version": "TLS1.2"}, {"cipher_suites": ["TLS_RSA_WITH_3DES_EDE_CBC_SHA"]}, "", ""),
     ],
 )
-def test_versions_and_cipher_suites_are_those_of_the_flags(
+def test_versions_and_cipher_suites_follow_the_flags(
     settings: TlsSettings, client: dict[str, Any], server: dict[str, Any], version: str, cipher: str
 ) -> None:
     one, other = as_client(attrs.evolve(settings, **client)), as_server(attrs.evolve(settings, **server))
@@ -137,7 +137,7 @@ async def test_everything_that_is_decrypted_is_returned_at_once(settings: TlsSet
     assert server.try_receive(65536) is None
 
 
-async def test_the_end_is_noticed_although_it_comes_with_data(settings: TlsSettings) -> None:
+async def test_the_end_of_the_stream_is_noticed_when_it_arrives_with_data(settings: TlsSettings) -> None:
     """Some clients say that they have finished, and wait for the server to close the connection."""
     listener = await SocketTransport().listen("127.0.0.1", 0)
     context = ssl.create_default_context(cafile=settings.trusted_ca_file)
@@ -168,7 +168,7 @@ async def say_goodbye(stream: trio.SSLStream[trio.SocketStream]) -> None:
     await stream.aclose()
 
 
-async def test_a_closed_connection_ends_well(settings: TlsSettings) -> None:
+async def test_a_closed_connection_ends_cleanly(settings: TlsSettings) -> None:
     client, server = await secured(settings, *channel_pair())
     client.try_send(b"bye")
     client.close()
@@ -194,7 +194,7 @@ async def test_damaged_bytes_are_an_error(settings: TlsSettings) -> None:
         server.try_receive(65536)
 
 
-async def test_bytes_behind_the_handshake_are_not_forgotten(settings: TlsSettings, tmp_path: Path) -> None:
+async def test_bytes_after_the_handshake_are_not_lost(settings: TlsSettings, tmp_path: Path) -> None:
     """A client sends its request together with the end of the handshake."""
     one, other = channel_pair()
     client = TlsChannel(one, as_client(settings))

@@ -57,7 +57,7 @@ async def health(request: HttpRequest) -> HttpResponse:
 
 
 async def get(running: Any, authority: Authority, issued: Issued | None = None) -> bytes:
-    """Ask for /health over HTTP/1.1, and return the whole answer."""
+    """Ask for /health over HTTP/1.1, and return the whole response."""
     context = ssl.create_default_context(cafile=authority.cert)
     if issued is not None:
         context.load_cert_chain(issued.cert, issued.key)
@@ -87,7 +87,7 @@ async def test_grpc_and_http_share_a_secure_port(
     serve: Any, service: Any, authority: Authority, mutual: TlsSettings, alice: Issued
 ) -> None:
     async with serve(service.registry, health, tls=mutual) as running:
-        answer = await get(running, authority, alice)
+        response = await get(running, authority, alice)
         credentials = grpc.ssl_channel_credentials(
             authority.cert.read_bytes(), alice.key.read_bytes(), alice.cert.read_bytes()
         )
@@ -97,7 +97,7 @@ async def test_grpc_and_http_share_a_secure_port(
                 return bytes(channel.unary_unary("/test.Test/Echo")(b"\n\2hi", timeout=20))
 
         assert await trio.to_thread.run_sync(call) == b"\n\2hi"
-    assert answer.endswith(b"GET /health")
+    assert response.endswith(b"GET /health")
     assert service.calls[0].identity == "alice"
 
 
@@ -283,7 +283,7 @@ async def test_clients_that_connect_at_once_are_all_served_if_there_is_room(
 
 
 async def ask_at_once(running: Any, clients: int) -> list[bool]:
-    """Connect and send requests, all before the server has a turn.  Returns which of them are answered."""
+    """Connect and send requests, all before the server runs.  Return which of them are answered."""
     with trio.fail_after(120), ExitStack() as stack:
         connected = []
         for _ in range(clients):
@@ -349,7 +349,7 @@ class Handshakes:
             await self._listener.accept(channel, client_hello(), scope)
 
     async def compute(self) -> str:
-        """Let a thread compute once.  Returns the names of the clients that have got an answer, sorted."""
+        """Let a thread compute once.  Return the sorted names of the clients that received a response."""
         self.threads.allow()
         await trio.testing.wait_all_tasks_blocked()
         return "".join(sorted(name for name, channel in self.clients.items() if channel.try_receive(100_000)))
@@ -384,7 +384,7 @@ async def test_the_newest_of_many_clients_goes_first(mutual: TlsSettings) -> Non
     """The oldest ones may have given up, or never meant to answer."""
     async with handshakes(mutual, ListSink()) as server:
         await server.connect("abcd")
-        assert await server.compute() == "a"  # there was no other one when it came
+        assert await server.compute() == "a"  # no other client was waiting when it arrived
         assert await server.compute() == "d"
         assert await server.compute() == "c"
         assert await server.compute() == "b"
@@ -432,7 +432,7 @@ async def test_a_thread_that_cannot_be_started_only_refuses_the_clients_that_nee
         assert await server.compute() == "e"
 
 
-async def test_handshakes_leave_threads_to_the_log_on_a_large_machine(
+async def test_handshakes_leave_threads_for_the_log_on_a_large_machine(
     mutual: TlsSettings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("os.cpu_count", lambda: 64)

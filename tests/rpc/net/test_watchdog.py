@@ -1,4 +1,4 @@
-"""Time-outs of an HTTP/2 connection, with a clock that the test moves."""
+"""The timeouts of an HTTP/2 connection, with a clock that the test moves."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Peer:
         await self.settle()
 
     async def wait(self, seconds: float, step: float = 1.0) -> None:
-        """Let time pass in small steps, with turns for all tasks in between."""
+        """Let time pass in small steps, and let all tasks run in between."""
         end = self.clock.monotonic() + seconds
         while (left := end - self.clock.monotonic()) > 1e-6:
             self.clock.advance(min(step, left))
@@ -77,7 +77,7 @@ class Peer:
 
     @property
     def goodbye(self) -> tuple[int, bytes] | None:
-        """Code and debug data of the GOAWAY, if one came."""
+        """Code and debug data of the GOAWAY, if one arrived."""
         found = [payload for kind, _, payload in self.frames if kind == 7]
         return (struct.unpack_from(">I", found[-1], 4)[0], found[-1][8:]) if found else None
 
@@ -100,7 +100,7 @@ async def peer(
         peer.channel.close()
 
 
-async def test_a_client_must_say_settings_in_time(serve: Any, service: Any, network: Any) -> None:
+async def test_a_client_must_send_settings_in_time(serve: Any, service: Any, network: Any) -> None:
     async with peer(serve, service, network, first=PREFACE) as client:
         for octet in SETTINGS[:-1]:
             await client.send(bytes((octet,)))
@@ -122,7 +122,7 @@ async def test_a_client_must_acknowledge_our_settings_in_time(serve: Any, servic
         assert client.closed
 
 
-async def test_a_client_that_keeps_the_rules_is_left_alone(serve: Any, service: Any, network: Any) -> None:
+async def test_a_client_that_follows_the_rules_is_left_alone(serve: Any, service: Any, network: Any) -> None:
     async with peer(serve, service, network) as client:
         await client.wait(99.0)
         assert client.goodbye is None
@@ -130,7 +130,7 @@ async def test_a_client_that_keeps_the_rules_is_left_alone(serve: Any, service: 
 
 
 async def test_a_frame_must_be_complete_in_time(serve: Any, service: Any, network: Any) -> None:
-    """Single bytes are no progress as long as the frame is not complete."""
+    """Single bytes don't count as progress as long as the frame is not complete."""
     async with peer(serve, service, network) as client:
         await client.send((16_000).to_bytes(3, "big") + bytes.fromhex("000000000001"))
         dribbled = 0
@@ -191,7 +191,7 @@ async def test_time_during_which_this_process_was_suspended_does_not_count(
 # -- keepalive ----------------------------------------------------------------------------------------
 
 
-async def test_a_quiet_client_is_pinged_and_lives_if_it_answers(
+async def test_a_quiet_client_is_pinged_and_kept_if_it_answers(
     serve: Any, service: Any, network: Any
 ) -> None:
     async with peer(serve, service, network) as client:
@@ -238,7 +238,7 @@ async def test_keepalive_can_be_switched_off(serve: Any, service: Any, network: 
         assert not client.closed
 
 
-async def test_an_answer_may_wait_while_this_process_stands_still(
+async def test_an_ack_may_wait_while_this_process_is_suspended(
     serve: Any, service: Any, network: Any
 ) -> None:
     async with peer(serve, service, network) as client:
@@ -307,7 +307,7 @@ async def test_frames_that_are_not_read_do_not_count_as_missing() -> None:
     }
 
 
-async def test_an_answer_to_a_ping_that_is_not_read_is_not_missed() -> None:
+async def test_an_unread_ping_ack_does_not_count_as_missing() -> None:
     stub, clock, deadlines = Stub(), ManualClock(), Deadlines()
     stub.paused = True
     _, ended = watch(stub, clock, deadlines, keepalive_interval=10.0, keepalive_timeout=5.0)
@@ -328,7 +328,7 @@ async def test_a_stopped_watchdog_leaves_nothing_behind() -> None:
     assert ended == []
 
 
-async def test_a_peer_fails_its_ping_once_it_takes_nothing_more() -> None:
+async def test_a_peer_fails_its_ping_once_it_stops_reading() -> None:
     stub, clock, deadlines = Stub(), ManualClock(start=0.0), Deadlines()
     stub.paused, stub.relieved = True, lambda: min(30, int(clock.monotonic()))
     _, ended = watch(stub, clock, deadlines, keepalive_interval=10.0, keepalive_timeout=5.0)

@@ -68,12 +68,12 @@ async def client(running: Any) -> Any:
     return channel
 
 
-async def test_messages_may_come_with_the_request(running: Any) -> None:
-    answer = await on(await running.connect(), OPENING + frame(TEXT, b"a") + frame(BINARY, bytes(300)))
-    assert answer.endswith(b"\r\n\r\n" + text(b"1") + text(b"300"))
+async def test_messages_may_arrive_with_the_request(running: Any) -> None:
+    response = await on(await running.connect(), OPENING + frame(TEXT, b"a") + frame(BINARY, bytes(300)))
+    assert response.endswith(b"\r\n\r\n" + text(b"1") + text(b"300"))
 
 
-async def test_a_message_may_come_byte_by_byte(client: Any) -> None:
+async def test_a_message_may_arrive_byte_by_byte(client: Any) -> None:
     data = frame(TEXT, b"a" * 130, last=False) + frame(PING, b"p") + frame(MORE, "é".encode())
     assert b"".join([await on(client, bytes([byte])) for byte in data]) == b"\x8a\x01p" + text(b"132")
 
@@ -81,9 +81,9 @@ async def test_a_message_may_come_byte_by_byte(client: Any) -> None:
 @pytest.mark.parametrize(("offer", "chosen"), [(b"Bearer, token", True), (b"Bearers", False)])
 async def test_only_an_offered_subprotocol_is_chosen(running: Any, offer: bytes, chosen: bool) -> None:
     request = get(b"/", *UPGRADE, VERSION, KEY, b"sec-websocket-protocol: " + offer)
-    answer = await on(await running.connect(), request)
-    assert answer.startswith(b"HTTP/1.1 101 ")
-    assert (b"Sec-WebSocket-Protocol: Bearer\r\n" in answer) == chosen
+    response = await on(await running.connect(), request)
+    assert response.startswith(b"HTTP/1.1 101 ")
+    assert (b"Sec-WebSocket-Protocol: Bearer\r\n" in response) == chosen
 
 
 @pytest.mark.parametrize(
@@ -97,9 +97,9 @@ async def test_only_an_offered_subprotocol_is_chosen(running: Any, offer: bytes,
     ids=["key", "version", "ascii", "host"],
 )
 async def test_a_bad_handshake_is_refused(running: Any, request_: bytes, reason: bytes) -> None:
-    answer = await on(await running.connect(), request_)
-    assert answer.startswith(b"HTTP/1.1 400 Bad Request")
-    assert reason in answer
+    response = await on(await running.connect(), request_)
+    assert response.startswith(b"HTTP/1.1 400 Bad Request")
+    assert reason in response
     assert running.server.connections == 0
 
 
@@ -132,7 +132,7 @@ async def test_the_server_says_why_it_closes(client: Any, data: bytes, code: int
     assert await on(client, data) == goodbye(code)
 
 
-async def test_the_server_waits_for_the_goodbye_of_the_client(running: Any, client: Any) -> None:
+async def test_the_server_waits_for_the_clients_close_frame(running: Any, client: Any) -> None:
     assert await on(client, frame(TEXT, b"end")) == goodbye(1000)
     assert await on(client, frame(PING) + frame(TEXT, b"late")) == b""
     assert running.server.connections == 1
@@ -149,7 +149,7 @@ async def test_the_server_stops_reading_if_the_handler_does(client: Any) -> None
     assert data
 
 
-async def test_unfinished_messages_count_as_held(serve: Any, network: Any) -> None:
+async def test_unfinished_messages_count_towards_the_memory_budget(serve: Any, network: Any) -> None:
     limits = ConnectionLimits(buffered_bytes=1_000_000)
     async with serve(None, site, transport=network, limits=limits) as running:
         greedy, modest = await running.connect(), await running.connect()

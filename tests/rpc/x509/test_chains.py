@@ -50,7 +50,7 @@ def test_a_signature_must_consist_of_whole_bytes() -> None:
         *((f"permits {ranges}", 1, is_valid) for ranges, is_valid in RANGES.items()),
     ],
 )
-def test_rare_chains_get_the_verdict_of_go(oddity: str, level: int, is_valid: bool) -> None:
+def test_rare_chains_get_the_same_verdict_as_in_go(oddity: str, level: int, is_valid: bool) -> None:
     plan = Plan("a", 0, random.Random(1))
     ODDITIES[oddity][1](plan, plan.path[level])
     leaf, root = (parse(draft.encode()) for draft in plan.path)

@@ -128,7 +128,7 @@ async def test_each_sign_method_of_etcd_works(method: str, key: str) -> None:
 
     token = await server.tokens.issue(LOGIN)
 
-    assert server.identify(token) is None  # nobody has verified it yet
+    assert server.identify(token) is None  # it has not been verified yet
     assert await server.verify(token) == Identity("alice", 7)
     assert server.identify(token) == Identity("alice", 7)
     assert await server.verify(token[:-20] + "A" * 20) is None
@@ -147,7 +147,7 @@ async def test_a_member_with_the_public_key_verifies_but_issues_no_tokens(public
         await server.tokens.issue(LOGIN)
 
 
-async def test_a_token_of_another_program_may_lack_an_expiry() -> None:
+async def test_a_token_from_another_program_may_have_no_expiry() -> None:
     server = Server("jwt,sign-method=RS256,pub-key=rsa.pub")
 
     assert await server.verify(sign({"username": "alice", "revision": 7.0, "aud": "x", "iat": 9e9})) == (
@@ -176,7 +176,7 @@ async def test_a_token_of_another_program_may_lack_an_expiry() -> None:
     ],
     ids=itertools.count(),  # the keys are random, and all processes of pytest need the same names
 )
-async def test_what_was_not_signed_for_this_cluster_is_refused(token: str) -> None:
+async def test_a_token_not_signed_for_this_cluster_is_refused(token: str) -> None:
     server = Server("jwt,sign-method=RS256,priv-key=rsa")
 
     assert await server.verify(token) is None

@@ -140,7 +140,7 @@ def test_the_work_does_not_grow_with_the_store(action: Callable[[AuthStore], Non
         (b"z", b"a", False),
     ],
 )
-def test_a_range_without_keys_gets_the_answer_of_etcd(
+def test_a_range_without_keys_gets_the_same_result_as_in_etcd(
     key: bytes, range_end: bytes, is_permitted: bool
 ) -> None:
     ranges = permissions.KeyRanges([(b"a", b"b"), (b"c", b"d"), (b"e", b"f")])
@@ -165,7 +165,7 @@ CHANGES: list[Callable[[AuthStore, str, str, bytes], None]] = [
 
 
 @given(st.lists(st.tuples(*map(st.sampled_from, (CHANGES, USERS, ROLES, KEYS))), max_size=40))
-def test_after_any_changes_size_and_rights_are_those_of_a_loaded_copy(changes: list[Any]) -> None:
+def test_after_any_changes_size_and_rights_match_a_loaded_copy(changes: list[Any]) -> None:
     auth = enabled_store()
     for user, role, key in zip(USERS, ROLES, KEYS, strict=False):
         add_role(auth, role)

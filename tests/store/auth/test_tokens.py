@@ -1,4 +1,4 @@
-"""Simple tokens: who they belong to, and when they stop to work."""
+"""Simple tokens: who they belong to, and when they stop working."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def test_a_token_has_random_letters_and_the_index_of_the_login() -> None:
     assert tokens.new_prefix() != tokens.new_prefix()
 
 
-async def test_a_token_tells_the_user_at_the_current_auth_revision() -> None:
+async def test_a_token_identifies_the_user_at_the_current_auth_revision() -> None:
     tokens = make_tokens(ManualClock())
     alice, bob = await log_in(tokens, "alice"), await log_in(tokens, "bob")
 

@@ -51,13 +51,13 @@ def test_a_lease_expires_at_its_ttl_and_not_before(leader: Member) -> None:
     assert leader.lessor.expired(110.0) == [1]
 
 
-def test_expired_leases_come_in_order_of_their_expiry(leader: Member) -> None:
+def test_expired_leases_are_returned_in_order_of_expiry(leader: Member) -> None:
     for lease_id, ttl in ((1, 30), (2, 10), (3, 20), (4, 10)):
         leader.grant(lease_id, ttl, 0.0)
     assert leader.lessor.expired(50.0) == [2, 4, 3, 1]
 
 
-def test_a_pass_gives_out_a_limited_number(leader: Member) -> None:
+def test_one_call_returns_a_limited_number_of_leases(leader: Member) -> None:
     for lease_id in range(1, EXPIRED_LIMIT + 11):
         leader.grant(lease_id, 10, 0.0)
     first = leader.lessor.expired(10.0)
@@ -91,7 +91,7 @@ def test_renewing_an_unknown_lease_gives_zero(leader: Member) -> None:
     assert leader.lessor.renew(0, 0.0) == 0
 
 
-def test_an_expired_lease_is_not_renewed_and_who_asked_waits_for_its_revocation(leader: Member) -> None:
+def test_an_expired_lease_is_not_renewed_and_the_caller_waits_for_its_revocation(leader: Member) -> None:
     leader.grant(1, 10, 0.0)
     with pytest.raises(LeaseExpiredError):
         leader.lessor.renew(1, 10.0)
@@ -106,7 +106,7 @@ def test_an_expired_lease_is_not_renewed_and_who_asked_waits_for_its_revocation(
     assert told == [True] * 3
 
 
-def test_who_waits_for_a_revocation_is_told_when_leadership_is_lost(leader: Member) -> None:
+def test_a_caller_waiting_for_a_revocation_is_told_when_leadership_is_lost(leader: Member) -> None:
     leader.grant(1, 10, 0.0)
     told: list[bool] = []
     leader.lessor.when_revoked(1, told.append)
@@ -166,7 +166,7 @@ def test_a_new_leader_gives_a_checkpointed_lease_what_is_left_of_it() -> None:
     assert not member.lessor.has_checkpoint(2)
 
 
-def test_a_leader_promoted_anew_shortens_no_lease(leader: Member) -> None:
+def test_promoting_a_leader_again_shortens_no_lease(leader: Member) -> None:
     leader.grant(1, 600, 0.0)
     leader.checkpoint(1, 100, 0.0)
     leader.lessor.promote(10.0, 1.0)
@@ -205,7 +205,7 @@ def test_leases_are_listed_by_the_time_they_have_left(leader: Member) -> None:
     assert leader.lessor.by_expiry() == [2, 1, 3]
 
 
-def test_up_to_a_thousand_leases_a_new_leader_does_not_spread() -> None:
+def test_a_new_leader_does_not_spread_up_to_a_thousand_leases() -> None:
     member = Member()
     for lease_id in range(1, 1000):
         member.leases.grant(lease_id, 10)
@@ -213,7 +213,7 @@ def test_up_to_a_thousand_leases_a_new_leader_does_not_spread() -> None:
     assert {member.lessor.remaining(lease_id, 0.0) for lease_id in range(1, 1000)} == {11}
 
 
-def test_many_leases_of_a_new_leader_run_out_spread_over_time() -> None:
+def test_a_new_leader_spreads_the_expiry_of_many_leases_over_time() -> None:
     member = Member()
     count = 4000
     for lease_id in range(1, count + 1):
@@ -237,7 +237,7 @@ def test_many_leases_of_a_new_leader_run_out_spread_over_time() -> None:
     assert member.lessor.remaining(count + 1, 0.0) == 3601
 
 
-def test_leases_that_lie_apart_are_not_delayed() -> None:
+def test_leases_that_expire_far_apart_are_not_delayed() -> None:
     member = Member()
     for lease_id in range(1, 1501):
         member.leases.grant(lease_id, 10 * lease_id)
@@ -304,7 +304,7 @@ IDS = st.integers(min_value=1, max_value=5)
 
 
 class LessorMachine(RuleBasedStateMachine):
-    """Against a dictionary of expiries that is searched from end to end."""
+    """Compares the lessor with a dictionary of expiry times that is searched linearly."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -43,7 +43,7 @@ def test_grants_are_refused_as_etcd_refuses_them() -> None:
     assert leases.ttl(7) == 60
 
 
-def test_revoking_gives_the_keys_and_frees_them() -> None:
+def test_revoking_returns_the_keys_and_detaches_them() -> None:
     leases = LeaseStore()
     leases.grant(7, 60)
     for key in (b"b", b"\xff", b"a", b"a\x00"):
@@ -116,7 +116,7 @@ def test_attaching_to_an_unknown_lease_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("ask", [LeaseStore.ttl, LeaseStore.remaining, LeaseStore.keys])
-def test_questions_about_an_unknown_lease_say_so(ask) -> None:
+def test_queries_about_an_unknown_lease_raise_an_error(ask) -> None:
     with pytest.raises(LeaseNotFoundError) as caught:
         ask(LeaseStore(), 5)
     assert caught.value.lease_id == 5
@@ -167,7 +167,7 @@ KEYS = st.sampled_from([b"a", b"b", b"c", b"d"])
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Against two plain dictionaries."""
+    """Compares the store with two plain dictionaries."""
 
     def __init__(self) -> None:
         super().__init__()

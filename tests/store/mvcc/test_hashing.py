@@ -27,7 +27,7 @@ def forget_hashes(player) -> None:
     player.store.compaction_hashes = []
 
 
-def test_the_hashes_are_those_of_etcd(player) -> None:
+def test_the_hashes_match_etcd(player) -> None:
     def hashes(*revisions):
         forget_hashes(player)  # etcd 3.5.1 doesn't remember hashes
         return [player.hash(revision).hash for revision in revisions]
@@ -55,7 +55,7 @@ def test_the_hashes_are_those_of_etcd(player) -> None:
     assert hashes(0) == [2153211705]
 
 
-def test_the_revision_key_is_that_of_etcd() -> None:
+def test_the_revision_key_matches_etcd() -> None:
     assert revision_key(put_record(b"a", 2, 258, 3, 1, b"", 0)).hex() == "00000000000001025f0000000000000003"
     assert revision_key(tombstone_record(b"a", 258, 3)).hex() == "00000000000001025f000000000000000374"
 

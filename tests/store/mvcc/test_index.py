@@ -34,11 +34,11 @@ def store_with(keys: int, *deleted: tuple[int, int]) -> Store:
     return store
 
 
-places = st.integers(0, 300)
-ranges = st.tuples(places, places)
+positions = st.integers(0, 300)
+ranges = st.tuples(positions, positions)
 
 
-@given(st.lists(ranges | places.map(lambda n: (n, n + 1)), max_size=6), ranges, st.integers(0, 70))
+@given(st.lists(ranges | positions.map(lambda n: (n, n + 1)), max_size=6), ranges, st.integers(0, 70))
 def test_ranges_leave_out_any_runs_of_deleted_keys(
     deleted: list[tuple[int, int]], asked: tuple[int, int], limit: int
 ) -> None:
@@ -79,7 +79,7 @@ def test_many_short_runs_of_deleted_keys_count_for_the_cost_of_a_read() -> None:
     assert store.cost(RangeRequest(ALL, ALL)) > 500
 
 
-def test_reading_what_the_transaction_has_deleted_takes_turns() -> None:
+def test_reading_keys_that_the_transaction_deleted_runs_in_steps() -> None:
     transaction = store_with(3_000).begin()
     transaction.delete_range(ALL, ALL)
     job = Sliced(lambda budget: transaction.range_steps(ALL, ALL, budget))
@@ -98,7 +98,7 @@ def test_a_former_store_is_freed_in_steps() -> None:
     assert not any(collections)
 
 
-def test_shrinking_frees_the_room_of_compacted_keys() -> None:
+def test_shrinking_frees_the_space_of_compacted_keys() -> None:
     store = store_with(2000, (5, 1995))
     transaction = store.begin()
     transaction.delete_range(name(0))

@@ -99,7 +99,7 @@ def test_any_number_of_unknown_fields_is_skipped_with_little_work(field: bytes) 
 @pytest.mark.parametrize(
     "data", [b"\x2b" * MEBIBYTE + b"\x2c" * MEBIBYTE, b"\x2b\x34", b"\x2b", b"\x2c"], ids=len
 )
-def test_groups_that_are_too_deep_or_do_not_end_are_no_message(data: bytes) -> None:
+def test_groups_that_are_too_deep_or_unterminated_are_refused(data: bytes) -> None:
     with counted() as work, pytest.raises(DecodeError):
         decode_txn(data, 8)
     assert work.calls < 20_000

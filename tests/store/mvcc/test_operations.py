@@ -365,7 +365,7 @@ def test_a_comparison_of_a_large_range_checks_every_key(player, apply) -> None:
     ],
 )
 @pytest.mark.parametrize("version", [0, 1])
-def test_the_short_path_answers_as_the_general_one(operation, version) -> None:
+def test_the_short_path_gives_the_same_result_as_the_general_one(operation, version) -> None:
     def answer(*more_compares):
         machine = StateMachine()
         machine.apply(RequestKind.PUT, decoded(PutRequest(key=b"a", value=b"1")))

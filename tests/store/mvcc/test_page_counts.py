@@ -42,6 +42,6 @@ def test_only_the_first_page_looks_at_all_keys(store):
 
 @pytest.mark.parametrize("key", [b"k", b"k0198", b"k0199", b"k0200", b"k0200\0"])
 @pytest.mark.parametrize(("end", "revision"), [(b"l", 2001), (b"k3", 2001), (b"l", 2300)])
-def test_other_reads_are_not_taken_for_the_next_page(store, key, end, revision):
+def test_other_reads_are_not_mistaken_for_the_next_page(store, key, end, revision):
     page(store, b"k")
     page(store, key, end, revision)

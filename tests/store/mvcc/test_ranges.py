@@ -113,8 +113,8 @@ def test_keys_only_still_sorts_by_value(fruit) -> None:
     request = RangeRequest(b"\x00", b"\x00", keys_only=True, sort_order=ASCEND, sort_target=VALUE)
     result = evaluate(fruit.store, request)
     assert result.keys_only
-    answer = rpc_pb2.RangeResponse.FromString(b"".join(r.field_without_value for r in result.records))
-    assert [(kv.key, kv.version, kv.value) for kv in answer.kvs] == [
+    response = rpc_pb2.RangeResponse.FromString(b"".join(r.field_without_value for r in result.records))
+    assert [(kv.key, kv.version, kv.value) for kv in response.kvs] == [
         (b"banana", 1, b""),
         (b"apple", 2, b""),
         (b"cherry", 1, b""),

@@ -30,7 +30,7 @@ def twin(key, create_revision, mod_revision, version, value, lease) -> bytes:
 @example(b"k", 2, 2, 1, b"", 0)
 @example(b"k" * 127, 2, 2, 127, b"v", -1)
 @example(b"k" * 128, 2, 3, 128, b"v", 1)
-def test_the_encoding_is_that_of_protobuf(key, create_revision, mod_revision, version, value, lease) -> None:
+def test_the_encoding_matches_protobuf(key, create_revision, mod_revision, version, value, lease) -> None:
     arguments = (key, create_revision, mod_revision, version, value, lease)
     assert encode_field(*arguments) == length_delimited(KV_FIELD, twin(*arguments))
 
@@ -43,10 +43,10 @@ def test_a_put_record_has_the_given_fields(key, create, mod, version, value, lea
     assert record.value == value
     assert not record.tombstone
     assert record.event_field == record.field
-    answer = rpc_pb2.RangeResponse.FromString(record.field)
-    assert [kv.SerializeToString() for kv in answer.kvs] == [encoded]
-    answer = rpc_pb2.RangeResponse.FromString(record.field_without_value)
-    assert [kv.SerializeToString() for kv in answer.kvs] == [twin(key, create, mod, version, b"", lease)]
+    response = rpc_pb2.RangeResponse.FromString(record.field)
+    assert [kv.SerializeToString() for kv in response.kvs] == [encoded]
+    response = rpc_pb2.RangeResponse.FromString(record.field_without_value)
+    assert [kv.SerializeToString() for kv in response.kvs] == [twin(key, create, mod, version, b"", lease)]
 
 
 @given(BYTES, st.integers(2, 2**63 - 1))

@@ -27,14 +27,14 @@ DECODERS = {
 OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")  # in the order of the targets
 
 
-def told_by_protobuf(message: Message) -> object:
-    """Return the fields of a message, in the form in which :func:`told` returns those of a request."""
+def protobuf_fields_of(message: Message) -> object:
+    """Return the fields of a message, in the same form as :func:`fields_of` returns for a request."""
     if isinstance(message, rpc_pb2.RequestOp):
         kind = message.WhichOneof("request")
-        return None if kind is None else told_by_protobuf(getattr(message, kind))
+        return None if kind is None else protobuf_fields_of(getattr(message, kind))
     if isinstance(message, rpc_pb2.TxnRequest):
         branches = (message.compare, message.success, message.failure)
-        return [[told_by_protobuf(each) for each in branch] for branch in branches]
+        return [[protobuf_fields_of(each) for each in branch] for branch in branches]
     if isinstance(message, rpc_pb2.Compare):
         operand = getattr(message, OPERANDS[message.target]) if 0 <= message.target < 5 else 0
         number, value = (operand, b"") if isinstance(operand, int) else (0, operand)
@@ -42,9 +42,11 @@ def told_by_protobuf(message: Message) -> object:
     return {field.name: getattr(message, field.name) for field in message.DESCRIPTOR.fields}
 
 
-def told(request: object) -> object:
+def fields_of(request: object) -> object:
     if isinstance(request, requests.TxnRequest):
-        return [[told(each) for each in part] for part in (request.compare, request.success, request.failure)]
+        return [
+            [fields_of(each) for each in part] for part in (request.compare, request.success, request.failure)
+        ]
     if isinstance(request, requests.Compare):
         return tuple(
             getattr(request, name) for name in ("result", "target", "key", "number", "value", "range_end")
@@ -61,7 +63,7 @@ def check(kind: type[Message], data: bytes) -> None:
             DECODERS[kind](data)
         return
     request = DECODERS[kind](data)
-    assert told(request) == told_by_protobuf(expected)
+    assert fields_of(request) == protobuf_fields_of(expected)
     expected.DiscardUnknownFields()
     assert requests.as_message(request) == expected
 
@@ -149,21 +151,21 @@ def test_transactions_are_merged_as_by_protobuf(parts: list[Message | bytes], br
     check(rpc_pb2.TxnRequest, length_delimited(branch, operation))
 
 
-def test_a_transaction_with_too_many_operations_is_cut_short_and_refused_all_the_same() -> None:
+def test_a_transaction_with_too_many_operations_is_truncated_and_still_refused() -> None:
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))
     bad = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest())
     inner = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(failure=[put] * 2))
-    for message, most in (
+    for message, limit in (
         (rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare()] * 9), 3),
         (rpc_pb2.TxnRequest(success=[put] * 9), 3),
         (rpc_pb2.TxnRequest(success=[put, inner, bad], failure=[bad]), 3),
         (rpc_pb2.TxnRequest(success=[put], failure=[inner]), 2),
     ):
         data = message.SerializeToString()
-        request = requests.decode_txn(data, most)
+        request = requests.decode_txn(data, limit)
         assert request.is_cut
         with pytest.raises(StatusError, match="too many operations"):
-            validate.check_txn(request, most)
+            validate.check_txn(request, limit)
     fits = rpc_pb2.TxnRequest(success=[inner, put], failure=[inner]).SerializeToString()
     assert not requests.decode_txn(fits, 4).is_cut
 
@@ -200,12 +202,12 @@ def test_a_huge_tree_of_transactions_is_refused_after_few_steps() -> None:
 
 
 @pytest.mark.parametrize("field", [b"\x22\x00", b"\x08\x00"])
-def test_unknown_fields_are_no_operations(field: bytes) -> None:
+def test_unknown_fields_do_not_count_as_operations(field: bytes) -> None:
     request = requests.decode_txn(field * 9, 3)
-    assert told(request) == [[], [], []]
+    assert fields_of(request) == [[], [], []]
     assert not request.is_cut
 
 
-def test_a_transaction_that_is_cut_short_can_be_logged_whatever_its_rest_is() -> None:
+def test_a_truncated_transaction_can_be_logged_whatever_follows() -> None:
     request = requests.decode_txn(b"\x12\x00" * 9 + b"\xff", 3)
     assert requests.as_message(request) == rpc_pb2.TxnRequest()

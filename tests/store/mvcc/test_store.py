@@ -162,7 +162,7 @@ def test_readers_see_the_previous_revision_during_a_large_delete(player, budget)
     transaction = player.store.begin()
     store = player.store
 
-    def look() -> None:
+    def check_reads() -> None:
         assert store.current_revision == 3
         assert store.count(b"\x00", b"\x00") == store.key_count == size + 1
         assert store.count(names[3], names[50]) == 47
@@ -175,7 +175,7 @@ def test_readers_see_the_previous_revision_during_a_large_delete(player, budget)
         Sliced(transaction.publish_steps),
     ):
         while not steps.step(budget) and store.current_revision == 3:
-            look()
+            check_reads()
             if steps.pauses % 50 == 1:  # a check looks at every key
                 store.check()
         assert steps.pauses >= size / (budget + SIZES.page)
@@ -470,7 +470,7 @@ def test_there_is_no_previous_value_from_a_compacted_revision(player) -> None:
 @pytest.mark.parametrize(
     ("value_bytes", "in_etcd"), [(10, 77), (100, 180), (1000, 1383), (2500, 4124), (10_000, 10_330)]
 )
-def test_a_change_takes_as_much_space_as_in_the_database_of_etcd(player, value_bytes, in_etcd) -> None:
+def test_a_change_takes_as_much_space_as_in_etcds_database(player, value_bytes, in_etcd) -> None:
     """Measured by filling etcd 3.7.4."""
     player.put(b"key/00000001", bytes(value_bytes))
     assert player.store.bytes_in_use == pytest.approx(in_etcd, rel=0.03)

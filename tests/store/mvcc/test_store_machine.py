@@ -181,7 +181,7 @@ OPTIONS = st.builds(
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Carries out the same operations on the store and on the model, and compares them."""
+    """Runs the same operations on the store and on the model, and compares them."""
 
     def __init__(self) -> None:
         super().__init__()

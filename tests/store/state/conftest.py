@@ -137,7 +137,7 @@ def accepted(step: Step) -> bool:
 
 
 class Recorder(Observer):
-    """Records what the machine tells its observer, and carries out compactions at once."""
+    """Records what the machine tells its observer, and runs compactions immediately."""
 
     def __init__(self, *, compacts: bool = True) -> None:
         self.told: list[tuple[object, ...]] = []
@@ -177,7 +177,7 @@ class StateUnderTest:
         )
 
     def apply(self, step: Step) -> str:
-        """Apply a step.  Errors that are no STATE_ERRORS are raised."""
+        """Apply a step.  Errors other than STATE_ERRORS propagate."""
         before = self.picture()
         try:
             result = self.machine.apply(step[0], decoded(step[1]))

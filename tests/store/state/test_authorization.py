@@ -79,7 +79,7 @@ def test_a_user_who_could_write_all_keys_of_a_lease_is_checked_again_after_other
 
 
 def test_in_the_log_a_range_without_keys_counts_as_its_first_key() -> None:
-    """Release 0.1.0 has applied such entries, although etcd refuses them."""
+    """Release 0.1.0 applied such entries, although etcd refuses them."""
     machine = make_machine(u=b"a")
     for key in (b"c", b"e"):
         permission = rpc_pb2.AuthRoleGrantPermissionRequest(name="u", perm={"permType": 2, "key": key})

@@ -1,4 +1,4 @@
-"""Changes of the configuration, as the log brings them."""
+"""Configuration changes, as they are applied from the log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from rusd.store.state import (
 Change = rusd_pb2.ConfigurationChange
 
 
-class Told(Observer):
+class MemberRecorder(Observer):
     """Records which members were added and removed."""
 
     def __init__(self) -> None:
@@ -39,17 +39,17 @@ def apply(machine: StateMachine, kind: Change.Type, member: int, *urls: str) -> 
 
 @pytest.fixture
 def machine() -> StateMachine:
-    machine = StateMachine(Told())
+    machine = StateMachine(MemberRecorder())
     apply(machine, Change.ADD_MEMBER, 7, "http://h7:2380")
     return machine
 
 
-def test_a_change_answers_with_the_members_there_are_then(machine: StateMachine) -> None:
+def test_a_change_returns_the_resulting_members(machine: StateMachine) -> None:
     members = apply(machine, Change.ADD_LEARNER, 3, "http://h3:2380")
     assert [(member.id, member.is_learner) for member in members] == [(3, True), (7, False)]
 
 
-def test_a_promoted_learner_keeps_all_but_its_lack_of_a_vote(machine: StateMachine) -> None:
+def test_a_promoted_learner_keeps_its_other_attributes(machine: StateMachine) -> None:
     apply(machine, Change.ADD_LEARNER, 3, "http://h3:2380")
     machine.members.set_attributes(3, "three", ["http://h3:2379"])
     apply(machine, Change.PROMOTE_LEARNER, 3)
@@ -62,7 +62,7 @@ def test_a_removed_member_does_not_come_back(machine: StateMachine) -> None:
     assert machine.members.is_removed(3)
     apply(machine, Change.ADD_MEMBER, 3)
     assert machine.members.get(3) is None
-    assert isinstance(machine.observer, Told)
+    assert isinstance(machine.observer, MemberRecorder)
     assert machine.observer.removed == [3]
     machine.check()
 
@@ -74,7 +74,7 @@ def test_a_member_that_moves_is_found_at_its_new_urls(machine: StateMachine) -> 
 
 
 @pytest.mark.parametrize("kind", [Change.REMOVE_MEMBER, Change.PROMOTE_LEARNER, Change.UPDATE_MEMBER])
-def test_a_change_of_a_stranger_changes_nothing(machine: StateMachine, kind: Change.Type) -> None:
+def test_a_change_of_an_unknown_member_changes_nothing(machine: StateMachine, kind: Change.Type) -> None:
     assert [member.id for member in apply(machine, kind, 99)] == [7]
     assert machine.members.removed() == []
 
@@ -84,7 +84,7 @@ def check(machine: StateMachine, kind: Change.Type, member: int) -> None:
     machine.check_configuration(change.SerializeToString())
 
 
-def test_changes_that_make_sense_are_not_refused(machine: StateMachine) -> None:
+def test_valid_changes_are_accepted(machine: StateMachine) -> None:
     apply(machine, Change.ADD_LEARNER, 3)
     check(machine, Change.ADD_MEMBER, 4)
     check(machine, Change.ADD_LEARNER, 4)
@@ -107,7 +107,7 @@ def test_changes_that_make_sense_are_not_refused(machine: StateMachine) -> None:
         (Change.UPDATE_MEMBER, 9, MemberNotFoundError),
     ],
 )
-def test_changes_that_make_no_sense_are_refused(
+def test_invalid_changes_are_refused(
     machine: StateMachine, kind: Change.Type, member: int, error: type[Exception]
 ) -> None:
     apply(machine, Change.ADD_MEMBER, 5)

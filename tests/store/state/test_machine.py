@@ -68,7 +68,7 @@ def grant(machine: StateMachine, lease: int) -> None:
     machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=60))
 
 
-def test_keys_and_leases_stay_in_step() -> None:
+def test_keys_and_leases_stay_consistent() -> None:
     machine = StateMachine()
     grant(machine, 1)
     grant(machine, 2)
@@ -129,7 +129,7 @@ def test_a_full_cluster_refuses_transactions_by_what_they_could_put() -> None:
     machine.apply(RequestKind.TXN, decoded(rpc_pb2.TxnRequest(success=[delete])))
 
 
-def test_attributes_of_a_stranger_are_ignored() -> None:
+def test_attributes_of_an_unknown_member_are_ignored() -> None:
     machine = StateMachine()
     machine.apply(RequestKind.MEMBER_ATTRIBUTES, rusd_pb2.MemberAttributes(id=5, name="x"))
     assert machine.members.all() == []

@@ -51,7 +51,7 @@ class Member:
         self.core = Core(self.node, self.machine, member=1, boot=1)
 
     def run(self) -> list[int]:
-        """Do all work in the smallest turns.  Return the types of the permissions for the range."""
+        """Do all work in the smallest steps.  Return the types of the permissions for the range."""
         while (ready := self.core.ready()) is not None:
             if ready.must_sync:
                 self.core.persisted(ready)

@@ -1,6 +1,6 @@
-"""Large entries applied in steps: the same state as in one go, and nothing of it to be seen before.
+"""Large entries applied in steps: the same state as in one step, and none of it visible earlier.
 
-Every request is taken for a large one here, and every turn is the shortest there is.
+Here every request is treated as large, and every time slice is as short as possible.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ def hashed(machine: StateMachine) -> object:
 
 
 def compacted(machine: StateMachine) -> None:
-    """Carry out what is to be removed."""
+    """Run the pending compactions."""
     while (job := machine.store.last_compaction) is not None:
         if job.step(5):
             break
@@ -148,7 +148,7 @@ def test_sliced_and_unsliced_histories_are_the_same(requests: Any, data: st.Data
         before = picture(sliced)
         known = hashed(sliced), dumped(sliced)
 
-        def look() -> None:
+        def check_reads() -> None:
             sliced.store.check()
             if sliced.store.current_revision == before[0]:  # noqa: B023
                 assert picture(sliced) == before  # noqa: B023
@@ -160,10 +160,10 @@ def test_sliced_and_unsliced_histories_are_the_same(requests: Any, data: st.Data
         after = picture(plain)
         if step[0] is RequestKind.COMPACT:
             compacted(plain)
-            apply_sliced(sliced, step, look)
+            apply_sliced(sliced, step, check_reads)
             compacted(sliced)
         else:
-            assert describe(apply_sliced(sliced, step, look)) == describe(expected)
+            assert describe(apply_sliced(sliced, step, check_reads)) == describe(expected)
         assert picture(sliced) == picture(plain)
         assert hashed(sliced) == hashed(plain)
         for machine in (sliced, plain):
@@ -176,7 +176,7 @@ def test_sliced_and_unsliced_histories_are_the_same(requests: Any, data: st.Data
     assert dumped(sliced) == dumped(plain)
 
 
-# -- how much one turn does ---------------------------------------------------------------------
+# -- how much one time slice does ---------------------------------------------------------------
 
 SIZE = 12 * SIZES.page
 BUDGET = 200
@@ -225,7 +225,7 @@ LARGE = {
 
 
 @pytest.mark.parametrize("name", LARGE)
-def test_a_turn_of_a_large_entry_does_not_do_much_more_than_it_may(name: str) -> None:
+def test_a_slice_of_a_large_entry_stays_close_to_its_budget(name: str) -> None:
     machine = filled(lease=5)
     spent: list[float] = []
     budget = TimeBudget(BUDGET)
@@ -246,8 +246,8 @@ def test_a_turn_of_a_large_entry_does_not_do_much_more_than_it_may(name: str) ->
     machine.check()
 
 
-def test_the_comparisons_of_a_short_transaction_use_up_the_turn() -> None:
-    """Otherwise, hundreds of such transactions would be applied in one turn."""
+def test_the_comparisons_of_a_short_transaction_use_up_the_budget() -> None:
+    """Otherwise, hundreds of such transactions would be applied in one time slice."""
     compare = rpc_pb2.Compare(key=b"a", target=rpc_pb2.Compare.VERSION)
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"b"))
     request = rpc_pb2.TxnRequest(compare=[compare] * 128, success=[put])
@@ -258,7 +258,7 @@ def test_the_comparisons_of_a_short_transaction_use_up_the_turn() -> None:
     assert budget.left <= BUDGET - 128
 
 
-def test_a_cut_of_many_leases_is_the_state_of_its_moment() -> None:
+def test_a_cut_of_many_leases_is_a_point_in_time_view() -> None:
     machine = StateMachine()
     for number in range(1, 3 * SIZES.page):
         machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=number, TTL=60))

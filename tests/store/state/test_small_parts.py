@@ -30,7 +30,7 @@ uint64 = st.integers(0, 2**64 - 1)
 @given(
     st.sampled_from(list(RequestKind)), uint64, st.integers(0, 2**32 - 1), st.integers(1, 2**64 - 1), uint64
 )
-def test_a_proposal_comes_back_as_it_went_in(
+def test_a_proposal_survives_a_round_trip(
     kind: RequestKind, member: int, boot: int, number: int, term: int
 ) -> None:
     request = proposal.DECODERS[kind](b"")
@@ -49,7 +49,7 @@ def test_a_request_survives_with_all_its_fields() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"\1", b"\1" * 28, b"\0" + b"\1" * 30, b"\xee" + b"\1" * 30, b"\1" * 29 + b"\xff"]
 )
-def test_bytes_that_are_no_proposal_are_refused(data: bytes) -> None:
+def test_bytes_that_are_not_a_proposal_are_refused(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - several texts, one meaning
         proposal.decode(data)
 
@@ -63,7 +63,7 @@ def test_messages_of_the_kv_service_are_decoded_before_the_proposal() -> None:
     assert proposal.prepare(RequestKind.LEASE_GRANT, grant) is grant
 
 
-def test_every_kind_has_a_request_and_a_number_for_ever() -> None:
+def test_every_kind_has_a_request_and_a_permanent_number() -> None:
     assert set(proposal.DECODERS) == set(RequestKind)
     assert {kind.name: kind.value for kind in RequestKind} == {
         "PUT": 1,
@@ -96,7 +96,7 @@ def test_every_kind_has_a_request_and_a_number_for_ever() -> None:
 # -- members ---------------------------------------------------------------------------------------
 
 
-def test_ids_are_those_that_etcd_computes() -> None:
+def test_ids_match_the_ones_that_etcd_computes() -> None:
     member = member_id(["http://localhost:2380"], "etcd-cluster")
     assert member == 10276657743932975437 == 0x8E9E05C52164694D
     assert cluster_id([member]) == 14841639068965178418 == 0xCDF818194E3A8C32
@@ -107,12 +107,12 @@ def test_the_order_of_urls_and_members_does_not_count() -> None:
     assert cluster_id([1, 2**63]) == cluster_id([2**63, 1])
 
 
-def test_the_time_of_addition_makes_another_id() -> None:
+def test_the_time_of_addition_changes_the_id() -> None:
     urls = ["http://a:1"]
     assert len({member_id(urls, ""), member_id(urls, "", 1), member_id(urls, "", 2)}) == 3
 
 
-def test_members_are_listed_by_id_and_keep_what_they_told() -> None:
+def test_members_are_listed_by_id_and_keep_their_published_attributes() -> None:
     members = Members()
     for number in (9, 3, 5):
         members.add(Member(number, (f"http://h:{number}",)))
@@ -135,7 +135,7 @@ def test_a_removed_member_never_comes_back() -> None:
 # -- alarms -------------------------------------------------------------------------------------------
 
 
-def test_an_alarm_stands_until_every_member_has_disarmed_it() -> None:
+def test_an_alarm_stays_active_until_every_member_has_disarmed_it() -> None:
     alarms = Alarms()
     assert alarms.activate(1, NOSPACE)
     assert alarms.activate(2, NOSPACE)

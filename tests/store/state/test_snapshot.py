@@ -1,4 +1,4 @@
-"""Cutting the state out and loading it again, while writes go on."""
+"""Taking a snapshot of the state and loading it again, while writes continue."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_a_loaded_state_is_the_one_that_was_cut(
 @pytest.mark.full
 @given(data=st.data())
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
-def test_a_loaded_state_goes_on_like_the_one_that_was_cut(
+def test_a_loaded_state_behaves_like_the_one_that_was_cut(
     requests: Any, make: Callable[..., Any], data: st.DataObject
 ) -> None:
     machine, loaded = make(), make()
@@ -92,7 +92,7 @@ def test_writes_between_the_chunks_of_a_large_state_do_not_show(make: Callable[.
     machine.machine.check()
 
 
-def test_the_header_says_where_in_the_log_it_stands() -> None:
+def test_the_header_has_the_log_position() -> None:
     machine = StateMachine()
     cut = snapshot.cut(machine, 12, 3, {9, 7}, {8})
     cut.close()
@@ -116,7 +116,7 @@ def test_equal_states_have_equal_headers() -> None:
     assert header([3, 1, 2]) == header([1, 2, 3])
 
 
-def test_a_history_that_is_not_the_headers_is_refused(make: Callable[..., Any]) -> None:
+def test_a_history_that_does_not_match_the_header_is_refused(make: Callable[..., Any]) -> None:
     machine = make()
     first = snapshot.cut(machine.machine, 1, 1, {7}, ())
     machine.apply((RequestKind.PUT, rpc_pb2.PutRequest(key=b"k")))
