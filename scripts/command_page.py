@@ -96,7 +96,7 @@ def command_page() -> str:
 
 def _parts() -> Iterator[str]:
     summaries = {f"rusd {name}": summary for name, summary in COMMANDS.items()} | {
-        "rusdutl": "Work on snapshots and data directories, like etcdutl",
+        "rusdutl": "Manage snapshots and data directories, like etcdutl",
         "pytest": "Run tests with rusd's fixtures",
     }
     yield INTRODUCTION

@@ -355,7 +355,7 @@ def test_a_broken_socket_is_not_mistaken_for_a_closed_output() -> None:
 
 
 def test_chaos_refuses_run_flags_before_check(capsys) -> None:
-    assert "--tls is for a run" in errors_of("chaos --tls check history.jsonl", capsys)
+    assert "--tls applies only to a run" in errors_of("chaos --tls check history.jsonl", capsys)
 
 
 @pytest.mark.parametrize(

@@ -27,8 +27,8 @@ server
 │  ├─ connection of 127.0.0.1:34042
 │  ├─ end many streams at 127.0.0.1:2379
 │  ├─ new connections at 127.0.0.1:2379
-│  ├─ send answers at 127.0.0.1:2379
-│  └─ time-outs at 127.0.0.1:2379
+│  ├─ send responses at 127.0.0.1:2379
+│  └─ timeouts at 127.0.0.1:2379
 ├─ cluster version
 │  ├─ cluster version timer
 │  └─ downgrade check
@@ -40,17 +40,17 @@ server
 ├─ peers
 │  ├─ deadlines of calls to peers
 │  ├─ heartbeats to b
-│  │  ├─ read answers
-│  │  └─ time-outs
+│  │  ├─ read responses
+│  │  └─ timeouts
 │  ├─ heartbeats to c
-│  │  ├─ read answers
-│  │  └─ time-outs
+│  │  ├─ read responses
+│  │  └─ timeouts
 │  ├─ replicate to b
-│  │  ├─ read answers
-│  │  └─ time-outs
+│  │  ├─ read responses
+│  │  └─ timeouts
 │  └─ replicate to c
-│     ├─ read answers
-│     └─ time-outs
+│     ├─ read responses
+│     └─ timeouts
 ├─ peers at 127.0.0.1:2380
 │  ├─ connection of 127.0.0.1:30008
 │  ├─ connection of 127.0.0.1:30010
@@ -58,8 +58,8 @@ server
 │  ├─ connection of 127.0.0.1:30014
 │  ├─ end many streams at 127.0.0.1:2380
 │  ├─ new connections at 127.0.0.1:2380
-│  ├─ send answers at 127.0.0.1:2380
-│  └─ time-outs at 127.0.0.1:2380
+│  ├─ send responses at 127.0.0.1:2380
+│  └─ timeouts at 127.0.0.1:2380
 ├─ promote new members
 ├─ read from connections
 ├─ replica

@@ -159,7 +159,7 @@ async def test_transfers_that_fail_again_and_again_do_not_stop_compactions(autoj
             waiting_at_each_try.append(len(store.compactions))
             began.set()
             await trio.sleep(1)
-            raise PeerError("the peer has stopped reading the snapshot")
+            raise PeerError("the peer stopped reading the snapshot")
 
         leader.components.replication.network.send_snapshot = stall  # type: ignore[method-assign, assignment]
         cluster.network.heal()
@@ -179,7 +179,7 @@ async def test_a_member_with_a_full_disk_makes_room_for_the_next_try(autojump_cl
         absent.disk.fail("create", error=disk_error(errno.ENOSPC))
         cluster.network.heal()
         await cluster.agree()
-        assert absent.sink.events("the disk is nearly full; keeping one snapshot only")
+        assert absent.sink.events("the disk is nearly full; keeping only one snapshot")
         assert installed(absent) == 1
 
 

@@ -29,7 +29,7 @@ from tests.floods.conftest import (
 from tests.floods.conftest import watch_create as create
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
-TOO_MUCH = (CALM, "too much is held for this client")
+TOO_MUCH = (CALM, "too much data is buffered for this client")
 MIB = 1 << 20
 BUDGET = 8 * MIB
 VALUE = b"v" * 500_000

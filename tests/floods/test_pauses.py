@@ -50,4 +50,6 @@ async def test_paused_watchers_count_towards_the_budget(arena: MakeArena, protoc
         field.budget.limit = 120_000
         await paused_watchers(field, protocol, 2)
         await field.until(lambda: field.budget.evicted > 0)
-        assert any(event.get("reason", "").startswith("too much is held") for event in field.sink.events())
+        assert any(
+            event.get("reason", "").startswith("too much data is buffered") for event in field.sink.events()
+        )

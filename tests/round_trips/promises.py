@@ -27,9 +27,9 @@ PROMISES = (
     Promise("`LOST_PLACE`", ("Campaign",)),
     Promise("`FORMER_ADMIN`", ("Compact", "MemberUpdate")),
     Promise("`LeaseTimeToLive`", ("LeaseTimeToLive",)),
-    Promise("current rights", ("LeaseGrant", "LeaseRevoke", "RoleAdd"), _WITH_ROOT),
-    Promise("current rights", ("Defragment", "Hash", "HashKV", "Snapshot"), _WITH_ROOT),
-    Promise("current rights", ("Watch, one stream", "Watch, in turn", "Watch, own streams"), _WITH_ROOT),
+    Promise("current permissions", ("LeaseGrant", "LeaseRevoke", "RoleAdd"), _WITH_ROOT),
+    Promise("current permissions", ("Defragment", "Hash", "HashKV", "Snapshot"), _WITH_ROOT),
+    Promise("current permissions", ("Watch, one stream", "Watch, in turn", "Watch, own streams"), _WITH_ROOT),
     Promise(
         "would be denied", ("denied Range, serializable", "denied Watch, one stream", "denied Watch, in turn")
     ),

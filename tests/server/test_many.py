@@ -34,7 +34,7 @@ class LongestRound(trio.abc.Instrument):
         self._test = trio.lowlevel.current_task()
 
     def before_task_step(self, task):
-        self._is_server = task is not self._test and task.name != "read answers"
+        self._is_server = task is not self._test and task.name != "read responses"
 
     def before_io_wait(self, timeout):
         self.longest, self._calls = max(self.longest, self._calls), 0

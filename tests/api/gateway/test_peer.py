@@ -276,4 +276,4 @@ async def test_a_stream_over_http1_is_logged_once_with_advice(
             assert (await peer(member, target, method)).status == 404
         (line,) = member.sink.events("rejected a peer")
         assert "HTTP/1" in line["error"]
-        assert "must pass TCP" in line["error"]
+        assert "must forward TCP" in line["error"]

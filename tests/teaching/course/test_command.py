@@ -119,7 +119,7 @@ def test_the_printed_command_reproduces_the_trace(course: Course) -> None:
         full(43, "S1 becomes the leader of term 3 with matchIndex 3 for S2. But S2 does not have 3:"),
     ],
 )
-def test_the_story_names_the_step_that_loses_an_entry(course: Course, mistake: int, clue: str) -> None:
+def test_the_trace_names_the_step_that_loses_an_entry(course: Course, mistake: int, clue: str) -> None:
     write(mistake)
     assert clue in " ".join(
         course(f"check raft.py --stage {mistakes.MISTAKES[mistake - 1].stage}")[1].split()
@@ -263,7 +263,7 @@ def test_an_error_in_the_code_is_reported_with_its_line(course: Course, code: st
 
 @pytest.mark.full
 @pytest.mark.parametrize("mistake", [7, 26, 28, 31])
-def test_the_film_has_the_steps_of_the_story(course: Course, mistake: int) -> None:
+def test_the_animation_has_the_steps_of_the_trace(course: Course, mistake: int) -> None:
     write(mistake)
     output = course(f"check raft.py --stage {mistakes.MISTAKES[mistake - 1].stage} --page trace.html")[1]
     page = Path("trace.html").read_text(encoding="utf-8")
