@@ -134,6 +134,8 @@ MOVED = {
     "rusd.teaching.course.promises": "rusd.teaching.course.rules",
     "rusd.teaching.course.roster": "rusd.teaching.course.membership",
     "rusd.teaching.course.story": "rusd.teaching.course.tracing",
+    "rusd.testing.aiming": "rusd.testing.handles",
+    "rusd.testing.run.keeper": "rusd.testing.run.supervisor",
     "rusd.viewer": "rusd.teaching.viewer",
     "rusd.watch": "rusd.store.watch",
     "rusd.wire": "rusd.base.wire",
