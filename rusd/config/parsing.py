@@ -360,7 +360,7 @@ def _drop_unusable_old_names(
             values[old] = value
 
 
-def with_present_names(given: Mapping[str, Any], notices: list[Notice]) -> dict[str, Any]:
+def with_current_names(given: Mapping[str, Any], notices: list[Notice]) -> dict[str, Any]:
     """Return ``given`` with old flag names translated to current ones, and warn about flags with no effect.
 
     Raises :class:`UsageError` with exit code 1 if a flag is given under both its old and its current name.
@@ -379,7 +379,7 @@ def with_present_names(given: Mapping[str, Any], notices: list[Notice]) -> dict[
 
 def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) -> Config:
     """Build an unvalidated configuration from the ``given`` values.  Raises :class:`UsageError`."""
-    values = with_present_names(given, notices)
+    values = with_current_names(given, notices)
     fields = {FLAGS[name].attribute: value for name, value in values.items()}
     if not from_file and "listen-client-urls" in values and "advertise-client-urls" not in values:
         fields["advertise_client_urls"] = _advertised(values["listen-client-urls"])

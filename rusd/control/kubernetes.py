@@ -113,8 +113,8 @@ def changes(old: Any, new: Any, path: str = "") -> Iterator[tuple[str, Any]]:
         yield path, new
 
 
-def describe_changes(old: Object, new: Object, values: bool = False, most: int = 8) -> str:
-    """List up to ``most`` changed fields, such as ``spec.replicas, status.phase``.
+def describe_changes(old: Object, new: Object, values: bool = False, limit: int = 8) -> str:
+    """List up to ``limit`` changed fields, such as ``spec.replicas, status.phase``.
 
     If ``values`` is true, include the new values, unless they are secret or opaque.
     """
@@ -123,7 +123,7 @@ def describe_changes(old: Object, new: Object, values: bool = False, most: int =
         is_shown = values and not is_secret(new) and not isinstance(value, Opaque)
         text = f"{path} = {json.dumps(value, ensure_ascii=False)}" if is_shown else path
         texts.append(text if len(text) <= 200 else f"{text[:200]}…")
-    return printable(", ".join(texts[:most]) + (f", {len(texts) - most} more" if texts[most:] else ""))
+    return printable(", ".join(texts[:limit]) + (f", {len(texts) - limit} more" if texts[limit:] else ""))
 
 
 def is_secret(content: Object) -> bool:

@@ -11,7 +11,7 @@ from typing import Any
 from rusd.config import FLAGS, ExitRequest, UsageError, validate
 from rusd.config.errors import Notice
 from rusd.config.old_flags import check_new_member
-from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, with_present_names
+from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, with_current_names
 from rusd.testing.kit import local_config
 
 _PEERS = "the members communicate in memory"
@@ -101,7 +101,7 @@ def _read_flags(words: Sequence[str], notices: list[Notice]) -> dict[str, Any]:
             ]
             given = yaml_file.read_settings(path, lambda name: Path(name).read_bytes(), KINDS, notices)
         check_new_member(given)
-        return with_present_names(given, notices)
+        return with_current_names(given, notices)
     except UsageError as error:
         raise ValueError(error.message) from None
 

@@ -91,7 +91,7 @@ def test_each_fault_has_a_row_and_a_class():
         (Site(Kind.IDLE, is_first=True), "outage outage.refused outage.silent restore"),
     ],
 )
-def test_a_fault_strikes_only_where_etcd_can_cause_it(site, faults):
+def test_a_fault_is_injected_only_where_etcd_can_cause_it(site, faults):
     assert faults_for(site, KINDS) == tuple(faults.split())
 
 

@@ -27,7 +27,7 @@ If not, the resolution is 10 ms, so samples must be farther apart.
 """
 
 
-def look_at_threads() -> Hashable | None:
+def sample_threads() -> Hashable | None:
     """Sample the CPU time of this process's other threads.  Return None if one of them is awake."""
     if not HAS_EXACT_EVIDENCE:
         return round(time.process_time() - time.thread_time(), 3)
@@ -38,7 +38,7 @@ def look_at_threads() -> Hashable | None:
         return None
 
 
-def look_at_thread(thread: int) -> Hashable | None:
+def sample_thread(thread: int) -> Hashable | None:
     """Sample the CPU time of one of this process's threads.  Return None if it is awake, or () if unknown."""
     try:
         return _sample([f"/proc/self/task/{thread}"])
@@ -46,7 +46,7 @@ def look_at_thread(thread: int) -> Hashable | None:
         return ()
 
 
-def look_at_processes(leader: int) -> Hashable | None:
+def sample_processes(leader: int) -> Hashable | None:
     """Sample the CPU time of the process ``leader`` and its descendants.  Return None if one is awake."""
     if not HAS_EXACT_EVIDENCE:
         rows = list_under(leader)
@@ -79,13 +79,13 @@ def is_awake(process: int) -> bool:
         return False
 
 
-def look_at_children(thread: int) -> Hashable | None:
-    """Like :func:`look_at_processes`, but for all processes started by one of this process's threads."""
+def sample_children(thread: int) -> Hashable | None:
+    """Like :func:`sample_processes`, but for all processes started by one of this process's threads."""
     try:
         children = _read(f"/proc/self/task/{thread}/children").split()
     except OSError:
         return ()
-    samples = tuple(look_at_processes(int(child)) for child in children)
+    samples = tuple(sample_processes(int(child)) for child in children)
     return None if None in samples else samples
 
 
@@ -147,3 +147,8 @@ def _read(path: str) -> bytes:
         return os.read(descriptor, 65536)
     finally:
         os.close(descriptor)
+
+
+# their names in earlier releases
+look_at_threads, look_at_thread = sample_threads, sample_thread
+look_at_processes, look_at_children = sample_processes, sample_children

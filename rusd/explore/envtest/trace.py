@@ -87,7 +87,7 @@ def _write(step: KubeStep, values: bool) -> str:
     verb = step.signature.verb
     if verb != Verb.UPDATE:
         return f"{verb} {step.name}"
-    fields = describe_changes(step.old or {}, step.content, values, most=20 if values else 3)
+    fields = describe_changes(step.old or {}, step.content, values, limit=20 if values else 3)
     return f"update {step.name}: {fields or 'no field'}"
 
 

@@ -177,7 +177,7 @@ class ThreadActor(Actor):
         self._function = function
 
     def sample(self) -> Hashable | None:
-        return sleep.look_at_children(self._thread.native_id or 0) if self._thread else ()
+        return sleep.sample_children(self._thread.native_id or 0) if self._thread else ()
 
     def timed_sleep(self) -> Hashable | None:
         if not sleep.HAS_EXACT_EVIDENCE:
@@ -212,7 +212,7 @@ class _ProcessActor(Actor):
     def sample(self) -> Hashable | None:
         if self.ending is not None or self._thread is None:
             return ()
-        return sleep.look_at_processes(leader) if (leader := self._process_tree.leader) else None
+        return sleep.sample_processes(leader) if (leader := self._process_tree.leader) else None
 
     def timed_sleep(self) -> Hashable | None:
         return sleep.timed_sleep(leader) if (leader := self._process_tree.leader) else None

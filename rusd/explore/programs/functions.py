@@ -22,7 +22,7 @@ from typing import Any, Literal
 import attrs
 import trio
 
-from rusd.environment.system.sleep import look_at_threads
+from rusd.environment.system.sleep import sample_threads
 from rusd.explore.rules.endings import PROGRAMMING_ERRORS
 from rusd.explore.rules.suites import FailedTest
 
@@ -148,7 +148,7 @@ class Function:
         frame = innermost_frame(self._thread)
         if frame is None or not _SLEEP.search(linecache.getline(frame.f_code.co_filename, frame.f_lineno)):
             return ""
-        return f"{frame.f_lineno} {look_at_threads()}"  # CPU time distinguishes the iterations of a loop
+        return f"{frame.f_lineno} {sample_threads()}"  # CPU time distinguishes the iterations of a loop
 
     async def _await_in_trio(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         with trio.CancelScope() as scope:

@@ -30,7 +30,7 @@ class Host:
 
     def sample_threads(self) -> Hashable | None:
         """Return a snapshot of this process's other threads if all are asleep, or None if one is awake."""
-        return sleep.look_at_threads()
+        return sleep.sample_threads()
 
     def server(self, settings: Mapping[str, Any], etcd_binary: str | None) -> Any:
         """Return a run's server as a context manager.  Uses a real etcd if ``etcd_binary`` is set."""

@@ -68,7 +68,7 @@ def _wait_for_reaction(thread: threading.Thread, dropped: threading.Event) -> No
     deadline, sample = time.monotonic() + THREAD_REACTION_SECONDS, None
     while thread.is_alive() and not dropped.is_set() and time.monotonic() < deadline:
         thread.join(THREAD_SAMPLE_SECONDS / 5)
-        before, sample = sample, sleep.look_at_thread(thread.native_id or 0)
+        before, sample = sample, sleep.sample_thread(thread.native_id or 0)
         if sample is not None and sample == before:
             return
 
@@ -131,12 +131,12 @@ def end_spinning_threads(before: Collection[threading.Thread]) -> None:
 
 def _find_spinning(threads: Collection[threading.Thread]) -> Collection[threading.Thread]:
     """Return the threads that were active in each of several sampling intervals."""
-    samples = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in threads}
+    samples = {thread: sleep.sample_thread(thread.native_id or 0) for thread in threads}
     for _ in range(_INTERVALS):
         if not samples:
             break
         time.sleep(THREAD_SAMPLE_SECONDS)
-        now = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in samples if thread.is_alive()}
+        now = {thread: sleep.sample_thread(thread.native_id or 0) for thread in samples if thread.is_alive()}
         samples = {
             thread: sample for thread, sample in now.items() if sample is None or sample != samples[thread]
         }
