@@ -64,7 +64,7 @@ class Syncs(Hooks):
         assert batch_number == self.count
         self.begun.set()
         if not self._open.wait(NEVER):
-            raise AssertionError("held back for ever")
+            raise AssertionError("held back forever")
 
 
 class Running:
