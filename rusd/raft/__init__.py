@@ -2,7 +2,7 @@
 *replica*, and the other servers its *peers*.
 
 * What a follower does with a conflicting entry: ``Replication.take_entries`` in ``replication.py``.
-* When a write is durable, when it is answered, and what goes on while the disk hangs:
+* When a write is durable, when it is answered, and what continues while the disk hangs:
   ``rusd/member/replica/write_loop.py``.
 * All of Raft: begin at ``state.py``, and follow the order below.
 

@@ -328,7 +328,7 @@ class Node(Pairs):
     def ready(self) -> Ready:
         """Return the work that the caller has to do now.  Each piece of work is returned only once.
 
-        The caller may write and sync in another thread, and go on calling this method.  Until it calls
+        The caller may write and sync in another thread, and keep calling this method.  Until it calls
         :meth:`persisted`, no ``Ready`` has anything to write.  The first one after that has all entries that
         have arrived in the meantime, so one sync is enough for many proposals.
         """

@@ -315,7 +315,7 @@ class Replication(Membership):
         * A committed entry never conflicts (§5.4).  :meth:`on_append_entries` passes on only
           entries above the commit index, and ``delete_from`` would refuse any other.
         * If a configuration is deleted, the previous one is in effect again.
-        * A write of the old entries that is under way goes on, but they don't count as durable
+        * A write of the old entries that is in progress continues, but they don't count as durable
           (``Log.persisted``).  The new entries are written after it, in the next batch.
         * On disk, nothing is truncated.  The next batch is appended, and replaces all entries from
           its first index on, also in recovery (``rusd/member/storage/record.py``).

@@ -383,7 +383,7 @@ def _with_other_missing_activities(
 ) -> Failure:
     """Return ``failure`` extended with the other activities that its service has not resumed.
 
-    Example: a service has stopped for good, so both its key and its polls are missing.
+    Example: a service has stopped permanently, so both its key and its polls are missing.
     """
     if not failure.is_missing_activity:
         return failure

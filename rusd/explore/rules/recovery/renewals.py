@@ -26,7 +26,7 @@ from rusd.explore.waits import LONGEST_NOTICE_SECONDS, REACTION_SECONDS
 def unnoticed_losses(service: RecoveryState) -> Iterator[Pending]:
     """Keep the run going until the service has noticed a lost lease and had time to react.
 
-    Example: a poller renews a keyless lease every 10 s, and stops for good when it finds the lease gone.
+    Example: a poller renews a keyless lease every 10 s, and stops permanently when it finds the lease gone.
     """
     if service.was_restarted or _has_replaced_lost_leases(service):
         return
