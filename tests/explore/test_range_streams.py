@@ -106,7 +106,7 @@ def test_retrying_a_compacted_revision_forever_is_found(method):
         return exploring(read_twice, faults=["compact"])
 
     finding = finding_of(reader(is_fixed=False))
-    assert finding.headline == "a asks for the compacted revision 13 again and again"
+    assert finding.headline == "a asks for the compacted revision 13, again and again"
     assert passes(reader(is_fixed=True))
 
 

@@ -129,7 +129,7 @@ def test_retrying_a_compacted_revision_is_an_endless_retry_while_it_continues():
     builder = HistoryBuilder()
     compacted_watches(builder, [2] * 20)
     (unconfirmed,) = endless_retries(builder.history, builder.now)
-    assert unconfirmed.failure.headline == "a asks for the compacted revision 2 again and again"
+    assert unconfirmed.failure.headline == "a asks for the compacted revision 2, again and again"
     assert unconfirmed.is_fast
     assert not endless_retries(builder.history, builder.now + 2)
 

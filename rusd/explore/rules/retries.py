@@ -180,7 +180,7 @@ def _has_succeeded(record: Call | Event) -> bool:
 
 def _failure(streak: _Streak) -> Failure:
     seconds = streak.times[-1] - streak.times[0]
-    brief = f"{streak.text} again and again"
+    brief = f"{streak.text}, again and again"
     detail = f"It failed in the same way {len(streak.times)} times in {seconds:.1f} s."
     location = f"{streak.actor} {streak.location}"
     return Failure.of("endless-retry", streak.actor, brief, detail, location=location, advice=streak.advice)
