@@ -1,4 +1,4 @@
-"""Flags from etcd 3.4 to 3.6 that were removed in 3.7.  rusd accepts them, because scripts still use them.
+"""Flags from etcd 3.4 to 3.6 that 3.7 no longer has.  rusd accepts them, because scripts still use them.
 
 An old flag is translated to its replacement if it has one, and always causes a warning.
 """
@@ -81,7 +81,9 @@ def replace_old_flags(values: dict[str, Any], notices: list[Notice]) -> None:
     for old, (_, reason) in WITHOUT_SUCCESSOR.items():
         if old in values:
             del values[old]
-            notices.append(Notice("warn", f"--{old} was removed in etcd 3.7 and has no effect: {reason}"))
+            notices.append(
+                Notice("warn", f"--{old} no longer exists in etcd 3.7 and has no effect: {reason}")
+            )
 
 
 def check_new_member(values: Mapping[str, Any]) -> None:
@@ -116,5 +118,5 @@ def _convert_flags_to_gates(values: dict[str, Any], notices: list[Notice]) -> No
 
 def _replaced(old: str, instead: str) -> Notice:
     return Notice(
-        "warn", f"--{old} was removed in etcd 3.7 but still works in rusd. Use '{instead}' instead."
+        "warn", f"--{old} no longer exists in etcd 3.7 but still works in rusd. Use '{instead}' instead."
     )

@@ -25,9 +25,8 @@ def test_an_experimental_flag_works_with_a_warning_but_not_together_with_its_cur
     parsed = ask(f"--{old}={default}")
 
     assert parsed.config.explicit == {name}
-    assert (
-        f"--{old} was removed in etcd 3.7 but still works in rusd. Use '--{name}' instead." in parsed.warnings
-    )
+    warning = f"--{old} no longer exists in etcd 3.7 but still works in rusd. Use '--{name}' instead."
+    assert warning in parsed.warnings
     error = refuse(f"--{old}={default}", f"--{name}={default}")
     assert error.message == f"both --{old} and --{name} flags are set. Use only --{name}"
 
