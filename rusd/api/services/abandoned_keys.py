@@ -52,7 +52,7 @@ ABANDON = "AbandonKey"
 """The peer method for reporting abandoned versions.  Releases before 0.5.0 don't have it."""
 
 _POLL_SECONDS = 0.01
-_KEYS_PER_CHECKPOINT = 100
+_KEYS_BETWEEN_YIELDS = 100
 _REPORT = struct.Struct("<QI")  # create revision and number of versions; the versions and the key follow
 
 
@@ -194,7 +194,7 @@ class AbandonedKeys:
                     if key not in self._due and self._needs_cleanup(key):
                         self._make_due(key)
                     self._forget_if_gone(key)
-                    if count % _KEYS_PER_CHECKPOINT == 0:
+                    if count % _KEYS_BETWEEN_YIELDS == 0:
                         await trio.lowlevel.checkpoint()
 
     async def finish(self, seconds: float) -> None:

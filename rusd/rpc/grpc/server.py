@@ -80,7 +80,7 @@ _timeout_seconds: Final = lru_cache(maxsize=2048)(decode_timeout)
 _NOT_COPIED: Final = 32 * 1024
 """Responses of at least this size are sent separately from their prefix, to avoid copying them."""
 
-_MAX_DECOMPRESSED_BYTES: Final = 64 * 1024
+_DECOMPRESSED_BYTES_PER_CALLBACK: Final = 64 * 1024
 """A read callback ends after decompressing this many bytes, the same amount that it reads from the socket.
 
 Without this limit, gzip could multiply the work per callback by 1,000.
@@ -304,7 +304,7 @@ class ServerConnection:
     def count_decompressed(self, size: int) -> None:
         """Count ``size`` decompressed bytes, and end the read callback if the total exceeds the limit."""
         self._decompressed += size
-        if self._decompressed > _MAX_DECOMPRESSED_BYTES:
+        if self._decompressed > _DECOMPRESSED_BYTES_PER_CALLBACK:
             self._decompressed = 0
             self.http2.end_turn()
 

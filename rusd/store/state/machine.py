@@ -418,9 +418,8 @@ class StateMachine:
         return start(self._lease_revoke_steps(request.ID, budget))
 
     def _lease_revoke_steps(self, lease_id: int, budget: TimeBudget) -> Steps[None]:
-        keys = yield from self.leases.keys_steps(
-            lease_id, budget
-        )  # sorted, for the same order on all members
+        # The keys are sorted, so that all members delete them in the same order.
+        keys = yield from self.leases.keys_steps(lease_id, budget)
         transaction = self.store.begin()
         if len(keys) > 1:
             transaction.count_txn()
