@@ -184,15 +184,15 @@ class Client:
         self,
         path: str,
         message: Message,
-        response_type: type[Message],
+        answer: type[Message],
         timeout: float = CALL_SECONDS,
         *,
         ends: bool = True,
     ) -> Any:
         """Call the gRPC method ``path`` with one message, and return the first response message.
 
-        Pass ``ends=False`` for methods that take a stream of requests, to keep the stream open until the
-        response arrives.
+        ``answer`` is the response type.  Pass ``ends=False`` for methods that take a stream of requests, to
+        keep the stream open until the response arrives.
 
         Raises :class:`Failed` or :class:`Unclear`.  After :class:`Unclear` or :class:`AtLearner`, the next
         call uses a new connection, which a load balancer may route to another member.
@@ -214,7 +214,7 @@ class Client:
         if payload is None:
             raise Unclear("the call succeeded, but returned no response")
         try:
-            return response_type.FromString(payload)
+            return answer.FromString(payload)
         except DecodeError as error:
             raise Unclear(f"the response cannot be decoded: {error}") from error
 

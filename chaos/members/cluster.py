@@ -160,6 +160,11 @@ class Cluster:
         proxy.directory.pids = self.pids
 
     @property
+    def gates(self) -> dict[int, SyncInterceptor]:
+        """The name of :attr:`interceptors` in earlier releases."""
+        return self.interceptors
+
+    @property
     def size(self) -> int:
         return len(self.members)
 
