@@ -120,7 +120,7 @@ async def watch_self(recorder: Recorder) -> None:
 
 
 async def forget_old(recorder: Recorder, max_records: int = RECENT_RECORDS) -> None:
-    """Keep only the latest ``max_records`` to ``2 * most`` frequent records in memory, until cancelled.
+    """Keep the latest ``max_records`` to ``2 * max_records`` frequent records in memory, until cancelled.
 
     ``has_failed`` and ``longest_pause`` still cover the whole run.  All records remain in the file.
     """

@@ -289,4 +289,4 @@ def test_all_commands_get_the_certificates(sandbox):
 def test_a_service_that_cannot_start_has_its_output_printed_first_and_only_once(sandbox):
     done = explore(sandbox, "--service", "echo no config; exit 3", "--patience=1")
     assert (done.returncode, done.stderr.count("no config")) == (2, 1)
-    assert done.stderr.startswith("a  | no config\na exited with exit status 3 before its first call")
+    assert done.stderr.startswith("a  | no config\na ended with exit status 3 before its first call")

@@ -42,7 +42,7 @@ class UsualStates:
     """The expected object states for one test, learned from the fault-free runs ``fault_free``."""
 
     def __init__(self, fault_free: Sequence[KubeHistory]) -> None:
-        self._plain = fault_free
+        self._fault_free = fault_free
         self._finalized = kinds_finalized(fault_free)
         self._random_values: Collection[Path] = ()
         self._random_keys: Collection[Path] = ()
@@ -59,7 +59,7 @@ class UsualStates:
         """Yield a difference for each phase that ends in an unusual state."""
         controller_fields = {
             (write.kind, *path)
-            for each in (history, *self._plain)
+            for each in (history, *self._fault_free)
             for write in each.writes()
             if write.writer is not Writer.TEST
             for path, _ in {*leaves(write.old)} ^ {*leaves(write.new)}
@@ -68,7 +68,11 @@ class UsualStates:
             # Later states are valid too, because a timer-driven controller makes progress while the test
             # waits.
             later = [each for states in self._usual for each in states[phase:]]
-            if not phase or state in later or not any(history.follows(each, phase) for each in self._plain):
+            if (
+                not phase
+                or state in later
+                or not any(history.follows(each, phase) for each in self._fault_free)
+            ):
                 continue
             nearest = min(later[:2], key=partial(_distance, state, controller_fields=controller_fields))
             usual = later[0] if self._has_yet_to_delete(history, phase) else nearest
@@ -86,7 +90,7 @@ class UsualStates:
         Example: the test times out waiting for a child object.  The child is also absent after the clean-up,
         but comparing with that state would wrongly report the owner as left over.
         """
-        following = self._plain[0].inputs[phase : phase + 1]
+        following = self._fault_free[0].inputs[phase : phase + 1]
         made = {step.signature for step in history.phases[phase] if step.is_write}
         return any(each.verb is Verb.DELETE and each not in made for each in following)
 

@@ -331,8 +331,8 @@ class FailureChecker:
                 return verdict
             elif warning.is_missing_activity and not shows(rerun.outcome, warning):
                 verdict = yield from self._accept_slow_recovery(case, rerun, origin)
-                are_all_alike = all(each.is_missing_activity for each in case.outcome.warnings)
-                if rerun.plan == case.plan and are_all_alike:
+                are_all_missing_activity = all(each.is_missing_activity for each in case.outcome.warnings)
+                if rerun.plan == case.plan and are_all_missing_activity:
                     break  # the same run has settled the other warnings
             else:
                 yield from self._report_warning(rerun, warning, joined, origin)

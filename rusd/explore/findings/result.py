@@ -159,10 +159,10 @@ class Result:
 
     def is_same_entry(self, one: str, other: str) -> bool:
         """Return whether two baseline lines name the same bug, possibly in different copies of a service."""
-        (rule, _, location), (other_rule, _, other_place) = one.partition(": "), other.partition(": ")
+        (rule, _, location), (other_rule, _, other_location) = one.partition(": "), other.partition(": ")
         if RULES[rule].has_many_causes:
             return one == other
-        return rule == other_rule and self.copies.shared(location) == self.copies.shared(other_place)
+        return rule == other_rule and self.copies.shared(location) == self.copies.shared(other_location)
 
     # -- causes
 

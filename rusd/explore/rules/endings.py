@@ -59,6 +59,7 @@ def judge_end(history: History, end: End) -> Failure | None:
         if end.is_restarted:  # a service that has not connected yet
             return None
         headline = f"{name} fails without any fault: {end.summary}"
+        # Users' baselines contain this text, so never reword it.
         entry = f"{name} fails without any fault: {end.summary}"  # frozen text
         return Failure("error", headline, end.details, end.location, name, end.summary, baseline_text=entry)
     if end.tests or _only_sends_requests(history, name):  # it got etcd's error indirectly

@@ -19,6 +19,7 @@ def judge_hang(history: History, patience: float, temporary: Collection[bytes] =
     """
     waits = list(history.of(Wait))
     who = f"{names(wait.actor for wait in waits)} {'waits' if len(waits) == 1 else 'wait'}"
+    # Users' baselines contain ``frozen`` and ``entry``, so never reword them.
     frozen = f"{who} for ever"  # frozen text
     ends = {end.actor: end for end in history.of(End)}
     peers = [name for name, end in ends.items() if end.how in ("failed", "killed") and not end.is_restarted]

@@ -82,7 +82,7 @@ class Arrivals:
         self._false_starts[name] += ending.error is not None
         is_new = name not in self._timings.callers and name not in self._timings.senders
         if is_restarted and is_new and self._false_starts[name] == 1:
-            text = f"{name} exited with {_how(ending)} before its first call, and will be restarted"
+            text = f"{name} ended with {_how(ending)} before its first call, and will be restarted"
             self._surroundings.on_false_start(ProgramError(text, _output(client)))
 
     def is_sender(self, client: Client) -> bool:
@@ -123,7 +123,7 @@ class Arrivals:
         if client.name not in self._last_ends:
             return text
         ending, _ = self._last_ends[client.name]
-        return ": ".join([f"{text}; it exited with {_how(ending)}", *ending.last_lines[-1:]])
+        return ": ".join([f"{text}; it ended with {_how(ending)}", *ending.last_lines[-1:]])
 
     def find_rejected(self) -> Client | None:
         """Return a program that can't connect because its TLS settings don't match the server's, or None."""
@@ -174,7 +174,7 @@ class Arrivals:
         if ending is None:
             return ProgramError(text, output, hint)
         starts = self._false_starts[client.name]
-        text += f", and exited {f'{starts} times ' if starts > 1 else ''}with {_how(ending)}"
+        text += f", and ended {f'{starts} times ' if starts > 1 else ''}with {_how(ending)}"
         if ending.error is None:
             return ProgramError(text, output, hint)
         advice = "If it only needs more time, raise --patience." if starts > 1 else ""
