@@ -126,9 +126,8 @@ class Auditor:
         self._acknowledged: dict[int, _Request] = {}  # by follower: the longest log of the latest term
         self._followed: set[tuple[int, int, type]] = set()  # each acknowledgement's server, term and type
         self._commit_terms: dict[tuple[int, int], int] = {}  # when each entry was committed, at the latest
-        self._acknowledgements: dict[int, dict[tuple[int, int], int]] = defaultdict(
-            dict
-        )  # the term, by entry
+        # For each server and entry: the term in which the server acknowledged the entry.
+        self._acknowledgements: dict[int, dict[tuple[int, int], int]] = defaultdict(dict)
         self._leaders_logs: dict[tuple[int, int], int] = {}  # an entry's term, by leader's term and index
         self._lowest: dict[int, int] = {}  # by receiver: the lowest index at which a request ended
         self._means_match = False  # whether matchIndex was seen to be no higher than stage 2 says
@@ -265,9 +264,8 @@ class Auditor:
     def check(self) -> int:
         """Run the queued checks and return their cost, measured in calls.  Raises :class:`Violation`."""
         waiting, self.waiting, self._work = self.waiting, [], 0
-        for check, stack_trace in reversed(
-            waiting
-        ):  # a disk with the last entry needs no copy for the others
+        # Newest first, because a disk that has the last entry needs no copy for the earlier ones.
+        for check, stack_trace in reversed(waiting):
             try:
                 check()
             except Violation as violation:

@@ -177,9 +177,8 @@ class SafetyChecker:
         self._clocks = dict.fromkeys(range(1, size + 1), (0,) * size)
         self.commands: dict[str, int] = {}  # the index at which each client command was applied, or 0
         self.last_entries: dict[int, Entry] = {}  # the latest that each leader has sent, by its own term
-        self._own_term_holders: dict[tuple[int, int], set[int]] = defaultdict(
-            set
-        )  # who got an entry in its own term
+        # For each entry: the servers that received it during the entry's own term.
+        self._own_term_holders: dict[tuple[int, int], set[int]] = defaultdict(set)
         self._voted_in: dict[int, int] = defaultdict(int)  # a server rejects leaders from before that term
         self._safe_index = 0  # the highest entry that reached a majority in its own term
         self.largest_batch = 0  # the most entries seen in one message

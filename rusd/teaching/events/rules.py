@@ -133,7 +133,7 @@ RULES = {
         "LeadsWithAHungDisk",
     ),
     "transfer": Rule(
-        "Leadership transfer",
+        "The successor catches up first",
         "3.10",
         "Before a leader transfers leadership to another server, it sends that server all missing entries.",
         "Elections._hand_over_if_ready",
@@ -218,7 +218,7 @@ RULES = {
         "TruncatesWithoutConflict",
     ),
     "commit-own-term": Rule(
-        "A leader commits only in its own term",
+        "Old entries commit only with a new one",
         "§5.4.2, figure 8",
         "A leader commits an entry that a majority has. It commits entries from earlier terms only together"
         " with an entry from its own term.",

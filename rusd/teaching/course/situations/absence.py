@@ -24,7 +24,7 @@ ABSENT = 1
 _BURSTS = {(): 6, (1, 1, 1, 2, 2, 2): 5, (1, 1, 2, 2, 3, 3): 4, (1, 2, 5, 9, 9): 4, (1, 12, 40): 1}
 _UNTIL_QUIET = 12  # deliveries
 _DELIVERY_COUNTS = (1, 2, 3, 4, 5, 7, _UNTIL_QUIET, _UNTIL_QUIET, 2 * _UNTIL_QUIET)
-_LONG_TERM_HEARTBEATS = 20
+_LONG_LEADERSHIP_HEARTBEATS = 20
 _MAX_PAST_MESSAGES = 12  # old messages in a row
 
 
@@ -160,7 +160,7 @@ class Absence:
             if self._happens(0.5):
                 self._write(ABSENT)
             elif self._happens(0.25):
-                for _ in range(_LONG_TERM_HEARTBEATS):
+                for _ in range(_LONG_LEADERSHIP_HEARTBEATS):
                     self._exchange(group, 2)
             if self._happens(0.5):  # redeliver messages from its earlier terms as leader
                 self._play.cut_off(*group)

@@ -57,9 +57,8 @@ def comebacks(number: int, seed: str) -> list[Comeback]:
     choose = random.Random(seed)
     works = list(product((False, True), repeat=2))
     paths = {path: choose.sample(works, len(works)) for path in product((True, False), repeat=3)}
-    return [Comeback(*path, *own[variant]) for variant in range(len(works)) for path, own in paths.items()][
-        :number
-    ]
+    scripts = [Comeback(*path, *own[at]) for at in range(len(works)) for path, own in paths.items()]
+    return scripts[:number]
 
 
 def _give_work(play: Director, *, has_entries: bool) -> None:
