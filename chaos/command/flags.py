@@ -258,7 +258,7 @@ def _add_fault_flags(parser: Parser) -> None:
         metavar="NAMES",
         action=CommaList,
         help="the random faults to inject: comma-separated names, all, or none; all,-kill means all except "
-        "kill; impossible faults are left out, and if no faults remain, the exit status is 2 "
+        "kill; impossible faults are left out, and if all of them are impossible, the exit status is 2 "
         "(default: all)",
     )
     offer(faults, lambda: ["all", "none", *FAULTS])
