@@ -39,7 +39,10 @@ def client_of(call: Call) -> str:
 
 @attrs.frozen
 class _ListenAddress:
-    """Where the most recently started server listens.  It binds to ``ip``, and client URLs use ``host``."""
+    """The listening address of the most recently started server.
+
+    ``ip`` is the address that the server binds to, and ``host`` is the host in client URLs.
+    """
 
     scheme: str
     host: str
@@ -220,9 +223,10 @@ class Addresses:
 
 
 class AddressBook:
-    """The per-client addresses of a single server (``own``), or of all members of a cluster.
+    """The per-client addresses of a single server, or of all members of a cluster.
 
-    If the server is a cluster member, ``cluster`` is the cluster's address book.
+    ``own`` holds this server's addresses.  If the server is a cluster member, ``cluster`` is the cluster's
+    address book.
     """
 
     def __init__(self, own: Addresses, cluster: AddressBook | None = None) -> None:

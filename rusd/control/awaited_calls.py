@@ -9,13 +9,17 @@ from rusd.control.selection import Selection
 from rusd.control.timeline import Timeline
 
 SETTLE_SECONDS = 1.0
-"""How long to wait for a call to complete after it arrives.  Without a leader, calls take longer."""
+"""The maximum time to wait for a call to complete after it arrives.
+
+The wait is limited because a call can take much longer when there is no leader.
+"""
 
 
 class _Arrivals:
-    """Collects the calls in ``log`` that match ``selection`` and are numbered above ``since``.
+    """Collects the calls in ``log`` that match ``selection``.
 
-    The scan is incremental, so each call is matched only once.
+    Calls with a sequence number up to ``since`` are ignored.  The scan is incremental, so each call is
+    checked only once.
     """
 
     def __init__(self, log: CallLog, selection: Selection, since: int) -> None:

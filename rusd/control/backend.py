@@ -55,9 +55,9 @@ class Backend(Protocol):
         """Return the ids of the members with an active NOSPACE alarm."""
 
     async def change(self, requests: Sequence[Message]) -> int:
-        """Apply all ``requests`` in order, then raise the first error, if any.  For a put, return its
-        revision.
+        """Apply all ``requests`` in order, and then raise the first error, if there was one.
 
-        It is not an error if a lease is already granted or revoked, or a revision is already compacted.
-        Raises :class:`TooLargeError` if a request exceeds the server's limits.
+        If the request is a put, return the revision of the write.  It is not an error if a lease is already
+        granted or revoked, or a revision is already compacted.  Raises :class:`TooLargeError` if a request
+        exceeds the server's limits.
         """

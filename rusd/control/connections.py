@@ -42,10 +42,10 @@ def origin_of(call: Call) -> Origin:
 
 
 class Listeners:
-    """Combines several listeners into one, which reports the address of ``first``.
+    """Combines several listeners into one.
 
-    ``is_silent`` returns whether output to a client is currently blocked.  ``on_close`` is called when the
-    server shuts down.
+    The combined listener has the same address as the listener ``first``.  ``is_silent`` returns whether
+    output to a client is currently blocked.  ``on_close`` is called when the server shuts down.
     """
 
     def __init__(

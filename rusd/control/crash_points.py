@@ -84,7 +84,10 @@ _FAILING = frozenset({"raftDropHeartbeat", "defragOpenFileError", "defragdbFail"
 """The points where the ``return`` action raises an :class:`OSError`.  Elsewhere it does nothing."""
 
 _AFTER_SYNC = ("raftAfterSave", "raftBeforeAdvance")
-"""Heartbeats also pass these points, but ``crash_at`` and ``sleep_at`` trigger only after a log write."""
+"""The points where ``crash_at`` and ``sleep_at`` trigger only after a log write.
+
+The server also passes these points for heartbeats, which are ignored.
+"""
 
 PANIC_STATUS = 2
 """The exit status of a process that dies at a crash point, as after a panic in Go."""
@@ -100,7 +103,11 @@ _TERM = re.compile(
 
 @attrs.define
 class _Term:
-    """One action in a gofail expression.  It fires with probability ``share``, up to ``times`` more times."""
+    """One action in a gofail expression.
+
+    ``share`` is the probability that it fires.  ``times`` is how many more times it can fire, or None for no
+    limit.
+    """
 
     action: str
     seconds: float
@@ -236,7 +243,10 @@ def points_of_process() -> CrashPoints:
 
 
 def _sleep_alone(seconds: float) -> float | None:
-    """Sleep if called in a worker thread.  In the event loop, return ``seconds`` for the caller to wait."""
+    """Sleep in the current worker thread, without ever blocking the event loop.
+
+    If called in the event loop, return ``seconds`` instead, so that the caller can do the waiting.
+    """
     if trio.lowlevel.in_trio_task():
         return seconds
     time.sleep(seconds)

@@ -293,7 +293,7 @@ async def _write(backend: Backend, changes: Sequence[tuple[bytes, tuple[bytes, i
 
 
 async def _scan(backend: Backend, prefix: bytes = b"") -> AsyncIterator[Item]:
-    """Yield the keys with ``prefix``, and let other tasks run in between."""
+    """Yield the keys that start with ``prefix``, pausing regularly to let other tasks run."""
     keys = KeyRange.of_prefix(prefix)
     for count, item in enumerate(await backend.read(keys.key, keys.end), 1):
         yield item

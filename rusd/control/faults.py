@@ -436,7 +436,10 @@ class Faults:
         await self._outages.end(outage)
 
     def lift_outage(self, outage: Outage) -> None:
-        """End an outage without waiting for its held calls.  Not for outages that refuse connections."""
+        """End an outage without waiting for its held calls.
+
+        This doesn't reopen the listeners, so don't use it for an outage that refuses connections.
+        """
         self._outages.lift(outage)
 
     def refuse_connections(self, client: str | None = None) -> None:
@@ -494,11 +497,17 @@ class Faults:
         return self._interceptor.wrap(method, handler)
 
     def meet(self, name: str, request: AnyRequest | bytes) -> Effect | None:
-        """Record a call that the caller handles itself.  Return its faults, to pass to :meth:`suffer`."""
+        """Record a call that is served without a wrapped handler, and return the faults to inject, if any.
+
+        The caller injects them by passing the result to :meth:`suffer`.
+        """
         return self.admit(name, request)[1]
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
-        """Wait out the delay in ``effect``, then raise its error unless the call must be applied first."""
+        """Inject the delay and the error from ``effect``.
+
+        The error is not raised here if the call must be applied before it fails.
+        """
         await self._interceptor.suffer(effect, entry)
 
     def admit(

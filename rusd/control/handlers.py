@@ -40,7 +40,10 @@ class Injector(Protocol):
         """Record an incoming call, and return its timeline entry and the faults to inject, if any."""
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
-        """Wait out the delay in ``effect``, then raise its error unless the call must be applied first."""
+        """Inject the delay and the error from ``effect``.
+
+        The error is not raised here if the call must be applied before it fails.
+        """
 
     def affects(self, method: str, origin: Origin) -> bool:
         """Return whether an outage or planned fault affects ``method`` calls that arrive on ``origin``."""
@@ -126,9 +129,10 @@ class Unary:
     def _begin(
         self, entry: Entry, effect: Effect, call: Call, request: AnyRequest
     ) -> Callable[[], Awaitable[bytes]]:
-        """Return the async function that the call's task awaits to get the response.
+        """Return an async function that produces the call's response, with any faults injected.
 
-        A held call is started here, because that task may never run.
+        The call's own task awaits that function, but this task may never run.  A held call is therefore
+        started here, in a task that belongs to the server.
         """
         if effect.held is None:
             return partial(self._respond, entry, effect, call, request)
@@ -258,7 +262,10 @@ def _with_ttl(payload: bytes, seconds: int) -> bytes:
 
 
 def stale_request(entry: Entry, revision: int) -> rpc_pb2.RangeRequest:
-    """Return a copy of the entry's range request that reads at ``revision``, unless it specifies one."""
+    """Return a copy of the entry's range request, changed to read at ``revision``.
+
+    If the request already specifies a revision, the copy keeps it.
+    """
     assert entry.call is not None
     request = rpc_pb2.RangeRequest()
     request.CopyFrom(entry.call.request)

@@ -80,7 +80,10 @@ class Hints:
             self._given.add(name)
 
     def compacting(self) -> None:
-        """Record a compaction.  If a watch is open, expect some client to get a compaction error later."""
+        """Record that the test is compacting the history.
+
+        If a watch is open, the test gets a hint unless a client later receives a compaction error.
+        """
         has_watch = any(stream.watches for stream in self._streams.of_watches())
         if has_watch and not self._is_muted and self._refusals_at_compaction is None:
             self._refusals_at_compaction = self._timeline.compacted_refusals
@@ -89,8 +92,9 @@ class Hints:
         """Give a hint if advancing the clock expires a lease that its client is still renewing.
 
         ``ending`` holds the ids of the expiring leases.  The expiry is assumed to be intentional if the test
-        cut the client off.  A client that opens a new stream for each renewal may have stopped renewing, so
-        its lease counts only if the test could have been targeting another one.
+        cut the client off.  If a client opens a new stream for each renewal, the server can't tell whether it
+        has stopped renewing.  Its lease causes a hint only if several leases expire, because the test may
+        then have meant to expire a different one.
         """
         singles, self._single_renewals = self._single_renewals, OrderedDict()
         renewed = {lease for lease in ending if len(ending) > 1 and lease in singles and not singles[lease]()}
@@ -103,7 +107,10 @@ class Hints:
     # -- what clients do
 
     def renewed_once(self, lease: int, is_hindered: Callable[[], bool]) -> None:
-        """Record a renewal on a one-shot stream.  The client counts as renewing until the next advance."""
+        """Record a renewal from a client that opens a new stream for each renewal.
+
+        The client is assumed to keep renewing the lease until the test next advances the clock.
+        """
         self._single_renewals[lease] = is_hindered
         if len(self._single_renewals) > self._max_leases:
             self._single_renewals.popitem(last=False)

@@ -23,7 +23,10 @@ WAIT_SECONDS = 10.0
 """The default timeout when waiting for a call or event to arrive, or for a released call to complete."""
 
 QUEUE_SECONDS = 2.0
-"""How long to wait for a released Lock or Campaign in the proxy, which can't tell if the call is queued."""
+"""How long the proxy waits for a released Lock or Campaign call to complete.
+
+The proxy can't tell whether such a call is queued behind another client, so after this time it assumes so.
+"""
 
 _SHOWN_CALLS = 5
 
@@ -77,9 +80,10 @@ class HeldCall:
         answer_after: trio.Event | None = None,
         ttl: int | None = None,
     ) -> None:
-        """Resume the call, but not before ``after`` has settled.
+        """Resume the call.
 
-        See :class:`Effect` for the other arguments.
+        If ``after`` is given, this call first waits until that one has finished or is blocked.  See
+        :class:`Effect` for the other arguments.
         """
         if applied and not has_one_response(self.call):
             raise ValueError(f"applied=True needs a single response, but {self.call} is a stream")
@@ -127,7 +131,11 @@ class HeldCall:
         return planned if self._release_effect == Effect() else self._release_effect
 
     def client_left(self) -> None:
-        """Handle the client leaving.  A released call stops waiting for its lock, as it normally would."""
+        """Record that the client has abandoned the call.
+
+        If the call was already released and is waiting for a lock or an election, it is cancelled, just like
+        a call that was never held.
+        """
         if self._released.is_set() and self.call in QUEUEING:
             self.scope.cancel()
         self._timeline.notify()
@@ -249,7 +257,10 @@ class EventBuffer(Protocol):
         """Return the number of events in each response that ``hold`` is blocking."""
 
     def deliver(self, hold: EventHold, limit: int) -> int:
-        """Send up to ``limit`` responses that ``hold`` blocks, plus any unblocked ones.  Return the count."""
+        """Send up to ``limit`` responses that ``hold`` blocks, plus any that are no longer blocked.
+
+        Return how many were sent.
+        """
 
 
 class EventHold:

@@ -162,10 +162,10 @@ class Interceptor:
         return entry, effect_of(entry, hits) if hits or any(levels) else None
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
-        """Wait out the delay in ``effect``, then raise its error unless the call must be applied first.
+        """Inject the delay and the error from ``effect``.
 
-        "Cut off" outages are checked here rather than on arrival, because the call may have been held or
-        delayed.
+        The error is not raised here if the call must be applied before it fails.  "Cut off" outages are
+        checked here rather than on arrival, because the call may have been held or delayed.
         """
         if effect.seconds:
             await self.delays.wait(effect, entry)

@@ -127,7 +127,10 @@ def describe_changes(old: Object, new: Object, values: bool = False, limit: int 
 
 
 def is_secret(content: Object) -> bool:
-    """Return whether all values must be hidden.  Even an annotation can contain a Secret's data."""
+    """Return whether the object is a Secret.
+
+    All of a Secret's values must be hidden, because even its annotations can contain the secret data.
+    """
     return bool(content["kind"] == "Secret")
 
 
@@ -148,7 +151,10 @@ def is_background(key: str, written: Object | None) -> bool:
 
 
 def _named(message: bytes, names: dict[int, str]) -> Object:
-    """Decode a protobuf message into its JSON form, as far as possible.  ``names`` maps field numbers."""
+    """Decode a protobuf message into its JSON form, as far as that is possible without a schema.
+
+    ``names`` maps field numbers to field names.
+    """
     content: Object = {}
     for number, raw in _fields(message):
         match name := names.get(number, "(other fields)"):

@@ -108,7 +108,10 @@ class _Objects:
 
 
 def _identity(content: Object) -> Object:
-    """Return the fields that are not worth showing for a new object."""
+    """Return an object's ``apiVersion``, ``kind`` and ``metadata``.
+
+    The timeline leaves these fields out when it lists the contents of a new object.
+    """
     return {name: content.get(name) for name in ("apiVersion", "kind", "metadata")}
 
 

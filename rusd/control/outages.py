@@ -80,7 +80,10 @@ class Outage:
         return self.affects(origin.client) and self.endpoint in (None, origin.endpoint)
 
     def refusal(self, entry: Entry) -> tuple[StatusError, float] | None:
-        """Return the error that this outage causes for a call and its delay in seconds, or None."""
+        """Return the error that this outage causes for a call, and how many seconds pass before it fails.
+
+        Return None if the outage doesn't make the call fail.
+        """
         call = entry.call
         if call is None or self.kind not in (NO_LEADER, CUT_OFF):
             return None

@@ -108,7 +108,10 @@ class FaultyRangeStream(FaultyStream):
             self._timeline.answer(entry, b"".join(self._chunks))  # protobuf merges them
 
     async def _withhold(self, entry: Entry, *, is_last: bool) -> None:
-        """Discard a chunk of a range call that runs, but must then fail or get no response."""
+        """Discard a chunk of the response, because the call is planned to fail or to get no response.
+
+        At the last chunk, raise the planned error, or wait until the client gives up.
+        """
         if not is_last:
             await trio.lowlevel.checkpoint()
         elif self._effect.error is not None:

@@ -83,11 +83,12 @@ def renewal_streams(streams: OpenStreams) -> list[RenewalStream]:
 
 
 def streams_to_notify(streams: Iterable[RenewalStream], lease: int, owner: str) -> list[RenewalStream]:
-    """Choose which ``streams`` to notify that ``lease``, which belongs to the client ``owner``, has ended.
+    """Return the streams on which to announce that a lease has ended.
 
-    Prefer streams that renewed the lease.  Otherwise use the owner's streams that haven't renewed anything,
-    because the client may have just reconnected.  Its other streams are skipped, because a client with one
-    stream per lease might not check the id.
+    ``owner`` is the name of the client that the lease belongs to.  Streams that renewed the lease are
+    preferred.  If there are none, the owner's streams that haven't renewed anything are used, because the
+    client may have just reconnected.  Its other streams are skipped, because a client with one stream per
+    lease might not check the lease id in a response.
     """
     own = [stream for stream in streams if lease in stream.leases or (owner and stream.client == owner)]
     return [each for each in own if lease in each.leases] or [each for each in own if not each.leases]

@@ -46,7 +46,10 @@ def commands_of(control: Commands) -> dict[str, Command]:
 
 
 class CommandRoutes:
-    """Routes POST requests to undeclared ``commands`` by path.  Their signatures define the arguments."""
+    """Routes POST requests by path to functions that have no command declaration.
+
+    Each function's signature defines the arguments that it accepts.
+    """
 
     def __init__(self, commands: Mapping[str, Command], pages: Sequence[str] = ()) -> None:
         self._commands = commands

@@ -43,7 +43,10 @@ _ALREADY_DONE: Mapping[type[Message], type[Exception]] = {
 }
 
 _ROOT = Identity(ROOT, 2**63 - 1)
-"""Root always exists when auth is enabled.  The auth revision is so high that it never becomes stale."""
+"""The identity that proposals use.  The root user always exists when authentication is enabled.
+
+The auth revision is set so high that the server never rejects it as outdated.
+"""
 
 _PROPOSED_TOGETHER = 128
 
@@ -119,7 +122,10 @@ class ServerBackend:
         return future
 
     async def _catch_up(self) -> None:
-        """Wait until this member has applied all acknowledged writes.  A sole member needn't wait."""
+        """Wait until this member has applied all acknowledged writes.
+
+        This returns immediately if the cluster has only one member.
+        """
         while len(self._context.machine.members.all()) > 1:
             with translated_refusals(), suppress(LeaderChangedError):
                 await self._context.replica.wait_linearizable()

@@ -115,7 +115,10 @@ class FaultyStream:
         return request
 
     async def _admit(self, request: Any) -> tuple[Entry, Effect | None]:
-        """Inject faults into a message.  Once it may proceed, return its timeline entry and those faults."""
+        """Record a client's message, and inject faults into it.
+
+        After any hold or delay has ended, return the message's timeline entry and its faults.
+        """
         entry, effect = self._injector.admit(self.name, request, self._call)
         if effect is None:
             return entry, None
@@ -129,7 +132,10 @@ class FaultyStream:
         return entry, effect
 
     def _expect_response(self, entry: Entry, *, is_due: bool) -> None:
-        """Queue ``entry`` to be finished by its response if one ``is_due``.  Otherwise finish it now."""
+        """Keep a request's timeline entry open until its response is sent.
+
+        If ``is_due`` is false, the request gets no response, so the entry is finished immediately.
+        """
         if is_due:
             self._unanswered.append(entry)
         else:

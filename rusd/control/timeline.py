@@ -25,11 +25,18 @@ from rusd.rpc.grpc import StatusError
 T = TypeVar("T")
 
 KEPT_BYTES = 1 << 20
-"""Above this size, only a response's header or the first keys of an event batch are stored."""
+"""The maximum size of a response that is stored in full.
+
+For a larger response, only the header is stored.  For a larger batch of watch events, the keys of the first
+few events are stored too.
+"""
 
 _KEPT_EVENTS = 16
 _KEPT_OWNERS = 1_000_000
-"""The maximum number of live leases whose owners are tracked, because the proxy can miss a lease's end."""
+"""The maximum number of live leases whose owners are tracked.
+
+A limit is needed because the proxy doesn't always notice when a lease ends.
+"""
 
 _HEADER_TAG = b"\x0a"
 

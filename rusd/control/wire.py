@@ -139,7 +139,7 @@ def _parameters(command: Command) -> list[Parameter]:
 
 
 async def in_parts(texts: Iterator[str], per_part: int = 20) -> AsyncGenerator[bytes, None]:
-    """Yield ``texts`` in encoded batches, and let other tasks run in between.
+    """Join ``texts`` into batches and yield each as bytes, letting other tasks run between batches.
 
     Generating 10,000 texts takes about a second, which would otherwise block clients.
     """
@@ -149,7 +149,7 @@ async def in_parts(texts: Iterator[str], per_part: int = 20) -> AsyncGenerator[b
 
 
 def json_array(items: Iterator[str], head: str = "", tail: str = "") -> Iterator[str]:
-    """Yield a JSON array between ``head`` and ``tail``."""
+    """Yield the pieces of a JSON array of ``items``, preceded by ``head`` and followed by ``tail``."""
     yield f"{head}["
     for index, item in enumerate(items):
         yield f",\n{item}" if index else item
@@ -157,7 +157,7 @@ def json_array(items: Iterator[str], head: str = "", tail: str = "") -> Iterator
 
 
 def encode_calls(calls: list[SeenCall], head: str = "", tail: str = "") -> AsyncGenerator[bytes, None]:
-    """Yield a JSON array of calls, one by one, because a request can be large."""
+    """Yield the calls as a JSON array.  They are encoded one at a time, because a request can be large."""
     return in_parts(json_array(map(_encode_call, calls), head, tail), per_part=1)
 
 

@@ -247,8 +247,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
         """End each stream that has a matching watch, as :meth:`Member.break_watches` does, but on all
         members.
 
-        Watches on paused members continue.  With "required revision has been compacted", so do those on
-        members that can't reach a leader, because these members can't compact their history.
+        Watches on paused members are not affected.  The error "required revision has been compacted" also
+        skips members that can't reach a leader, because these members can't compact their history.
 
         Args:
             error: The etcd error message that the streams fail with.  "required revision has been compacted"
@@ -790,7 +790,10 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
 
 async def _compact(members: list[Member]) -> int:
-    """Compact through the leader, ``members[0]``.  Return the revision once all members have applied it."""
+    """Compact the history, and return the compaction revision once all ``members`` have applied it.
+
+    The first of the members must be the leader.
+    """
     if not members:
         return 0
     revision = await members[0].control.compact()

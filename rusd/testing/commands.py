@@ -1,7 +1,7 @@
 """Starts user commands for ``rusd run``, ``explore`` and ``chaos``, and kills every process that they spawn.
 
-Each command runs in its own session, except under ``rusd run``.  A daemon leaves that session and is
-reparented, so a command's processes also inherit a mark that identifies them.
+Each command runs in its own session, except under ``rusd run``.  A daemon leaves that session and gets a new
+parent.  So that it can still be found, all of a command's processes inherit an identifying mark.
 """
 
 from __future__ import annotations
@@ -95,7 +95,10 @@ class ProcessTree:
         self._set_leader(pid)
 
     def forget_leader(self) -> None:
-        """Track processes only by their mark, because the first one has exited and its pid may be reused."""
+        """Stop using the pid of the command's first process, which has exited, because it may be reused.
+
+        The remaining processes are then found by the mark that they inherited.
+        """
         # Only Linux has a mark that a process can't lose.  A session keeps its id while it has members.
         if system.HAS_PROC or not self.send(0, daemons=False):
             self._set_leader(0)

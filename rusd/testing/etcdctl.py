@@ -32,10 +32,11 @@ exec {real} "$@"
 def write_wrapper(folder: Path, variables: Mapping[str, str], *, are_exported: bool = True) -> None:
     """Write a wrapper script into ``folder`` for the ``etcdctl`` on ``PATH``, if there is one.
 
-    etcdctl rejects a flag if the equivalent variable is set, so the wrapper unsets any of rusd's
-    ``variables`` that a flag overrides.  It does so regardless of the value, because a script's own
-    ``ETCDCTL_USER=…`` is exported only because rusd exported that name.  ``snapshot save`` gets only the
-    first endpoint, because it rejects more than one.
+    etcdctl rejects a flag if the equivalent environment variable is set, so the wrapper unsets any of rusd's
+    ``variables`` that a flag overrides.  It does so even if a script has assigned its own value, as in
+    ``ETCDCTL_USER=…``, because etcdctl sees that value only as a result of rusd exporting the variable.
+
+    ``snapshot save`` gets only the first endpoint, because it rejects more than one.
     """
     if not (real := shutil.which("etcdctl")):
         return
@@ -52,7 +53,10 @@ def write_wrapper(folder: Path, variables: Mapping[str, str], *, are_exported: b
 
 
 def without_leftovers(caller: Mapping[str, str], ours: Mapping[str, str]) -> dict[str, str]:
-    """Return the ``caller`` environment, minus variables that would break etcdctl's use of ``ours``."""
+    """Return the caller's environment without the etcdctl variables that conflict with rusd's own.
+
+    ``caller`` is the caller's environment, and ``ours`` holds the variables that rusd sets.
+    """
     if "ETCDCTL_ENDPOINTS" not in ours:
         return dict(caller)
     conflicting = {"ETCDCTL_DISCOVERY_SRV", *ours}

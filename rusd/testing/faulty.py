@@ -835,9 +835,9 @@ class FaultyServer(Faulty):
         :meth:`wait_for_call`.
 
         A real compaction cancels only a watch that has missed changes.  To test that your program reads its
-        keys again, change two keys during :meth:`hold_events`, and then call this method with the error
-        below.  One is too few, because the newest change survives the compaction.  If the program has no
-        watch or has missed nothing, the test gets a hint (see :meth:`ignore_hint`).
+        keys again, change two keys during :meth:`hold_events`, and then call this method with the compaction
+        error below.  One change is not enough, because the newest change survives the compaction.  If the
+        program has no watch or has missed nothing, the test gets a hint (see :meth:`ignore_hint`).
 
         This simulates a member that has had no leader for a few seconds.  etcd then ends only the streams of
         clients that require a leader, and their renewals too.  The compaction simulates a client that was
@@ -875,7 +875,7 @@ class FaultyServer(Faulty):
         new login works.  In a cluster, the other members still accept the tokens, unless you call
         :meth:`Cluster.expire_logins` instead.
 
-        This simulates a token that was not used for ``--auth-token-ttl``.
+        This simulates a token that has gone unused for longer than ``--auth-token-ttl``.
 
         Args:
             client: Expire only this client's tokens.  Pass an address from :meth:`address_for`, or its name.

@@ -80,7 +80,8 @@ class Held:
 
         Args:
             timeout: The maximum time to wait, in seconds.
-            count: How many calls or events to wait for.  For more than one call, the hold needs ``times``.
+            count: How many calls or events to wait for.  To wait for more than one call, pass ``times`` when
+                you create the hold.
 
         Returns:
             The last of the ``count`` calls, with ``request`` and ``client`` attributes.  For events, the

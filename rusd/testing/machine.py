@@ -63,7 +63,10 @@ class Machine:
         await self.ended.wait()
 
     async def _while_serving(self, server: rusd.Server) -> None:
-        """Wake :meth:`wait_serving`, and run until cancelled.  Overrides do their own work first."""
+        """Wake :meth:`wait_serving`, and run until cancelled.
+
+        A subclass that overrides this method does its own work before calling it.
+        """
         self.is_serving = True
         self._settled.set()
         await trio.sleep_forever()

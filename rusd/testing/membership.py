@@ -143,9 +143,10 @@ class Membership:
         return {other for other in self._running() if other != number and self._are_linked(number, other)}
 
     def are_majority(self, numbers: Collection[int], *, without: int | None = None) -> bool:
-        """Return whether these members are a majority of the voters, which clients may have changed.
+        """Return whether these members are a majority of the voters.
 
-        The member ``without`` counts as removed.
+        The voters are taken from etcd's member list, because clients may have changed it.  If ``without`` is
+        given, the member with that number is treated as already removed.
         """
         # The member that has applied the most knows the newest voters.
         _, voters = max((member.known_voters() for member in self), key=lambda known: known[0])
@@ -211,7 +212,10 @@ class Membership:
         return self.are_majority({number, *self.reachable(number)})
 
     def _will_reach_leader(self, number: int) -> bool:
-        """Return whether member ``number`` can reach the leader or, if there is none, every possible one."""
+        """Return whether this member will be able to reach the leader once it runs.
+
+        If there is no leader, it must be able to reach every member that could be elected.
+        """
         running = self._running()
         candidates = [*filter(self._is_followed, running)] or [*filter(self._has_majority, running)]
         return self._has_majority(number) and all(self._are_linked(number, other) for other in candidates)

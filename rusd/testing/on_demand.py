@@ -37,7 +37,11 @@ _ENDING_SECONDS = 1.0
 """The grace period for a clean exit after stdin is closed."""
 
 _YOUNG_OBJECTS = 50_000
-"""The GC threshold.  It exceeds what a server start allocates, because collecting then would free nothing."""
+"""The garbage collector's threshold for the youngest generation.
+
+It is higher than the number of objects that starting a server allocates, because a collection during startup
+would free nothing.
+"""
 
 _STARTS_BETWEEN_COLLECTIONS = 16
 

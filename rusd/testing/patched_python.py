@@ -36,10 +36,11 @@ def green_threads_problem() -> str:
 
 @contextmanager
 def real_files() -> Iterator[None]:
-    """Pause pyfakefs, if it is active.
+    """Pause pyfakefs, if it is active, so that modules can be imported safely.
 
-    Some modules can't be found in its fake file system.  It also unloads the modules that a test imported,
-    but any that are still referenced keep its fake ``os``, which fails in the next test.
+    Some modules can't be found in its fake file system.  pyfakefs also unloads the modules that a test
+    imported.  If such a module is still referenced, it keeps using the fake ``os``, which fails in the next
+    test.
     """
     module = sys.modules.get("pyfakefs.fake_filesystem_unittest")
     patcher = module and module.Patcher.PATCHER

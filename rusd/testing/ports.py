@@ -14,7 +14,11 @@ from rusd.environment.system.ports import PORTS, reserve_fixed_port, reserve_por
 __all__ = ["PORTS", "free_port", "free_ports", "reserve_port"]
 
 _MAX_PARTS = 32
-"""The maximum number of port subranges.  Extra workers share them, because smaller ones could run out."""
+"""The maximum number of subranges that the ports are divided into.
+
+If there are more pytest-xdist workers than this, they share subranges, because a smaller subrange could run
+out of ports.
+"""
 
 
 def share_of_ports(variables: Mapping[str, str]) -> range:

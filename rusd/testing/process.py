@@ -23,10 +23,16 @@ STOP_SECONDS = 120.0
 UNKNOWN_FLAG = "flag provided but not defined"
 
 _RUSD = (sys.executable, "-P", "-m", "rusd")
-"""-P ignores the current folder, which may be a checkout with another build of rusd."""
+"""The command that runs rusd.
+
+``-P`` keeps Python from importing from the current folder, which may be a checkout with another build.
+"""
 
 _FOR_OTHERS = ("ETCD", "GOFAIL_HTTP", "NOTIFY_SOCKET")
-"""Prefixes of variables not to pass on, because a server would read them as settings or a systemd request."""
+"""Prefixes of the environment variables that a server doesn't inherit.
+
+The server would treat them as its own settings, or as a request to notify systemd.
+"""
 
 GUARD = ("/bin/sh", "-c", "trap '' HUP; read -r line; kill -s KILL 0")
 """A watchdog that kills its process group when its stdin closes, no matter how this process exits.
@@ -38,7 +44,10 @@ which grpcio doesn't always survive.
 
 @attrs.frozen
 class Program:
-    """A server executable.  ``command`` starts its command line, and ``environment`` adds variables."""
+    """A server executable.
+
+    ``command`` is the beginning of its command line, and ``environment`` holds extra environment variables.
+    """
 
     name: str
     command: tuple[str, ...]
@@ -183,7 +192,11 @@ class ServerProcess:
             self._guard = guard
 
     def wait_until(self, is_ready: Callable[[], bool], seconds: float) -> None:
-        """Wait until ``is_ready()``.  If that fails, kill the process and raise :class:`rusd.StartError`."""
+        """Wait until ``is_ready()`` returns true.
+
+        Raises :class:`rusd.StartError` if the process exits first.  If it still isn't ready after
+        ``seconds``, it is killed, and the same error is raised.
+        """
         deadline = time.monotonic() + seconds
         while not is_ready():
             self.check()
@@ -201,7 +214,11 @@ class ServerProcess:
             raise rusd.StartError(f"{self.program.name} exited with status {status}:\n{self.log_tail()}")
 
     def log_tail(self, lines: int = 40) -> str:
-        """Return the last lines of the log, or just an unknown-flag error, which the help text would bury."""
+        """Return the last lines of the log.
+
+        If the server rejected an unknown flag, return only that error, because the last lines would show
+        nothing but the help text that follows it.
+        """
         if not self.log_path.exists():
             return "(no log)"
         log = self.log_path.read_text(errors="replace").splitlines()

@@ -43,8 +43,8 @@ _NOT_ONE_PREFIX = re.compile(r"""[\s,;]|#.|^["'\[]|["']$""")
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
     """Keep pytest from rewriting the server's assertions, which takes 2 s in a new environment.
 
-    pytest marks all packages of a plugin's distribution, and has no public way to undo that.  This is the
-    first hook that it calls, before a ``conftest.py`` can import the server.
+    pytest marks every package in a plugin's distribution for rewriting, and has no public way to undo that.
+    This is the first hook that pytest calls, so it runs before a ``conftest.py`` can import the server.
     """
     hook = pluginmanager.rewrite_hook
     getattr(hook, "_must_rewrite", set()).difference_update({"rusd", "etcdpb"})
@@ -130,7 +130,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 class _Hints:
-    """Reports faults that may have tested nothing.  Uses the summary, as warnings fail under ``-W error``."""
+    """Reports faults that may have tested nothing.
+
+    The hints appear in pytest's summary, because a warning would fail the test under ``-W error``.
+    """
 
     def __init__(self, config: pytest.Config) -> None:
         self._ignored = config.getini("etcd_ignore_hints")
@@ -213,7 +216,10 @@ class _Resets:
             self._restore()
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        """Show the prefixes that look like a mistake.  A warning would fail under ``-W error``."""
+        """Report the lines of ``etcd_restore_exclude`` that look like mistakes.
+
+        They appear in pytest's summary, because a warning would become an error under ``-W error``.
+        """
         if suspicious := list(filter(_NOT_ONE_PREFIX.search, self._exclude)):
             terminalreporter.section("etcd settings", yellow=True)
             for prefix in suspicious:

@@ -213,7 +213,11 @@ def _reachable(url: Url) -> Url:
 
 
 async def _check_port(port: int) -> None:
-    """Fail early if ``port`` is unavailable, because other members would wait for the one that uses it."""
+    """Raise :class:`rusd.StartError` if ``port`` is unavailable.
+
+    This is checked in advance, because the other members would otherwise keep waiting for the member that
+    can't listen on it.
+    """
     try:
         (await SocketTransport().listen("127.0.0.1", port)).close()
     except OSError as error:
@@ -239,7 +243,10 @@ def _forwarded(to: Cluster | Member, target: Target) -> dict[str, Command]:
 
 
 async def _forward(to: Cluster | Member, name: str, /, **arguments: object) -> object:
-    """Call a method, or read a property.  This needs a thread, because both wait for the event loop."""
+    """Call the method ``name`` of a cluster or member, or read the property with that name.
+
+    This runs in a worker thread, because these methods and properties block until the event loop responds.
+    """
     member = [arguments.pop("member")] if "member" in arguments else []  # named differently in Python
 
     def call() -> object:

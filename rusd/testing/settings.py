@@ -23,7 +23,10 @@ _ARGUMENTS: Mapping[str, Kind[Any]] = {"tls": BOOL, "auth": BOOL, "size": INT, "
 
 _TRUE_WORDS = frozenset({"true", "yes", "y", "on", "enable", "enabled"})
 _FALSE_WORDS = frozenset({"", "false", "no", "n", "off", "disable", "disabled"})
-"""Among the strings that a boolean flag rejects, these count as false, and all others as true."""
+"""The words that count as false when a boolean flag would reject them.
+
+Any other rejected string counts as true.
+"""
 
 _NUMBERS_WITH_FALLBACK = frozenset(
     {
@@ -35,7 +38,10 @@ _NUMBERS_WITH_FALLBACK = frozenset(
         "self_signed_cert_validity",
     }
 )
-"""These fields fall back to their default for an invalid string, because earlier releases accept one."""
+"""The fields that fall back to their default if they are given an invalid string.
+
+They don't raise an error, because earlier releases accepted such strings.
+"""
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 

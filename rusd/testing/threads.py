@@ -1,4 +1,7 @@
-"""Replacements for worker threads: calls in the event loop, and threads that don't outlive their call."""
+"""Replacements for Trio's worker threads.
+
+One runs each call in the event loop.  The other starts a new thread for each call, which ends with the call.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,13 @@ T = TypeVar("T")
 
 
 class InlineThreads:
-    """A fake :class:`~rusd.environment.Threads` that starts no threads, but runs each function directly in
-    the event loop.  Use it with Trio's mock clock.
+    """A fake :class:`~rusd.environment.Threads` that runs each function directly in the event loop.
 
-    The mock clock jumps ahead when no task can run.  With a real thread it would do so during the call.
+    Use it with Trio's mock clock.  That clock jumps ahead whenever no task can run, so it would also jump
+    while a real thread was still working.
 
-    Each call takes ``seconds()`` on Trio's clock and is made at the end of that time.  Like a call in a
-    thread, it can't be cancelled once it has begun.
+    ``seconds`` is a function that returns how long a call takes on Trio's clock.  The call is made at the end
+    of that time.  Like a call in a thread, it can't be cancelled once it has begun.
     """
 
     def __init__(self, seconds: Callable[[], float] = lambda: 0.0) -> None:

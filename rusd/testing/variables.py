@@ -58,9 +58,10 @@ def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = 
 
 
 def with_addresses(etcdctl: Mapping[str, str], own: Iterable[tuple[str, str]], **more: str) -> dict[str, str]:
-    """Return the ``etcdctl`` variables, plus ``RUSD_ENDPOINT`` and the ``--env`` variables in ``own``.
+    """Return the environment variables that tell a command where its cluster is.
 
-    ``more`` provides additional placeholders for the ``--env`` values.
+    They are the variables in ``etcdctl``, ``RUSD_ENDPOINT``, and the user's ``--env`` variables, which are
+    passed in ``own``.  ``more`` provides additional placeholders for the ``--env`` values.
     """
     urls = etcdctl["ETCDCTL_ENDPOINTS"].split(",")
     endpoints = [url.partition("://")[2] for url in urls]

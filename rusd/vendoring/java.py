@@ -139,7 +139,10 @@ def _method(method: Method, form: tuple[Argument, ...], *, is_binary: bool) -> s
 
 
 def _options() -> str:
-    """Generate a static method for each option, documented from the first command that uses the option."""
+    """Generate a static method for each option.
+
+    If several commands have the same option, its documentation is taken from the first one.
+    """
     first: dict[str, Argument] = {}
     for option in (option for method in methods() for option in method.options):
         first.setdefault(option.name, option)

@@ -18,7 +18,7 @@ BINARY_ARGUMENTS = ", ".join(
         {it.name for each in COMMANDS for it in each.arguments if it.kind in (Kind.BYTES, Kind.PREFIXES)}
     )
 )
-"""The names of the arguments that can be base64, as string literals."""
+"""The names of the arguments that can be base64-encoded, as a comma-separated list of string literals."""
 
 _HANDLES = {Kind.HOLD: "Hold", Kind.OUTAGE: "Outage"}
 _WIDTH = 108
@@ -47,7 +47,11 @@ class Method:
 
 
 def methods() -> list[Method]:
-    """Return the methods of all helper classes.  Crash point commands use only their cluster variant."""
+    """Return the methods of all helper classes.
+
+    ``crash_at`` and ``sleep_at`` are declared separately for a single server and for a cluster.  Only the
+    cluster versions are included.
+    """
     return [_method(command) for command in COMMANDS if command.targets != Target.SERVER]
 
 

@@ -1,7 +1,7 @@
 """Decides which server a project gets: a git commit, or a wheel with its hash.
 
-A pin never consists of the bare name ``rusd``, because we don't own that name in any index.  It never has a
-password or token, because the user commits it.
+A pin is never just the package name ``rusd``, because we don't own that name on any package index.  It never
+contains a password or token, because the user commits it to version control.
 """
 
 from __future__ import annotations

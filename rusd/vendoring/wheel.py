@@ -43,7 +43,10 @@ def pack() -> bytes:
 
 
 def _package_files() -> Iterator[tuple[str, Path]]:
-    """Yield each file's name in the wheel, and its path.  In a checkout, two folders are elsewhere."""
+    """Yield each file's name in the wheel, and its path on disk.
+
+    In a checkout, ``chaos`` and ``rusdtest`` are at the top level, but the wheel has them inside ``rusd``.
+    """
     folders = [("etcdpb", ROOT / "etcdpb", "*"), ("rusd", ROOT / "rusd", "*")]
     if not (ROOT / "rusd" / "chaos").exists():
         folders.append(("rusd/chaos", ROOT / "chaos", "*.py"))

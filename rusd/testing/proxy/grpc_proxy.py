@@ -66,9 +66,10 @@ CHECK_SECONDS = 1.0
 """How often to check whether an upstream connection is finished and can be closed."""
 
 _LIMITS = attrs.evolve(DEFAULT_LIMITS, stream_window=256 * 1024, connection_window=512 * 1024 * 1024)
-"""The stream window is small, because the proxy buffers that much for each watch that isn't being read.
+"""The flow control limits for the connection to etcd.
 
-The total is not limited, because only a test's own programs use the proxy.
+The stream window is small, because the proxy buffers that much for each watch that isn't being read.  The
+connection window is practically unlimited, because only a test's own programs use the proxy.
 """
 
 _CLIENT_LIMITS = ConnectionLimits(max_request_bytes=32 << 20, max_body_bytes=64 << 20, stall_timeout=math.inf)

@@ -43,9 +43,10 @@ class StaleReads:
         self._bytes = 0
 
     def begin(self, share: float = 1.0, *, serializable: bool = False) -> None:
-        """Make the fraction ``share`` of linearizable reads stale, or of ``serializable`` reads instead.
+        """Start answering some linearizable reads with stale responses.
 
-        Raises :class:`ValueError` unless ``share`` is more than 0 and at most 1.
+        ``share`` is the fraction of reads that are affected.  If ``serializable`` is true, serializable reads
+        are affected instead.  Raises :class:`ValueError` unless ``share`` is more than 0 and at most 1.
         """
         if not 0 < share <= 1:
             raise ValueError(f"share must be greater than 0 and at most 1, not {share:g}")
@@ -59,7 +60,10 @@ class StaleReads:
         self._bytes = 0
 
     def choose(self, call: Call, request: bytes, response: bytes) -> bytes:
-        """Return either etcd's response, ``response``, or a cached one for the same request and token."""
+        """Return the response to send: the fresh one from etcd, or a cached one.
+
+        A cached response is used only for the same request and auth token.
+        """
         if not self._share or not self._applies_to(request):
             return response
         key = _key(call, request)

@@ -56,7 +56,10 @@ SHOWN_LINES = 30
 """The number of calls, or lines of ``--setup`` output, to show after a failure."""
 
 MOMENT_SECONDS = 1.0
-"""A command that exits within this time is probably not a test, so ignoring the server causes no warning."""
+"""How long a command must run before ``rusd run`` warns that it never used the server.
+
+A command that exits sooner is probably not a test.
+"""
 
 _UNUSED = (
     "the command neither called rusd's server nor started rusd's `etcd`. To point it at rusd, use "

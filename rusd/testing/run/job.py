@@ -29,7 +29,10 @@ POLL_SECONDS = 0.02
 
 
 class RunError(Exception):
-    """A fatal error.  ``rusd run`` exits with ``status``, or if it is negative, signal ``-status``."""
+    """An error that ends ``rusd run``.
+
+    ``status`` is the exit status.  A negative value -N means that ``rusd run`` kills itself with signal N.
+    """
 
     def __init__(self, message: str, status: int = FAILED) -> None:
         super().__init__(message)
@@ -170,7 +173,11 @@ class Job:
                 os.killpg(group, number)
 
     def _notice_children(self, command: int = 0) -> None:
-        """Reap exited children, including orphans if this is PID 1.  Suspend if ``command`` is suspended."""
+        """Reap the child processes that have exited, including orphans if this process is PID 1.
+
+        If the process with the pid ``command`` was suspended, and there is a terminal, suspend this process
+        too.
+        """
         with contextlib.suppress(ChildProcessError):
             while (child := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
                 pid, status = child

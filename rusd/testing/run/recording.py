@@ -17,7 +17,11 @@ from rusd.rpc.grpc import Method
 
 
 class Recorder(Hooks):
-    """Hooks that append the server's working folder and ``last`` writes to ``path`` as JSON on exit."""
+    """Hooks that record a server's writes, and report the most recent ones when it exits.
+
+    The report is a line of JSON that is appended to the file ``path``.  It contains the server's working
+    folder and the writes.  ``last`` is the maximum number of writes to include.
+    """
 
     def __init__(self, path: str, last: int) -> None:
         self._path = path
@@ -25,7 +29,10 @@ class Recorder(Hooks):
         self._faults = Faults(RealClock())
 
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
-        """Record only the methods that can write, because a test that polls would crowd them out."""
+        """Wrap a handler so that its calls are recorded, if the method can write.
+
+        Reads are not recorded, because a test that polls would push the writes out of the timeline.
+        """
         can_write = method.path.endswith(("KV/Put", "KV/DeleteRange", "KV/Txn"))
         return self._faults.wrap(method, method.handler) if can_write else method.handler
 

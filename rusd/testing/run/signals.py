@@ -33,7 +33,10 @@ ENDING = (
 
 _CAUGHT = (*ENDING, signal.SIGTSTP, signal.SIGCONT, signal.SIGWINCH, signal.SIGCHLD)
 _DISCARDED_BY: dict[int, int] = {signal.SIGTSTP: signal.SIGCONT, signal.SIGCONT: signal.SIGTSTP}
-"""The kernel discards a pending signal when its opposite arrives, even in the witness process."""
+"""Maps a job control signal to the signal that cancels it.
+
+The kernel discards a pending SIGTSTP when SIGCONT arrives, and vice versa, even in the witness process.
+"""
 _PEEK = 0
 
 
@@ -154,9 +157,10 @@ def stop_by(number: int) -> None:
 
 
 def exit_as(status: int) -> NoReturn:
-    """Exit with ``status``, or if it is negative, die from the signal ``-status``.
+    """Exit with ``status``.  A negative value -N kills this process with signal N instead.
 
-    Exiting with 130 is not enough, because a shell breaks out of a loop only if Ctrl-C killed its command.
+    Exiting with status 130 would not be enough for Ctrl-C, because a shell breaks out of a loop only if the
+    signal itself killed the command.
     """
     if status < 0:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # our core file would overwrite the command's
