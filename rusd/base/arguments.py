@@ -59,7 +59,10 @@ class Parser(argparse.ArgumentParser):
     def parse_known_args(  # type: ignore[override]
         self, args: Iterable[str], namespace: argparse.Namespace | None = None
     ) -> tuple[argparse.Namespace, list[str]]:
-        """Parse ``args``, reporting unknown flags before any missing arguments that they may cause."""
+        """Parse ``args``, and return the options and the leftover arguments.
+
+        Unknown flags are reported first, because a mistyped flag can make a required argument appear missing.
+        """
         words = self.with_usual_names(args)
         if not {"-h", "--help"} & set(words):
             for position in self._own_flags(words):

@@ -30,7 +30,10 @@ ROUNDS_BETWEEN_COUNTS = 16
 """The number of event loop iterations between exact counts of new objects.  A count takes up to 10 µs."""
 
 TOO_MANY_YOUNG_OBJECTS = 100_000
-"""Above this count, new objects are frozen without a collection.  They come from log replay at startup."""
+"""The number of new objects at which they are frozen (``gc.freeze``) instead of being collected.
+
+This many new objects come from replaying the log at startup.
+"""
 
 HAS_GENERATIONS = "t" not in getattr(sys, "abiflags", "")
 """False in the free-threaded build, even if the GIL has been enabled."""

@@ -28,7 +28,8 @@ class _Exit:
 def end_at(*numbers: int, status: int | None = None) -> None:
     """Make the given signals terminate the process.
 
-    PID 1 exits with ``status`` instead.  The default is 128 plus the signal's number, as in a shell.
+    PID 1 can't be killed by these signals, so it exits instead.  ``status`` is its exit status, which
+    defaults to 128 plus the signal's number, as in a shell.
     """
     for number in numbers:
         _signal.signal(number, _Exit(status) if os.getpid() == 1 else _signal.SIG_DFL)

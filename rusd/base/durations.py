@@ -68,9 +68,10 @@ def parse_seconds(text: str) -> float:
 
 
 def _fraction(digits: str, unit: int) -> int:
-    """Return ``0.digits`` times ``unit``.
+    """Convert the fractional part of a duration to nanoseconds.
 
-    Like Go, this uses floats, so that ``0.33333333333333333h`` is exactly 20 minutes.
+    ``digits`` are the digits after the decimal point, and ``unit`` is the unit's length in nanoseconds.  Like
+    Go, this uses floats, so that ``0.33333333333333333h`` is exactly 20 minutes.
     """
     value, scale = 0, 1.0
     for digit in digits:

@@ -57,7 +57,10 @@ def is_output_closed() -> bool:
 
 
 def _comes_from(error: BaseException | None, kind: type[BaseException]) -> bool:
-    """Return whether ``error`` is or wraps a ``kind``.  Trio wraps errors, and so does a class statement."""
+    """Return whether ``error`` is an instance of ``kind``, or wraps one as its cause or in a group.
+
+    Trio wraps exceptions, and so does a ``class`` statement.
+    """
     if isinstance(error, BaseExceptionGroup):
         return any(_comes_from(each, kind) for each in error.exceptions)
     return error is not None and (isinstance(error, kind) or _comes_from(error.__cause__, kind))

@@ -228,9 +228,9 @@ class _Core:
         return f"{self._stamp[0]}.{fraction:06d}{self._stamp[1]}"
 
     def _caller(self, file: str) -> str:
-        """Return ``directory/file.py:line`` of the code that called the logger.
+        """Return the location of the code that called the logger, as ``directory/file.py:line``.
 
-        If that code is compiled, return only ``file``.
+        If that code is compiled, its line is unknown, so the ``file`` argument is returned instead.
         """
         frame = sys._getframe(3)  # 0 is this method, 1 is write, 2 is the Logger method
         path = frame.f_code.co_filename

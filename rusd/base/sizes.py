@@ -42,7 +42,7 @@ class Sizes:
     slice_bytes: int = 1 << 20
     """The maximum size of a history slice, which the caller processes in one step."""
     slice_revisions: int = 64
-    """How many revisions a cursor looks up at a time, as long as each has one change."""
+    """How many revisions a history cursor looks up at a time, as long as each has only one change."""
     chunk_records: int = 1000
     """The number of small records per snapshot chunk.  Encoding them takes one or two milliseconds."""
     compaction_records: int = 256
@@ -57,12 +57,15 @@ class Sizes:
     min_log_bytes: int = 16 << 20
     """The minimum log size for taking a snapshot, if ``--snapshot-count`` is at least its default."""
     small_put_bytes: int = 512
-    """A cap on the average size that a put counts towards ``min_log_bytes`` until it is compacted."""
+    """The average put size, in bytes, above which values count as large when deciding to take a snapshot.
+
+    The bytes beyond this average don't count towards ``min_log_bytes`` until they have been compacted.
+    """
 
     # -- leases
 
     many_leased_keys: int = 1000
-    """A lease with more keys than this shards them across ``lease_shards`` sets."""
+    """If a lease has more keys than this, they are sharded across ``lease_shards`` sets."""
     lease_shards: int = 256
     """The number of sets used to shard a large lease's keys."""
     spread_from_leases: int = 1000
@@ -77,7 +80,10 @@ class Sizes:
     pump_microseconds: int = 4_000
     """Roughly how long watch streams are served in each event loop iteration."""
     many_events: int = 500
-    """A watcher that matches more than this many changes in one revision reads them from the history."""
+    """The maximum number of changes in one revision that are delivered directly to a watcher.
+
+    A watcher that matches more than this reads them from the history instead.
+    """
     large_previous_bytes: int = 512 << 10
     """If a revision's previous values exceed this size, they are looked up and encoded incrementally."""
     batch_revisions: int = 1000
@@ -87,11 +93,18 @@ class Sizes:
     batch_deliveries: int = 16_384
     """How many waiting responses are merged in one batch.  Grouping them takes about 2 ms."""
     batch_bytes: int = 512 << 10
-    """Once a response reaches this size, revisions are added only while ``backlog_bytes`` has room."""
+    """The size in bytes at which a watch response from the history may be ended early.
+
+    Beyond this size, more revisions are added only if ``backlog_bytes`` has room for them, and etcd would
+    have batched them too.
+    """
     held_bytes: int = 1 << 20
     """How much a stream's unfinished responses may grow before they are concatenated or sent."""
     held_pieces: int = 4096
-    """A stream flushes its unfinished responses at this many pieces, which takes a few milliseconds."""
+    """The number of pieces at which a watch stream flushes its unfinished responses.
+
+    Flushing this many pieces takes a few milliseconds.
+    """
     backlog_bytes: int = 256 << 20
     """The memory limit for unfinished and unsent responses from the history, shared by all streams.
 
@@ -104,7 +117,10 @@ class Sizes:
     excerpts_bytes: int = 8 << 20
     """The size limit for the cache of encoded past events, shared by all streams."""
     leaving_at_once: int = 250
-    """How many watchers can become live in one slice, which takes a few milliseconds."""
+    """The maximum number of watchers that a stream handles in one time slice, which takes a few milliseconds.
+
+    For example, this limits how many switch between reading the history and receiving live events.
+    """
     piece_bytes: int = 256 << 10
     """A large revision's events are concatenated into pieces of this size."""
     head_bytes: int = 64

@@ -54,8 +54,10 @@ def varint_field(key: bytes, value: int) -> bytes:
 
 
 def varint_heads(encode: Callable[[int], bytes]) -> list[bytes]:
-    """Precompute the bytes before the trailing varint of ``encode(number)``, indexed by the varint's length.
+    """Precompute the prefixes of a message that ends in a varint.
 
-    With this table, a message in which only that number changes can be encoded without computing any lengths.
+    ``encode(number)`` returns the whole message.  Item *n* of the result holds the bytes that precede the
+    varint when the varint is *n* bytes long.  With this table, a message in which only that number changes
+    can be encoded without computing any lengths.
     """
     return [b"", *[encode(1 << 7 * (length - 1))[:-length] for length in range(1, 11)]]

@@ -139,9 +139,9 @@ class LogOutputs:
 
 
 def _write_utf8(stream: TextIO, text: str) -> None:
-    """Write ``text`` as UTF-8 in any locale.
+    """Write ``text`` as UTF-8, regardless of the locale.
 
-    In ASCII, Python would write ``\\xeb``, which is invalid JSON.
+    In an ASCII locale, Python would write escapes such as ``\\xeb``, which are invalid in JSON.
     """
     if text.isascii() or not hasattr(stream, "buffer"):
         stream.write(text)

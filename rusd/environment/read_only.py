@@ -9,8 +9,9 @@ from rusd.environment.disk import RealFile
 
 
 class ReadOnlyDisk:
-    """Lets a tool open a data directory with the server's code without modifying it, even on a read-only
-    copy.
+    """A disk that lets a tool open a data directory with the server's code, without modifying it.
+
+    It works even on a read-only copy of the directory.
 
     The server's code writes to the directory during crash recovery.  This disk keeps file changes in memory
     until the file is closed, and discards directory changes.

@@ -18,7 +18,10 @@ from rusd.version import CLUSTER_VERSION, parse_version
 
 HASH_BYTES = 32
 _SECTOR_BYTES = 512
-"""A database's size is always a multiple of this, so 32 extra bytes indicate an appended hash."""
+"""The size of a disk sector.
+
+A database's size is always a multiple of this, so 32 extra bytes indicate an appended hash.
+"""
 
 LOCK_POLL_SECONDS = 0.05
 

@@ -175,7 +175,10 @@ def _change(entry: EtcdEntry) -> _Change:
 
 
 def _founders(log: EtcdLog, changes: Sequence[_Change]) -> list[Member]:
-    """Return the initial members of a newly restored or always single-member cluster, otherwise ``[]``."""
+    """Return the cluster's initial members if it was just restored, or has only ever had one member.
+
+    Returns an empty list for any other cluster.
+    """
     if not changes or changes[0].entry_index != 1:
         return []
     members = [change.member for change in changes if change.kind == _ADD_MEMBER]
@@ -255,7 +258,11 @@ def _apply(machine: StateMachine, data: bytes) -> bool:
 def _apply_request(
     machine: StateMachine, kind: RequestKind, request: AnyRequest, identity: Identity | None
 ) -> bool:
-    """Apply one decoded request.  A refusal is trusted only if every etcd version would also refuse."""
+    """Apply one decoded request.  Return False if etcd's result might differ.
+
+    If rusd rejects the request, that counts as the same result only if every etcd version would reject it
+    too, or if accepting it would change nothing.
+    """
     try:
         result = machine.apply(kind, request, ENDLESS, identity)
         if is_steps(result):

@@ -29,7 +29,7 @@ class Pacer:
         return trio.lowlevel.Abort.FAILED
 
     def woke(self) -> None:
-        """Wake the next cancelled task."""
+        """Record that a cancelled task has resumed, and wake the next one that is waiting, if any."""
         if self._delayed:
             trio.lowlevel.reschedule(self._delayed.popleft())
         else:

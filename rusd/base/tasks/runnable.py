@@ -7,7 +7,8 @@ import trio
 _IDLE_ROUNDS = 3
 """How many event loop iterations must begin without a wake-up before the other tasks count as idle.
 
-A task woken in one iteration runs in the next, possibly last, so only the third is known to be idle.
+A task that is woken in one iteration runs in the next, possibly after the task that is checking.  So the
+third iteration is the first that is known to be idle.
 """
 
 
@@ -18,7 +19,7 @@ class RunnableTasks(trio.abc.Instrument):
         self._task = trio.lowlevel.current_task()
         self._rounds = 0  # event loop iterations started since another task was woken
         self.are_idle = False
-        """True unless another task is ready to run."""
+        """Whether the other tasks are known to be idle, because none has been woken for a few iterations."""
         trio.lowlevel.add_instrument(self)
 
     def task_scheduled(self, task: trio.lowlevel.Task) -> None:

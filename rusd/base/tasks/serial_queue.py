@@ -41,7 +41,10 @@ class SerialQueue:
         return len(self._work) > 1
 
     def do(self, steps: Iterator[str]) -> None:
-        """Run ``steps``, a job that yields crash point names.  It runs now unless a sleep delays it."""
+        """Run a job.  ``steps`` is an iterator that yields the name of each crash point that the job reaches.
+
+        The job runs immediately, unless it has to wait for a sleep at a crash point to end.
+        """
         self._work.append(steps)
         self._resume()
 

@@ -1,4 +1,7 @@
-"""Finds other processes by session, by port, or by mark: a number that a process's descendants inherit."""
+"""Finds other processes by session, by port, or by mark.
+
+A *mark* is a number that a process is tagged with, and that its descendants inherit.
+"""
 
 from __future__ import annotations
 
@@ -58,8 +61,8 @@ def set_mark(pid: int, mark: int) -> None:
 def find(session: int, mark: int, first: int = 0) -> list[Process]:
     """Return the processes that are in ``session`` or are tagged with ``mark``.  Pass 0 to ignore either one.
 
-    ``first`` is the pid of the first process with the mark.  It speeds up the search on Linux, where psutil
-    would take three times as long for each run of the explorer.
+    ``first`` is the pid of the first process with the mark, and speeds up the search on Linux.  There, this
+    reads ``/proc`` directly, because psutil would take three times as long for each run of the explorer.
 
     macOS hides the environment of protected programs such as its shell, and therefore their mark.  So without
     ``/proc``, the result also includes the process whose pid is ``session`` and, if ``mark`` is given, all
@@ -187,8 +190,9 @@ def owner_of_port(port: int, pids: Collection[int]) -> int | None:
 
 
 def knows_owners() -> bool:
-    """Return whether :func:`owner_of_port` works here.  This makes a test call, because a sandbox may block
-    it.
+    """Return whether :func:`owner_of_port` works on this system.
+
+    This is checked with a test call, because a sandbox may block the lookup.
     """
     with socket.create_server(("127.0.0.1", 0)) as probe:
         return owner_of_port(probe.getsockname()[1], [os.getpid()]) is not None

@@ -76,7 +76,10 @@ def usable_cores() -> int:
 
 
 def ready_threads() -> float:
-    """Return the number of other runnable threads on the machine, or the load average without ``/proc``."""
+    """Return the number of other runnable threads on the machine.
+
+    If ``/proc`` is not available, return the load average instead.
+    """
     try:
         with open("/proc/loadavg", "rb") as file:
             return int(file.read().split()[3].partition(b"/")[0]) - 1

@@ -33,7 +33,7 @@ _SLICE_COST: Final = 16
 
 _SLICE_RECORDS: Final = 128
 _LONG_FIELD_BYTES: Final = 16_387
-"""A field shorter than this starts with a tag and a one- or two-byte length."""
+"""The size below which an encoded field's length prefix, which follows its tag, is one or two bytes long."""
 _KEY_BYTES: Final = 17
 """The length of a put's revision key.  A delete's key is one byte longer."""
 

@@ -28,7 +28,10 @@ _META_PAGES: Final = 2
 _HEADER_BYTES: Final[int] = PAGE_HEADER.size
 
 _MIN_CHILDREN: Final = 2
-"""bbolt panics when it deletes keys below a branch page with a single child."""
+"""The minimum number of children of a branch page.
+
+bbolt panics when it deletes keys below a branch page with a single child.
+"""
 
 
 class Writer:

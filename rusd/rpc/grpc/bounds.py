@@ -12,10 +12,10 @@ class Bounds:
     """The size limits used by :mod:`~rusd.rpc.grpc.budget` and :mod:`~rusd.rpc.grpc.lingering`."""
 
     stream_bytes: int = 8 << 10
-    """The number of bytes charged for a finished call's stream until the client reads and half-closes it.
+    """The number of bytes charged to the memory budget for a stream that outlives its call.
 
-    Such a stream still has state in memory.  An open call uses about as much, but is limited separately by
-    :class:`~rusd.rpc.grpc.budget.CallLimit`.
+    The stream keeps state in memory until the client has read the response and half-closed it.  An open call
+    uses about as much, but is limited separately by :class:`~rusd.rpc.grpc.budget.CallLimit`.
     """
     grain_bytes: int = 64 << 10
     """A connection reports its memory use each time it grows by this much.

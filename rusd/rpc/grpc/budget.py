@@ -5,7 +5,7 @@ calls, and a fixed charge for each stream that outlives its call.  A connection 
 it grows by ``grain_bytes``, so the total is approximate.  When the total exceeds the limit, the connections
 are measured again, and the ones that buffer the most are closed until the total fits.
 
-As a result, no number of clients can exhaust the server's memory, and clients with small buffers are
+As a result, even many clients can't exhaust the server's memory, and clients with small buffers are
 unaffected.  A single response may be of any size if nothing else is buffered.
 
 The number of open calls is limited separately, because a new call can be rejected without affecting others.
@@ -32,10 +32,10 @@ _SHARES_OF_RESERVE: Final = 16
 class CallLimit:
     """Counts the open calls of all connections, and decides which connections may open more.
 
-    Beyond ``limit``, there is a reserve of another 25 %.  A connection may then open a call only if it has
-    fewer calls than a sixteenth of the unused reserve.  This rejects the connections with the most calls
-    first, and keeps the total bounded.  Each connection is always allowed a few calls, because the number of
-    connections is limited too.
+    Once ``limit`` calls are open, new calls draw on a reserve of another 25 %.  A connection may then open a
+    call only if its number of open calls is less than a sixteenth of the unused reserve.  This rejects the
+    connections with the most calls first, and keeps the total bounded.  Each connection is always allowed a
+    few calls, because the number of connections is limited too.
     """
 
     __slots__ = ("limit", "open")

@@ -85,7 +85,8 @@ class Call:
     def is_congested(self) -> bool:
         """Whether a lot of response data is queued for this client.
 
-        If so, a :class:`LongAnswer` uses less memory.
+        If so, a handler should return a :class:`LongAnswer`, which uses less memory than a fully built
+        response.
         """
         return False
 
@@ -129,8 +130,8 @@ class LongAnswer:
     ``send`` is called once.  It must either call ``begin`` with the size and send the whole response, or
     raise :class:`StatusError` before it calls ``begin``.  It is cancelled if the call is.
 
-    A connection sends only a few ``is_large`` responses at a time.  Other responses spend most of their time
-    waiting, so their number isn't limited.
+    Set ``is_large`` for a large response.  A connection sends only a few of those at a time.  Other responses
+    spend most of their time waiting, so their number isn't limited.
     """
 
     __slots__ = ("is_large", "send")
@@ -189,9 +190,9 @@ class PendingAnswer:
 
 
 class RelayedAnswer(PendingAnswer):
-    """A future that its owner completes after ``source`` completes.
+    """A future that stands in for the future ``source``, so that a wrapper can observe the response.
 
-    :meth:`give_up` is forwarded to ``source``.
+    The wrapper completes it after ``source`` has completed.  :meth:`give_up` is forwarded to ``source``.
     """
 
     __slots__ = ("_source",)

@@ -72,8 +72,9 @@ class ClientCall:
         self.is_foreign = False
         """Whether the response was something other than gRPC, such as a proxy's error page."""
         self.has_server_status = False
-        """Whether the status came from the server, rather than from a local failure such as a lost
-        connection.
+        """Whether the status came from the server, rather than from a local failure.
+
+        A lost connection is an example of a local failure.
         """
         self.entry: Deadline | None = None
         self._connection = connection
@@ -124,10 +125,10 @@ class ClientCall:
         return self._reader.size > 0
 
     def take(self) -> bytes | None:
-        """Return the next message, or ``None`` if none is buffered.  More may arrive unless :attr:`ended` is
-        set.
+        """Return the next message, or ``None`` if none is buffered.
 
-        A malformed message ends the call and raises :class:`StatusError`.
+        More messages may arrive unless :attr:`ended` is set.  A malformed message ends the call and raises
+        :class:`StatusError`.
         """
         try:
             payload = self._reader.next_message()

@@ -80,8 +80,9 @@ class Deadlines:
         return heap[0].at if heap else None
 
     def arm(self) -> float | None:
-        """Set and return the owner's next wakeup time, or ``None``.  Adding an earlier timer calls
-        ``on_earlier``.
+        """Return the time at which the owner should next wake up, or ``None`` if there is no need to.
+
+        That time is remembered, and adding a timer that is due before it calls ``on_earlier``.
 
         Only :meth:`expire` clears the wakeup time, so a cancelled timer causes one spurious wakeup.  If
         cancelling cleared it, every call from a lone client would add the earliest timer and wake the owner.
@@ -92,7 +93,10 @@ class Deadlines:
         return None if self._armed == math.inf else self._armed
 
     def expire(self, now: float, most: int = sys.maxsize) -> int:
-        """Run up to ``most`` of the timers that are due at ``now``, earliest first.  Return how many ran."""
+        """Run the timers that are due at time ``now``, earliest first, and return how many ran.
+
+        ``most`` is the maximum number of timers to run.
+        """
         if self._armed <= now:
             self._armed = math.inf
         count = 0

@@ -88,8 +88,9 @@ def frames(payloads: Sequence[Payload], encoding: bytes = b"") -> list[bytes]:
 
 
 def piecewise(payloads: Sequence[Payload]) -> list[Payload]:
-    """Turn each piece of a multi-piece payload into its own message, with an empty message before and after
-    them.
+    """Return ``payloads`` with each piece of a multi-piece payload as a separate message.
+
+    An empty message marks the start and the end of each payload's pieces.
 
     This is not standard gRPC.  It is for clients in the same event loop, which must avoid concatenating a
     large message.
@@ -273,7 +274,10 @@ def decompress(data: bytes, encoding: bytes, limit: int) -> bytes:
 
 
 def _gzip_member(data: bytes, room: int) -> tuple[bytes, bytes]:
-    """Decompress up to ``room`` bytes of the first gzip member.  Return them and the remaining input."""
+    """Decompress the first gzip member in ``data``, and return its contents and the remaining input.
+
+    ``room`` is the maximum number of bytes to produce.
+    """
     decoder = zlib.decompressobj(_GZIP_WINDOW_BITS)
     try:
         part = decoder.decompress(data, room)

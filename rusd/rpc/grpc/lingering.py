@@ -26,7 +26,10 @@ class Lingering:
         return stream_id in self._streams
 
     def add(self, stream_id: int) -> None:
-        """Start tracking a stream after its response.  If there are too many, stop the oldest."""
+        """Start tracking a stream whose response has been sent.
+
+        If too many streams are now tracked, call :meth:`stop` for the oldest.
+        """
         self._streams[stream_id] = 0
         if len(self._streams) > self._bounds.lingering_streams:
             self.stop(next(iter(self._streams)))
@@ -49,7 +52,10 @@ class Lingering:
         self._streams.pop(stream_id, None)
 
     def stop(self, stream_id: int) -> None:
-        """Stop tracking a stream, and reset it so that the client stops sending."""
+        """Stop tracking a stream, and reset it so that the client stops sending.
+
+        The stream is not reset if part of its response is still queued, because that part would be lost.
+        """
         del self._streams[stream_id]
         if not self._http2.sender.queued(stream_id):  # a reset would drop the rest of the response
             self._http2.sender.reset_stream(stream_id, ErrorCode.NO_ERROR)

@@ -125,8 +125,9 @@ class Registry:
         open_ended: bool = False,
         shortcut: Shortcut | None = None,
     ) -> None:
-        """Register a handler for the streaming method ``path``.  The call ends with OK when ``handler``
-        returns.
+        """Register a handler for the streaming method ``path``.
+
+        The call ends with status OK when the handler returns.
 
         Set ``single_request`` for server-streaming methods.  A client that doesn't send exactly one message
         then gets the same error as from grpc-go.

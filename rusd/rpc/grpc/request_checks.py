@@ -19,8 +19,7 @@ GRPC: Final = b"application/grpc"
 
 
 def refusal(headers: Sequence[Header]) -> tuple[bytes, StatusError] | None:
-    """Validate request headers.  Return the HTTP status and gRPC error if they are invalid, otherwise
-    ``None``.
+    """Return the HTTP status and gRPC error for invalid request headers, or ``None`` if they are valid.
 
     For requests that have only common headers (:func:`rusd.rpc.http2.fields.traits`), checking the content
     type is enough.
@@ -57,8 +56,9 @@ def no_leader() -> StatusError:
 
 
 class CallFilter:
-    """Decides which calls the server accepts in its current state.  For example, a learner serves only a few
-    methods.
+    """Decides which calls the server accepts in its current state.
+
+    For example, a learner serves only a few methods.
 
     ``allowed_paths`` are the methods that may be called, or None for all.  The owner changes them while the
     server runs.  ``refusal`` creates the error for all other methods.

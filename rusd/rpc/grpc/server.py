@@ -134,7 +134,7 @@ class ServerConnection:
 
     ``web_bytes`` is the maximum body size for non-gRPC requests; 0 rejects such requests.  Requests for
     ``open_body_paths`` are handled while their body is still arriving.  If ``sends_pieces`` is true, streams
-    send large messages :func:`~rusd.rpc.grpc.framing.piecewise`.
+    send each piece of a large message separately (:func:`~rusd.rpc.grpc.framing.piecewise`).
 
     Ending thousands of streams takes seconds.  If ``gradually`` is given, :meth:`drain`,
     :meth:`end_leaderless` and :meth:`lost` use that function to spread the work over time.
@@ -231,10 +231,10 @@ class ServerConnection:
         """The unary calls, with their requests, that are waiting for :meth:`serve`."""
         self._unarmed: list[ServerCall] = []  # new calls whose deadline is not in the heap yet
         self.streams_go_first = False
-        """Set when a request is queued for a stream's task.  The next unary call then lets that task run
-        first.
+        """Whether the next unary call must let the stream tasks run first.
 
-        Otherwise a put, which needs no task, would overtake a watch that was sent before it.
+        This is set when a request is queued for a stream's task.  Otherwise a put, which needs no task, would
+        overtake a watch request that was sent before it.
         """
         self._yielding: tuple[ServerCall, bytes] | None = None  # that call, and its request
         self._yielded_iterations = 0
@@ -289,9 +289,9 @@ class ServerConnection:
                 self.dispatch(call, payload)
 
     def _resume(self, call: ServerCall, payload: bytes) -> bool:
-        """Dispatch a deferred unary call once the stream tasks have had time to run.
+        """Dispatch a deferred unary call if the stream tasks have had time to run.
 
-        Return False until then.
+        Returns False if the call still has to wait.
         """
         self._yielded_iterations += 1
         if self._yielded_iterations < _YIELDED_ITERATIONS:
@@ -641,7 +641,7 @@ class ServerConnection:
     ) -> None:
         """Clean up a finished call.
 
-        For a successful unary call, ``size`` and ``answer`` give its response.
+        For a successful unary call, ``answer`` is the encoded response and ``size`` is its length in bytes.
         """
         call.method.counts.ended[code] += 1
         if call.began:
@@ -660,9 +660,9 @@ class ServerConnection:
             self._lingering.add(stream_id)
 
     def _send_last(self, stream_id: int, headers: list[Header]) -> None:
-        """End a stream with ``headers``.
+        """End a stream by sending ``headers``.
 
-        If they exceed the client's size limit, reset it, as grpc-go does.
+        If the headers exceed the client's size limit, the stream is reset instead, as in grpc-go.
         """
         if self.sender.peer_accepts(headers):
             self.sender.send_headers(stream_id, headers, end_stream=True)

@@ -313,7 +313,8 @@ class ServerCall(Call):
     def _give_up(self, pending: PendingAnswer) -> None:
         """Stop waiting for a response.
 
-        If the work continues, the request stays charged until it finishes.
+        If the server is still working on the request, its size stays charged to the memory budget until that
+        work finishes.
         """
         self.request = None
         pending.give_up()

@@ -55,8 +55,9 @@ class WebCall(ServerCall):
         self.connection.start_web(self)
 
     def take(self, limit: int) -> bytes:
-        """Remove and return up to ``limit`` bytes of a streamed body, and give back their flow-control
-        credit.
+        """Remove and return up to ``limit`` bytes of a streamed body.
+
+        The client gets its flow-control credit back for these bytes.
         """
         data = bytes(self.body[:limit])
         del self.body[:limit]

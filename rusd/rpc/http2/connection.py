@@ -134,9 +134,9 @@ class Connection:
         self.is_foreign = False
         """Whether the connection failed because the server doesn't speak HTTP/2."""
         self.request_is_common = False
-        """During ``on_headers``, whether the request is a POST that has only common headers."""
+        """Whether the request is a POST that has only common headers.  Valid only during ``on_headers``."""
         self.request_header_bytes = 0
-        """During ``on_headers``, the size of the request's header list (§6.5.2)."""
+        """The size of the request's header list (§6.5.2).  Valid only during ``on_headers``."""
 
         self._client = role is Role.CLIENT
         self._events = events
@@ -355,8 +355,9 @@ class Connection:
         return self._available >= self._needed
 
     def end_turn(self) -> None:
-        """Make :meth:`receive` return after the current frame, for example because it was expensive to
-        handle.
+        """Make :meth:`receive` return after the current frame.
+
+        Call this, for example, if the frame was expensive to handle.
         """
         self._stop_parsing = True
 
@@ -775,7 +776,10 @@ class Connection:
             self._floods.count_spoilt()
 
     def _refuse_idle(self, stream_id: int, what: str) -> None:
-        """Raise an error for a frame on a stream that was never opened; a closed one is fine (§5.1)."""
+        """Raise a connection error if a frame arrived on a stream that was never opened (§5.1).
+
+        A stream that was opened and has since been closed passes this check.
+        """
         if self._is_idle(stream_id):
             raise _protocol_error(f"{what} on an idle stream")
 

@@ -25,7 +25,10 @@ SENT_PER_IDLE_FRAME: Final = 16
 """The peer may send one extra idle frame for every 16 bytes that we send, as counted by ``Sender.sent``."""
 
 IDLE_FRAMES_PER_REQUEST: Final = 4
-"""The credit per request.  Even an unanswered call may cause two WINDOW_UPDATEs, late DATA and RST_STREAM."""
+"""How many extra idle frames the peer may send for each request.
+
+Even an unanswered call may cause four: two WINDOW_UPDATEs, a late DATA frame and a RST_STREAM.
+"""
 
 STREAMS_PER_IDLE_FRAME: Final = 64
 """A SETTINGS frame counts as one extra idle frame for every 64 streams whose windows it changes."""
@@ -45,7 +48,7 @@ class FloodLimits:
     spoilt_streams: int = 1000
     """The maximum number of invalid or instantly reset streams per period.
 
-    Each completed stream offsets one.
+    Each stream that completes normally reduces the count by one.
     """
     idle_frames: int = 2000
     """The maximum number of frames without data or a request per period, beyond the peer's earned credit."""
@@ -85,9 +88,10 @@ class Floods:
         """The number of invalid or instantly reset streams in the current period."""
 
     def count_idle(self, sent: int, weight: int = 1) -> None:
-        """Count a frame without data or a request, ``weight`` times.
+        """Count an idle frame, which carries neither data nor a request.
 
-        ``sent`` is the current ``Sender.sent``.
+        ``weight`` is the number of frames that it counts as.  ``sent`` is the current value of
+        ``Sender.sent``.
         """
         self.idle += weight
         if self.idle > self.max_idle:

@@ -65,9 +65,9 @@ _TRAITS_AFTER: Final = {
 class _Entry:
     """A table entry: a header field and its size.
 
-    ``traits_after[seen]`` gives a header list's trait bits after adding this field, if they were ``seen``
-    before.  ``field`` is typed ``Any`` because the compiled build would otherwise create a new tuple on every
-    access.
+    ``traits_after`` maps a header list's trait bits (:func:`rusd.rpc.http2.fields.traits`) before this field
+    is added to its bits afterwards.  ``field`` is typed ``Any`` because the compiled build would otherwise
+    create a new tuple on every access.
     """
 
     __slots__ = ("field", "size", "traits_after")
@@ -232,9 +232,9 @@ class Decoder:
 def _timeout_entry(head: int, *octets: int) -> _Entry:
     """Decode the string literal of a ``grpc-timeout`` value into a table entry, with caching.
 
-    A client sends its usual timeout minus the microseconds that it took to start the call, so values repeat,
-    though too rarely for the dynamic table.  The cache saves a quarter of the time per block.  All servers in
-    a process can share it, because entries are immutable.
+    A client sends its usual timeout minus the microseconds that it took to start the call.  Values therefore
+    repeat, but not often enough to be found in the dynamic table.  The cache saves a quarter of the time per
+    block.  All servers in a process can share it, because entries are immutable.
     """
     return _Entry(b"grpc-timeout", _string(head, iter(octets)))
 
@@ -359,9 +359,10 @@ def encode_static(headers: Iterable[Field]) -> bytes:
 
 
 def _append_integer(out: bytearray, pattern: int, mask: int, value: int) -> None:
-    """Append an HPACK integer (§5.1).
+    """Append ``value`` to ``out`` as an HPACK integer (§5.1).
 
-    ``mask`` selects the first octet's prefix bits; ``pattern`` sets the rest.
+    ``mask`` selects the bits of the first octet that belong to the integer.  ``pattern`` supplies the other
+    bits of that octet.
     """
     if value < mask:
         out.append(pattern | value)

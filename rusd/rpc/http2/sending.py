@@ -50,9 +50,9 @@ def _block_heads(flags: int) -> list[bytes]:
 
 _HEADERS_HEADS: Final = _block_heads(frames.FLAG_END_HEADERS)
 _TRAILERS_HEADS: Final = _block_heads(frames.FLAG_END_HEADERS | frames.FLAG_END_STREAM)
-"""Precomputed frame headers.
+"""Precomputed frame headers for a response's headers and trailers.
 
-Packing all three for each response would be 4 % of the instructions per Get.
+Packing a response's three frame headers each time would take 4 % of the instructions of a Get.
 """
 
 _SHORT_CHUNK: Final = 1024
@@ -88,8 +88,9 @@ class Sender:
         self, events: Events, floods: Floods, *, low_water_mark: int, output_limit: int | None
     ) -> None:
         self.low_water_mark = low_water_mark
-        """If a stream's queue reaches this many bytes, ``on_window`` is called when it drops below that
-        again.
+        """The queue size, in bytes, that triggers ``on_window``.
+
+        The callback runs when a stream's queue has reached this size and then drops below it again.
         """
         self.queued_bytes = 0
         """The total number of bytes, across all streams, that are blocked on flow control."""
@@ -361,10 +362,10 @@ class Sender:
             self._report_relieved()
 
     def _pump(self) -> None:
-        """Send from the waiting streams round-robin, until the connection window or the output limit is used
-        up.
+        """Send data from the waiting streams, round-robin.
 
-        A stream whose own window is used up is unscheduled until its next WINDOW_UPDATE.
+        Sending stops when the connection window or the output limit is used up.  A stream whose own window is
+        used up is unscheduled until its next WINDOW_UPDATE.
         """
         waiting = self._waiting
         while waiting and self.flow.send_window > 0 and self._room > 0:

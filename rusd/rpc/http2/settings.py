@@ -73,10 +73,10 @@ def encode_settings(settings: Settings, *, client: bool) -> bytes:
 
 
 def apply_settings(before: Settings, payload: bytes, *, from_server: bool) -> Settings:
-    """Return a copy of ``before``, updated from the peer's SETTINGS ``payload``.  Unknown settings are
-    ignored.
+    """Return a copy of the settings ``before``, updated from the payload of the peer's SETTINGS frame.
 
-    Raises :class:`ConnectionViolationError` for a malformed payload or a forbidden value.
+    Unknown settings are ignored.  Raises :class:`ConnectionViolationError` for a malformed payload or a
+    forbidden value.
     """
     if len(payload) % _ENTRY.size:
         raise ConnectionViolationError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")

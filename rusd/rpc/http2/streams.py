@@ -121,9 +121,10 @@ class FlowControl:
         return True
 
     def consume(self, length: int) -> int:
-        """Count ``length`` delivered bytes as consumed; return the WINDOW_UPDATE that is due now, or 0.
+        """Record that the receiver has consumed ``length`` of the delivered bytes.
 
-        Raises :class:`ValueError` if more is consumed than was delivered.
+        Returns the increment to send in a WINDOW_UPDATE, or 0 if no update is due yet.  Raises
+        :class:`ValueError` if more is consumed than was delivered.
         """
         if not 0 <= length <= self.delivered:
             raise ValueError(f"can't consume {length} bytes: only {self.delivered} were delivered")

@@ -31,8 +31,9 @@ _step: Final = threading.local()
 
 
 class Inspection:
-    """Verifies the peer's certificates during the handshake, so that a TLS alert can give the reason for a
-    failure.
+    """Verifies the peer's certificates during the handshake.
+
+    Verifying them this early lets a TLS alert tell the peer why it was rejected.
 
     ``host`` is the expected server name.  It is empty on the server side.
     """

@@ -61,10 +61,9 @@ class Answer:
 
 
 class ClientStream:
-    """One streaming call, as an async context manager.  Leaving the block cancels the call if it is still
-    open.
+    """A streaming call, used as an async context manager.
 
-    One task may send while another receives.
+    Leaving the block cancels the call if it is still open.  One task may send while another receives.
     """
 
     def __init__(self, call: ClientCall) -> None:
@@ -123,8 +122,9 @@ class ClientStream:
 
     @property
     def headers(self) -> Metadata:
-        """The server's initial metadata.  It is empty until received, and arrives no later than the first
-        message.
+        """The server's initial metadata, which is empty until it arrives.
+
+        It arrives no later than the first message.
         """
         return self._call.headers
 
@@ -232,8 +232,9 @@ class Client:
         return Answer(response, call.headers, call.trailers)
 
     def stream(self, path: str, metadata: Pairs = (), timeout: float | None = None) -> ClientStream:
-        """Start a streaming call.  Use the result with ``async with``.  ``path``, ``metadata`` and
-        ``timeout`` are the same as for :meth:`unary`.
+        """Start a streaming call.  Use the result with ``async with``.
+
+        The arguments are the same as for :meth:`unary`.
 
         Raises:
             rusd.rpc.grpc.StatusError: The connection is not accepting new calls.  The code is UNAVAILABLE.
@@ -262,9 +263,7 @@ class Client:
             self.link.close()
 
     def dispose(self) -> None:
-        """Break this client's reference cycles, so that its memory is freed without waiting for the garbage
-        collector.
-        """
+        """Break this client's reference cycles, so that it is freed without the garbage collector."""
         if self.watchdog is not None:
             self.watchdog.stop()
         self.watchdog = self.link = None

@@ -46,8 +46,9 @@ async def run_handler(
 def _report(
     error: Exception, fail: Callable[[StatusError], None], crash: Callable[[Exception], None]
 ) -> None:
-    """Pass a :class:`StatusError`, even one wrapped alone in a group, to ``fail``, and anything else to
-    ``crash``.
+    """Pass a :class:`StatusError` to ``fail``, and any other exception to ``crash``.
+
+    An exception group that contains nothing but one :class:`StatusError` is unwrapped first.
     """
     inner = error
     while isinstance(inner, ExceptionGroup) and len(inner.exceptions) == 1:

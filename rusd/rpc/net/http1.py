@@ -159,7 +159,10 @@ class HttpConnection:
         self.close()
 
     def _hold(self, size: int) -> None:
-        """Record the size of the partial request body or response, and report large totals to the budget."""
+        """Record how many bytes are buffered for a partly received request body or an unsent response.
+
+        If the connection's total is large, it is reported to the memory budget.
+        """
         self._held_bytes = size
         if self._budget is not None and max(self._reported_bytes, self.weigh()) >= BOUNDS.grain_bytes:
             self._reported_bytes = self.weigh()
@@ -205,9 +208,9 @@ class HttpConnection:
         return self._request(head, simple.method, simple.target, self._received.take(simple.length))
 
     async def _receive_in_time(self, head: Head | None) -> HttpRequest | None:
-        """Receive the rest of a request, with a timeout.
+        """Receive the rest of a request, and close the connection if that takes too long.
 
-        ``head`` is its parsed head, or None if incomplete.
+        ``head`` is the parsed request line and headers, or None if they have not fully arrived yet.
         """
         entry = self._deadlines.add(self._clock.monotonic() + self._limits.http_idle_timeout, self.close)
         try:
@@ -454,8 +457,9 @@ class HttpConnection:
             await self._skip_rest()
 
     async def _skip_rest(self) -> None:
-        """Discard input briefly, because many clients don't read the response until they have sent
-        everything.
+        """Read and discard the rest of the client's request, for a limited time.
+
+        Many clients don't read the response until they have sent everything.
         """
         entry = self._deadlines.add(self._clock.monotonic() + self._limits.goodbye_timeout, self.close)
         try:

@@ -18,7 +18,10 @@ from rusd.rpc.net.http import Header
 _END = re.compile(rb"\n\r?\n")
 _ASCII = bytes(range(128))
 _EMPTY_LINE_BYTES = 4
-"""Some clients follow a POST body with a line break that isn't counted in its length."""
+"""The maximum number of line break bytes to skip before a request.
+
+Some clients follow a POST body with a line break that isn't counted in its length.
+"""
 
 _LONGEST_LINE_BYTES = 64 * 1024
 
@@ -31,7 +34,7 @@ _SIMPLE_LINE = re.compile(rb"(GET|POST) (/[!-~]*+) HTTP/1\.1\r")
 
 
 class SimpleHead(NamedTuple):
-    """An HTTP/1.1 GET or POST that has a known body ``length`` and needs no negotiation.
+    """The head of an HTTP/1.1 GET or POST request that has a known body length and needs no negotiation.
 
     Nearly all requests are like this.  They bypass h11, which takes longer to parse one than the server takes
     to handle a put.

@@ -39,9 +39,10 @@ class Identity:
 
     @classmethod
     def generate(cls, attribute: x509.ObjectIdentifier, text: str) -> Self:
-        """Generate a key, and a name whose only ``attribute`` is ``text``.
+        """Generate a key, and a distinguished name with a single attribute.
 
-        If ``text`` is empty, so is the name.
+        ``attribute`` is the attribute's type, and ``text`` is its value.  If ``text`` is empty, so is the
+        name.
         """
         name = x509.Name([x509.NameAttribute(attribute, text)] if text else [])
         # etcd uses the P-521 curve, but gRPC for C++, Python and Ruby rejects it.

@@ -37,14 +37,16 @@ class ConnectionLimits:
     :mod:`rusd.rpc.net.admission`.
     """
     flood_seconds: float = 0.1
-    """A host that has reached ``handshake_window`` is throttled if it opened that many connections within
-    this time.
+    """The time span that defines a flood of TLS handshakes.
+
+    A host with ``handshake_window`` unfinished handshakes is throttled if it opened that many connections
+    within this time.
     """
     handshake_delay: float = 0.25
     """The maximum interval between two handshakes of a throttled host.
 
-    A P-384 handshake takes 4 ms.  With an interval of 0.05, throttled handshakes alone delay 0.5 % of all
-    calls.
+    A P-384 handshake takes 4 ms.  With an interval of 0.05 seconds, the throttled handshakes alone would
+    delay 0.5 % of all calls.
     """
     max_delayed_handshakes: int = 2000
     """The maximum number of throttled connections, across all hosts, that wait for their handshake to start.
@@ -116,7 +118,10 @@ class ConnectionLimits:
     They are parsed without yielding to other tasks.
     """
     sends_pieces: bool = False
-    """Whether streams send large messages :func:`~rusd.rpc.grpc.framing.piecewise`."""
+    """Whether streams send each piece of a large message separately.
+
+    See :func:`~rusd.rpc.grpc.framing.piecewise`.
+    """
     open_body_paths: frozenset[str] = frozenset()
     """Over HTTP/2, requests for these paths are answered while their body is still arriving."""
 

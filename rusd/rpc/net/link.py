@@ -142,7 +142,10 @@ class Link:
             return b""
 
     def _read(self) -> bool:
-        """Handle a readable socket for the poller.  Return False if the reader task must take over."""
+        """Read from the socket and process the data.  This is the read callback that the poller calls.
+
+        Returns False if the reader task must take over.
+        """
         if self._left_bytes > self._pause_bytes:  # `paused`, inlined
             self._more = False
             return False

@@ -118,7 +118,10 @@ More would leave their clients idle too long.
 """
 
 _FEW_CALLBACKS: Final = 2
-"""Busy-poll only after batches of at most this many connections.  With more clients, one is always ready."""
+"""The largest batch, in connections, after which the poller busy-polls.
+
+With more clients than this, one of them is always ready.
+"""
 
 _POLLING_SECONDS: Final = 0.001
 """The maximum time to busy-poll for the next batch."""
@@ -133,10 +136,13 @@ Other tasks often need several event loop iterations to finish their work.
 """
 
 _LONG_YIELD_SECONDS: Final = 0.0005
-"""If a yield takes longer than this, the process that ran was not a client waiting for its next response."""
+"""The threshold, in seconds, above which yielding the CPU counts as a long yield.
+
+A long yield means that the CPU went to another process, not to a client waiting for its next response.
+"""
 
 _YIELD_PENALTY: Final = 100
-"""After a long yield, don't yield again for 100 times as long.
+"""After a long yield, the poller doesn't yield the CPU again for this multiple of the yield's duration.
 
 This limits long yields to 1 % of the time.
 """
@@ -145,9 +151,10 @@ _POLLS: Final = 100
 """How many times to poll before going to sleep.  On an idle CPU, this takes 0.2 ms."""
 
 _MAX_FAILURES: Final = 8
-"""Caps the exponential backoff: after 8 failed attempts, busy-polling is tried once per 2 ** 8 batches.
+"""The cap on the count of failed busy-polls, which determines the exponential backoff.
 
-A success cancels out only one failure, because a failed attempt costs more than a successful one saves.
+At the cap of 8, busy-polling is tried once per 2 ** 8 batches.  A success reduces the count by only one,
+because a failed attempt costs more than a successful one saves.
 """
 
 
@@ -257,8 +264,9 @@ class Poller:
     def _yield_processor(self, now: float) -> None:
         """Yield the CPU, because Linux may have scheduled the client on the same one.
 
-        This gives a lone client 8 % more writes (benchmark "put").  However, a CPU-bound process then keeps
-        the CPU for milliseconds, and an incoming request can't preempt it, because this task isn't asleep.
+        This gives a lone client 8 % more writes (benchmark "put").  However, if the CPU goes to a CPU-bound
+        process, that process keeps it for milliseconds.  An incoming request can't preempt the process,
+        because this task isn't asleep.
         """
         os.sched_yield()
         seconds = self._now() - now
@@ -300,9 +308,10 @@ class Poller:
         return few
 
     def serve_soon(self, connection: Servable) -> bool:
-        """Defer ``connection``'s handlers, to run them with the batch.  Return False if it must run them now.
+        """Defer a connection's handlers, so that they run together with the rest of the batch.
 
-        Call this only from a read callback that the poller invoked.
+        Returns False if they were not deferred, in which case the caller must run them now.  Call this only
+        from a read callback that the poller invoked.
         """
         if self._pace is not None or not (self._ready or self._parsed):
             return False

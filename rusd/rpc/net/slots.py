@@ -21,8 +21,10 @@ RESERVED_DESCRIPTORS: Final = 150
 _USUAL_LIMIT: Final = 1024
 _USUAL_LISTENERS: Final = 4
 _DESCRIPTORS_PER_LISTENER: Final = 4
-"""The descriptors needed per listener: its socket, its two epolls, and one connection accepted while another
-listener takes the last slot.
+"""The number of file descriptors that each listener needs.
+
+These are its socket, its two epolls, and one extra connection, which it may accept just as another listener
+takes the last slot.
 """
 
 _MAX_SCANNED: Final = 2000

@@ -144,11 +144,10 @@ class TlsChannel:
         return self._last(text) if session.has_ended else text or (b"" if data == b"" else None)
 
     def _last(self, text: bytes) -> bytes:
-        """Return ``text``, which arrived together with the end of the TLS stream, and make the channel
-        readable.
+        """Return ``text``, the plaintext that arrived together with the end of the TLS stream.
 
-        The caller must be woken again to see the end of the stream.  The socket itself may not report it,
-        because the peer can wait for us to close first.
+        This also makes the channel readable, because the caller must be woken again to see the end of the
+        stream.  The socket itself may not report the end, because the peer can wait for us to close first.
         """
         if text:
             self._channel.stop_receiving()
@@ -275,7 +274,7 @@ class TlsListener:
         return None
 
     async def _compute(self, scope: trio.CancelScope, step: Callable[[], Any]) -> Any:
-        """Run one step of the handshake that ``scope`` identifies, in a worker thread."""
+        """Run one step of a handshake in a worker thread.  ``scope`` identifies the handshake."""
         has_answered = scope in self._waiting
         self._waiting.pop(scope, None)
         return await self._steps.run(step, None if has_answered else scope)
@@ -344,9 +343,10 @@ class TlsDialer:
         return secured
 
     def _report(self, server: str, reason: str) -> None:
-        """Log an alert.
+        """Log that a TLS connection to ``server`` failed, unless its last failure had the same reason.
 
-        In TLS 1.3, a server rejects our certificate only after our side of the handshake is done.
+        This can also happen after the handshake.  In TLS 1.3, a server rejects our certificate only after our
+        side of the handshake is done.
         """
         if self._failures.get(server) != reason:
             self._failures[server] = reason

@@ -196,8 +196,9 @@ def _read_authorities(path: str, problems: list[str], may_trust_none: bool) -> S
 
 
 def _system_authorities() -> Iterator[ParsedCertificate]:
-    """Yield the system's CAs, as Go finds them: from the first readable bundle and the certificate
-    directories.
+    """Yield the system's CA certificates.
+
+    As in Go, they come from the first readable bundle file and from the certificate directories.
     """
     bundles = [os.environ["SSL_CERT_FILE"]] if os.environ.get("SSL_CERT_FILE") else _SYSTEM_FILES
     paths = [path for path in bundles if os.access(path, os.R_OK)][:1]

@@ -59,8 +59,9 @@ def _checked_handshake(request: HttpRequest) -> bytes:
 
 
 class FrameStream(trio.abc.Stream):
-    """The stream given to trio-websocket.  It replays ``request`` and ``received``, then reads from
-    ``channel``.
+    """The byte stream that trio-websocket uses for a connection.
+
+    It first replays the upgrade ``request`` and the bytes already ``received``, then reads from ``channel``.
 
     Each read returns at most one frame, so the stream can track how much of a message trio-websocket has
     buffered.
@@ -149,7 +150,10 @@ class FrameStream(trio.abc.Stream):
                 await self._next_piece()
 
     async def _next_piece(self) -> tuple[bytes, bytes]:
-        """Return the frame header, if at the start of a frame, and as much payload as has arrived."""
+        """Return the next piece of a frame as ``(header, payload)``.
+
+        The payload is as much as has arrived so far.  The header is empty unless the piece starts a frame.
+        """
         header = b""
         if self._remaining_bytes:
             await self._fill(1)
@@ -204,7 +208,10 @@ class FrameStream(trio.abc.Stream):
         await trio.lowlevel.checkpoint()
 
     async def accept(self, nursery: trio.Nursery, subprotocol: str | None) -> ServerWebSocket:
-        """Accept the connection, with ``subprotocol`` if it was offered.  A task in ``nursery`` reads it."""
+        """Accept the WebSocket connection, and start a task in ``nursery`` that reads from it.
+
+        ``subprotocol`` is selected only if the client offered it.
+        """
         from trio_websocket import wrap_server_stream
 
         request = await wrap_server_stream(

@@ -179,9 +179,9 @@ def _extensions(elements: der.Reader) -> Extensions:
 
 
 def _read_rule(found: Extensions, oid: str, value: bytes) -> bool:
-    """Parse a name or usage extension into ``found``.
+    """Parse an extension that specifies names, key usages or CA constraints, and store it in ``found``.
 
-    Return False if it is another kind, or partly unknown.
+    Returns False for any other extension, and for one that relies on unsupported types of names.
     """
     content = der.Reader(value)
     if oid == _KEY_USAGE:

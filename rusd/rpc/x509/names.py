@@ -158,7 +158,7 @@ def _is_permitted(kind: int, constraints: Sequence[bytes], name: bytes) -> bool:
 def _covers(kind: int, constraint: bytes, name: bytes, *, partly: bool = False) -> bool:
     """Return whether ``constraint`` matches ``name``.
 
-    If ``partly`` is true, a wildcard name matches as long as it covers at least one matching host.
+    If ``partly`` is true, a wildcard name also matches if any host that it stands for would match.
     """
     if kind == IP:
         network, mask = constraint[: len(name)], constraint[len(name) :]

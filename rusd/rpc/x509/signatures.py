@@ -24,7 +24,10 @@ _NULL: Final = b"\x05\x00"
 
 
 def _with_sha2(prefix: str, first: int) -> dict[str, hashes.HashAlgorithm]:
-    """Map three consecutive OIDs, starting at ``prefix.first``, to SHA-256, SHA-384 and SHA-512."""
+    """Map three consecutive OIDs to SHA-256, SHA-384 and SHA-512.
+
+    The OIDs all start with ``prefix``, and their last components count up from ``first``.
+    """
     functions = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())
     return {f"{prefix}.{number}": function for number, function in enumerate(functions, first)}
 
@@ -93,7 +96,10 @@ def verify_signature(key: PublicKey | None, algorithm: bytes, signed: bytes, sig
 
 
 def _hash_of_pss(parameters: der.Reader) -> hashes.HashAlgorithm:
-    """Return the hash function of an RSA-PSS signature.  The mask and the salt must match it."""
+    """Return the hash function of an RSA-PSS signature.
+
+    The mask generation function must use the same hash, and the salt must be as long as its digest.
+    """
     function = _hash(parameters.enter(der.NESTED_FIELD))
     mask = parameters.enter(der.NESTED_FIELD + 1).enter()
     salt_bytes = parameters.enter(der.NESTED_FIELD + 2).integer()
