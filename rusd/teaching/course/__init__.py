@@ -10,11 +10,11 @@ importing     imports the modules next to that file
 foreign       runs a learner's program in another language, with the same interface
 console       captures what that file prints or logs
 world         the servers, their disks and the network, advanced one step at a time
-rules         what must never happen; ``progress`` has what must happen in time
-membership    which servers count for a majority, when the members change
-copies        checks durability promises by starting a copy of a server from its disk
+rules         checks the safety properties; ``progress`` checks liveness
+membership    tracks which servers count towards a majority as the members change
+copies        checks what was saved, by starting a copy of a server from its disk
 situations    the scripted scenarios and the random runs; ``stages`` says which belong to a stage
-searching     tries short sequences of steps from their states; ``outside`` says which look the same
+searching     tries short sequences of steps after those runs; ``outside`` detects similar states
 grader        runs a stage, and shrinks a failure
 cost          counts messages, entries and saves, and compares them with the solution's
 tracing       prints a run's trace, using ``inspection`` and ``wording``

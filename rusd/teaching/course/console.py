@@ -25,12 +25,12 @@ class _Bytes(io.BufferedIOBase):
         return len(data)
 
     def close(self) -> None:
-        """Stay open for the next run."""
+        """Do nothing, because later runs use the same stream."""
 
 
 class _Text(io.TextIOWrapper):
     def detach(self) -> Any:
-        """Return the buffer, but keep it for the next run."""
+        """Return the buffer without detaching it, because later runs use the same stream."""
         return self.buffer
 
 

@@ -1,9 +1,12 @@
-"""Checks a server's durability promises as it makes them, by starting a copy of the server from its disk.
+"""Checks that a server has saved what its messages promise, by starting a copy of the server from its disk.
+
+For example, a server that grants a vote promises not to vote for another candidate in the same term, even
+after a restart.
 
 The grader can't read the disk, because a learner may save state in any format.  Instead, it sends the copy
-one request that the server has promised to reject.  The check fails only if the copy accepts the request.  A
-rejection, no reply and an exception all pass.  Every request is one that a real server could send, because a
-correct Raft may rely on that.
+one request that the server has promised to reject.  The check fails only if the copy accepts the request.  It
+passes if the copy rejects it, doesn't reply, or raises an exception.  Every request is one that a real server
+could send, because a correct Raft may rely on that.
 """
 
 from __future__ import annotations
@@ -209,11 +212,15 @@ class Auditor:
             )
 
     def _is_safe(self, last: tuple[int, int], term: int) -> bool:
-        """Return whether an entry was committed by this term, so that no later leader can replace it."""
+        """Return whether the entry was committed in or before ``term``, so no later leader can replace it."""
         return self._commit_terms.get(last, _UNREACHABLE) <= term
 
     def _claim(self, server: int, receiver: int, message: object) -> _Request | None:
-        """Return the log position that a reply acknowledges, even if it is beyond the latest request."""
+        """Return the request that a reply acknowledges, or None if it acknowledges nothing.
+
+        If the reply's ``matchIndex`` is beyond the end of the latest request, the result may extend to that
+        index.
+        """
         request = self._requests.get(server)
         if request is None or not isinstance(message, AppendEntriesReply | InstallSnapshotReply):
             return None
@@ -234,7 +241,7 @@ class Auditor:
     def saved(self, server: int, disk: Disk) -> None:
         """Queue checks that the newly saved ``disk`` still honours the server's latest promises.
 
-        Only a later leader may replace entries.
+        Acknowledged entries must stay on disk, unless the leader of a later term replaces them.
         """
         if not self._sees_saves or server not in self._audited:
             return
@@ -251,7 +258,10 @@ class Auditor:
     def committed(
         self, server: int, entry: Entry, disks: Mapping[int, Disk], *, term: int, is_figure_8: bool
     ) -> None:
-        """Record that ``server`` applied ``entry`` first.  ``term`` is the latest term with a leader."""
+        """Record that ``server`` was the first to apply ``entry``, and queue a check that it is durable.
+
+        ``term`` is the latest term that has had a leader.
+        """
         if not is_figure_8:
             self._commit_terms[entry.term, entry.index] = term
             if self._sees_saves and self._votes.get((server, entry.term)) == server:

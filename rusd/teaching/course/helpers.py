@@ -63,7 +63,7 @@ def start_helpers(
 
 
 class _Failures:
-    """The failures that helpers reported, and the stages that ``passed`` in the main process."""
+    """Collects the helpers' failures, to compare them with the stages that passed in the main process."""
 
     def __init__(self) -> None:
         self.passed: list[Stage] = []

@@ -17,10 +17,11 @@ from typing import Any
 
 
 class SiblingImporter:
-    """The modules and packages in the same folder as ``path``.
+    """Imports the modules and packages in the same folder as the learner's file, ``path``.
 
-    They are registered in ``sys.modules``, where dataclasses and pickle look for them: the file as ``main``,
-    and a module ``quorum`` as ``main.quorum``.  ``compile_file`` compiles the file at a given path.
+    They are registered in ``sys.modules``, where dataclasses and pickle look for them.  ``main`` is the
+    module name of the learner's file, and the prefix for the others: ``quorum`` becomes ``<main>.quorum``.
+    ``compile_file`` compiles the file at a given path.
     """
 
     def __init__(self, path: str, main: str, compile_file: Callable[[str], CodeType]) -> None:
@@ -92,7 +93,10 @@ class SiblingImporter:
 
 
 def _import_installed(name: str, fromlist: Sequence[str] | None) -> ModuleType:
-    """Import an installed module, ignoring the current folder, which only ``python -m rusd`` would search."""
+    """Import an installed module without searching the current folder.
+
+    That folder is on ``sys.path`` only if rusd was started with ``python -m rusd``.
+    """
     if name in sys.modules:
         return __import__(name, fromlist=fromlist)
     path, sys.path = sys.path, [each for each in sys.path if each not in ("", os.getcwd())]

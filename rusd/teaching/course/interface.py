@@ -150,7 +150,10 @@ class Host(Protocol):
 
 @dataclass(slots=True)
 class Encoded:
-    """A value saved by a program in another language.  Kept encoded, because most are soon overwritten."""
+    """A value saved by a program in another language.
+
+    It is not decoded, because most saved values are soon overwritten.
+    """
 
     value: Any
 

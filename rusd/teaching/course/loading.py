@@ -54,7 +54,7 @@ class ProtocolError(CodeError):
 
 
 class Code(ABC):
-    """A learner's Raft implementation, in any language.  Messages refer to it as ``path``."""
+    """A learner's Raft implementation, in any language.  ``path`` is its name in error messages."""
 
     path: str
     iterations: int
@@ -90,7 +90,10 @@ class Code(ABC):
         """Drop references to the parent process's resources.  Call this in the child after a fork."""
 
     def start(self) -> None:  # noqa: B027
-        """Start the code's process if it isn't running.  Raises :class:`CodeError` from an ``OSError``."""
+        """Start the program's process if it isn't running.
+
+        Raises :class:`CodeError`, chained from an ``OSError``, if it can't be started.
+        """
 
     def close(self) -> None:  # noqa: B027
         """Kill the code's process, if it has one."""
@@ -106,7 +109,7 @@ class Program(Code):
     Each call is limited to ``max_iterations`` loop iterations.
 
     If ``for_debugger`` is true, the code is compiled unmodified and under its real path, so breakpoints work.
-    Otherwise they don't, because searching for a failure runs the code thousands of times.
+    Otherwise, breakpoints are ignored, because searching for a failure runs the code thousands of times.
 
     Raises :class:`CodeError` for a syntax error.
     """

@@ -1,7 +1,7 @@
-"""Which servers count for a majority.  Before stage 8, all of them do.
+"""Tracks which servers count towards a majority.  Before stage 8, all of them do.
 
-The configurations are read from the entries that were sent.  A leader may act on a change that it has not
-sent yet, so a check allows for each change that an operator has asked for.
+The configurations are read from the entries that leaders send.  A leader may act on a change before sending
+it, so the checks assume that any change requested by an operator may already be in effect.
 """
 
 from __future__ import annotations
@@ -56,7 +56,10 @@ class MembershipChecker:
             yield entry
 
     def of_log(self, index: int, term: int) -> Members | None:
-        """Return the configuration of the log ending here, or None if it depends on unsent entries."""
+        """Return the configuration of a log whose last entry has this index and term.
+
+        Returns None if the configuration depends on entries that were never sent.
+        """
         if not self._requests:
             return self._founders
         for entry in self._log(index, term):
@@ -66,16 +69,20 @@ class MembershipChecker:
         return self._founders if index == 0 else None
 
     def for_commit(self, entry: Entry) -> list[Members]:
-        """Return the configurations that could have committed the latest applied entry.
+        """Return the configurations whose majority could have committed ``entry``, the latest applied entry.
 
-        A second change after it would have had to wait for its commit.
+        The leader may already have appended one more membership change.  That is not possible if ``entry`` is
+        itself a change, because the next change must wait until it is committed.
         """
         if not members_of(entry.command):
             return [self.members, *self._next(self.members)]
         return [self.members]
 
     def for_read(self, members: Members, commit_index: int) -> Iterator[Members]:
-        """Return the configurations that can confirm a read, given the state when the client asked."""
+        """Yield the configurations whose majority may confirm a read.
+
+        ``members`` and ``commit_index`` are the values at the time when the client requested the read.
+        """
         later = (frozenset(members_of(each.command)) for each in self._changes if each.index > commit_index)
         for each in (members, *later):
             yield each

@@ -43,9 +43,9 @@ class Topic(Flag):
 class Bounds:
     """Limits on how long a cluster may take to make progress.
 
-    A Raft with random timeouts can be slow through bad luck alone.  In the worst case, only one server of
-    three can win, each election takes 13 ticks, and one election in five succeeds.  ``ticks`` allows for 70
-    elections.
+    A Raft with random timeouts can be slow through bad luck alone.  In the worst case, only one of three
+    servers can win, each election takes 13 ticks, and one election in five succeeds.  The limit in ``ticks``
+    is long enough for 70 such elections.
     """
 
     ticks: int = 1000
@@ -110,7 +110,10 @@ class Run:
             self.world.observer.stepped(self.world, step)
 
     def _can_do_without(self, period: Step) -> bool:
-        """Return whether the servers outside ``period.group`` are a majority of each possible membership."""
+        """Return whether the cluster can make progress without the servers in ``period.group``.
+
+        If the membership can change, the other servers must be a majority, and no change may be pending.
+        """
         if Topic.MEMBERS not in self.topics:
             return True
         checker = self.world.checker
@@ -312,7 +315,10 @@ class Run:
                     )
 
     def _note_early_election(self, candidate: int, tick: int) -> None:
-        """Record a hint if the candidate was leader a moment ago, because a trace doesn't show timers."""
+        """Record a hint for the learner if a former leader starts an election too soon after its heartbeat.
+
+        The hint is needed because a trace doesn't show election timers.
+        """
         if candidate in self._led_at and (waited := tick - self._led_at[candidate]) < ELECTION_TICKS:
             self._cause = (
                 f". {name(candidate)} started an election only {waited} tick{'s' * (waited != 1)} after"

@@ -111,8 +111,8 @@ PROTOCOL = Rule(
 class Violation(Exception):  # noqa: N818 - the field's term
     """Raised when a rule is violated.  ``stack_trace`` shows where the learner's code was at that moment.
 
-    ``entry`` is the applied entry that was lost, missed or under-replicated, if any.  ``is_figure_8`` means
-    that a leader committed it without an entry of its own term.
+    ``entry`` is the applied entry that was lost, missed or under-replicated, if any.  ``is_figure_8`` is true
+    if a leader committed that entry without committing one from its own term, as in figure 8 of the paper.
     """
 
     def __init__(
@@ -132,13 +132,13 @@ class Violation(Exception):  # noqa: N818 - the field's term
 
     @property
     def promise(self) -> Rule:
-        """The name of ``rule`` in earlier releases."""
+        """An alias of ``rule``, kept for compatibility with earlier releases."""
         return self.rule
 
 
 @attrs.frozen
 class OptionalRules:
-    """The rules that hold only in some runs."""
+    """The rules that are enforced only in some runs."""
 
     last_terms: bool = False  # whether a candidate must have a log, unlike in stage 1
     commit_rule: bool = False  # whether the figure 8 mistake fails a run even before an entry is lost
@@ -215,7 +215,10 @@ class SafetyChecker:
                     raise Violation(ONE_VOTE, f"{text}, but it already voted for {name(first)} in that term")
 
     def arrived(self, sender: int, receiver: int, message: object, clock: tuple[int, ...]) -> None:
-        """Record what the receiver may now know.  ``clock`` is the vector clock from :meth:`clock`."""
+        """Record the arrival of a message, and the entries or vote that it carries.
+
+        ``clock`` is the vector clock that :meth:`clock` returned when the message was sent.
+        """
         if clock and clock != self._clocks[receiver]:
             self._clocks[receiver] = tuple(map(max, self._clocks[receiver], clock))
         if isinstance(message, AppendEntries):
@@ -396,7 +399,10 @@ class SafetyChecker:
 
     @property
     def has_settled_members(self) -> bool:
-        """True if a command sent after the last membership request was applied, so none is pending."""
+        """Whether it is certain that no membership change is pending.
+
+        This is the case once a command that was submitted after the last membership request has been applied.
+        """
         return any(list(self.commands.values())[self._commands_before_request :])
 
     def answered(self, server: int, read: int, applied: int) -> None:

@@ -1,9 +1,11 @@
-"""Searches short sequences of moves (high-level steps), starting where scripted and random runs end up.
+"""Searches for failures by trying short sequences of moves (high-level steps) after scripted and random runs.
 
 A learner's server can't be cloned, so the search returns to a state by replaying the steps that led to it.
-There are far too many sequences to try them all.  So each move gets several descriptions of how it looks from
-outside, from coarse to fine, and it has priority if even its coarse description is new.  This is best-first
-width search (Lipovetzky and Geffner, 2017).  A move is skipped if its finest description was already tried.
+
+There are far too many sequences to try them all.  So each move gets several descriptions, from coarse to
+fine: the coarsest is roughly the kind of move, and finer ones add the servers' estimated state.  A move has
+the highest priority if even its coarsest description is new, and is skipped if its finest description was
+already tried.  This is best-first width search (Lipovetzky and Geffner, 2017).
 """
 
 from __future__ import annotations
@@ -39,7 +41,10 @@ Descriptions = Sequence[Hashable]
 
 
 class Search:
-    """A search with one run per call to :meth:`next_run`.  Runs start from ``scripts`` or at random."""
+    """The state of a search, which performs one run per call to :meth:`next_run`.
+
+    The first runs play the ``scripts``.  Later runs start with a deferred move or with random steps.
+    """
 
     def __init__(self, scripts: Sequence[Situation], seed: str) -> None:
         self._scripts = list(scripts)
@@ -58,7 +63,10 @@ class Search:
         return self._runs >= self._min_runs
 
     def next_run(self, run: Run, view: OutsideView) -> None:
-        """Reach a state, make new moves from there, and heal the cluster.  Raises :class:`Violation`."""
+        """Bring the cluster into a starting state, try new moves from there, and then require progress.
+
+        Raises :class:`Violation` if a rule is violated.
+        """
         self._runs += 1
         play = Director(run)
         latest: dict[int, Hashable] = {}  # the last move on each server, and what the server did in it
@@ -115,7 +123,10 @@ class Search:
         return None
 
     def _level(self, descriptions: Descriptions) -> int:
-        """Count a move's already-tried descriptions, from the coarsest up to the first new one."""
+        """Return the index of a move's first untried description.  The lower it is, the more novel the move.
+
+        If all descriptions were tried, the result is their number.
+        """
         return len(list(takewhile(self._tried.__contains__, descriptions)))
 
     def _defer(self, path: Sequence[Step], move: Move, descriptions: Descriptions, level: int) -> None:
@@ -162,7 +173,7 @@ class Search:
         chosen: tuple[Move, Descriptions],
         latest: dict[int, Hashable],
     ) -> None:
-        """Make a move, and queue a variant with a crash for each of its saves."""
+        """Make a move, and queue variants of it in which a server crashes during one of its saves."""
         move, descriptions = chosen
         self._tried.update(descriptions)
         path = _path(run) if Topic.CRASHES in run.topics and move.crash is None else None

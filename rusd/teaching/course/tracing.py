@@ -67,7 +67,7 @@ class Scene:
     is_decisive: bool = False  # whether it contains a call involved in the violation
 
     def envelopes(self, what: str) -> list[Envelope]:
-        """Return the messages that were "sent", "lost" and so on."""
+        """Return the messages whose state changed to ``what`` in this scene, such as "sent" or "lost"."""
         return [envelope for each, envelope in self.moves if each == what]
 
     def events(self, arrives: Callable[[Envelope], bool] | None = None) -> list[Event]:
@@ -216,8 +216,8 @@ def trace_of(program: Code, case: Case) -> Trace:
 def _playback(program: Foreign, case: Case) -> tuple[Code, bool]:
     """Return a playback to build the trace from, and whether the program behaved the same when rerun.
 
-    Only the rerun includes the servers' state for the diagrams, so it is preferred if it has the same
-    outcome.
+    The case is rerun because the original recording lacks the servers' state, which the diagrams need.  The
+    original is used only if the rerun has a different outcome, or if the program is too slow to rerun.
     """
     assert case.record is not None
     if program.is_slow:
@@ -261,7 +261,11 @@ class _CallCounter(WorldObserver):
 
 
 class _SceneCollector(WorldObserver):
-    """Collects a trace's scenes.  Each ``decisive`` call is shown apart from nearby deliveries."""
+    """Collects a trace's scenes.
+
+    ``decisive`` holds the numbers of the calls that were involved in the violation.  Each of these is shown
+    separately from the message deliveries around it.
+    """
 
     def __init__(self, program: Code, decisive: set[int], *, shows_disk: bool) -> None:
         self._program = program
@@ -518,7 +522,10 @@ def _fault_free_title(scene: Scene) -> str:
 
 
 def _summaries(ticks: Sequence[Scene]) -> list[Scene]:
-    """Summarize a successful fault-free period as one scene, or as three if it contains a decisive call."""
+    """Summarize a successful fault-free period as one scene.
+
+    A scene that was involved in the violation is kept, with one summary before it and one after it.
+    """
     scenes: list[Scene] = []
     for is_decisive, group in groupby(ticks, lambda scene: scene.is_decisive):
         if is_decisive:

@@ -27,9 +27,9 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
     From the index ``from`` on, the log has exactly these entries.  Each one is ``[term, text, kind]``.
     Entries up to ``base`` are not shown.
 ``send``: id, from, to, type, term, text, name, fields, refused, routine, entries, due
-    A message is sent.  It will arrive at ``due``.  ``fields`` has its content named as in figure 2, and
-    ``name`` replaces the name that the page has for its type.  A ``routine`` message is only about entries
-    that servers write for themselves, such as their version, and the page lists it with the heartbeats.
+    A message is sent.  ``due`` is its arrival time.  ``fields`` holds its content, with the field names of
+    figure 2, and ``name`` overrides the page's default name for its type.  A ``routine`` message concerns
+    only the servers' bookkeeping entries, such as their version, and the page lists it with the heartbeats.
 ``arrive``, ``drop``: id
     The message arrives, or is lost.
 ``links``: cut

@@ -52,7 +52,7 @@ _RULES = {
 
 
 class RecordedMember:
-    """The recorder's view of a member.  This is a :class:`~rusd.teaching.events.wording.ServerFacts`."""
+    """The recorder's view of a member.  Implements :class:`~rusd.teaching.events.wording.ServerFacts`."""
 
     def __init__(self, number: int) -> None:
         self.number = number

@@ -108,7 +108,10 @@ class Calls:
         self._emit(event)
 
     def applied(self, call: SeenCall) -> None:
-        """Record that a write was applied.  For writes that were proposed directly, not over the network."""
+        """Record that a write was applied.
+
+        This replaces :meth:`end` for writes that were proposed directly, instead of over the network.
+        """
         event = {"at": self._now(), "kind": "call", "id": call.id, "outcome": "ok"}
         self._emit(event | _applied_index(call.member))
 

@@ -1,4 +1,4 @@
-"""A call to the cluster on behalf of the page, over a real connection."""
+"""Makes client calls to the cluster for the web page, over a real connection."""
 
 from __future__ import annotations
 

@@ -34,9 +34,9 @@ class PortError(Exception):
 
 
 class LabThreads:
-    """A :class:`~rusd.environment.Threads` whose calls take lab time.
+    """An implementation of :class:`~rusd.environment.Threads` that delays each call to simulate a disk sync.
 
-    The disk is in memory, so that the calls themselves can run in the event loop.
+    The calls run in the event loop instead of a thread.  They don't block it, because the disk is in memory.
     """
 
     def __init__(self, clock: LabClock) -> None:

@@ -1,8 +1,8 @@
 """The HTTP side of the lab: the page, its events and its commands.
 
-Because the page can kill members and write, the API requires the token in the printed URL, as ``docs/lab.md``
-shows (:mod:`rusd.control.requests`).  Only the page itself and rusd's source code, which have no
-secrets, are served without it.
+Because the API can kill members and write keys, it requires the token from the URL that the lab prints (see
+``docs/lab.md`` and :mod:`rusd.control.requests`).  Only the page itself and rusd's source code, which contain
+no secrets, are served without the token.
 
 Commands are POST requests:
 

@@ -27,7 +27,7 @@ class SeenWatch:
 
 
 class Watches:
-    """Lists all watches.  :mod:`rusd.control` follows their streams."""
+    """Keeps track of all clients' watches, using :mod:`rusd.control` to observe their streams."""
 
     def __init__(self) -> None:
         self._streams: dict[Faults, dict[str, Any]] = {}

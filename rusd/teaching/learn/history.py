@@ -60,7 +60,10 @@ class Facts(Generic[E]):
         )
 
     def holds(self, server: int, entry: E, before: int | None) -> str:
-        """Check Log Matching: an index and term determine both the entry and the term ``before`` it."""
+        """Check Log Matching: entries with the same index and term are equal, and follow the same term.
+
+        ``before`` is the term of the preceding entry, or None if there is none to compare.
+        """
         known, known_before = self.entries.setdefault((entry.index, entry.term), (entry, before))
         if known is not entry and known != entry:
             return f"both {self._entry(known)} and {self._entry(entry)} were written as entry {entry.index}"
@@ -120,7 +123,7 @@ class History(Facts[Entry]):
             del self.committed[next(iter(self.committed))]
 
     def _elections(self, node: Node) -> Iterator[str]:
-        """Election Safety and Leader Completeness."""
+        """Check a new leader for Election Safety and Leader Completeness, and yield any violations."""
         if node.role is not Role.LEADER or self.leaders.get(node.term) == node.id:
             return
         if problem := self.leads(node.id, node.term):

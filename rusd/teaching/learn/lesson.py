@@ -9,8 +9,8 @@ A script begins with a title and a few lines about its rule::
     Method: Replication.may_commit
     Mutant: CommitsOldTerms
 
-Then paragraphs of text alternate with commands, indented in any way, which
-:mod:`rusd.teaching.learn.commands` lists.  ``expect`` checks a condition::
+Then paragraphs of text alternate with commands, which are indented by any amount.  The commands are listed in
+:mod:`rusd.teaching.learn.commands`.  ``expect`` checks a condition::
 
     a's election timeout expires first.
 
@@ -173,7 +173,7 @@ def _read_rule(name: str, header: dict[str, str]) -> Rule:
 
 
 def _paragraphs(lines: Sequence[str], start: int) -> Iterator[tuple[int, Paragraph]]:
-    """Return each run of lines of the same kind, with the number of its first line."""
+    """Split the lines into blocks of prose or commands, and yield each with its first line number."""
     number = start + 1
     for kind, run in itertools.groupby(lines[start:], _kind):
         found = [" ".join(line.split()) if kind == "command" else line.strip() for line in run]
@@ -258,7 +258,7 @@ def _mutants_of(method: str) -> Sequence[type[Node]]:
 
 
 def find_mutant(name: str, own: Rule | None = None) -> type[Node]:
-    """Return the node that breaks a rule.
+    """Return the node class that breaks a rule.
 
     ``name`` is the method that implements the rule, such as ``may_commit``, or the name of a mutant.  ``own``
     is the rule of the lesson to play, which is preferred if several rules are implemented by the same method.

@@ -1,4 +1,4 @@
-"""A prompt at which readers can try out their own schedules."""
+"""An interactive prompt where readers can control a cluster with their own commands."""
 
 from __future__ import annotations
 

@@ -55,7 +55,10 @@ def _scripts(*folders: Traversable) -> Iterator[Traversable]:
 
 
 def _as_module(file: Traversable) -> str:
-    """Encode a script as a URL for the import map, where modules are imported by name, not relative path."""
+    """Encode a script as a ``data:`` URL for the import map.
+
+    Its relative imports are rewritten to use the module names in that map.
+    """
     source = _IMPORT.sub("viewer/", _read(file))
     return "data:text/javascript;charset=utf-8," + quote(f"{source}\n//# sourceURL={file.name}")
 

@@ -27,7 +27,7 @@ _LIMITS = Limits()
 
 @attrs.frozen
 class Record:
-    """The call lines sent to a program in one run, and its responses."""
+    """The calls sent to a program in one run, as lines of JSON, and its responses."""
 
     calls: list[bytes] = attrs.Factory(list)
     responses: list[Response] = attrs.Factory(list)
@@ -38,10 +38,10 @@ class Record:
 
 
 class Foreign(Code):
-    """An external program, started by running ``command`` in ``folder``.  Messages refer to it as ``path``.
+    """An external program, started by running ``command`` in ``folder``.
 
-    One process hosts all servers in all runs, and is restarted only after a failure.  The caller must call
-    :meth:`close`.
+    ``path`` is the program's name in error messages.  One process hosts all servers in all runs, and is
+    restarted only after a failure.  The caller must call :meth:`close`.
     """
 
     takes_many_ticks = True
@@ -151,9 +151,10 @@ class _Server:
         self.make("tick")
 
     def on_ticks(self, max_ticks: int) -> int:
-        """Run up to ``max_ticks`` ticks, stopping at the first one with an action, and return how many ran.
+        """Run up to ``max_ticks`` ticks in one call, and return how many ran.
 
-        Most ticks have no action.
+        The program stops after the first tick in which the server does something, such as sending a message.
+        In most ticks, it does nothing.
         """
         passed = self.make("tick", f',"ticks":{max_ticks}').get("ticks", 1)
         if type(passed) is not int or not 1 <= passed <= max_ticks:

@@ -96,9 +96,12 @@ def raft_file(path: str) -> str:
 
 @contextmanager
 def opened(path: str, command: str | None = None) -> Iterator[Code]:
-    """Build the Raft in a file or folder, or start ``command`` in that folder.  Kill its process on exit.
+    """Load the learner's Raft from a file or folder, building and starting it if necessary.
 
-    Raises :class:`CodeError`.  Its cause is an ``OSError`` if the mistake is not in the learner's code.
+    If ``command`` is given, it is run in the folder ``path`` instead.  The process is killed when the block
+    exits.
+
+    Raises :class:`CodeError`.  Its cause is an ``OSError`` if the problem is not in the learner's code.
     """
     if command is not None:
         with closing(Foreign(command, _words(command, path), path)) as program:
@@ -140,7 +143,10 @@ def _words(command: str, folder: str) -> list[str]:
 
 
 def _project(language: Language, path: str, temporary: str) -> str:
-    """Return the folder to build.  A standalone file is copied into a new skeleton, replacing its Raft."""
+    """Return the folder to build.
+
+    If ``path`` is not part of a project, it is copied into a temporary project made from the skeleton.
+    """
     try:
         with open(path, "rb") as file:
             source = file.read()

@@ -30,7 +30,7 @@ SIZE = 3
 """The number of members.  A server's log starts with one entry per member, but the learner's log doesn't."""
 
 BLANK_TICKS = 2
-"""How many ticks a new leader has to commit its own no-op before it is given an empty command."""
+"""How many ticks to wait for a new leader to commit a no-op, before submitting an empty command to it."""
 SNAPSHOT_ENTRIES = 1000
 MAX_READS = 10_000
 """The maximum number of unanswered reads.  Beyond that, the oldest are dropped."""
@@ -68,17 +68,17 @@ class Outside(Protocol):
         """Deliver a message from the learner's Raft to :meth:`Bridge.receive`."""
 
     def ask(self, sender: int, leader: int, context: bytes) -> None:
-        """Deliver a read to :meth:`Bridge.confirm`."""
+        """Forward a read request to the leader's :meth:`Bridge.confirm`."""
 
     def tell(self, sender: int, asker: int, read: ReadState) -> None:
-        """Deliver a confirmed read to :meth:`Bridge.confirmed`."""
+        """Send a confirmed read back to :meth:`Bridge.confirmed` on the member that requested it."""
 
 
 class Bridge(Node):
     """A node whose log has the entries that a learner's Raft has applied, all of them committed.
 
     It sends no messages of its own, and infers the leader from the learner's messages.  The server's terms
-    are higher than the learner's by ``FOUNDING_TERM``, and its indexes by ``SIZE``.
+    are offset from the learner's by ``FOUNDING_TERM``, and its indexes are offset by ``SIZE``.
 
     The server creates the node, so the learner's Raft is attached later, by :meth:`start`.
     """
@@ -160,7 +160,7 @@ class Bridge(Node):
             self._outside.ask(self.number, self.leader, context)
 
     def confirm(self, asker: int, context: bytes) -> None:
-        """Determine the read index for a read on the member ``asker``."""
+        """As the leader, start confirming a read that was requested by member number ``asker``."""
         if self.role is not Role.LEADER:
             return
         read = self._outside.next_number()
@@ -256,10 +256,10 @@ class Bridge(Node):
     # -- what the learner's Raft does, or can't do ----------------------------------------------
 
     def campaign(self) -> None:
-        """Leave elections to the learner's Raft."""
+        """Do nothing, because the learner's Raft runs the elections."""
 
     def advance_commit_index(self) -> None:
-        """Leave commits to the learner's Raft."""
+        """Do nothing, because the learner's Raft decides what is committed."""
 
     def propose_configuration(self, change: Change, data: bytes = b"") -> tuple[int, int]:
         raise ChangeRefused(FIXED_MEMBERS)

@@ -28,12 +28,12 @@ class NotServingError(Exception):
 class CourseLab(Lab):
     """A lab of three members that run ``program``.
 
-    ``complain`` is called with a message for the terminal when the learner's code fails.  :meth:`run` raises
+    When the learner's code fails, ``complain`` is called with an error message to print.  :meth:`run` raises
     :class:`NotServingError` unless the cluster serves clients within ``start_seconds``.
 
     Raises :class:`~rusd.teaching.course.loading.CodeError` if the file can't be run.
 
-    This is the :class:`~rusd.teaching.course.serving.bridge.Outside` of its bridges.
+    This class implements the :class:`~rusd.teaching.course.serving.bridge.Outside` protocol for its bridges.
     """
 
     def __init__(

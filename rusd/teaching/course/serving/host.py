@@ -14,7 +14,11 @@ from rusd.teaching.events.requests import describe_entry
 
 @attrs.frozen(repr=False)
 class Command:
-    """A command in the learner's log.  It holds a server entry's ``data``, a read's number, or neither."""
+    """A command in the learner's log.
+
+    ``data`` is the content of an entry that the server proposed.  If the command stands for a read instead,
+    ``read`` is the read's number.  A command with neither is a no-op.
+    """
 
     data: bytes = b""
     read: int = 0
@@ -28,7 +32,10 @@ class Command:
 
 @attrs.frozen(eq=False, repr=False)
 class _Applied:
-    """A snapshot's data: a list that starts with its entries.  It is append-only, so it can be shared."""
+    """The data of a snapshot: the list of applied entries.
+
+    The list is append-only, so it is shared instead of copied, and may grow past the snapshot's last entry.
+    """
 
     entries: Sequence[Entry]
 

@@ -45,7 +45,7 @@ class View(Node):
 
     @property
     def ticks_left(self) -> int:
-        """Always 0, because figure 2 has no name for the election timer."""
+        """Always 0.  The learner's election timer can't be found, because figure 2 gives it no name."""
         return 0
 
     def update(self, bridge: Bridge) -> None:

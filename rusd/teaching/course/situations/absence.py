@@ -29,7 +29,10 @@ _MAX_PAST_MESSAGES = 12  # old messages in a row
 
 
 class Absence:
-    """One run with absences.  As in :class:`~.weather.Weather`, each run omits some kinds of faults."""
+    """One random run in which S1 leaves and rejoins the cluster up to three times.
+
+    As in :class:`~.weather.Weather`, each run omits some kinds of faults.
+    """
 
     def __init__(self, run: Run, view: OutsideView, seed: str) -> None:
         self._run = run
@@ -75,7 +78,7 @@ class Absence:
     # -- the parts of an absence ---------------------------------------------------------------
 
     def _lead(self, *, is_first: bool) -> None:
-        """Have S1 act as leader and leave its work unfinished."""
+        """Make S1 the leader, and usually leave it with uncommitted entries or an unanswered read."""
         play = self._play
         if is_first and self._happens(0.3):
             self._elect_any(self._rest)
@@ -183,7 +186,10 @@ class Absence:
         self._delay_all()
 
     def _challenge(self) -> None:
-        """Have a server request S1's vote: the one with the most up-to-date log that is still behind S1's."""
+        """Have a candidate whose log is behind S1's request S1's vote.
+
+        Of all such servers, the one with the most up-to-date log is chosen.
+        """
         last = {server: guess.last for server, guess in self._view.servers.items()}
         if worse := [each for each in self._all if last[each] < last[ABSENT]]:
             candidate = max(worse, key=last.__getitem__)
@@ -193,7 +199,11 @@ class Absence:
                 self._play.flush()
 
     def _heal(self) -> None:
-        """Require progress.  Settling is slow, so it is skipped if all servers quickly apply a command."""
+        """Heal the cluster and require progress.
+
+        The full check, :meth:`Director.settle`, is slow, so it is skipped if all servers quickly apply a new
+        command.
+        """
         play, world = self._play, self._world
         if not self._leads(play.leader):
             self._elect_any(self._all)
@@ -214,7 +224,7 @@ class Absence:
     # -- the faults ----------------------------------------------------------------------------
 
     def _add_faults(self, server: int) -> None:
-        """Randomly inject rare events into ``server``, such as snapshots, restarts and old messages."""
+        """Randomly subject ``server`` to rare events, such as snapshots, restarts and old messages."""
         play = self._play
         self._may_compact(server, 0.3)
         if self._happens(self._restarts):

@@ -1,8 +1,9 @@
-"""Scripts in which S1 is deposed with work left over, and leads again without a restart.
+"""Scripts in which S1 is deposed with unfinished requests, and becomes leader again without a restart.
 
-The search starts from these states, because it would rarely reach them by itself.  Pending work can't be seen
-from outside, so each step on the way looks like one that was tried.  And a large step that brings S1 up to
-date also tells it what is committed, after which its old work does no harm.
+The search starts from these states, because it would rarely reach them by itself, for two reasons.  First, it
+can't see a server's unfinished requests, so each step towards such a state looks like one that it has already
+tried.  Second, a move that brings S1 up to date also tells S1 what is committed, and after that the old
+requests do no harm.
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ class Comeback:
 
 
 def comebacks(number: int, seed: str) -> list[Comeback]:
-    """Return up to ``number`` scripts.  Any eight consecutive ones differ in their first three fields."""
+    """Return up to ``number`` scripts.
+
+    Any eight consecutive scripts cover all combinations of the first three fields of :class:`Comeback`.
+    """
     choose = random.Random(seed)
     works = list(product((False, True), repeat=2))
     paths = {path: choose.sample(works, len(works)) for path in product((True, False), repeat=3)}

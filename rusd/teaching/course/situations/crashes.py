@@ -29,7 +29,11 @@ def forgotten_candidacy(play: Director) -> None:
 
 
 def forgotten_entry(survivor: int) -> Situation:
-    """Return a script where one of two servers with a committed entry restarts and must become leader."""
+    """Return a script in which a server must still have a committed entry after a restart.
+
+    S1 and S2 store the entry.  Then ``survivor``, which is one of them, restarts, and the other is cut off.
+    S3, which lacks the entry, asks for the survivor's vote.
+    """
 
     def situation(play: Director) -> None:
         play.elect(1)

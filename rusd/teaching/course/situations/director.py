@@ -27,9 +27,9 @@ _REPLIES = (RequestVoteReply, AppendEntriesReply, InstallSnapshotReply)
 class Director:
     """The high-level operations for scripting a scenario, such as electing a leader or cutting off servers.
 
-    Some Rafts reply, save and apply only on their next tick.  They are given that tick, because most
-    scenarios would not play out otherwise.  ``nudges`` is called each time, and can return False to withhold
-    the tick.
+    Some Rafts don't reply, save or apply until their next tick.  The director gives such servers an extra
+    tick, because most scenarios would not play out otherwise.  ``nudges`` is called before each extra tick,
+    and can return False to withhold it.
     """
 
     def __init__(self, run: Run, nudges: Callable[[], bool] = lambda: True) -> None:
@@ -93,7 +93,10 @@ class Director:
             self._run.do(step)
 
     def campaign(self, server: int) -> None:
-        """Make a server time out.  If it starts a pre-vote, the servers that aren't candidates answer it."""
+        """Make a server's election timeout expire.
+
+        If the server starts a pre-vote, that exchange is completed with the servers that aren't candidates.
+        """
         self.do(Kind.TIMEOUT, server)
         for other in self.others(server):
             asking = {
@@ -140,7 +143,10 @@ class Director:
                     self.do(Kind.DELIVER)
 
     def _forget_leader(self, candidate: int) -> None:
-        """Advance time on the servers a candidate can reach, so that they stop ignoring it."""
+        """Advance time on the servers that a candidate can reach, so that they forget the current leader.
+
+        A server that has recently heard from a leader may ignore vote requests.
+        """
         away = self.world.network.disconnected
         for server in self.servers:
             is_leading = (server in away) == (candidate in away)
@@ -159,11 +165,11 @@ class Director:
         self.flush()
 
     def write(self, server: int, count: int = 1) -> None:
-        """Submit commands to a server, and tick it if it needs a tick to send them."""
+        """Submit ``count`` commands to a server, as described in :meth:`ask`."""
         self.ask(Kind.WRITE, server, count)
 
     def read(self, server: int) -> None:
-        """Submit a read to a server, and tick it if it needs a tick to send its messages."""
+        """Submit a read to a server, as described in :meth:`ask`."""
         self.ask(Kind.READ, server, 0)
 
     def change(self, leader: int, member: int) -> None:
@@ -176,7 +182,7 @@ class Director:
                 self.spread(leader)
 
     def ask(self, kind: Kind, server: int, other: int) -> None:
-        """Submit a request to a server, and tick it if it needs a tick to send its messages."""
+        """Submit a request to a server.  If it sends nothing right away, advance its clock until it does."""
         before = len(self.world.network.in_flight)
         self.do(kind, server, other)
         if len(self.world.network.in_flight) == before:

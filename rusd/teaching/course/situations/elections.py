@@ -55,7 +55,10 @@ def all_candidates(play: Director) -> None:
 
 
 def late_no(play: Director) -> None:
-    """A vote request arrives a term late, and the rejection reaches its sender, which had already won."""
+    """S1 wins an election, but one of its vote requests is delayed until a later term.
+
+    The rejection then reaches S1, which still believes that it is the leader.
+    """
     play.campaign(1)
     play.do(Kind.DELAY, 1, 3)
     play.flush()

@@ -76,7 +76,11 @@ def unknown_candidate(play: Director) -> None:
 
 
 def outdated_leader(play: Director) -> None:
-    """A leader misses two changes.  Then the new members need it, and the old ones cannot depose it."""
+    """A leader is cut off while two servers are added.
+
+    The other two original members then become unreachable, so they can't depose the old leader, and the new
+    members need it for a majority.
+    """
     _begin(play)
     play.cut_off(1)
     play.elect(2)

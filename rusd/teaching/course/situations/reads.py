@@ -83,7 +83,11 @@ def second_term(play: Director) -> None:
 
 
 def _read_with_old_replies(play: Director, leader: int, kind: Kind) -> None:
-    """Request a read while replies are in flight.  ``kind`` either duplicates them or delivers old ones."""
+    """Request a read while the replies to an earlier heartbeat are in flight.
+
+    If ``kind`` is ``DUPLICATE``, copies of those replies are set aside.  If it is ``LATE``, the copies that
+    were set aside earlier are delivered.
+    """
     play.do(Kind.TIMEOUT, leader)
     play.do(Kind.DELIVER, leader)
     play.read(leader)

@@ -28,7 +28,11 @@ def missed_entry(play: Director) -> None:
 
 
 def _diverge(play: Director, lost: int, committed: int) -> None:
-    """After a common entry, S1 keeps entries that it could not commit, and S2 commits others with S3."""
+    """Make S1's log diverge from the others after one common entry.
+
+    S1 is cut off and receives ``lost`` commands, which it can't commit.  Meanwhile, S2 becomes the leader and
+    commits ``committed`` other commands together with S3.
+    """
     play.elect(1)
     play.commit(1)
     play.cut_off(1)
@@ -39,7 +43,7 @@ def _diverge(play: Director, lost: int, committed: int) -> None:
 
 
 def longer_log(play: Director) -> None:
-    """The longest log is not the most up to date, and the leader is gone."""
+    """The leader is cut off, and the server with the longest log, which is out of date, runs for election."""
     _diverge(play, lost=2, committed=1)
     play.cut_off(2)
     play.elect(1)
@@ -64,7 +68,10 @@ def conflict(play: Director) -> None:
 
 
 def long_agreement(play: Director) -> None:
-    """Two logs differ only after many entries of one term, so a message can end before the conflict."""
+    """Two logs agree on many entries from one term, and then conflict.
+
+    An AppendEntries with a limited number of entries can therefore end before it reaches the conflict.
+    """
     play.write(play.settle(), _FEW_ENTRIES)
     play.do(Kind.LOSE)
     old = play.settle()
@@ -80,7 +87,10 @@ def long_agreement(play: Director) -> None:
 
 
 def extra_entry(play: Director) -> None:
-    """A new leader's heartbeat matches a longer log.  Its first entry reaches only one server in five."""
+    """A new leader's heartbeat is accepted by a follower that has an extra, uncommitted entry.
+
+    The leader's first command then reaches only one of its four followers.
+    """
     play.elect(1)
     play.commit(1)
     play.cut_off(1)
@@ -154,9 +164,10 @@ def figure_7(play: Director) -> None:
 
 
 def figure_8(entries: int = 1, *, newer_entry: bool = False) -> Situation:
-    """Return a script for figure 8 of the paper.  ``entries`` is the number of entries written in (a).
+    """Return a script for figure 8 of the paper.
 
-    If ``newer_entry`` is true, the leader in (c) receives a command that never reaches a follower.
+    ``entries`` is the number of entries written in part (a) of the figure.  If ``newer_entry`` is true, the
+    leader in part (c) receives a command that never reaches a follower.
     """
 
     def situation(play: Director) -> None:

@@ -98,7 +98,11 @@ def overtaken_snapshot(play: Director) -> None:
 
 
 def leftovers_after_snapshot(*servers: int) -> Situation:
-    """Return a script where a commit depends on S1, whose log diverges after the snapshots."""
+    """Return a script in which a follower has conflicting entries after the end of a snapshot.
+
+    The given ``servers`` take a snapshot.  S1 later appends entries that are never committed.  Finally, a new
+    leader can commit only if it repairs S1's log.
+    """
 
     def situation(play: Director) -> None:
         play.elect(1)
