@@ -276,7 +276,7 @@ def _named_but_impossible(options: argparse.Namespace) -> dict[str, str]:
 
 
 def _skipped_workloads(options: argparse.Namespace, has_random_faults: bool) -> list[str]:
-    """Return a line for each workload that ``--workloads`` names, but that can't run."""
+    """Return a message for each workload that was requested with ``--workloads`` but can't run."""
     names = named(options.workloads, WORKLOADS)
     if not has_random_faults:
         return [f"the workload {name} is left out: it runs only with the random faults" for name in names]
@@ -285,7 +285,10 @@ def _skipped_workloads(options: argparse.Namespace, has_random_faults: bool) -> 
 
 
 def _which_server(options: argparse.Namespace) -> str:
-    """Return the argument for :func:`find_server`.  ``--etcd-binary`` looks in PATH, as in other commands."""
+    """Return the name or path of the server, to pass to :func:`find_server`.
+
+    The value of ``--etcd-binary`` is looked up on PATH, as in rusd's other commands.
+    """
     if options.etcd_binary is None:
         return "rusd" if options.server is None else str(options.server)
     program: str = options.etcd_binary
@@ -293,7 +296,10 @@ def _which_server(options: argparse.Namespace) -> str:
 
 
 def _new_folder(chosen: Path | None) -> Path:
-    """Return an empty folder: a temporary one, ``chosen``, or a new subfolder of it."""
+    """Return an empty folder for the run's files.
+
+    This is a temporary folder if ``chosen`` is None.  Otherwise it is ``chosen`` or a new subfolder of it.
+    """
     if chosen is None:
         return Path(tempfile.mkdtemp(prefix="chaos-"))
     chosen.mkdir(parents=True, exist_ok=True)

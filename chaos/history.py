@@ -208,7 +208,10 @@ class Fault:
 
 @attrs.frozen
 class Skew:
-    """A skew: ``member``'s clocks ran ``rate`` times as fast, and jumped ahead once by ``jump`` seconds."""
+    """A period in which a member's clocks were skewed.
+
+    The clocks ran at ``rate`` times their normal speed, and jumped ahead once by ``jump`` seconds.
+    """
 
     member: int
     begun: float
@@ -219,7 +222,10 @@ class Skew:
 
 @attrs.frozen
 class Cut:
-    """A partition change: ``ways`` lists every (sender, receiver) link blocked as of the time ``at``."""
+    """A change in which network links are blocked.
+
+    ``ways`` lists all links that are blocked from the time ``at`` on, as (sender, receiver) pairs.
+    """
 
     at: float
     ways: tuple[tuple[int, int], ...]
@@ -378,7 +384,10 @@ class Shrunk:
 
 @attrs.frozen
 class Aim:
-    """Whether a scenario set up the situation it tests: ``reached`` says how often, or ``missed`` why not."""
+    """Records whether a scenario managed to set up the situation that it tests.
+
+    If it did, ``reached`` says how often.  Otherwise ``missed`` gives the reason.
+    """
 
     reached: str
     missed: str = ""

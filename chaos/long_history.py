@@ -188,7 +188,11 @@ def _recorded_at(record: Record) -> float:
 
 
 def _within(records: Sequence[Record], begun: float, ended: float) -> list[Record]:
-    """Return the infrequent records needed to draw a period, starting with the state at ``begun``."""
+    """Return the records that are needed to draw the period from ``begun`` to ``ended``.
+
+    ``records`` are the infrequent records of the whole run.  The result starts with the state of the members
+    and the network at the beginning of the period.
+    """
     states: dict[int | None, Record] = {}
     chosen: list[Record] = []
     for record in records:

@@ -68,10 +68,11 @@ class _Loss:
 
 @attrs.frozen
 class _Finding:
-    """A data loss after the time ``since``, detected from either revisions or keys.
+    """A loss of data, detected from either revisions or keys.
 
-    Because of the loss, the model is wrong about the ``spoiled`` keys, and about all keys before the revision
-    ``highest``.
+    The loss happened after the time ``since``.  Because of it, the model is wrong about the keys in
+    ``spoiled``.  It is also wrong about all other keys until the cluster reaches the revision ``highest``
+    again.
     """
 
     violation: Violation
@@ -80,7 +81,7 @@ class _Finding:
     highest: float = math.inf
 
     def explains(self, violation: Violation, operation: Operation | None) -> bool:
-        """Return whether this loss can explain ``violation``, which concerns the operation ``operation``."""
+        """Return whether this loss can explain ``violation``.  ``operation`` is the request involved."""
         if violation.rule not in _RULES_ABOUT_KEYS:
             return False
         if violation.at is not None and violation.at < self.since:
@@ -123,7 +124,11 @@ def fold(history: History, log: Log, violations: list[Violation]) -> list[Violat
 
 
 def _findings(history: History, log: Log, losses: list[_Loss]) -> list[_Finding]:
-    """Return the losses that only the keys show, followed by ``losses``."""
+    """Return a finding for each loss of data.
+
+    The losses that were detected only by comparing keys come first.  They are followed by ``losses``, which
+    were detected from reused revisions.
+    """
     # The ledger orders changes by revision, so it is useless once revisions are ambiguous.
     ambiguous_from = min((loss.lost.returned for loss in losses), default=math.inf)
     return [

@@ -115,7 +115,10 @@ class Verdict:
 
     @property
     def violation_phrase(self) -> str:
-        """The phrase that follows "no" in the summary of a passing run, such as "violation"."""
+        """What a passing run did not find: "violation", or "violation other than known bugs".
+
+        The summary prints this after the word "no".
+        """
         has_accepted = self.accepted or any(one.outcome == ACCEPTED for one in self.scenarios)
         return "violation other than known bugs" if has_accepted else "violation"
 
@@ -148,7 +151,10 @@ class Verdict:
         return " and ".join(parts)
 
     def outcome(self, held: str) -> tuple[str, str, str]:
-        """Return a :class:`Played` record's outcome, detail and rule.  ``held`` is the detail for a pass."""
+        """Return the ``outcome``, ``detail`` and ``rule`` fields for a :class:`Played` record.
+
+        ``held`` is the text to use as the detail if the run passed.
+        """
         if self.untested:
             return NOT_REACHED, self.untested, ""
         if not (found := self.to_show or self.accepted):
@@ -224,7 +230,11 @@ def _find(history: History, *, only_tool_compacts: bool) -> windows.Findings:
 
 
 def _without_starved_end(history: History) -> History | None:
-    """Return the history marked as unfinished if the tool was starved of CPU in its final wait, else None."""
+    """Return a copy of the history that is marked as unfinished, if the tool was starved of CPU at the end.
+
+    This applies if the tool was stalled for most of its final wait for the cluster.  Otherwise the result is
+    None.
+    """
     deadlines: list[End | Trouble] = [
         *history.of(End),
         *(one for one in history.of(Trouble) if one.fatal and one.rule == RECOVERY),

@@ -42,7 +42,11 @@ from .log import ALL_KEYS, Cursor, Log
 
 @attrs.frozen
 class Loss:
-    """A lost change: confirmed at the time ``since``, but missing from ``revision`` at the time ``at``."""
+    """A change that the cluster confirmed and later lost.
+
+    ``since`` is when the change was confirmed.  ``at`` is when it was found to be missing, and ``revision``
+    is the revision that it was missing from.
+    """
 
     text: str
     since: float

@@ -137,7 +137,10 @@ def _deletion(key: str, log: Log) -> int:
 
 
 def _begins(explained: Mapping[int, Operation]) -> SortedDict[int, float]:
-    """Map each revision to the latest send time among the requests that created it or an earlier one."""
+    """Map each revision to the earliest time at which it can have been created.
+
+    A revision can't exist until the requests that created it and all earlier revisions have been sent.
+    """
     latest = -math.inf
     begins: SortedDict[int, float] = SortedDict()
     for revision in sorted(explained):

@@ -64,7 +64,10 @@ class Log:
         return index > 0 and revision in self.gaps[index - 1]
 
     def known(self, revision: int) -> float:
-        """Return the time by which all changes up to ``revision`` were received or known to be missing."""
+        """Return when the log became complete up to ``revision``.
+
+        By that time, each change up to that revision had either been received or was known to be missing.
+        """
         if revision <= self.base:
             return 0.0
         revisions, times = self._progress

@@ -1,4 +1,4 @@
-"""Decide whether a run without violations may pass, which requires proof that it tested something."""
+"""Decide whether a run without violations passes.  It passes only if it demonstrably tested something."""
 
 from __future__ import annotations
 
@@ -53,6 +53,9 @@ def is_summary(history: History) -> bool:
 
 
 def _named(faults: list[Fault]) -> str:
-    """Describe the first of ``faults`` and count the rest.  A fault's detail starts with its member."""
+    """Describe the first of ``faults``, and say how many more there are.
+
+    The description includes the fault's ``detail``, which starts with the affected member.
+    """
     more = f" and {len(faults) - 1} more" if faults[1:] else ""
     return f"{faults[0].name} ({faults[0].detail.removeprefix(f'{MISSED}: ')}){more}"

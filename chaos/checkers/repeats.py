@@ -95,7 +95,11 @@ def _chains(writes: list[Call]) -> list[list[Call]]:
 
 @attrs.frozen
 class _Unexplained:
-    """The revisions that no answered call created, with the time each was ``seen`` and what it wrote."""
+    """The revisions that can't be attributed to a call that got a response.
+
+    ``seen`` maps each of them to the time when a watcher first received it.  ``by_put`` maps each (key,
+    value) pair to the revisions that wrote it.
+    """
 
     seen: dict[int, float]
     by_put: defaultdict[tuple[str, str], list[int]]

@@ -81,7 +81,10 @@ class _Part:
     operation: Operation
     kind: str
     is_rewrite: bool = False
-    """Whether the call rewrites the key of another call with the same lease, as rusd does to keep the key."""
+    """Whether the call rewrites a key that another call with the same lease created.
+
+    rusd does this to keep the key from being deleted.
+    """
 
 
 _Cause = Operation | _Ended | _Part
@@ -343,7 +346,10 @@ class _Replay:
                     self._add("linearizability", text + origin, [one, other])
 
     def _add(self, rule: str, text: str, operations: Iterable[Operation] = (), at: float = 0.0) -> None:
-        """Record a violation, dated at ``at`` or the last response to ``operations``, whichever is later."""
+        """Record a violation.
+
+        Its time is ``at`` or the time of the last response to ``operations``, whichever is later.
+        """
         involved = tuple(operations)
         at = max([at, *(one.returned or one.invoked for one in involved)])
         self._found.violations.append(Violation(rule, text, at, tuple(one.id for one in involved)))

@@ -19,7 +19,7 @@ that kind, the worst workload had a rate of 1 in 16, and the overall rate was 1 
 PLENTY = 100
 """The number of responses that is always enough for a check, however many errors there were."""
 FEW = 10
-"""With fewer responses than this in total, one workload's good rate does not make up for the others."""
+"""With fewer responses than this in total, a low overall rate counts even if one workload did well."""
 
 _CHECKS = {
     "append": "totals",
@@ -36,7 +36,7 @@ _CHECKS = {
 
 @attrs.frozen
 class ResponseRate:
-    """A response rate: ``answered`` out of a total of ``requests``."""
+    """The number of requests that were sent, and how many of them were answered."""
 
     answered: int
     requests: int
@@ -47,7 +47,7 @@ class ResponseRate:
 
     @property
     def is_negligible(self) -> bool:
-        """Whether the rate and number of responses are low, over enough requests to rule out chance."""
+        """Whether almost no requests were answered, and enough were sent that this is not just chance."""
         return self.is_tiny and self.answered < FEW and self.requests >= ONE_IN
 
     def __str__(self) -> str:

@@ -36,11 +36,11 @@ def increments(history: History) -> Counter[str]:
 
 
 def _check_counter(key: str, operations: Sequence[Operation], earlier: int) -> list[Violation]:
-    """Check every read of a counter, which had ``earlier`` increments before ``operations``.
+    """Check every read of a counter.
 
-    Its value must be at least the number of increments that were answered before the read
-    was sent, and at most the number of increments that were sent before the read was
-    answered.
+    The value must be at least the number of increments that were answered before the read was sent, and at
+    most the number of increments that were sent before the read was answered.  ``earlier`` is the number of
+    increments that preceded ``operations``.
     """
     adds = [one for one in operations if one.note == ADD and _target(one) == key]
     answered = sorted(one.returned for one in adds if _succeeded(one) and one.returned is not None)
@@ -162,6 +162,6 @@ def _running_maximum(entries: list[tuple[float, int]]) -> list[tuple[float, int]
 
 
 def _at(entries: list[tuple[float, int]], time: float) -> int:
-    """Return the length that was reached before ``time``."""
+    """Return the list's greatest length before ``time``, given the result of :func:`_running_maximum`."""
     index = bisect_left(entries, (time, 0))
     return entries[index - 1][1] if index else 0

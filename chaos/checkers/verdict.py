@@ -27,5 +27,8 @@ class Violation:
 
 
 def settled(operations: Iterable[Operation], at: float) -> float:
-    """Return the time by which all ``operations`` sent by ``at`` had returned, but no earlier than ``at``."""
+    """Return when the last of the ``operations`` that were in flight at the time ``at`` returned.
+
+    Operations that never returned are ignored.  If no others were in flight, the result is ``at``.
+    """
     return max([at, *(one.returned for one in operations if one.returned is not None and one.invoked <= at)])

@@ -32,7 +32,11 @@ _UNKNOWN = KeyValue("")
 
 
 def has_application_never_compacted(history: History) -> bool:
-    """Return whether the completed run of an application proves that only the tool requested compactions."""
+    """Return whether it is certain that the user's application never compacted the history.
+
+    This requires a completed run in which all of the application's calls were recorded, and auto-compaction
+    was off.  Any compactions then came from this tool.
+    """
     if not history.has_application or any(run.has_auto_compaction for run in history.of(Run)):
         return False
     if not history.of(End) or any(one.hidden for one in history.each(Traffic)):
@@ -225,14 +229,18 @@ class _Chain:
         return None
 
     def _add(self, text: str, at: float, compared: Event | None = None) -> None:
-        """Record a violation, dated no earlier than when the log reached the event ``compared``."""
+        """Record a violation at the time ``at``.
+
+        If it rests on a comparison with the event ``compared``, its time is no earlier than when the log was
+        complete up to that event.
+        """
         if compared is not None:
             at = max(at, self._known(compared.kv.mod))
         self.violations.append(Violation("watch", f"{_describe(self._watch)} {text}", at))
 
 
 def _describe(watch: Watch | None) -> str:
-    """Return what a watcher watches, and where.  Its name would mean nothing to the user."""
+    """Describe a watcher by its keys, member and start revision, as its name means nothing to the user."""
     if watch is None:
         return "one of the tool's watchers"
     keys = "all keys" if watch.key == WHOLE else f"the keys from {watch.key}" if watch.end else watch.key

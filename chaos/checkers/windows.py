@@ -157,9 +157,10 @@ class _Windows:
         return Findings(own, {one: found.bugs[one] for one in own if one in found.bugs}, found.log)
 
     def move_on(self, log: Log) -> None:
-        """Drop the pieces before the overlap, provided that ``log`` covers their revisions.
+        """Advance the window, by dropping the pieces that it does not share with the next one.
 
-        If all watchers lag behind, the window grows until one catches up or skips a gap.
+        A piece is dropped only if ``log`` covers its revisions.  So if all watchers lag behind, the window
+        grows until one catches up or skips a gap.
         """
         last = log.last
         for piece, records in self._loaded[:-OVERLAP_PIECES]:

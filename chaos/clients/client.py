@@ -46,7 +46,7 @@ SHARED_LOGIN_SECONDS = 30.0
 FIRST_LOGIN_SECONDS = 10.0
 """How long a client waits for its first token.
 
-The wait is long because the client may close after one call, which would abort its login.
+The wait is long because a client may be closed after a single call, which would abort its login.
 """
 
 # Errors that prove that a request was rejected.  UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED, UNKNOWN and
@@ -219,7 +219,10 @@ class Client:
             raise Unclear(f"the response cannot be decoded: {error}") from error
 
     async def stream(self, path: str, timeout: float | None = None) -> ClientStream | ConfinedStream:
-        """Start a call.  Every request but the login passes through here.  Raises :class:`NotSent`."""
+        """Start a gRPC call, and return its stream.  Raises :class:`NotSent`.
+
+        All requests except logins go through this method.
+        """
         if self.confinement is not None:
             self.confinement.check_method(path)
         try:
@@ -257,9 +260,9 @@ class Client:
         self.token, self._had_token = "", True
 
     async def _new_token(self, connection: Connection, seconds: float) -> str:
-        """Return a token.  Wait up to ``seconds`` for a shared login.
+        """Log in, or wait up to ``seconds`` for the shared login, and return the token.
 
-        Raises :class:`NoLogin` for a shared login, and otherwise :class:`StatusError`.
+        Raises :class:`NoLogin` if the shared login fails, and :class:`StatusError` if the client's own does.
         """
         shared, address = self._credentials.shared, self._addresses[self.member]
         if shared is None:

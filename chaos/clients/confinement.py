@@ -50,7 +50,10 @@ _FIELDS = {
 """The fields that a request may set."""
 _LEASE_IDS = 1 << 32
 OUTSIDE = b"(a key outside of the prefix)"
-"""Stands in for a key outside the prefix sent by a faulty server, so checks see the error but not the key."""
+"""The placeholder for a key outside the prefix, in case a faulty server returns one.
+
+The checks can then report the error, without revealing the user's key.
+"""
 
 
 class TrespassError(Exception):
@@ -58,7 +61,10 @@ class TrespassError(Exception):
 
 
 class Confinement:
-    """A run's namespace: a new key prefix that starts with ``under``, and a random block of lease ids."""
+    """The keys and lease ids that one run may use.
+
+    The keys share a new, random prefix that starts with ``under``.  The lease ids are a random block.
+    """
 
     def __init__(self, under: str) -> None:
         self.prefix = f"{under}{secrets.token_hex(6)}/"  # not from the seed, because a run can be repeated

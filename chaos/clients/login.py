@@ -6,7 +6,7 @@ try again.  So one client logs in, and the others wait for its token.
 
 A client keeps its token until its own member refuses it.  A restarted member has forgotten the tokens that
 the others still accept, and a member that lags does not answer requests with a token that it has not seen.
-An address keeps its token too, because during an upgrade from 3.4, each version accepts only its own.
+Tokens are also kept per address, because during an upgrade from 3.4, each version accepts only its own.
 """
 
 from __future__ import annotations
@@ -90,9 +90,9 @@ class SharedLogin:
         return address not in self._in_use and (not self.token or address in self._refusing)
 
     def _next_login_time(self, address: Hashable) -> float:
-        """Return when a login at ``address`` may begin.
+        """Return the earliest time at which a client may log in to ``address``.
 
-        Each attempt at an address doubles its wait, so the clients of healthy members come first.
+        The delay for an address doubles with each attempt, so clients of healthy members get to log in first.
         """
         factor: int = 2 ** self._attempts[address]
         if self._latest.ended is not None:

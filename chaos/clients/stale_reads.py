@@ -25,9 +25,9 @@ async def serve_stale_reads(
     share: float = 0.1,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Forward calls to ``target`` until cancelled, making the fraction ``share`` of linearizable reads stale.
+    """Run a proxy for ``target`` that answers some linearizable reads with stale data, until cancelled.
 
-    ``task_status`` receives the proxy's port.
+    ``share`` is the fraction of reads that are affected.  ``task_status`` receives the proxy's port.
     """
     log = make_logger(Silence(), environment.clock)
     listener = await environment.transport.listen("127.0.0.1", 0)

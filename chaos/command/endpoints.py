@@ -75,7 +75,10 @@ class ExternalTest:
         return verdict
 
     async def _run(self, folder: Path) -> History:
-        """Run the test.  Signals don't interrupt healing and cleanup, which have timeouts instead."""
+        """Run the test, and return its history.
+
+        A signal stops the test, but does not interrupt healing or cleanup.  Timeouts limit those steps.
+        """
         playing, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
 
         def interrupt() -> None:
@@ -93,7 +96,10 @@ def _flags_in(given: Sequence[str]) -> list[str]:
 
 
 def check_flags(given: Sequence[str]) -> None:
-    """Raise :class:`ValueError` if a flag needs ``--endpoints`` and it is missing, or conflicts with it."""
+    """Raise :class:`ValueError` if a flag is for a different kind of cluster.
+
+    Some flags require ``--endpoints``, and others can't be combined with it.
+    """
     flags = _flags_in(given)
     for flag in flags:
         if "--endpoints" not in flags and flag in EXTERNAL_FLAGS:
@@ -206,7 +212,11 @@ def _url(text: str, scheme: str) -> Url:
 
 
 def _login(options: argparse.Namespace) -> tuple[str, str]:
-    """Return the user name and password.  As in etcdctl, the name may contain a colon with --password."""
+    """Return the user name and password.
+
+    As in etcdctl, ``--user`` can be ``NAME:PASSWORD``.  If ``--password`` is also given, the colon is part of
+    the name.
+    """
     user = _etcdctl(options, "user")
     name, colon, password = user.partition(":")
     if not user or (colon and options.password is None):

@@ -81,8 +81,8 @@ class _Parser(Parser):
     def with_usual_names(self, arguments: Iterable[str]) -> list[str]:
         """Expand abbreviated flags and aliases to their standard names.
 
-        Other flags take priority over the newer ``EXTERNAL_FLAGS``, so existing abbreviations stay
-        unambiguous.
+        An abbreviation is matched against ``EXTERNAL_FLAGS`` last, because those flags are newer and would
+        make existing abbreviations ambiguous.
         """
         older = [flag for flag in self._flags() if flag not in EXTERNAL_FLAGS]
         words = []

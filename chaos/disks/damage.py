@@ -20,7 +20,11 @@ _ETCD_ENTRY = b"\x08\x02"  # the first field of a record: its type
 
 @attrs.frozen
 class Damage:
-    """A corrupted file.  ``original`` and ``damaged`` hold the used part of the file before and after."""
+    """A file that was corrupted on purpose.
+
+    ``original`` and ``damaged`` are its content before and after the corruption, without any unused space at
+    the end.
+    """
 
     path: Path
     original: bytes
@@ -32,7 +36,10 @@ class Damage:
         return self._present().is_file() and self._present().read_bytes().startswith(self.damaged)
 
     def repair(self) -> bool:
-        """Undo the corruption, keeping the member's later writes.  Return False if it is already gone."""
+        """Undo the corruption, but keep anything that the member has written since.
+
+        Returns False if the corrupted data is no longer there.
+        """
         present = self._present()
         if not present.is_file():
             if self.path.suffix != ".snap":
@@ -62,7 +69,10 @@ class Damage:
 
 
 def damage(data_dir: Path, shape: str, rng: random.Random) -> Damage | None:
-    """Corrupt a file in ``data_dir`` (the log if there is no snapshot).  Return None if there is no log."""
+    """Corrupt the log or the latest snapshot in ``data_dir``, depending on ``shape``.
+
+    If there is no snapshot, the log is corrupted instead.  Returns None if there is no log to corrupt.
+    """
     snapshots = sorted(data_dir.glob("member/snap/*.snap"))
     if shape != LOG and snapshots and (content := snapshots[-1].read_bytes()):
         if shape == SNAPSHOT:

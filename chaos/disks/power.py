@@ -31,7 +31,10 @@ import attrs
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096
 MAX_GROWTH_BYTES = 64 * 1024 * 1024
-"""How far past the end of a file a write is tracked.  Programs pass lengths like 2 GiB to copy a file."""
+"""How far past the end of a file a write is tracked.
+
+The limit is needed because a program that copies a file may pass a huge length, such as 2 GiB.
+"""
 _ZEROS = bytes(PAGE_BYTES)
 
 
@@ -105,7 +108,10 @@ class PageCache:
         return False
 
     def before_write(self, link: str, offset: int | None, length: int) -> None:
-        """Save the data that a write is about to overwrite.  ``offset=None`` means the file's position."""
+        """Save the data that a write is about to overwrite.
+
+        If ``offset`` is None, the write starts at the current file position.
+        """
         inode = self._find(link)
         if inode is None or inode.is_directory:
             return
@@ -243,7 +249,7 @@ def _shorten(inode: _Inode, size: int) -> int:
 
 
 def _restore_names(path: Path, present: dict[str, _Inode], synced: dict[str, _Inode]) -> None:
-    """Restore the entries of the directory ``path`` from ``present`` to ``synced``."""
+    """Roll back the directory ``path``, replacing its current entries with the last synced ones."""
     aside: dict[_Inode, Path] = {}
     for name, inode in present.items():
         if synced.get(name) is not inode:

@@ -93,7 +93,10 @@ _CONDITIONS = {
     "open": ((1, _JUMP_IF_SET, O_DSYNC),),
     "openat": ((2, _JUMP_IF_SET, O_DSYNC),),
 }
-"""System calls that are reported only if all their conditions hold, each as (argument index, test, value)."""
+"""The system calls that are intercepted only for certain arguments.
+
+Each condition is a tuple (argument index, test, value), and all of a call's conditions must hold.
+"""
 
 
 def available() -> bool:

@@ -1,4 +1,8 @@
-"""Inject the user's faults one at a time.  Each must be safe to start, have an effect, and be healed."""
+"""Inject the user's faults one at a time.
+
+A fault starts only when that is safe.  It must then have a visible effect, and the cluster must recover from
+it.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,10 @@ async def until(condition: Callable[[], object], seconds: float) -> bool:
 
 
 class FaultRunner:
-    """Injects a run's faults.  ``on_problem`` is called with each reason to end the run without a verdict."""
+    """Injects a run's faults.
+
+    ``on_problem`` is called with the reason whenever something forces the run to end without a verdict.
+    """
 
     def __init__(
         self,
@@ -53,7 +60,7 @@ class FaultRunner:
         self.recoveries = 0
         """The number of times that the cluster was seen to recover."""
         self.is_broken = False
-        """Whether a fault has started and the wait for the members to recover has not finished."""
+        """True from the start of a fault until the tool has finished waiting for the members to recover."""
         self._settings = settings
         self._remote = remote
         self._health = health
@@ -147,7 +154,7 @@ class FaultRunner:
     async def _play_fault(
         self, number: int, fault: ExternalFault, position: int, observation: Observation
     ) -> Fault:
-        """Run the scripts, wait for the member, and record what was seen."""
+        """Run one fault's scripts, wait for the cluster to recover, and record the observed effect."""
         health, begun, has_returned = self._health, self._now(), False
         target = _target(position) + " (the leader)" * (position == observation.leader_position)
         invocation = Invocation(
@@ -198,9 +205,10 @@ class FaultRunner:
     # -- waiting for proof ----------------------------------------------------------------------
 
     async def _wait(self, why_not: _WhyNot, seconds: float) -> tuple[Observation, str]:
-        """Poll the cluster until ``why_not`` returns no objection and a write succeeds, or time runs out.
+        """Poll the cluster until it is ready and a write succeeds, or until time runs out.
 
-        Return the last observation and objection.
+        ``why_not`` takes an observation, and returns the reason why the cluster is not ready, or an empty
+        string.  This method returns the last observation and the last reason.
         """
         begun, deadline, has_written = self._now(), self._deadline(seconds), False
         while True:
@@ -234,7 +242,10 @@ class FaultRunner:
             await trio.sleep(PAUSE_SECONDS)
 
     def _deadline(self, seconds: float) -> float:
-        """Return the deadline for a wait of ``seconds``, plus time to verify members behind a proxy."""
+        """Return the deadline for a wait of ``seconds``.
+
+        The wait is extended if a proxy hides some members, because checking on those takes longer.
+        """
         extra = proof_seconds(self._health.voters_at_start - 1) if self._health.hides_members else 0.0
         return self._now() + seconds + extra
 
@@ -248,9 +259,9 @@ class FaultRunner:
         return attrs.evolve(observation, cuts=await self._health.find_cuts())
 
     async def _require(self, wait: _Wait, why_not: _WhyNot) -> Observation | None:
-        """Wait for an observation that satisfies ``why_not`` or shows a violation, and return it.
+        """Wait until ``why_not`` reports no problem or a violation is found, and return that observation.
 
-        On a timeout, record why the run ends and return None.
+        On a timeout, record why the run has to end, and return None.
         """
         seconds, begun = self._settings.recovery, self._now()
         observation, reason = await wait(why_not, seconds)

@@ -40,9 +40,10 @@ HURRY_SECONDS = 60.0
 """How long after an outage begins the tool keeps searching for the member at the faster rate."""
 METRICS_PAUSE_SECONDS = 0.5
 MISSED_CONNECTIONS = 7
-"""How many of its expected new connections a member must miss, after an error, to count as down.
+"""How many new connections a member must miss after an error before it is considered down.
 
-With a load balancer that chooses at random, this happens by chance less than once in a thousand times.
+Only the member's usual share of the connections counts as missed.  With a load balancer that chooses at
+random, a healthy member misses this many less than once in a thousand times.
 """
 SMALL_SHARE = 0.1
 TRIES = 3
@@ -65,9 +66,9 @@ class _Address:
     """The number of connections that reached each member while no member was down."""
 
     def has_skipped(self, outage: Outage) -> bool:
-        """Return whether too many connections bypassed the member in ``outage`` for it to be chance.
+        """Return whether the load balancer has skipped the member in ``outage`` too often to be chance.
 
-        For example, it takes 21 connections for a member that used to get a third of them.
+        For example, if a member used to get a third of the connections, 21 must go to other members.
         """
         return outage.misses * self._share(outage) >= MISSED_CONNECTIONS
 
@@ -211,7 +212,10 @@ class Health:
                     await self._idle.park()
 
     async def _visit(self, position: int, task_status: trio.TaskStatus[None]) -> None:
-        """Find out which member a new connection reaches.  Keep it open if it is the member's only one."""
+        """Open a new connection, and find out which member it reaches.
+
+        If no other connection is monitoring that member, keep this one open and poll the member on it.
+        """
         async with self._remote.client(position) as client:
             member = await self._find(client)
             task_status.started()
@@ -335,7 +339,10 @@ class Health:
                 await self._read_metrics(position)
 
     def _needs_metrics(self, position: int) -> bool:
-        """Return whether to poll ``/metrics``.  At a member's own address, its responses usually suffice."""
+        """Return whether to poll ``/metrics`` for the address at index ``position``.
+
+        If each address belongs to one member, that member's responses usually show its health well enough.
+        """
         if not self.is_direct or self._status_errors:
             return True
         recent = self.outages.since(self._now() - FRESH_SECONDS)
@@ -356,7 +363,10 @@ class Health:
         return True
 
     def _note_links(self, metrics: Metrics, position: int) -> None:
-        """Use lost peer connections to confirm outages, or to begin one for a member hidden by a proxy."""
+        """Update the outages from the peer connections that a member reports in ``metrics``.
+
+        A lost connection confirms the peer's outage.  If a proxy hides that peer, it also starts the outage.
+        """
         lost, new = self._links.note(metrics)
         for member in (lost & self.voters.keys()) - self._asked.keys():
             self.outages.begin(member, position, metrics.asked)

@@ -96,7 +96,10 @@ class Links:
         return before - self._connected, self._connected - before
 
     def alive(self, healed: float, asked: float) -> set[int]:
-        """Return the peers alive at the time ``asked`` or later, ignoring samples before ``healed``."""
+        """Return the peers that are shown to be alive by a sample taken at the time ``asked`` or later.
+
+        Samples from before the time ``healed`` are ignored.
+        """
         alive: set[int] = set()
         for all_pages in self._pages.values():
             pages = [one for one in all_pages if one.asked >= healed]
@@ -131,7 +134,10 @@ def _keeps_alive(peer: int, pages: list[Metrics]) -> bool:
 
 
 def _add_up(peer: int, first: Metrics, last: Metrics) -> bool:
-    """Return whether, between two samples, every peer sent as many heartbeats as were sent to ``peer``."""
+    """Return whether the heartbeats received between two samples account for all peers.
+
+    Each peer is expected to send as many heartbeats as the member sent to ``peer``.
+    """
     of_one = last.sent.get(peer, 0) - first.sent.get(peer, 0)
     of_all = last.received[_ANONYMOUS] - first.received.get(_ANONYMOUS, 0)
     return of_one > 0 and of_all / of_one > len(last.peers) - 0.5

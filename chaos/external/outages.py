@@ -15,10 +15,10 @@ ASK_SECONDS = 1.0
 
 @attrs.define
 class Outage:
-    """A period in which ``member`` did not respond, starting with an error at the address index ``position``.
+    """A period in which a member did not respond.
 
-    A single error is not proof, because a proxy can close the connection to a healthy member.  A second
-    symptom must confirm the outage.
+    It starts with an error from the address at index ``position``.  A single error is not proof, because a
+    proxy can close the connection to a healthy member.  A second symptom must confirm the outage.
     """
 
     member: int
@@ -38,7 +38,10 @@ class Outage:
 
 
 class Outages:
-    """All outages in a run.  If ``draws_members`` is true, the report shows each in its address's row."""
+    """All outages in a run.
+
+    If ``draws_members`` is true, the report shows each outage in the row for the member's address.
+    """
 
     def __init__(self, recorder: Recorder, name: Callable[[int], str], *, draws_members: bool) -> None:
         self.current: dict[int, Outage] = {}
@@ -67,7 +70,10 @@ class Outages:
         outage.by_timeouts = outage.by_timeouts and by_timeout
 
     def note_restart(self, member: int) -> None:
-        """Confirm ``member``'s latest outage.  A restart can be too quick for a second error."""
+        """Confirm the latest outage of a member that has restarted.
+
+        A member can restart so quickly that no second error confirms the outage.
+        """
         if latest := next((one for one in reversed(self._all) if one.member == member), None):
             latest.is_confirmed, latest.by_timeouts = True, False
 
@@ -93,7 +99,10 @@ class Outages:
         return any(one.is_confirmed and one.ended < math.inf for one in self.since(time))
 
     def prove_effect(self, begun: float) -> bool:
-        """Return whether an election or a new, confirmed outage followed a fault at the time ``begun``."""
+        """Return whether the fault that started at the time ``begun`` had a visible effect.
+
+        An election counts as an effect, and so does a new, confirmed outage.
+        """
         return bool(self.down_after(begun)) or self.has_elected_after(begun)
 
     def down_after(self, begun: float) -> set[int]:

@@ -99,9 +99,10 @@ def why_not_break(observation: Observation, needs: Collection[str]) -> str:
 
 
 def _why_no_spare_voter(observation: Observation) -> str:
-    """Return why losing one voter could prevent an election even though all respond, or an empty string.
+    """Return why the cluster might not survive losing one voter, or an empty string.
 
-    Example: two followers that can reach only the leader.
+    This can happen even if all voters respond.  For example, two followers that can reach only the leader
+    can't elect a new one.
     """
     voters = set(observation.voters)
 

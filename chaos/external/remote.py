@@ -32,7 +32,10 @@ SAMPLES = 5
 """An address is taken to belong to one member if this many consecutive connections reach that member."""
 CLEAN_SECONDS = 20.0
 LATEST_LEASES = 100
-"""The number of recent leases to revoke at the end.  Older ones have expired, as TTLs are a few seconds."""
+"""How many of the most recent leases to revoke at the end of a run.
+
+Older leases have already expired, because their TTLs are only a few seconds.
+"""
 _NO_ACCESS_CONTROL = "authentication is not enabled"
 _LEARNER = "not supported for learner"
 _REFUSALS = {
@@ -163,7 +166,10 @@ class Remote:
             await trio.sleep(RETRY_SECONDS)
 
     async def clean_up(self) -> bool:
-        """Remove this run's leases and keys.  Return whether the keys are gone; leases expire."""
+        """Remove this run's keys and leases, and return whether the keys are gone.
+
+        Leases don't affect the result, because any that are left expire on their own.
+        """
         leases = list(self.confinement.leases)[-LATEST_LEASES:]
         is_empty = False
         with trio.move_on_after(CLEAN_SECONDS):

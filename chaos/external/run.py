@@ -54,7 +54,7 @@ SILENCE_SECONDS = 5.0
 FINAL_WAIT_SECONDS = 10.0
 """How long to wait for a member at the end of a run."""
 LONG_SECONDS = 300.0
-"""A run longer than this prints the cluster's problems before the checks start, as they take a while."""
+"""After a run longer than this, the cluster's problems are printed first, because checking takes a while."""
 
 
 async def run(settings: Settings, folder: Path, progress: Progress, playing: trio.CancelScope) -> History:
@@ -264,7 +264,10 @@ class _Running:
             )
 
     async def _pulse(self, position: int) -> None:
-        """Keep writing through one address to time outages.  Workload timeouts are too long for that."""
+        """Keep writing through one address, to measure how long outages last.
+
+        The workloads can't measure this, because their timeouts are too long.
+        """
         async with self._remote.client(position) as client:
             session = Session(
                 next(self._remote.processes), "pulse", client, self._recorder, lambda: 0.0, stays=True

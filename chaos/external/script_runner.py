@@ -70,7 +70,10 @@ def stop(process: subprocess.Popen[bytes]) -> None:
 
 
 def _targets(group: int) -> list[int]:
-    """Return the arguments for :func:`os.kill`.  Only Linux shows which processes are servers."""
+    """Return the ids to pass to :func:`os.kill` to signal a process group, except for its servers.
+
+    Servers can be recognised only on Linux.  If none is found, the result addresses the whole group.
+    """
     processes = _processes(group)
     servers = {pid for pid in processes if _listens(pid)}
     return [pid for pid in processes if pid not in servers] if servers else [-group]

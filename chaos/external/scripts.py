@@ -73,7 +73,10 @@ class Scripts:
     healing: str
     seconds: float
     grace: float = script_runner.GRACE_SECONDS
-    """How long to wait for ``--break`` to finish if its supervisor was killed, say by ``pkill python``."""
+    """How long to wait for ``--break`` to finish if the process that supervises it was killed.
+
+    For example, a script may run ``pkill python``.
+    """
 
     @property
     def needs(self) -> frozenset[str]:
@@ -87,11 +90,11 @@ class Scripts:
         return [re.sub(r"(?m)^\s*#.*", "", text) for text in texts]
 
     def _environment(self, invocation: Invocation) -> dict[str, str]:
-        """Return the commands' environment.
+        """Return the environment variables for the commands.
 
-        A variable without a value is set to ``UNKNOWN``, unless the commands visibly handle an empty value.
-        This is because a command such as ``make`` can run scripts that the tool can't find, which may use any
-        variable.
+        A variable without a value is set to ``UNKNOWN``, because a command such as ``make`` can run scripts
+        that the tool can't find, and those may use any variable.  It stays empty only if the commands allow
+        for that, as in ``${NAME:-default}``.
         """
         text = "\n".join(self._texts())
         return caller_environment() | {
@@ -183,7 +186,10 @@ def _report(flag: str, problem: str, invocation: Invocation, output: IO[bytes]) 
 
 
 def _uses(text: str, name: str) -> bool:
-    """Return whether a script reads a variable that it doesn't set, without a default as in ``${NAME:-}``."""
+    """Return whether the script ``text`` depends on the environment variable ``name``.
+
+    It does not if it sets the variable itself, or always provides a default, as in ``${NAME:-}``.
+    """
     code = re.sub(_WITH_DEFAULT % name, "", text)
     is_read = re.search(rf"\$\{{?{name}\b|[\[({{]['\"]{name}['\"]", code)  # also os.environ["NAME"]
     is_set = re.search(rf"{_BEFORE_ASSIGNMENT}{name}=(?!\"?\$\{{?{name}\b)", code, re.MULTILINE)

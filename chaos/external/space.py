@@ -9,7 +9,10 @@ _MIB = 1 << 20
 
 
 class Space:
-    """The largest database and the smallest quota that members have reported, in bytes, or 0."""
+    """Tracks the largest database size and the smallest quota that any member has reported.
+
+    Both are in bytes, and are 0 until a member reports them.
+    """
 
     def __init__(self) -> None:
         self.size = 0
@@ -48,5 +51,5 @@ class Space:
 
     @property
     def _is_over_default(self) -> bool:
-        """Whether the quota is unknown, and the size shows that it is not the default."""
+        """Whether no member reports its quota, but the database is too large for the default quota."""
         return not self.quota and self.size > DEFAULT_QUOTA_BYTES

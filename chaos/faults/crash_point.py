@@ -180,7 +180,10 @@ class _Attempt:
             cluster.launch(self._follower, crash_points=listed)
 
     async def _wait_until_serving(self) -> None:
-        """Wait until the member has started, so that the intended work reaches the point, not the startup."""
+        """Wait until the member serves requests.
+
+        Otherwise it might hit the crash point during startup, rather than during the intended work.
+        """
         async with self._stage.client(self._index) as client:
             while True:
                 with contextlib.suppress(CallError):

@@ -97,7 +97,7 @@ class BadDisk:
 
 @attrs.frozen
 class Quota:
-    """Fills the database up to its quota, and clears it again."""
+    """Fills the database up to its quota, and later frees the space and clears the alarm."""
 
     name: str = "quota"
     summary: str = "the database is filled up to its quota; later it is compacted and the alarm is cleared"

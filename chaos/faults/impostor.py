@@ -18,7 +18,7 @@ from .base import Fault, Plan, Stage
 from .processes import named
 
 SHORTEST_SECONDS = 4.0
-"""Long enough for the impostor to start, and for an election."""
+"""The minimum duration of the fault, which leaves time for the impostor to start and for an election."""
 KEY = "impostor"
 
 

@@ -1,7 +1,7 @@
 """Replace a member: remove it, delete its data, and add a new one in its place.
 
 The cluster is under load and its leader may change, so the result of each request may be
-unknown.  The fault therefore remembers nothing.  After every step it reads the member list
+unknown.  The fault therefore does not track its progress.  After every step it reads the member list
 and decides what to do next.
 """
 

@@ -176,7 +176,7 @@ class ProgressFault:
         return len(stage.full_watchers)
 
     async def _watch_from_the_past(self, stage: Stage) -> None:
-        """Start watchers in the past, and request a progress notification before they can have caught up."""
+        """Start watchers at old revisions, and request a progress notification before they can catch up."""
         process = next(stage.processes)
         async with stage.client(0) as client:
             for number in itertools.count(1):

@@ -83,7 +83,7 @@ class Member(ServerProcess):
     certificate: str = MEMBER
     """The certificate that it is started with: see :mod:`chaos.members.security`."""
     wanted: bool = False
-    """Whether the member should be running.  If so and it is not, it exited unexpectedly."""
+    """Whether the member should be running.  This tells an unexpected exit from a deliberate stop."""
     belongs: bool = True
     """Whether to list this member in ``--initial-cluster`` when starting members from now on."""
     may_panic: bool = False
@@ -344,9 +344,10 @@ class Cluster:
         return self.members[index].id
 
     def renew(self, index: int, member_id: int) -> None:
-        """Make a member's next start a fresh one, with the id ``member_id``, a new name and an empty folder.
+        """Reset a member, so that it next starts as a new member with the id ``member_id``.
 
-        Call this after removing the old member from the cluster.
+        It also gets a new name and an empty folder.  Call this after removing the old member from the
+        cluster.
         """
         member = self.members[index]
         member.generation += 1

@@ -122,9 +122,10 @@ class Certificates:
 
 
 class Security:
-    """A cluster's security settings: TLS if there are ``certificates``, and access control if ``has_users``.
+    """A cluster's TLS and access control settings.
 
-    Access control takes effect only after :meth:`enable`, because a new cluster has no users.
+    TLS is used if ``certificates`` is given, and access control if ``has_users`` is true.  Access control
+    takes effect only after :meth:`enable`, because a new cluster has no users.
     """
 
     def __init__(self, certificates: Certificates | None = None, *, has_users: bool = False) -> None:

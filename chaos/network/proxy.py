@@ -31,9 +31,10 @@ APPLICATION = -1
 
 @attrs.define
 class Directory:
-    """Identifies the members by their ids (in hexadecimal) and by their processes.
+    """The information that the proxy uses to tell which member opened a connection.
 
-    The ids become known over time.
+    ``ids`` maps hexadecimal member ids to member indexes, and is filled in as the ids become known.  ``pids``
+    returns the process id of each running member.
     """
 
     ids: dict[str, int] = attrs.Factory(dict)
@@ -41,7 +42,10 @@ class Directory:
 
 
 class Tap(Protocol):
-    """Observes a connection from the application's side: requests as they leave, responses as they arrive."""
+    """An observer of one connection, which sees the data as the application does.
+
+    It gets each request when the application sends it, and each response when the application receives it.
+    """
 
     def from_client(self, data: bytes) -> None: ...
 

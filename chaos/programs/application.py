@@ -104,7 +104,11 @@ async def _stop(process: trio.Process, process_tree: ProcessTree) -> None:
 
 
 class Transcript:
-    """Records the first and last ``max_lines`` lines of a command's output, cut to ``width`` characters."""
+    """Records the beginning and the end of a command's output in the history.
+
+    It keeps the first ``max_lines`` lines and the last ``max_lines`` lines, each truncated to ``width``
+    characters.
+    """
 
     def __init__(self, recorder: Recorder, max_lines: int = 1000, width: int = 1000) -> None:
         self._recorder = recorder

@@ -254,7 +254,10 @@ class _Exchange:
         return None
 
     def _is_late(self) -> bool:
-        """Return whether the call's deadline has passed.  Not every client signals that it gave up."""
+        """Return whether the call's deadline has passed.
+
+        The tool has to check this itself, because some clients give up without telling the server.
+        """
         with suppress(KeyError, StatusError):
             return self._recorder.now() - self._invoked > decode_timeout(self._headers[b"grpc-timeout"])
         return False

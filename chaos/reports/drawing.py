@@ -29,11 +29,19 @@ STYLE = "".join(
     f"@container (width >= {width}px) {{ .below{step} {{ display: none; }} }}"
     for step, width in enumerate(_WIDTHS)
 )
-"""CSS that hides a class like ``from3`` in charts narrower than ``_WIDTHS[3]``, and ``below3`` in others."""
+"""The CSS rules that show or hide labels depending on the width of the chart.
+
+For example, the class ``from3`` is visible only if the chart is at least ``_WIDTHS[3]`` pixels wide, and
+``below3`` only if it is narrower.
+"""
 
 
 class Drawing:
-    """An SVG chart up to the time ``end``, drawn from top to bottom, and at most ``widest`` pixels wide."""
+    """An SVG chart with a horizontal time axis, built row by row from the top.
+
+    ``end`` is the time at the right edge.  ``widest`` is the greatest width, in pixels, at which the chart is
+    displayed.
+    """
 
     def __init__(self, history: History, end: float, widest: int) -> None:
         self.begin = history.edges.begun
@@ -102,7 +110,10 @@ class Drawing:
                 below = step
 
     def _fits(self, pixels: float, seconds: float) -> int | None:
-        """Return the index of the smallest width at which ``seconds`` spans at least ``pixels``."""
+        """Find the narrowest chart in which a period of ``seconds`` is at least ``pixels`` wide.
+
+        Returns an index into ``_WIDTHS``, or None if the chart never gets wide enough.
+        """
         needed = pixels * self.seconds / seconds if seconds > 0 else math.inf
         if needed > self._widest:
             return None
@@ -152,7 +163,10 @@ class Drawing:
 
 
 def picture(names: Iterable[tuple[float, str]], svg: str, css_class: str) -> str:
-    """Return HTML with ``svg`` beside a column of row labels, given as (y, name).  Only ``svg`` scrolls."""
+    """Return HTML that shows the chart ``svg`` next to a column of row labels.
+
+    ``names`` holds the labels as (y position, text) pairs.  They stay in place when the chart scrolls.
+    """
     texts, y = [], 0.0
     for top, name in names:
         texts.append(f'<div style="margin-top:{top - y:g}px">{escape(name)}</div>')

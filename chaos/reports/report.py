@@ -268,7 +268,7 @@ class _Page:
         yield f"<p>{' '.join(self._context())}</p>"
 
     def _context(self) -> Iterable[str]:
-        """Yield sentences about the other violations, and about the cause."""
+        """Yield sentences for the summary that say what else failed, and what is known about the cause."""
         rules = Counter(one.rule for one in self._violations)
         if set(rules) == {COMMAND}:
             yield "The checks of the cluster itself found no violation."
@@ -478,7 +478,10 @@ def _section(title: str, content: str) -> str:
 
 
 def _folded(title: str, items: Sequence[str], total: int) -> str:
-    """Return a section with all but the first few ``items`` collapsed.  ``total`` includes omitted ones."""
+    """Return an HTML section that lists the first few ``items``, and collapses the rest.
+
+    ``total`` is the full count, including any entries that the caller left out of ``items``.
+    """
     if not items:
         return ""
     text = f'<ol class="findings">{"".join(items[:UNFOLDED])}</ol>'

@@ -14,7 +14,11 @@ from ..model import Answer, Grant, KeepAlive, Revoke
 
 @attrs.frozen
 class Shown:
-    """A request to display.  ``client`` labels its row.  ``ended`` is set even without a response."""
+    """A request as it is displayed in the report and the recording.
+
+    ``client`` is the label of its row.  ``ended`` is its end time, which is set even if there was no
+    response.
+    """
 
     record: Operation | Call
     client: str

@@ -71,7 +71,11 @@ def timeline(history: History, verdict: Verdict, end: float, marked: Collection[
 
 
 def thin_out(requests: Sequence[Shown], kept: Collection[int], limit: int) -> list[Shown]:
-    """Sample about ``limit`` requests, preferring the ids in ``kept``, then unsuccessful requests."""
+    """Return a sample of about ``limit`` requests.
+
+    The requests whose ids are in ``kept`` are always included.  Among the others, unsuccessful requests have
+    priority.
+    """
     chosen = [one for one in requests if one.record.id in kept]
     for is_ok in (False, True):
         found = [one for one in requests if (one.record.outcome == OK) == is_ok and one.record.id not in kept]

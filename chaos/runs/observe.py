@@ -38,11 +38,17 @@ PUNCTUAL_SECONDS = 0.1
 _HASH = "/etcdserverpb.Maintenance/HashKV"
 HASH_SECONDS = 30.0
 RECENT_RECORDS = 4_000
-"""The number of records kept in memory: about half a minute's worth.  Checking twice as many takes 50 ms."""
+"""The minimum number of recent records to keep in memory, which covers about half a minute.
+
+Up to twice as many are kept, and checking those takes 50 ms.
+"""
 READER = "all keys"
 """The name of the client that reads all keys after a gap and before each of the user's scripts."""
 LEAD_REVISIONS = 10
-"""How many more revisions a watcher skips each time it is compacted again before its first event."""
+"""How many extra revisions a watcher skips to get ahead of a client that keeps compacting.
+
+The skip grows by this amount each time a compaction ends the stream before its first event.
+"""
 
 
 async def watch_all_keys(watcher: Watcher, reader: Session | None, silence: float = math.inf) -> None:
@@ -120,9 +126,10 @@ async def watch_self(recorder: Recorder) -> None:
 
 
 async def forget_old(recorder: Recorder, max_records: int = RECENT_RECORDS) -> None:
-    """Keep the latest ``max_records`` to ``2 * max_records`` frequent records in memory, until cancelled.
+    """Periodically drop old records of the frequent types from memory, until cancelled.
 
-    ``has_failed`` and ``longest_pause`` still cover the whole run.  All records remain in the file.
+    Between ``max_records`` and twice that many are kept.  ``has_failed`` and ``longest_pause`` still cover
+    the whole run, and all records remain in the file.
     """
     history, limit = recorder.history, 2 * max_records
     while True:

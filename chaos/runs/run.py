@@ -79,7 +79,10 @@ SCENARIO_SECONDS = 90.0
 READERS_RATE = 24.0
 """The probe rate during a scenario.  It is low because several scenarios share the CPUs."""
 SETTLE_SECONDS = 6.0
-"""How long to wait for recovery after a scenario before restarting members without its special flags."""
+"""How long to wait for the cluster to recover after a scenario.
+
+After that, members that the scenario started with their own flags are restarted without them.
+"""
 LAST_CHANCE_SECONDS = 3.0
 """How long to wait for the cluster to recover if the run has already failed."""
 LAST_WRITES = 5
@@ -196,7 +199,10 @@ def _name_of(flag: str) -> str:
 
 
 def _is_default(flag: str) -> bool:
-    """Return whether the user may override this flag that a fault sets, such as the snapshot frequency."""
+    """Return whether a flag that a fault sets is only a default, which the user may override.
+
+    An example is the snapshot frequency.
+    """
     return flag.startswith("--snapshot-")
 
 
@@ -579,7 +585,12 @@ class Running:
         return None
 
     async def _return_to_normal(self, scene: Scene) -> None:
-        """Forget removed members, and restart those whose long timeout is delaying an election."""
+        """Prepare for the final checks after a scenario.
+
+        Removed members are no longer expected to respond.  If the cluster does not recover soon, members with
+        their own flags are restarted without them, because a long election timeout may be delaying an
+        election.
+        """
         self._members = [member for member in self._members if member not in scene.half_replaced]
         if not await self._serving(SETTLE_SECONDS):
             for member in self._members:

@@ -25,7 +25,7 @@ from .run import ExitedError, NotStartedError, Settings, interrupted_history, ru
 SCENARIOS = "scenarios"
 """The subfolder that contains one folder per scenario."""
 RETRY_SECONDS = 100.0
-"""How long into a run a scenario that misses its target situation still gets its one retry."""
+"""A scenario that misses its target situation is retried once, unless the run has lasted this long."""
 
 Keep = Callable[[History, Verdict, Settings], str]
 """A callback that writes a scenario's HTML pages, and returns the report's file name."""

@@ -198,7 +198,10 @@ class Search:
         return False
 
     def _fails_without(self, number: int) -> bool:
-        """Return whether the best trial fails without one fault, keeping the others' actual start times."""
+        """Return whether the smallest failing trial still fails without the fault ``number``.
+
+        The other faults start at the times at which they actually started in that trial.
+        """
         begun = {fault.number: fault.begun - self.failure.start for fault in self.failure.played}
         latest = self.best.duration - LAST_END_SECONDS - SHORTEST_SECONDS
         only = []

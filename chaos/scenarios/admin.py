@@ -124,7 +124,10 @@ class Admin:
         self.scene.expect(where, found, right, etcd_bug=etcd_bug)
 
     async def drop_log(self) -> None:
-        """Fill a ``SHORT_LOG`` until an absent member needs a snapshot.  This also works during an alarm."""
+        """Add log entries until the leader drops the old ones, so that an absent member needs a snapshot.
+
+        The members must run with the ``SHORT_LOG`` flags.  This works even while an alarm blocks writes.
+        """
         await trio.sleep(ABSENCE_SECONDS)
         for _ in range(30):
             await self.get("Alarm")

@@ -35,7 +35,7 @@ async def power_failure(scene: Scene) -> None:
 
 @scenario("the only member loses power during a sync", members=1, needs=POWER)
 async def lone_member(scene: Scene) -> None:
-    """A member that needs no majority must still wait for its own disk."""
+    """The only member of a cluster must still sync a write before it acknowledges it."""
     (member,) = scene.members
     for survival in (0.0, 0.5):
         await scene.write(member, scene.rng.randint(1, 5))
@@ -73,7 +73,11 @@ async def failed_sync(scene: Scene) -> None:
 async def _majority_without_sync(
     scene: Scene, victim: int, partner: int, harm: Callable[[int], None]
 ) -> None:
-    """Write while the quorum depends on ``victim``, which can't sync.  Then continue without ``partner``."""
+    """Check that no acknowledged write is lost when a member of the quorum can't sync.
+
+    The third member is isolated, and ``harm`` breaks ``victim``'s disk.  After some writes, ``victim`` loses
+    power and ``partner`` is killed, so the cluster has to continue with ``victim`` and the third member.
+    """
     (spare,) = scene.others(victim, partner)
     scene.network.isolate(spare)
     harm(victim)

@@ -16,7 +16,7 @@ from .scene import Scene
 TTL = 3
 RENEW_SECONDS = 0.4
 MANY = 24
-"""More leases than the 16 that a leader revokes at a time."""
+"""A number of leases that is larger than the 16 that a leader revokes in one batch."""
 
 
 @scenario("a paused leader wakes up with overdue leases")

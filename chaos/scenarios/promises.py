@@ -110,7 +110,10 @@ async def lowered_permission(scene: Scene) -> None:
 
 @scenario("a slow client asks for progress, and adds a watch", members=1, readers=False)
 async def late_progress(scene: Scene) -> None:
-    """A progress notification must not be older than a preceding event, or a resumed watch repeats it."""
+    """A progress notification must not have a lower revision than an event that was sent before it.
+
+    Otherwise a watch that resumes from the notification would receive that event again.
+    """
     (member,) = scene.members
     try:
         with scene.client(member) as client, scene.within("no progress notification arrived"):

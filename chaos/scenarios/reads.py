@@ -92,7 +92,10 @@ async def new_leader(scene: Scene) -> None:
 
 @scenario("a lagging follower is asked to read and watch", patient=[2])
 async def lagging_follower(scene: Scene) -> None:
-    """A follower must ask the leader before it answers a read, and let a watcher wait for its revision."""
+    """A lagging follower must ask the leader before it answers a read.
+
+    It must also accept a watch that starts at a revision that it has not reached yet.
+    """
     leader, _, lagging = scene.members
     for _ in range(2):
         scene.network.hold((leader, lagging))
@@ -126,7 +129,10 @@ async def catching_up(scene: Scene) -> None:
 
 @scenario("a follower with a hung disk is asked to read", patient=[2], needs=["slow-disk"], readers=False)
 async def unapplied_read(scene: Scene) -> None:
-    """A read must wait until its index is applied, and must not use the index of an earlier read."""
+    """A member must apply all entries up to the read index before it answers a read.
+
+    It must not reuse the read index of an earlier read.
+    """
     leader, _, slow = scene.members
     for has_earlier_read in (False, True):
         await scene.read(slow)

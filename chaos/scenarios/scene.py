@@ -89,7 +89,7 @@ class Scene:
         self.watchers: list[Watcher] = []
         self.maybe_removed: set[int] = set()
         self.half_replaced: set[int] = set()
-        """Members that need not respond at the end, because they were removed or a fault was interrupted."""
+        """Members that need not respond at the end, because a fault such as ``replace`` was interrupted."""
         self.hits: dict[str, int] = {}
         """The totals passed to :meth:`reached`, by noun."""
         self.cleanups: list[Callable[[], Awaitable[object]]] = []
@@ -679,7 +679,10 @@ class Scene:
     # -- membership -------------------------------------------------------------------------------
 
     async def add_learner(self, through: int) -> int:
-        """Add and start a learner, and return its number.  The final checks skip it."""
+        """Add a learner to the cluster, start it, and return its number.
+
+        The request is sent to the member ``through``.  The checks at the end of the run skip the learner.
+        """
         member = self._cluster.prepare()
         await self._cluster.add_proxy(member, self._lasting)
         request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=True)
@@ -695,7 +698,10 @@ class Scene:
         return f"{self._cluster.security.scheme}://127.0.0.1:{self._cluster.free_port()}"
 
     def move(self, member: int) -> str:
-        """Move a killed member from :meth:`add_learner` to new, unproxied ports.  Return its peer URL."""
+        """Give a member new ports, which have no proxy, and return its new peer URL.
+
+        The member must have been added with :meth:`add_learner`, and must have been killed.
+        """
         process = self.process(member)
         process.client_port = self._cluster.free_port()
         process.peer_port = process.proxy_port = self._cluster.free_port()
@@ -703,7 +709,7 @@ class Scene:
         return process.peer_url
 
     async def discard(self, member: int) -> None:
-        """Kill a member from :meth:`add_learner`.  It is not started again when the faults end."""
+        """Kill a member that was added with :meth:`add_learner`.  It is not restarted when the faults end."""
         await self._cluster.kill(member)
 
     async def remove(self, member: int, through: int, timeout: float = CALL_SECONDS) -> bool:

@@ -14,7 +14,10 @@ SHORT_LOG = ["--snapshot-count=20", "--snapshot-catchup-entries=5"]
 
 @scenario("a watched member catches up from a snapshot", flags=SHORT_LOG)
 async def received_snapshot(scene: Scene) -> None:
-    """A snapshot must include keys and leases, and watchers must still get the events that it skips."""
+    """A snapshot must include keys and leases.
+
+    Watchers on the member that receives it must still get the events that the member missed.
+    """
     leader, _, lagging = scene.members
     ended = await scene.grant(leader, 60, "leased/ended")
     scene.watch(lagging, await scene.write(leader) + 1)
@@ -47,7 +50,10 @@ async def unsynced_snapshot(scene: Scene) -> None:
 
 @scenario("the power fails after a compaction and a defrag", members=1, needs=["power-loss"])
 async def compacted_restart(scene: Scene) -> None:
-    """A member must keep its revision, its compaction and its leases, even if the last change is a delete."""
+    """A restart must preserve the current revision, the compaction revision and the leases.
+
+    This must hold even if the last change was a delete.
+    """
     (member,) = scene.members
     lease = await _grant_and_move_a_key(scene, member)
     await scene.write(member, scene.rng.randint(8, 20))
@@ -67,7 +73,10 @@ async def compacted_restart(scene: Scene) -> None:
 
 @scenario("a member restarts from a snapshot and its log", members=1, flags=SHORT_LOG[:1])
 async def replayed_log(scene: Scene) -> None:
-    """A member must apply exactly the entries after its snapshot, even one that was taken during writes."""
+    """After a restart, a member must replay exactly the entries that follow its snapshot.
+
+    This must hold even if the snapshot was taken while clients were writing.
+    """
     (member,) = scene.members
     for _ in range(2):
         lease, logged = await _grant_and_move_a_key(scene, member), scene.log(member)

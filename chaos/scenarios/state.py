@@ -47,7 +47,7 @@ async def state_by_snapshot(scene: Scene) -> None:
 
 @scenario("all state changes, and arrives in the log", flags=FLAGS, readers=False)
 async def state_by_log(scene: Scene) -> None:
-    """A member must apply each kind of entry, from the leader and from its own log."""
+    """A member must apply every kind of entry, both when catching up and when replaying its own log."""
     leader, _, lagging = scene.members
     state = await begin(scene)
     for missed, further in STEPS:
@@ -113,7 +113,10 @@ async def missed_promotion(scene: Scene) -> None:
     readers=False,
 )
 async def missed_members(scene: Scene) -> None:
-    """After a snapshot, a member must reach and count a new voter, and refuse a removed one."""
+    """A member must act on the membership changes that it learns about from a snapshot.
+
+    It must connect to a new voter, count that voter towards the quorum, and reject a removed member.
+    """
     first, second, lagging = scene.members
     admin = Admin(scene, lagging, BY_SNAPSHOT)
     learners = []
@@ -188,7 +191,7 @@ async def _expect_refused(admin: Admin, removed: int) -> None:
     readers=False,
 )
 async def lease_checkpoint(scene: Scene) -> None:
-    """A lease must keep the time that was left at its checkpoint, unless it was renewed after that."""
+    """After a restart, a lease must have the remaining TTL of its checkpoint, unless it was renewed since."""
     (member,) = scene.members
     admin, ttl = Admin(scene, member, BY_RESTART), 10 * CHECKPOINT_SECONDS
     aged, renewed = [await scene.grant(member, ttl) for _ in range(2)]

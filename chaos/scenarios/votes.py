@@ -9,7 +9,10 @@ from .scene import EVERY_KEY, Scene
 from .wires import between
 
 MESSAGE_SECONDS = 0.2
-"""Enough time for a member to sync and send a message.  It logs nothing that could be waited for instead."""
+"""How long to wait for a member to sync and send a message.
+
+This is a fixed delay, because the member logs nothing that a scenario could wait for.
+"""
 ELECTION_SECONDS = 2.0
 """The longest time before a candidate requests votes again, with the default election timeout."""
 CONNECTED = "peer became active"
@@ -61,7 +64,7 @@ async def outdated_candidate(scene: Scene) -> None:
 
 
 async def _runs_first(scene: Scene, candidate: int, voter: int) -> None:
-    """Start two members so that only ``candidate`` runs for leader.  If it wins, write through it."""
+    """Start two members in such a way that only ``candidate`` campaigns.  If it wins, send it a write."""
     logged = scene.log(candidate)
     scene.start(voter, patient=True)
     await scene.listening(voter)

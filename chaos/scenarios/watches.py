@@ -12,7 +12,10 @@ from .scene import KEYS, POLL_SECONDS, PREFIX, Scene
 
 @scenario("watchers start in the past and ask for progress", members=1, readers=False)
 async def past_watchers(scene: Scene) -> None:
-    """A watcher must get the old events and then the new ones, and no notification may overtake them."""
+    """A watcher that starts at an old revision must get the past events and then the new ones.
+
+    A progress notification must not arrive before the events that it covers.
+    """
     (member,) = scene.members
     # More events than fit in one response, 101 per revision so that no round batch size lines up.
     for _ in range(11):
@@ -60,7 +63,7 @@ async def compacted_watchers(scene: Scene) -> None:
     flags=["--watch-progress-notify-interval=200ms"],
 )
 async def slow_watcher(scene: Scene) -> None:
-    """A server that can't send must not drop events silently, even if a compaction overtakes the watcher."""
+    """A server must not silently drop events for a slow watcher, even if they are compacted meanwhile."""
     (member,) = scene.members
     watcher = scene.watch(member, await scene.write(member) + 1, nap=4.0, previous=False)
     await scene.until(lambda: watcher.session, "the watcher did not start")

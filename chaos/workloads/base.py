@@ -19,10 +19,10 @@ It must make all random choices with the given generator, so that a seed always 
 
 @attrs.frozen
 class Workload:
-    """A workload: a number of ``clients`` that run ``play`` concurrently.
+    """A group of clients that all run the function ``play`` concurrently.
 
-    With access control, they log in as a user with the permissions ``rights``.  ``needs_users`` says whether
-    the workload requires access control.
+    ``clients`` is how many there are.  With access control, they log in as a user with the permissions in
+    ``rights``.  ``needs_users`` says whether the workload requires access control.
     """
 
     name: str

@@ -67,7 +67,10 @@ class Access:
                 self._ended_tokens |= {key: token for key, token in self._tokens.items() if key[1] == name}
 
     async def enter(self, admin: Admin, contents: Contents) -> None:
-        """Wait until the member has applied all changes, and log in there."""
+        """Log in to the member, and check its auth status and auth revision.
+
+        Logging in also waits until the member has applied all changes.
+        """
         admin.expect("whether access control is enabled", await log_in(admin), contents.is_enabled)
         admin.expect("the auth revision", (await admin.get("AuthStatus")).authRevision, self._revision)
 
@@ -122,7 +125,10 @@ class Access:
 
 
 async def _intrude(admin: Admin, contents: Contents) -> None:
-    """Put forbidden requests into the log.  A member must also refuse them when it applies them later."""
+    """Send forbidden requests, so that they end up in the Raft log.
+
+    A member that applies these entries later must reject them too.
+    """
     scene = admin.scene
     login = await admin.get("Authenticate", "", name="ann", password=contents.users["ann"].password)
     scene.use_token(admin.member, login.token)

@@ -154,7 +154,7 @@ class Acknowledged:
 
 
 async def begin(scene: Scene, *, has_snapshots: bool = False) -> Acknowledged:
-    """Return the state of a new cluster, as soon as it has agreed on its version."""
+    """Wait until a new cluster has agreed on its version, and return an object that tracks its state."""
     admin = Admin(scene, scene.members[0], judges=False)
     status = await admin.get("Status")
     major, minor, *_ = status.version.split(".")

@@ -1,4 +1,7 @@
-"""The states that a cluster is taken through.  Together, they add, change, remove and empty each part."""
+"""The sequence of states that a scenario takes a cluster through.
+
+In the course of the sequence, each kind of data is added, changed, removed and emptied.
+"""
 
 from __future__ import annotations
 
@@ -135,4 +138,8 @@ STEPS = (
     (DISABLED, attrs.evolve(DISABLED, is_enabled=True, alarms=((1, "CORRUPT"),))),
     (EMPTY, None),
 )
-"""Pairs of states: one that a member misses, and one that it then reaches by applying entries itself."""
+"""The states to go through, in pairs.
+
+A member typically gets the first state of a pair from a snapshot, and the second, if any, by applying log
+entries.
+"""
