@@ -22,8 +22,8 @@ _HTML = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&#34;", "'"
 class CleanPaths:
     """An HTTP handler that redirects ``//health`` to ``/health``, and passes clean paths on to ``handler``.
 
-    Such paths come from appending a path to an endpoint that ends with a slash.  ``folders``, for example
-    ``/v3``, are redirected to the same path with a trailing slash.
+    Double slashes come from appending a path to an endpoint that ends with a slash.  A path listed in
+    ``folders``, such as ``/v3``, is redirected to the same path with a trailing slash.
     """
 
     def __init__(self, handler: HttpHandler, folders: Collection[str] = ()) -> None:

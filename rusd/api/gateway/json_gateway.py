@@ -170,8 +170,8 @@ class JsonGateway:
     ) -> Texts:
         """Yield a line for each response from ``call``.  Raises :class:`StatusError`.
 
-        ``wait_closed`` applies to the first response.  After that, the connection detects a disconnect by
-        itself.
+        ``wait_closed`` detects a client disconnect while waiting for the first response.  After that, the
+        connection detects a disconnect by itself.
         """
         payload = await call.next_response(wait_closed)
         while payload is not None:
@@ -252,9 +252,10 @@ class JsonGateway:
 
 
 class _Body:
-    """A streaming response body that yields ``first`` and then ``texts``, adding ``end`` to each message.
+    """A streaming response body made from chunks of JSON text.
 
-    :meth:`aclose` also calls ``close``.
+    ``first`` is the first chunk, and ``texts`` yields the rest.  ``end`` is appended to each message.
+    :meth:`aclose` also calls the ``close`` callback.
     """
 
     def __init__(

@@ -63,10 +63,11 @@ class RequestReader:
 
 
 class StreamedRequests:
-    """The request source of a streaming call: first ``requests``, then any parsed from ``next_text``.
+    """Supplies the requests for a streaming call.
 
-    ``next_text`` returns complete JSON values, or None at the end.  As in etcd, malformed text after the
-    first request ends the input silently.  If ``is_strict`` is true, it raises an error instead.
+    ``requests`` holds the ones that are already parsed.  Later ones are parsed from ``next_text``, which
+    returns complete JSON values, or None at the end.  As in etcd, malformed text after the first request
+    ends the input silently.  If ``is_strict`` is true, it raises an error instead.
     """
 
     def __init__(

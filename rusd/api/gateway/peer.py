@@ -87,7 +87,7 @@ class PeerRoutes:
     def _report_stream(self, request: HttpRequest) -> None:
         """Warn if ``request`` is a peer stream that arrived through a proxy or from an etcd member.
 
-        A proxy forwards either a call or the HTTP/2 preface, which looks like the method ``PRI``.
+        A proxy forwards either the gRPC call or the HTTP/2 preface, which looks like a ``PRI`` request.
         """
         is_stream = request.method == "PRI" or request.path.startswith((CALL_PREFIX, _ETCD_STREAMS))
         if is_stream and self._reports.permits(None, self._now()):
@@ -106,8 +106,9 @@ class PeerRoutes:
     async def _members(self, _request: HttpRequest) -> HttpResponse:
         """Return the member list to a joining member.
 
-        The list includes a change even if this member doesn't know that it is committed.  The leader may have
-        died right after answering the client, and the next election may need the new member's vote.
+        The list reflects a membership change even if this member doesn't know yet that it is committed.  The
+        leader may have died right after answering the client, and the next election may need the new
+        member's vote.
         """
         replica = self._replica
         # Right after a restart, the members are known only once the log has been applied.

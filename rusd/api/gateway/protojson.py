@@ -81,7 +81,7 @@ def encode(message: Message) -> Iterator[str]:
 
 
 def encode_elements(messages: Iterable[Message], before: str) -> Iterator[str]:
-    """Yield ``before``, followed by ``messages`` as comma-separated JSON."""
+    """Yield ``messages`` as comma-separated JSON.  ``before`` is the text that precedes the first one."""
     for message in messages:
         yield before
         yield from encode(message)
@@ -402,7 +402,10 @@ def _bytes(value: str) -> bytes | None:
 
 
 def _integer(value: Any, lowest: int, too_high: int) -> int | None:
-    """Convert a JSON number, or a string's leading number, if it is an integer within the given range."""
+    """Convert a JSON number, or the number at the start of a string, to an integer.
+
+    Returns ``None`` unless it is a whole number from ``lowest`` to ``too_high`` (exclusive).
+    """
     if isinstance(value, _Number):
         text = value.text
     elif isinstance(value, str) and value == value.strip() and (found := _NUMBER.match(value)):

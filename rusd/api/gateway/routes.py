@@ -29,7 +29,10 @@ transaction allowed by default has 5,120 operations, with up to 16 values each.
 """
 
 VALUE_BYTES = 10
-"""The body size allowed per JSON value.  Few requests come close to the maximum number of values."""
+"""The bytes added to the body size limit for each allowed JSON value, to cover field names and punctuation.
+
+A small allowance is enough, because few requests come close to the maximum number of values.
+"""
 
 OPEN_BODY_PATHS = frozenset(
     f"/{version}/{path}" for version in ("v3", "v3beta") for path in ("watch", "lease/keepalive")

@@ -40,7 +40,7 @@ class Health:
         self._machine = machine
         self.successes = 0
         self.failures = 0
-        """The results of ``/health`` so far."""
+        """How many ``/health`` checks have failed.  ``successes`` counts the ones that passed."""
         self.results: dict[tuple[str, str, bool], int] = {}
         """How often each ``/livez`` and ``/readyz`` check passed or failed, by path, check and result."""
         self.last_results: dict[tuple[str, str], bool] = {}

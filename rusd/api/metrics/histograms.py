@@ -29,7 +29,7 @@ REQUEST_SECONDS = doubling(0.001, 14)
 RANGE_SECONDS = doubling(0.0001, 20)
 
 CALL_SECONDS = sorted({*HANDLING_SECONDS, *REQUEST_SECONDS, *RANGE_SECONDS})
-"""The combined bucket bounds of all three histograms, so that each call is recorded only once."""
+"""The bucket bounds of the three histograms above, combined so that each call is recorded only once."""
 
 CallSeconds = Mapping[tuple[str, bool], Histogram]
 """How long unary calls took, by path and by whether they succeeded."""

@@ -58,7 +58,7 @@ _REPORT = struct.Struct("<QI")  # create revision and number of versions; the ve
 
 @frozen
 class Claim:
-    """The ``version`` of a lock or election key that was written by one call.
+    """The version of a lock or election key that one call wrote.
 
     ``is_retry`` is true if all lower versions were written before the call began.
     """
@@ -79,7 +79,10 @@ class Claimant:
         self._has_given_up = False
 
     def applied(self, result: object, _error: Exception | None) -> None:
-        """Record the result of a Txn whose last operation may have put the key, with ``prev_kv``."""
+        """Record the call's claim if the last operation of an applied Txn put the key.
+
+        That put must have set ``prev_kv``.
+        """
         put = result.responses[-1] if isinstance(result, TxnResult) and result.responses else None
         if not isinstance(put, PutResult):
             return
@@ -89,7 +92,7 @@ class Claimant:
             self.give_up(etcd_would_keep=True)
 
     def give_up(self, *, etcd_would_keep: bool) -> None:
-        """Abandon the claim, now or when the write is applied."""
+        """Abandon the claim.  If the call's write is still pending, this happens once it is applied."""
         claim, self._claim, self._has_given_up = self._claim, None, True
         if claim is not None:
             self._keys.abandon(claim, etcd_would_keep=etcd_would_keep)

@@ -78,9 +78,10 @@ class Access:
     # -- tokens that are slow to verify -------------------------------------------------------
 
     def recognises(self, call: Call) -> bool:
-        """Return whether :meth:`identify` can check a unary call's token.  If not, call :meth:`verify`.
+        """Return whether :meth:`identify` can check a unary call's token without waiting.
 
-        The user is cached on the call, so that the token is looked up only once.
+        If it can't, the caller must call :meth:`verify` first.  The user is cached on the call, so that the
+        token is looked up only once.
         """
         token = _token(call)
         if token is None:

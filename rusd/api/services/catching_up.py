@@ -36,14 +36,17 @@ class When(Enum):
     """The condition under which a call waits for the member to catch up."""
 
     BEFORE_HANDLER = auto()
-    """Before any checks, provided that the root user exists.  Access control can't be on otherwise."""
+    """Wait before any checks, but only if the root user exists, because access control requires that user."""
     IF_ROOT_EXISTS = auto()
-    """When the handler or the login check requests it, provided that the root user exists.
+    """Wait when the handler or the login check requests it, but only if the root user exists.
 
     The handler's own errors take precedence, as in etcd.
     """
     ALWAYS = auto()
-    """Whenever the handler requests it, because the member may have missed the creation of the root user."""
+    """Wait whenever the handler requests it, even if this member has no root user.
+
+    The member may have missed the creation of that user.
+    """
 
 
 @frozen
@@ -113,7 +116,7 @@ class CatchingUp:
         self._replica = replica
 
     def is_needed(self, reason: str) -> bool:
-        """Return whether :meth:`wait` has to ask the leader.  A lone member never has to."""
+        """Return whether :meth:`wait` has to ask the leader.  A single-member cluster never has to."""
         if RULES[reason].when is not When.ALWAYS and not self._machine.auth.is_prepared:
             return False
         try:

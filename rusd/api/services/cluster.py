@@ -181,7 +181,8 @@ class ClusterService:
     ) -> Sequence[rpc_pb2.Member]:
         """Have the leader make a change, and return the new member list.  Raises :class:`StatusError`.
 
-        A member that proposed its own removal would never learn that the removal was committed.
+        The change is forwarded rather than proposed here, because a member that proposed its own removal
+        would never learn that the removal was committed.
         """
         change = rusd_pb2.ConfigurationChange(type=kind, member=member).SerializeToString()
         encoded = await self._context.leader.answer(CHANGE, change, self._change_for_peer, once=True)

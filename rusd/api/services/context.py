@@ -84,7 +84,10 @@ class ReplicaAnswer(PendingAnswer):
         """The sequence number of the proposal or read index request."""
 
     def give_up(self) -> None:
-        """Free the request, because the memory limit can't account for it after its connection closes."""
+        """Stop waiting for the replica, and free the request.
+
+        Once the request's connection has closed, the memory limit can no longer account for it.
+        """
         if self._is_read:
             self._core.reads.drop(self.number, self.settle_with)
             self.fail(StatusError(Code.CANCELLED, CANCELLED_TEXT))
@@ -231,8 +234,9 @@ class Context:
             raise errors.from_state(error) from error
 
     async def confirm_admin(self, call: Call) -> None:
-        """Raise :class:`StatusError` unless the user has the "root" role, before and after catching up.
+        """Raise :class:`StatusError` unless the user has the "root" role.
 
+        The role is checked both before and after this member catches up with the leader.
         :mod:`rusd.api.services.catching_up` must have a rule for the call's method.
         """
         self.access.require_admin(call)

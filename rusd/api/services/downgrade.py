@@ -89,7 +89,7 @@ class Downgrade:
 
     @contextmanager
     def _cancelling(self) -> Iterator[None]:
-        """Log an error that etcd would hide from the client."""
+        """Log and re-raise any error in cancelling a downgrade.  etcd would hide it from the client."""
         try:
             yield
         except StatusError as error:

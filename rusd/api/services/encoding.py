@@ -62,7 +62,7 @@ def _many(records: Sequence[Record], sizes: Sizes) -> bool:
 
 
 def _bytes(result: Result) -> int:
-    """Return the total size of the records in ``result``, which must contain only a few."""
+    """Return the total size of the records in ``result``.  Use this only if there are few records."""
     match result:
         case RangeResult(records=records) | DeleteResult(previous=records):
             return sum([len(record.field) for record in records])

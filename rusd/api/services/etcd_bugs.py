@@ -21,7 +21,7 @@ class EtcdBug(Enum):
 
     LOST_PLACE = "grant a lock or leadership to a caller whose key was deleted while it waited"
     SHARED_KEY = "delete the key of a lock or a leader, which another call with the same lease may hold"
-    """To keep the key, the second call writes it again."""
+    """In rusd, the second call writes the key again, which keeps it from being deleted."""
     LEFTOVER_KEY = "leave the key of a Lock or Campaign that has ended, so that it blocks other clients"
     STALE_COMPARISON = (
         "serve a transaction without operations from the member's local data, which can be stale"
@@ -31,7 +31,7 @@ class EtcdBug(Enum):
     FORMER_ADMIN = "let a client who is not an administrator change the cluster through a lagging member"
     PUT_AFTER_DELETE = "lose a key that a transaction deletes and puts again, if that revision is compacted"
     KEPT_AFTER_DELETE = "crash if a transaction deletes a key, and then keeps its value or lease"
-    """rusd refuses the transaction if both operations are reached."""
+    """rusd refuses the transaction if both operations would run."""
     PARTIAL_REVISION = "send a watcher only some events of the compacted revision"
     """rusd cancels a watch on a key that has lost an event.  After a restart from a snapshot, this applies to
     every key that the revision changed after the first lost event.  The response's ``compact_revision`` is

@@ -76,7 +76,10 @@ _OPERATION_BYTES: Final = 256
 """The memory used by a decoded operation or comparison, which can be as small as six bytes on the wire."""
 
 _USUAL_OPERATIONS: Final = 8
-"""The number of operations already covered by each call's base charge against the memory limit."""
+"""A transaction with more operations than this counts them against the memory limit.
+
+The fixed amount that is counted for every call already covers smaller transactions.
+"""
 
 _RANGE_STREAM_RESPONSE = tag(1, LENGTH_DELIMITED)
 
@@ -446,7 +449,7 @@ class _RangeChunks:
         self._keys_only = keys_only
 
     async def send(self, records: Sequence[Record], *, total: int | None = None, more: bool = False) -> None:
-        """Send a chunk.  Only the last one has a header, ``total`` and ``more``."""
+        """Send a chunk.  Pass ``total`` and ``more`` only for the last one, which also gets a header."""
         header = b"" if total is None else self._header.at(self._revision)
         result = RangeResult(records, total or 0, more, self._revision, self._keys_only)
         response = range_response(header, result)

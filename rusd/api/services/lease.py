@@ -52,7 +52,8 @@ _RENEWED_TTL: Final = tag(3, VARINT)
 _AUTH_VERSION: Final = tag(15, 1)
 """A fixed64 field appended to a forwarded renewal: the auth version that the renewal was checked against.
 
-It avoids catching up before each renewal.  Releases up to 0.4.0 neither send nor read it.
+The leader uses it to detect stale permissions, so the sender doesn't have to catch up before each renewal.
+Releases up to 0.4.0 neither send nor read it.
 """
 
 
@@ -386,7 +387,7 @@ class LeaseService:
         identity: Identity | None = None,
         since: int = 0,
     ) -> Answer:
-        """Encode the response.
+        """Encode a ``LeaseTimeToLiveResponse``.
 
         If ``since`` is not 0, the permissions for a lease with many keys are checked here, in steps.  For a
         lease with few keys, the caller has already checked them.

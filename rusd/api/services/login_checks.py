@@ -27,7 +27,7 @@ _CATCH_UP_FIRST: Final = frozenset(path for path, rule in RULES.items() if rule.
 _ABOUT_THIS_MEMBER: Final = ("/etcdserverpb.Maintenance/Status", "/etcdserverpb.Lease/LeaseLeases")
 
 _FOR_ADMINS: Final = ("/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/", "/etcdserverpb.KV/Compact")
-"""Path prefixes of the task and stream methods that require the "root" role."""
+"""Path prefixes of the methods that require the "root" role, among those with task or stream handlers."""
 
 _DENIALS: Final = frozenset(
     {errors.PERMISSION_DENIED.text, errors.USER_EMPTY.text, errors.USER_NOT_FOUND.text}
@@ -86,7 +86,10 @@ class LoginChecks:
         return await wait_for_answer(handler(call, request))
 
     async def _answer_again(self, handler: InlineHandler, call: Call, request: Any) -> bytes:
-        """Catch up and retry a call that was denied without side effects, in case this member was lagging."""
+        """Catch up with the leader, and retry a call that was denied and had no side effects.
+
+        The denial may have been caused by stale permissions on this member.
+        """
         await self._catching_up.wait(DENIAL)
         return await wait_for_answer(handler(call, request))
 
@@ -96,7 +99,10 @@ class LoginChecks:
         await self._access.verify(call)
 
     async def _get_ready_for_task(self, call: Call) -> None:
-        """Verify the token, and catch up if the call would be denied, because tasks are not retried."""
+        """Verify the token, and catch up with the leader if the call would be denied.
+
+        This happens in advance, because a handler that runs in its own task is not retried after a denial.
+        """
         await self._get_ready(call)
         if call.path.startswith(_FOR_ADMINS) and not self._is_admin(call):
             await self._catching_up.wait(DENIAL)

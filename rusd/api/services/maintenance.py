@@ -254,9 +254,10 @@ class MaintenanceService:
         return self._context.header.at(revision) + response.SerializeToString()
 
     async def history_hash(self, revision: int) -> tuple[int, HashKv]:
-        """Hash the history up to ``revision``.  Return the revision when hashing began, and the hash.
+        """Hash the history up to ``revision``.
 
-        Raises :class:`~rusd.store.mvcc.MvccError`.
+        Returns the store's current revision at the time that hashing began, and the hash.  Raises
+        :class:`~rusd.store.mvcc.MvccError`.
         """
         clock = self._context.clock
         began = clock.monotonic()

@@ -173,7 +173,10 @@ class MemberChanges:
         return has_answered and self._remote.active_since(member) is not None
 
     def _is_waiting_for_voters(self) -> bool:
-        """Return whether any connected voter has yet to catch up.  Commits wait only for a majority."""
+        """Return whether any connected voter has yet to catch up.
+
+        This can happen even after a change is committed, because a commit needs only a majority.
+        """
         votes = self.votes()
         return any(map(self._is_connected, votes.voting - votes.present))
 

@@ -42,7 +42,10 @@ class ProgressTicks(Generic[T]):
             del self._slots[slot]
 
     def next_time(self, now: float) -> float:
-        """Return when to call :meth:`take_due` next.  Streams scheduled later are never due before then."""
+        """Return when to call :meth:`take_due` next.
+
+        A stream that is scheduled in the meantime won't be due any earlier than that.
+        """
         latest = now + self._interval
         return min(latest, min(self._slots) * self._slot_seconds) if self._slots else latest
 

@@ -72,7 +72,10 @@ class Quota:
         )
 
     def admits_any(self, request_bytes: int) -> bool:
-        """Return whether every Txn of up to ``request_bytes`` fits, so its puts needn't be added up."""
+        """Return whether the quota has room for any Txn whose encoded size is at most ``request_bytes``.
+
+        If so, the caller doesn't need to add up the cost of a transaction's puts.
+        """
         return self.admits(request_bytes * _MAX_COST_PER_BYTE)
 
     def about_to_shrink(self) -> None:

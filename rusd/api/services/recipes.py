@@ -47,7 +47,10 @@ DEFAULT_TTL_SECONDS = 60
 """The TTL of the lease that is created when the caller doesn't provide one."""
 
 ON_WAIT: ContextVar[Callable[[bool], None] | None] = ContextVar("on_wait", default=None)
-"""Test hook, called with True when this task's call starts waiting for another client, False when woken."""
+"""A test hook that reports whether this task's call is waiting for another client.
+
+It is called with True when the wait starts, and with False when the call is woken.
+"""
 
 ON_GRANT: ContextVar[Callable[[int], None] | None] = ContextVar("on_grant", default=None)
 """Test hook, called with the id of any lease that the server grants for this task's call."""
@@ -196,8 +199,8 @@ class Recipes:
     ) -> rpc_pb2.TxnResponse:
         """Add the entry's key to its queue, or share the key if it already exists.
 
-        Returns the response of the Txn that created or found the key.  That Txn runs the ``before``
-        operations first.  If ``value`` is None, an existing key keeps its value.
+        Returns the response of the Txn that created or found the key.  ``before`` holds operations for that
+        Txn to run first.  If ``value`` is None, an existing key keeps its value.
         """
         request = rpc_pb2.TxnRequest(
             compare=[if_create_revision(entry.key, 0)],
@@ -216,7 +219,7 @@ class Recipes:
     async def _share(
         self, call: Call, entry: QueueEntry, found: kv_pb2.KeyValue, value: bytes | None
     ) -> bool:
-        """Claim the key ``found``, which another call created.  Return False if it has been deleted since."""
+        """Claim an existing key that another call created.  Return False if it has been deleted since."""
         entry.revision = found.create_revision
         if value is not None and value != found.value:
             put = rpc_pb2.PutRequest(key=entry.key, value=value, lease=entry.lease, prev_kv=True)
@@ -259,9 +262,10 @@ class Recipes:
 
     @asynccontextmanager
     async def _entry_slot(self) -> AsyncIterator[None]:
-        """Wait for one of the ``max_entering`` slots, as long as other calls are making progress.
+        """Wait until this call may add its key to a queue.  ``max_entering`` limits how many can at a time.
 
-        Without a quorum, the waiting calls time out together rather than one after another.
+        The call times out only if no other call has added its key within the request timeout.  So without a
+        quorum, the waiting calls time out together rather than one after another.
         """
         clock = self._context.clock
         began = clock.monotonic()

@@ -121,7 +121,7 @@ class StrictCheck:
 def check_in_sync(replica: Replica, member: int, log: Logger) -> None:
     """Raise an error unless ``member`` has most of the log.  ``replica`` must be the leader.
 
-    A voter passes this check.  It is refused when the promotion is applied.
+    This doesn't check that the member is a learner.  Promoting a voter is refused later.
     """
     if member == replica.member_id:
         return

@@ -177,7 +177,10 @@ class SnapshotFiles:
 
 
 class _Blobs:
-    """Splits a file of ``size`` bytes that begins with ``meta_pages`` into messages, and hashes it."""
+    """Splits a snapshot file into messages, and hashes it.
+
+    ``meta_pages`` is the start of the file, and ``size`` is the file's length in bytes.
+    """
 
     def __init__(self, meta_pages: bytes, size: int, version: str) -> None:
         self.remaining = size

@@ -111,7 +111,10 @@ def check_txn_steps(request: TxnRequest, max_ops: int, budget: TimeBudget) -> St
 
 
 def _check_level(request: TxnRequest, max_ops: int) -> int:
-    """Check the number of operations and the comparisons.  Return the limit for nested transactions."""
+    """Validate a transaction's operation count and comparisons, ignoring nested transactions.
+
+    Returns the operation limit that remains for its nested transactions.
+    """
     count = max(len(request.success), len(request.failure), len(request.compare))
     if count > max_ops:
         raise errors.TOO_MANY_OPS()

@@ -34,7 +34,7 @@ class Votes:
     """The leader's view of the members that are listed as voters.  Each set contains member ids.
 
     Each listed voter is either ``voting`` or ``waiting``.  The ``present`` ones are responsive and have
-    caught up with its log.  The ``unstarted`` ones have never served.
+    caught up with the leader's log.  The ``unstarted`` ones have never run.
     """
 
     voting: frozenset[int]

@@ -58,7 +58,7 @@ FREED_PER_SLICE_BYTES: Final = 4 << 20
 """How much memory is returned to the system per time slice, which takes up to 2 ms."""
 
 MAX_BYTES_WITHOUT_EVENTS: Final = 1024
-"""A response longer than this is known to contain events without being decoded."""
+"""A response longer than this must contain events, so there is no need to decode it to find out."""
 
 OVER_BUDGET: Final = (
     "watchers use more memory than --max-watch-bytes allows, and this client uses the most: cancel unneeded "
@@ -210,10 +210,11 @@ class OpenStream:
         self._pieces.sort(key=id)
 
     def _free_some(self) -> int:
-        """Free some sent pieces, highest address first.  Return the estimated time in microseconds.
+        """Free some pieces of the responses that were sent.  Return the estimated time in microseconds.
 
-        glibc returns memory to the system only from the top of the heap.  If pieces were freed in sending
-        order, the last one would release them all together, which takes 12 ms for 100 MB.
+        The highest addresses are freed first, because glibc returns memory to the system only from the top of
+        the heap.  If pieces were freed in sending order, the last one would release them all together, which
+        takes 12 ms for 100 MB.
         """
         freed = 0
         while self._pieces and freed < FREED_PER_SLICE_BYTES:

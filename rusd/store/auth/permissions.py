@@ -47,7 +47,10 @@ class KeyRanges:
                 self._ends.append(end)
 
     def contains(self, key: bytes, range_end: bytes = b"") -> bool:
-        """Return whether the set covers every key in a range.  For an empty range, do as etcd does."""
+        """Return whether the set covers every key in a range.
+
+        For an empty range, the result matches etcd's (see :mod:`rusd.store.auth.empty_ranges`).
+        """
         if range_end and is_empty_range(key, range_end):
             if self._tree is None:
                 self._tree = PermissionTree(self._intervals)
@@ -64,7 +67,10 @@ class KeyRanges:
 
 
 class Rights:
-    """The combined permissions of a set of roles, as of the auth revision ``made_at``."""
+    """The combined permissions of a set of roles.
+
+    ``made_at`` is the auth revision at which they were computed.
+    """
 
     __slots__ = ("is_root", "made_at", "readable", "writable")
 

@@ -20,7 +20,8 @@ _FIELD_BYTES: Final = 2  # the tag and length of a user's role or a role's permi
 class User:
     """A user.  ``account`` is the message that etcd stores, without the roles.
 
-    ``rights`` caches the user's permissions.  It was last validated at the auth revision ``checked_at``.
+    ``rights`` caches the user's permissions.  ``checked_at`` is the auth revision at which that cache was
+    last validated.
     """
 
     __slots__ = ("account", "checked_at", "rights", "roles", "size")
@@ -65,7 +66,10 @@ class User:
 
 
 class Role:
-    """A role, with ``permissions`` sorted by key.  They last changed at revision ``changed_at``."""
+    """A role and its permissions, which are sorted by key.
+
+    ``changed_at`` is the auth revision at which the permissions last changed.
+    """
 
     __slots__ = ("_keys", "changed_at", "name", "permissions", "size")
 
@@ -96,7 +100,7 @@ class Role:
         self.size += _size_of_permission(permission)
 
     def would_keep(self, granted: auth_pb2.Permission) -> bool:
-        """Return whether :meth:`grant` would leave an old permission with extra access to the range."""
+        """Return whether :meth:`grant` would keep an old permission that allows more than the new one."""
         first, end = bisect_left(self._keys, granted.key), bisect_right(self._keys, granted.key)
         hidden = self.permissions[first + 1 : end]
         types = {each.permType for each in hidden if each.range_end == granted.range_end}

@@ -120,7 +120,7 @@ class AuthStore:
         return self._shared_rights[names]
 
     def check_unchanged(self, revision: int) -> None:
-        """Raise an error if users or permissions have changed since ``revision``.  0 means any revision."""
+        """Raise an error if users or permissions have changed since ``revision``.  0 skips the check."""
         if revision and revision != self.revision:
             raise OldRevisionError
 

@@ -107,9 +107,10 @@ class Tokens(Protocol):
         """
 
     def claims_to_be_newer(self, token: bytes, applied_index: int, revision: int) -> bool:
-        """Return whether ``token`` claims to be newer than the local state, where access control is off.
+        """Return whether ``token`` appears to come from a login that this member hasn't applied yet.
 
-        The token is not verified, so the result only indicates whether that login is worth waiting for.
+        This is used while access control is disabled on this member.  The token is not verified, so the
+        result only indicates whether that login is worth waiting for.
         """
 
     def keep(self, token: bytes) -> object:
@@ -161,7 +162,7 @@ class _Token:
 
 
 class SimpleTokens:
-    """Tokens like ``kVGDmXbTpRcfQnAe.42``: random letters and the log index of the login.
+    """Tokens that consist of random letters and the login's log index, such as ``kVGDmXbTpRcfQnAe.42``.
 
     A token expires about ``ttl`` seconds after its last use.  Each member tracks this separately, so a token
     can expire on one member while it is in use on another, as with etcd.

@@ -44,7 +44,7 @@ class KeySet:
             yield list(shard)
 
     def _spread(self, count: int) -> None:
-        """Spread the keys over many sets."""
+        """Split the single set of keys into ``count`` shards."""
         # Use a new list, so that any iteration over the old one still terminates.
         keys = self.shards[0]
         self.shards = [set() for _ in range(count)]

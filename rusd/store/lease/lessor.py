@@ -198,7 +198,7 @@ class Lessor:
             self._free(former, ordered)
 
     def _first_expiry_of(self, lease_id: int) -> float:
-        """Return when a lease expires under a new leader, unless it is renewed or delayed."""
+        """Return the initial expiry time that a new leader gives a lease, before any staggering."""
         return self._extended_until + self._full_time(lease_id)
 
     def _full_time(self, lease_id: int) -> int:

@@ -87,7 +87,10 @@ class Compaction:
         self.examined += len(records)
 
     def _copy_rest(self, budget: int) -> None:
-        """Copy the old base's records that are newer than the compaction, then replace the base."""
+        """Copy the next records in ``History.base`` that are newer than the compaction.
+
+        Once all of them are copied, the new list replaces ``History.base``.
+        """
         history = self._store.history
         start = self._rest_position or 0
         if start < len(history.base):

@@ -49,7 +49,8 @@ _pack_revision = struct.Struct(">QcQ").pack
 class HashKv:
     """A hash of the history up to ``hash_revision``, and the compact revision when it was computed.
 
-    ``other_hash`` is the hash that an older release returns after compacting this revision, if different.
+    ``other_hash`` is the hash that an older release returns after compacting this revision.  It is None if
+    that hash is the same as ``hash``.
     """
 
     hash: int

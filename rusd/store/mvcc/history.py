@@ -103,7 +103,9 @@ class History:
         return slot if isinstance(slot, list) else (slot,)  # type: ignore[return-value]
 
     def slots(self, first: int, last: int) -> list[Slot]:
-        """Return the changes in revisions ``first`` to ``last``, possibly stopping before ``last``.
+        """Return the changes in revisions ``first`` to ``last``, with one list item per revision.
+
+        The result stops early if it reaches the end of the chunk that contains ``first``.
 
         ``first`` must be above the base revision.  Raises :class:`LookupError` if it doesn't exist.
         """
@@ -145,8 +147,9 @@ class History:
     def compacted(self, revision: int, base: list[Record]) -> list[list[Slot]]:
         """Replace the changes up to ``revision`` with ``base``.
 
-        If the old base revision is higher than ``revision``, it is used instead.  Returns the old lists.  The
-        caller should empty them in steps, because freeing a million records at once blocks the event loop.
+        If the base revision is already higher than ``revision``, the changes up to the base revision are
+        replaced instead.  Returns the old lists.  The caller should empty them in steps, because freeing a
+        million records at once blocks the event loop.
         """
         dropped: list[list[Slot]] = [self.base]  # type: ignore[list-item]
         first_chunk = self.base_revision >> _CHUNK_BITS  # the previous compaction may have emptied part of it

@@ -53,7 +53,7 @@ _SPARSE_BYTES_PER_KEY: Final = 240
 """The dict is shrunk above this size per key, which is four times the 60 bytes that growth can require."""
 
 PASSED_PER_RECORD: Final = 8
-"""Skipping this many deleted keys one by one costs as much as one record."""
+"""How many deleted keys can be skipped, one by one, in the time it takes to read one record."""
 
 
 def contains(key: bytes, range_end: bytes, candidate: bytes) -> bool:
@@ -304,8 +304,9 @@ class KeyIndex:
     def _deleted_run(self, start: int, first: int, last: int) -> int:
         """Return the number of consecutive deleted keys starting at position ``start``.
 
-        The range's deleted keys are at positions ``first`` to ``last`` in :attr:`deleted`.  Both lists have
-        the same keys up to the end of the run, and different ones at each position after it.
+        The range's deleted keys are at positions ``first`` to ``last`` in :attr:`deleted`.  That list and the
+        list of all keys match until the run ends, and differ at every later position, so a binary search
+        finds the end.
         """
         keys, deleted = self._keys, self.deleted
         if first == last or keys[start] != deleted[first]:
@@ -367,7 +368,10 @@ class KeyIndex:
         return stays and newest is record
 
     def check(self, revision: int) -> None:
-        """Raise :class:`AssertionError` if an invariant is broken.  Readers see up to ``revision``."""
+        """Raise :class:`AssertionError` if an invariant is broken.
+
+        ``revision`` is the newest revision that is visible to readers.
+        """
         check_keys(self._keys)
         check_keys(self.deleted)
         assert len(self._keys) == len(self.histories), "keys"

@@ -34,7 +34,10 @@ replace_value: Final[Callable[[Any, bytes, Any], None]] = dict.__setitem__
 """Replace the value of an existing ``SortedDict`` key without running any Python code."""
 
 set_default_unsorted: Final[Callable[[Any, bytes, Any], Any]] = dict.setdefault
-"""``setdefault`` for a ``SortedDict``, which leaves it to the caller to merge new keys into its list."""
+"""Like ``SortedDict.setdefault``, but without updating the sorted list of keys.
+
+The caller must merge any new keys into that list.
+"""
 
 
 def keys_of(mapping: SortedDict[bytes, Any]) -> SortedList[bytes]:
@@ -156,7 +159,10 @@ class _Merge:
         return bool(self._kept) or self._entered < self._stop
 
     def take(self, chunk: list[bytes], bound: bytes | None) -> None:
-        """Start merging the next old chunk with the new keys up to ``bound`` (all of them if ``None``)."""
+        """Start merging the next old chunk.
+
+        The merge covers the added and removed keys up to ``bound``, or all remaining ones if it is ``None``.
+        """
         leaving, entering = self._leaving, self._entering
         left_stop = len(leaving) if bound is None else bisect_right(leaving, bound, self._left)
         self._stop = len(entering) if bound is None else bisect_right(entering, bound, self._entered)

@@ -81,14 +81,17 @@ def parse_known(kind: type[M], data: bytes, max_fields: int) -> M:
 
 
 class _Parser:
-    """Parses up to ``max_fields`` transaction and operation fields from ``data``."""
+    """Parses the fields of a transaction and its operations.  ``max_fields`` limits their total number."""
 
     def __init__(self, data: bytes, max_fields: int) -> None:
         self._data = data
         self._fields_left = max_fields
 
     def merge(self, message: Message, position: int, end: int, level: int) -> None:
-        """Merge the known fields from ``position`` to ``end`` into ``message``, at depth ``level``."""
+        """Parse the bytes from ``position`` to ``end``, and merge the known fields into ``message``.
+
+        ``level`` is the message's nesting depth.
+        """
         if level > 2 * MAX_DEPTH + 1:
             raise TooDeepError(f"a transaction is nested more than {MAX_DEPTH} levels deep")
         fields = message.DESCRIPTOR.fields_by_number
@@ -115,7 +118,7 @@ class _Parser:
     def _field(self, position: int, end: int) -> tuple[int, int, int]:
         """Return the tag, content offset and end offset of the field at ``position``.
 
-        A group is one field, but each field in it is counted.
+        A protobuf group is returned as one field, but each field in it counts towards the field limit.
         """
         first_tag = content = open_groups = 0
         while True:

@@ -52,7 +52,7 @@ _VISIT_COST: Final = 0.25
 """The cost of visiting an operation without executing it."""
 
 _BYTES_PER_RECORD: Final = 8192
-"""Copying this many bytes of a value to compare it costs as much as one record."""
+"""How many bytes of a value can be copied for a comparison in the time it takes to read one record."""
 
 # These classes don't use attrs, because attrs classes are not compiled and every write creates an instance.
 
@@ -345,7 +345,10 @@ def _compare_record(compare: Compare, record: Record | None) -> bool:
 
 
 def _holds(result: int, is_equal: bool, is_greater: bool) -> bool:
-    """Evaluate the operator ``result``, given how the actual value compares with the operand."""
+    """Return whether a comparison holds, given how the actual value compares with the operand.
+
+    ``result`` is the comparison's operator, such as ``EQUAL``.
+    """
     if result == EQUAL:
         return is_equal
     if result == NOT_EQUAL:

@@ -24,9 +24,10 @@ class PageCounts:
         self._positions: dict[tuple[bytes, int], tuple[bytes, bytes, int]] = {}
 
     def remember(self, range_end: bytes, revision: int, records: Sequence[Record], total: int) -> None:
-        """Record that a range of ``total`` keys starts with ``records``.
+        """Cache the number of keys that remain after one page of a listing.
 
-        The last of these records will be the first on the next page.
+        ``records`` are the first records in the range, and ``total`` is the range's key count.  The last of
+        these records will be the first on the next page.
         """
         if len(records) < 2 or len(records) == total:
             return

@@ -46,7 +46,7 @@ TARGET_VALUE: Final = 3
 TARGET_LEASE: Final = 4
 
 FORMAT_1_DEPTH: Final = 49
-"""The maximum :attr:`TxnRequest.depth` in a format 1 log.  Release 0.1.0 can't decode anything deeper."""
+"""The maximum :attr:`TxnRequest.depth` in log format 1.  Release 0.1.0 can't decode anything deeper."""
 
 _NO_LIMIT: Final = 1 << 50
 

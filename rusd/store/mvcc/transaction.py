@@ -269,10 +269,10 @@ class WriteTransaction:
         *,
         alone: bool = False,
     ) -> Steps[int]:
-        """Delete a range in steps.  Append the old records to ``deleted``, and return the key count.
+        """Delete a range in steps, and return the number of keys deleted.
 
-        Set ``alone`` only if this is the transaction's only operation.  Then no later read has to see the
-        deletion.
+        If ``deleted`` is given, the old records are appended to it.  Set ``alone`` only if this is the
+        transaction's only operation, because later reads in the transaction then won't see the deletion.
         """
         self._store.deletes += 1
         count = 0
@@ -304,8 +304,8 @@ class WriteTransaction:
     def delete_keys(self, keys: Sequence[bytes], *, alone: bool = False) -> None:
         """Delete individual keys, in the given order.  Ignores keys that don't exist.
 
-        Set ``alone`` only if the transaction does nothing else, and deletes no key twice.  Then the overlay
-        stays empty.
+        Set ``alone`` only if the transaction does nothing else, and deletes no key twice.  The deletions are
+        then not added to the overlay, so later reads in the transaction won't see them.
         """
         if not alone:
             for key in keys:

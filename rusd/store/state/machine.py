@@ -186,9 +186,9 @@ class StateMachine:
 
         ``identity`` is the user who sent the request, or None if the client wasn't logged in.
 
-        A request that takes longer than ``turn`` allows returns a generator of steps instead.  The caller
-        runs the generator, and refills ``turn`` before each step, until it returns the result.  No other
-        request may be applied until then.
+        ``turn`` is the time budget.  If the request needs more time, this returns a generator of steps
+        instead.  The caller runs the generator until it returns the result, and refills the budget before
+        each step.  No other request may be applied until then.
 
         Raises one of :data:`rusd.store.state.STATE_ERRORS`, here or in a step, if the state refuses the
         request.  In that case, the state is unchanged.

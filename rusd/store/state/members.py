@@ -39,7 +39,7 @@ class Member:
 
 
 def member_id(peer_urls: Iterable[str], token: str, added_at: int | None = None) -> int:
-    """Compute a member's id from the SHA-1 of its sorted peer URLs, the token and ``added_at``.
+    """Compute a member's id from the SHA-1 of its sorted peer URLs, the token and the time it was added.
 
     ``added_at`` is in seconds since the epoch for a member that is added to a running cluster, and ``None``
     for the initial members.
@@ -115,13 +115,16 @@ class Members:
         return self._members[identity]
 
     def require_free(self, peer_urls: Iterable[str], *, besides: int = 0) -> None:
-        """Raise :class:`PeerUrlExistsError` if a member other than ``besides`` has one of these URLs."""
+        """Raise :class:`PeerUrlExistsError` if a member already has one of these URLs.
+
+        ``besides`` is the id of a member to ignore.
+        """
         wanted = set(peer_urls)
         if any(wanted & set(member.peer_urls) for member in self._members.values() if member.id != besides):
             raise PeerUrlExistsError
 
     def require_room_for_learner(self, most: int) -> None:
-        """Raise :class:`TooManyLearnersError` if there are already ``most`` learners."""
+        """Raise :class:`TooManyLearnersError` if the number of learners has reached the given limit."""
         if sum(member.is_learner for member in self._members.values()) >= most:
             raise TooManyLearnersError
 

@@ -185,7 +185,7 @@ def size_of(request: AnyRequest) -> int:
 def smallest_size_of(request: AnyRequest) -> int:
     """Return the size of ``request`` in bytes when protobuf re-encodes it.
 
-    Some clients encode more than they have to, for example fields that are 0.
+    This can be less than the client sent, because some clients also encode fields that are 0, for example.
     """
     return as_message(request).ByteSize()
 

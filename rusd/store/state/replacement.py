@@ -30,7 +30,7 @@ _REST_OF_GRANT: Final = struct.Struct("<Qi")
 """The revocation's trailer: the number from the grant's request id, and the permission type."""
 
 _NO_CALLER: Final = 0
-"""The number in the revocation's request id.  All other requests are numbered from 1."""
+"""The counter value in a revocation's request id.  All other requests are numbered from 1."""
 
 _GRANT: Final = int(RequestKind.ROLE_GRANT_PERMISSION)
 _REVOKE: Final = int(RequestKind.ROLE_REVOKE_PERMISSION)
@@ -49,12 +49,12 @@ def revocation_of(grant: rpc_pb2.AuthRoleGrantPermissionRequest) -> rpc_pb2.Auth
 
 
 def is_marked(data: bytes) -> bool:
-    """Return whether the proposal ``data`` is a grant created by :func:`marked`."""
+    """Return whether an encoded proposal is a grant created by :func:`marked`."""
     return data[0] & ~WITH_IDENTITY == _GRANT and data.endswith(_MARK)
 
 
 def first_half(data: bytes) -> bytes:
-    """Return the encoded revocation that must precede the marked grant ``data``."""
+    """Return the encoded revocation that must precede a grant created by :func:`marked`."""
     _, member, boot, number, _ = proposal.read_head(data)
     decoded = proposal.decode(data)
     grant = cast("rpc_pb2.AuthRoleGrantPermissionRequest", decoded.request)
@@ -65,12 +65,12 @@ def first_half(data: bytes) -> bytes:
 
 
 def is_first_half(data: bytes) -> bool:
-    """Return whether the normal entry ``data`` is a revocation created by :func:`first_half`."""
+    """Return whether a normal log entry is a revocation created by :func:`first_half`."""
     return bool(data) and data[0] & ~WITH_IDENTITY == _REVOKE and proposal.read_head(data)[3] == _NO_CALLER
 
 
 def second_half(data: bytes) -> bytes:
-    """Return the encoded grant that must follow the normal entry ``data``, or b"" if none is required."""
+    """Return the encoded grant that must follow a normal log entry, or b"" if none is required."""
     if not is_first_half(data):
         return b""
     _, member, boot, _, _ = proposal.read_head(data)

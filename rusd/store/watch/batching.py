@@ -24,13 +24,16 @@ if TYPE_CHECKING:
     from rusd.store.watch.stream import WatchStream
 
 _DELIVERIES_PER_STEP: Final = 8
-"""Collecting or joining this many deliveries counts as one step of ``Sizes.catch_up_steps``."""
+"""How many deliveries can be collected or joined for the cost of one step.
+
+``Sizes.catch_up_steps`` is the number of steps allowed per slice.
+"""
 
 
 def overdue_publications(
     stream: WatchStream, pending: Sequence[Publication | ProgressMark], sizes: Sizes, *, has_stalled: bool
 ) -> list[Publication]:
-    """Return the leading publications of ``pending`` to batch, or an empty list if ``stream`` keeps up.
+    """Return the oldest pending publications to merge into a batch, or none if the stream is keeping up.
 
     A stream is behind if more than ``queued_responses`` responses are waiting, with two exceptions.  The
     largest revision doesn't count, because one write may match any number of watchers.  And the first
@@ -55,7 +58,7 @@ def overdue_publications(
 
 
 class Batch:
-    """The events from several ``publications`` for one ``stream``, grouped by watcher.
+    """One stream's events from several publications, grouped by watcher.
 
     The publications stay pending until the whole batch is sent, so it counts against the hub's memory limit.
     """
@@ -81,7 +84,7 @@ class Batch:
         self._unsent = list(by_watcher.items())
         self._unsent.reverse()  # the next watcher is at the end
         self.steps = collected // _DELIVERIES_PER_STEP
-        """The work done since the caller last reset this number."""
+        """The cost of the work done since the caller last reset this counter, in steps."""
 
     @property
     def is_sent(self) -> bool:

@@ -22,7 +22,10 @@ def watcher_bytes(key: bytes, range_end: bytes) -> int:
 
 
 class Share:
-    """The memory used by the watchers on one of ``client``'s streams.  ``evict`` closes that stream."""
+    """The memory used by the watchers on one stream.
+
+    ``client`` identifies the stream's client, and ``evict`` is a callback that closes the stream.
+    """
 
     __slots__ = ("client", "evict", "held")
 
@@ -33,7 +36,7 @@ class Share:
 
 
 class WatchBudget:
-    """Tracks the watcher memory of all streams against ``limit``, in bytes.  0 means no limit."""
+    """Limits the memory used by the watchers of all streams.  ``limit`` is in bytes; 0 means no limit."""
 
     def __init__(self, limit: int = DEFAULT_LIMIT_BYTES) -> None:
         self.limit = limit
@@ -42,7 +45,7 @@ class WatchBudget:
         self._refused: Share | None = None  # the last one that was refused, until a share changes
 
     def report(self, share: Share, held: int) -> None:
-        """Record that ``share`` now uses ``held`` bytes.  A stream must report 0 when it ends."""
+        """Record how many bytes a stream's watchers now use.  A stream must report 0 when it ends."""
         if held == share.held:
             return
         self.total += held - share.held
@@ -54,7 +57,11 @@ class WatchBudget:
             del self._shares[share]
 
     def make_room(self, share: Share, more: int) -> bool:
-        """Return whether ``share`` may grow by ``more`` bytes, evicting heavier users if necessary."""
+        """Try to make room for a stream to use ``more`` additional bytes.  Return True on success.
+
+        If the limit would be exceeded, the largest stream of the client that uses the most memory is closed.
+        If that is the requesting stream, it stays open and the result is False.
+        """
         while 0 < self.limit < self.total + more:
             # A client that keeps asking must not make the server look at all streams each time.
             heaviest = share if share is self._refused else self._heaviest(share, more)
@@ -66,7 +73,10 @@ class WatchBudget:
         return True
 
     def _heaviest(self, asking: Share, more: int) -> Share:
-        """Return the heaviest client's largest share, assuming that ``asking`` grows by ``more`` bytes."""
+        """Return the largest share of the client that uses the most memory.
+
+        The requesting share, ``asking``, is counted as if it already had the additional bytes.
+        """
         weights = {share: share.held for share in self._shares}
         weights[asking] = asking.held + more
         by_client: dict[str, int] = {}

@@ -40,10 +40,10 @@ from rusd.store.watch.responder import Responder
 from rusd.store.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 
 COPY_STEPS: Final = 4
-"""The fixed cost of copying from an excerpt, in addition to the cost per event."""
+"""The fixed cost in steps of copying cached events to a watcher, in addition to the cost per event."""
 
 COPIED_PER_STEP: Final = 50
-"""Copying this many events counts as one step."""
+"""How many cached events can be copied for the cost of one step."""
 
 
 class _Batch:
@@ -219,7 +219,7 @@ class CatchUp:
         The caller must make these watchers live immediately.  ``current`` is the store's revision, and
         ``compacted`` is the oldest revision that still has all its changes.  The messages total about
         ``budget`` bytes.  Even if there are none, there may be more to read.  Large responses end early once
-        :attr:`held` reaches ``room``.
+        the unfinished responses total ``room`` bytes (see :attr:`held`).
         """
         messages: list[Message] = []
         done: list[Watcher] = []
@@ -246,7 +246,10 @@ class CatchUp:
     def _copy_some(
         self, history: History, current: int, compacted: int, budget: int, messages: list[Message]
     ) -> list[Watcher]:
-        """Build one response per watcher from excerpts, within one slice.  Return finished watchers."""
+        """Build one response per watcher from cached events, until the slice's budget is used up.
+
+        Returns the watchers that have caught up.
+        """
         done: list[Watcher] = []
         for watcher in list(islice(self._copying, self._sizes.leaving_at_once)):
             if self.steps >= self._slice_steps or budget <= 0:
@@ -275,9 +278,9 @@ class CatchUp:
         return done
 
     def _fill(self, watcher: Watcher, batch: _Batch, history: History, current: int) -> bool:
-        """Add events from excerpts to ``batch`` until it is complete or the slice ends.
+        """Add cached events to ``batch`` until it is complete or the slice's budget is used up.
 
-        Returns False if the watcher has to join the walk to continue.
+        Returns False if the watcher can continue only by joining the shared pass through the history.
         """
         sizes = self._sizes
         while watcher.next <= current and not self._is_full(watcher, batch):
@@ -405,7 +408,10 @@ class CatchUp:
             self._join_walk(watcher, batch)
 
     def _flush_or_join(self, current: int, messages: list[Message]) -> None:
-        """Flush or join buffered responses, so that they fit the limit and can be sent in one slice."""
+        """Send the buffered responses early, or concatenate their events, if they have grown too large.
+
+        This keeps them within the buffer limit, and ensures that they can be sent in one slice.
+        """
         self._grown = 0
         batches = [*self._batches.values(), *self._newcomers.values()]
         if (
@@ -418,7 +424,7 @@ class CatchUp:
                 batch.join()
 
     def _flush(self, watcher: Watcher, header_revision: int, messages: list[Message]) -> None:
-        """Send the complete revisions that the walk has collected for ``watcher``."""
+        """Send the complete revisions that have been collected from the history for ``watcher``."""
         self._send(watcher, self._batches[watcher], header_revision, messages)
 
     def _send(self, watcher: Watcher, batch: _Batch, header_revision: int, messages: list[Message]) -> None:
@@ -441,7 +447,10 @@ class CatchUp:
             self._send(watcher, batch, header_revision, messages)
 
     def _finish(self, current: int, messages: list[Message]) -> list[Watcher]:
-        """Flush all responses, then remove and return up to ``leaving_at_once`` caught-up watchers."""
+        """Flush all responses, then remove and return the watchers that have caught up.
+
+        ``Sizes.leaving_at_once`` limits how many are returned per call.
+        """
         self._flush_all(current, messages)
         done = list(islice(self._batches, self._sizes.leaving_at_once))
         for watcher in done:

@@ -29,7 +29,7 @@ _TYPE_DELETE: Final = tag(1, VARINT) + b"\x01"
 _PREV_KV: Final = tag(3, LENGTH_DELIMITED)  # field 2 is ``kv``, which is Record.event_field
 
 STEP_BYTES: Final = 384
-"""When reading the history, this many bytes of an event cost one extra step.
+"""How many bytes of event data add one step to the cost of reading the history.
 
 Copying large events is fast, but the operating system is slower to allocate memory for a large response.
 """

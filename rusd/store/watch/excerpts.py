@@ -48,8 +48,9 @@ class Excerpt:
     def copy(self, first: int, revisions: int, size: int) -> tuple[list[bytes], int, int, int]:
         """Return the events starting at revision ``first``.
 
-        Stops once it reaches ``revisions`` revisions or ``size`` bytes.  The result is a tuple of the events,
-        the number of revisions that they cover, their size, and the revision to continue from.
+        ``revisions`` limits the number of revisions, and copying also stops once the events total ``size``
+        bytes.  The result is a tuple of the events, the number of revisions that they cover, their size, and
+        the revision to continue from.
         """
         start = bisect_left(self._revisions, first)
         stop = min(start + revisions, len(self._revisions))
@@ -64,7 +65,7 @@ class Excerpt:
     def extend(self, watcher: Watcher, history: History, current: int, sizes: Sizes) -> int:
         """Add as many whole revisions as can be read in one slice.  Return the cost in steps.
 
-        A revision whose events must be joined into pieces is never added.
+        A revision is never added if its events exceed ``Sizes.piece_bytes``.
         """
         steps: int = sizes.catch_up_steps
         piece_bytes: int = sizes.piece_bytes
@@ -115,7 +116,10 @@ class Excerpts:
         """The memory used by all excerpts, in bytes."""
 
     def find(self, watcher: Watcher) -> Excerpt | None:
-        """Return the furthest-reaching excerpt that contains or ends at ``watcher.next``."""
+        """Return an excerpt that contains or ends at the watcher's next revision, or None.
+
+        If there are several, this returns the one that ends last.
+        """
         best: Excerpt | None = None
         excerpts = self._by_interest.get(_interest(watcher))
         if excerpts is not None:

@@ -32,7 +32,7 @@ DEFAULT_MAX_RESPONSE_BYTES: Final = 1572864 + (512 << 10)
 """The size at which responses are split into fragments: etcd's default ``max-request-bytes`` plus 512 kB."""
 
 LONG_PUBLICATION: Final = 50_000
-"""A revision is published in steps if its change count times the watcher count exceeds this."""
+"""A revision is published in steps if its number of changes times the number of watchers exceeds this."""
 
 
 class WatchHub:

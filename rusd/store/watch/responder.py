@@ -56,7 +56,10 @@ class Responder:
         return event_responses(header + watcher.id_field, fields, limit)
 
     def joined(self, watcher: Watcher, header: bytes, pieces: Sequence[bytes], count: int) -> list[Message]:
-        """Return the responses for ``count`` encoded events that are already joined into pieces."""
+        """Return the responses for events that are already encoded and concatenated into ``pieces``.
+
+        ``count`` is the number of events.
+        """
         self._count(watcher, count)
         limit = self.max_response_bytes if watcher.fragment else 0
         return huge_responses(header + watcher.id_field, pieces, limit)

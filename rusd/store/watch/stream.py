@@ -42,7 +42,7 @@ EMPTY_RANGE_REASON: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID_REASON: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 
 CONGESTED_ANSWERS: Final = 1024
-"""Above this many unsent responses, the owner should stop reading (:attr:`WatchStream.congested`)."""
+"""The number of unsent responses above which a stream is :attr:`~WatchStream.congested`."""
 
 MAX_PROGRESS_MARKS: Final = 128
 """The maximum number of progress responses queued behind events.  Extra ones are dropped, as in etcd."""
@@ -90,7 +90,10 @@ class WatchStream:
         self.held_bytes = 0
         """The memory used by the stream's watchers."""
         self.history_steps = 0
-        """The history or batching work done by the last :meth:`pull`.  See ``Sizes.catch_up_steps``."""
+        """The number of steps that the last :meth:`pull` spent reading the history or batching.
+
+        ``Sizes.catch_up_steps`` is the number allowed per slice.
+        """
         self._next_id = 0
         self._queued: list[bytes] = []  # responses to requests, which are sent first
         self._catch_up: CatchUp | None = None
@@ -237,7 +240,7 @@ class WatchStream:
         return len(self._queued) > CONGESTED_ANSWERS
 
     def close_some(self, most: int) -> bool:
-        """Silently cancel up to ``most`` watches.  If none remain, close the stream and return True.
+        """Silently cancel a limited number of watches.  If none remain, close the stream and return True.
 
         Use this instead of :meth:`close` if the stream may have a large number of watches.  Don't call
         :meth:`pull` between calls.
@@ -370,7 +373,10 @@ class WatchStream:
         del self._pending[:done]
 
     def _take_publication(self, item: Publication, messages: list[Message], spent: int, budget: int) -> int:
-        """Append responses for the deliveries in ``item``, from _offset.  Reset _offset when done."""
+        """Append this stream's responses for one publication, and return the updated total of bytes spent.
+
+        If the budget runs out first, ``_offset`` records where the next call resumes.
+        """
         revision = item.revision
         deliveries = item.deliveries[self]
         for offset in range(self._offset, len(deliveries)):
