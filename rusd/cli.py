@@ -96,7 +96,10 @@ def main(
 
 
 def _quit(_number: int, _frame: object) -> NoReturn:
-    """Print the stack and exit, as etcd does.  :mod:`rusd.server.stack_dump` takes over after the imports."""
+    """Handle SIGQUIT during startup by printing the stack and exiting, as etcd does.
+
+    Once the server has been imported, :mod:`rusd.server.stack_dump` handles the signal instead.
+    """
     import faulthandler
 
     faulthandler.dump_traceback(2)
@@ -212,7 +215,10 @@ def _restart_in_utf8_mode() -> None:
 
 
 def _restart_with_fixed_hashes() -> None:
-    """Re-exec Python with a fixed hash seed, so that a learner's sets of strings have a stable order."""
+    """Re-exec Python with a fixed hash seed, for ``rusd course check``.
+
+    Sets of strings in a student's code then have the same iteration order in every run.
+    """
     is_debugged = "bdb" in sys.modules or "pydevd" in sys.modules
     if _is_command() and os.environ.get("PYTHONHASHSEED") != "0" and not is_debugged:
         restart([], os.environ | {"PYTHONHASHSEED": "0"})

@@ -114,8 +114,9 @@ def isolate(arguments: list[str]) -> None:
 
 
 def allow_imports_of_project() -> None:
-    """Put the project's directories back on ``sys.path``, after rusd's, so that user code can import from
-    them.
+    """Put the project's directories back on ``sys.path``, so that user code can import from them.
+
+    They come after rusd's own directories.
     """
     sys.path += [path for path in _hidden_paths if path not in sys.path]
 

@@ -801,8 +801,10 @@ class Config:
     """Must be empty, like ``discovery``."""
 
     explicit: frozenset[str] = frozenset()
-    """The names of the flags that were given, such as ``"snapshot-count"``.  :func:`~rusd.config.parse` fills
-    it in.  ``Config(...)`` doesn't add its arguments to it."""
+    """The names of the flags that were given, such as ``"snapshot-count"``.
+
+    :func:`~rusd.config.parse` fills in this field.  Arguments passed to ``Config(...)`` are not included.
+    """
 
     @property
     def directory(self) -> str:

@@ -41,8 +41,9 @@ class Notice:
 
 
 def ignored(setting: str, reason: str) -> Notice:
-    """Return a warning that an unusable setting is being ignored.  It is not an error, because etcd starts
-    anyway.
+    """Return a warning that an unusable setting is being ignored.
+
+    This is not an error, because etcd starts with such a setting too.
     """
     return Notice("warn", "ignoring a setting, as etcd 3.7 does", {"setting": setting, "reason": reason})
 

@@ -26,7 +26,8 @@ def with_name(config: Config) -> Config:
     """Return ``config`` with the member's own name and addresses in ``initial_cluster``, if that setting was
     left at its default.
 
-    As in etcd, this needs a name: with ``--name a``, the initial cluster is ``a=http://localhost:2380``.
+    As in etcd, this happens only if the member has a name other than "default".  For example, with
+    ``--name a``, the initial cluster is ``a=http://localhost:2380``.
     """
     if config.name == "default" or config.initial_cluster != FLAGS["initial-cluster"].default:
         return config

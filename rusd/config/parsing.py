@@ -344,11 +344,10 @@ def _read_default_variables(
 def _drop_unusable_old_names(
     values: dict[str, Any], on_command_line: Container[str], notices: list[Notice], *, from_file: bool
 ) -> None:
-    """Remove old flag names from ``values`` if they would prevent startup, unless they are on the command
-    line.
+    """Remove old flag names from ``values`` if they would prevent startup.
 
-    etcd 3.7 ignores these names in files and variables, so a template for several versions may have a setting
-    under both names, or an old default that is no longer valid.
+    Flags on the command line are kept.  etcd 3.7 ignores the old names in files and variables, so a template
+    for several versions may have a setting under both names, or an old default that is no longer valid.
     """
     names = [old for old in (*RENAMED, *GATE_FLAGS) if old in values and old not in on_command_line]
     for old, value in [(old, values.pop(old)) for old in names]:

@@ -1,11 +1,11 @@
 """Format versions for members' files and messages, and how members agree on which version to use.
 
-Everything that rusd 0.1.0 writes is format 1.  Later content is listed in the tables below, with the format
-that introduces it.  Everything else follows from the tables:
+Everything that rusd 0.1.0 writes is format 1.  The tables below list the kinds of content that were added
+later, each with the format that introduced it.  These rules are based on the tables:
 
-* A segment of the log and a snapshot file begin with the format of their content.  An older release refuses
-  such a file, and changes nothing.  Files without new content keep their format, so a downgrade is possible
-  until the new content is first used.
+* Every log segment and snapshot file begins with the format of its content.  A release that doesn't know that
+  format refuses the file, and changes nothing.  Files without new content keep their format, so a downgrade
+  is possible until the new content is first used.
 * Each call between members names the format that the caller *uses*, and the newest one that it *reads*.  An
   older release refuses a caller that uses a format which it does not read.
 * New content is proposed only if all members read its format (:class:`FormatAgreement`).
@@ -76,9 +76,9 @@ class FormatAgreement:
     """The format that a member uses, and the formats that its connected peers read.
 
     ``in_use`` starts at the format of the member's log and never decreases.  It increases before a leader
-    appends newer content, and when a peer that uses a newer format calls.  So it covers all entries that the
-    member can send.  ``on_raised`` is called with the new value.  ``newest`` is the newest format that this
-    member can read.
+    appends newer content, and when a call arrives from a peer that uses a newer format.  So it covers all
+    entries that the member can send.  ``on_raised`` is called with the new value after each increase.
+    ``newest`` is the newest format that this member can read.
     """
 
     def __init__(

@@ -51,7 +51,7 @@ Read the modules in this order, which begins as figure 2 does:
 7. ``membership``: which replicas belong to the cluster, and how that changes (§6)
 8. ``pairs``: two entries that must stay together.  It is not part of Raft, and may be skipped
 
-Look up the rest when you meet it: ``messages`` (the data types, from ``Entry`` to ``Ready``),
+Look up the other modules as needed: ``messages`` (the data types, from ``Entry`` to ``Ready``),
 ``log`` (the part of the log that is in memory), ``quorum`` (majorities) and ``errors``.
 
 Each rule of Raft is one method.  A test can override a single rule in a subclass of

@@ -44,7 +44,7 @@ _FROM_LEADERS: Final = frozenset(
 )
 
 HUNG_DISK_TIMEOUTS: Final = 3
-"""A disk hangs if it needs more than this many election timeouts to write one batch."""
+"""A disk counts as hung if it needs more than this many election timeouts to write one batch."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -207,7 +207,7 @@ class Elections(Reads):
         self._enter(Role.FOLLOWER, leader)
 
     def resign(self, ticks: int) -> None:
-        """Step down if this replica leads, forget the leader, and start no election for ``ticks``.
+        """Step down if this replica is the leader, forget the leader, and don't campaign for ``ticks`` ticks.
 
         The replica enters the next term.  Tests of programs that use the cluster call this, to see what they
         do without a leader.
@@ -423,7 +423,7 @@ class Elections(Reads):
     # -- transfer ---------------------------------------------------------------------
 
     def transfer_leadership(self, target: int) -> None:
-        """Give the leadership to the replica ``target`` (thesis 3.10).
+        """Transfer leadership to the replica ``target`` (thesis 3.10).
 
         The leader accepts no more proposals, sends ``target`` all missing entries, and tells
         ``target`` to start an election at once.  If ``target`` is not elected within
@@ -444,9 +444,9 @@ class Elections(Reads):
         self._hand_over_if_ready(target)
 
     def give_way(self, target: int, ticks: int) -> None:
-        """Step down, tell ``target`` to start an election, and start none here for ``ticks``.
+        """Step down, tell ``target`` to start an election, and don't campaign for ``ticks`` ticks.
 
-        This is for a leader that can't deliver its entries, so that a transfer would never end.
+        This is for a leader that can't deliver its entries, because a normal transfer would never finish.
         Its log is the longest, so it would win the next election if it took part.
         """
         self.send(Message(type=MessageType.TIMEOUT_NOW, from_=self.id, to=target, term=self.term))

@@ -212,7 +212,7 @@ class Log:
         self.persisted_index = min(self.persisted_index, self.last_index)
 
     def reset(self, index: int, term: int) -> None:
-        """Replace the whole log by a snapshot (§7), whose last entry has ``index`` and ``term``."""
+        """Replace the whole log with a snapshot (§7), whose last entry has ``index`` and ``term``."""
         self._entries.clear()
         self._bytes = 0
         self.base_index = self.last_index = self.handed_index = self.persisted_index = index
@@ -228,7 +228,7 @@ class Log:
         entries.  So it is better to drop many entries at once, and to do this rarely:
 
         * When the log exceeds a limit, it is reduced to three quarters of that limit.
-        * If only few entries may be dropped, all of them stay for now.  "Few" means less
+        * * If only a few entries may be dropped, all of them stay for now.  "Few" means less
           than a quarter of the log, and also less than ``max_entries``.  Without this rule,
           a long log would be moved many times after a restart: it has all entries since the
           last snapshot, and ``through`` increases in many small steps.
@@ -281,7 +281,7 @@ class Log:
         return True
 
     def check(self) -> None:
-        """Check the invariants of the log.  This takes long, because it looks at every entry.
+        """Check the invariants of the log.  This is slow, because it looks at every entry.
 
         Raises :class:`InvariantViolation`.
         """

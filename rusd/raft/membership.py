@@ -106,7 +106,7 @@ def encode_configuration(configuration: Configuration, context: bytes = b"") -> 
     * the number of voters and the number of learners, with 32 bits each
     * the ids of the voters in ascending order, with 64 bits each
     * the ids of the learners, in the same format
-    * ``context``, which is any data of the caller
+    * ``context``, which is arbitrary data from the caller
     """
     voters, learners = sorted(configuration.voters), sorted(configuration.learners)
     ids = struct.pack(f">{len(voters) + len(learners)}Q", *voters, *learners)
@@ -136,9 +136,7 @@ def decode_configuration(data: bytes) -> tuple[Configuration, bytes]:
 
 
 FOUNDING_TERM = 1
-"""The term of the entries that :func:`bootstrap` makes, which is 1.  Their cluster has no leader in this
-term.
-"""
+"""The term of the entries that :func:`bootstrap` creates, which is 1.  This term never has a leader."""
 
 
 def bootstrap(members: Sequence[tuple[int, bytes]]) -> tuple[HardState, list[Entry]]:
@@ -180,7 +178,7 @@ def bootstrap(members: Sequence[tuple[int, bytes]]) -> tuple[HardState, list[Ent
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Membership(State):
-    """Extends :class:`State` by the cluster configuration, which is read from the log.
+    """Extends :class:`State` with the cluster configuration, which is read from the log.
 
     The constructor's ``configuration`` is the configuration in effect at the log's base
     index.  Later configurations are read from the entries of the log, committed or not.
@@ -323,7 +321,7 @@ class Membership(State):
         self._configurations = [(self.log.base_index, at_base), *later]
 
     def replace_log(self, index: int, term: int, configuration: Configuration) -> None:
-        """Replace the log by a snapshot, and the configuration by that of the snapshot (§7).
+        """Replace the log with a snapshot, and adopt the snapshot's configuration (§7).
 
         ``index`` and ``term`` belong to the last entry that the snapshot covers.
         """

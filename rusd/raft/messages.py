@@ -25,7 +25,7 @@ class EntryType(IntEnum):
     """The kind of an entry's content.
 
     Attributes:
-        NORMAL: The entry contains data of the caller.
+        NORMAL: The entry contains the caller's data.
         CONFIGURATION: The entry contains a new cluster configuration.
     """
 
@@ -46,8 +46,8 @@ class Entry:
         term: The term of the leader that created the entry.
         index: The entry's position in the log.  The first entry has index 1.
         type: The kind of its content.
-        data: The content.  The node never reads that of a ``NORMAL`` entry.  That of a ``CONFIGURATION``
-            entry is decoded by :func:`rusd.raft.membership.decode_configuration`.
+        data: The content.  The node never reads a ``NORMAL`` entry's data.  A ``CONFIGURATION`` entry's
+            data is decoded by :func:`rusd.raft.membership.decode_configuration`.
     """
 
     __slots__ = ("data", "index", "term", "type")

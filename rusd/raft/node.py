@@ -5,7 +5,7 @@ The caller calls these methods:
 
 * :meth:`Node.tick <rusd.raft.elections.Elections.tick>` at regular intervals,
 * :meth:`Node.step` for each message from a peer,
-* :meth:`Node.propose` for each write of a client,
+* :meth:`Node.propose` for each client write,
 * :meth:`Node.read_index <rusd.raft.reads.Reads.read_index>` for each linearizable read.
 
 After one or several of these calls, the caller does the work that :meth:`Node.ready`
@@ -250,7 +250,7 @@ class Node(Pairs):
     def step(self, message: Message) -> None:
         """Handle one message from a peer.
 
-        Messages may be lost, delayed, duplicated or in another order.
+        Messages may be lost, delayed, duplicated or reordered.
 
         Raises :class:`ValueError` if ``message`` is addressed to another replica,
         :class:`ContractError` if a snapshot message has no snapshot, and
@@ -447,7 +447,7 @@ class Node(Pairs):
 
     @property
     def pending_snapshot(self) -> Snapshot | None:
-        """A snapshot from the leader that the caller has not yet got in a ``Ready``, if there is one."""
+        """A snapshot from the leader that the caller has not yet received in a ``Ready``, or None."""
         return self._snapshot
 
     def pending_reads(self) -> int:
@@ -458,7 +458,7 @@ class Node(Pairs):
         return len(self._gathering) + len(self._confirming)
 
     def check(self) -> None:
-        """Check all invariants.  This takes long, because it looks at every entry of the log.
+        """Check all invariants.  This is slow, because it looks at every entry of the log.
 
         Raises :class:`InvariantViolation`.
         """

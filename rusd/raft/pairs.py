@@ -40,7 +40,10 @@ class Pairs(Elections):
             self.log.append(Entry(self.term, self.log.last_index + 1, EntryType.NORMAL, data))
 
     def _admit(self, size: int) -> None:
-        """Refuse a proposal of ``size`` bytes, or count it.  ``Node`` has this rule for all proposals."""
+        """Refuse a proposal of ``size`` bytes, or add it to the uncommitted total.
+
+        ``Node`` implements this method, and uses it for all proposals.
+        """
         raise NotImplementedError
 
     def start_replicating(self) -> None:

@@ -103,8 +103,7 @@ class Progress:
         self._max_bytes = max_bytes
 
     def needs_log_after(self, base_index: int) -> int | None:
-        """Tell which entries the leader should keep for this peer: those with a higher index than the result.
-        None means that it need not keep any.
+        """Return the index after which the leader should keep entries for this peer, or None to keep none.
 
         ``base_index`` is the index after which the leader's log in memory begins.
 

@@ -112,7 +112,7 @@ class Replication(Membership):
                 self.send_append(peer, progress)
 
     def _commit_to_announce(self, progress: Progress) -> int:
-        """Return the commit index that is worth an append without entries."""
+        """Return the commit index to announce to this peer now, even if that takes an empty append."""
         return min(progress.awaited, self.commit_index) if self.expects_entries else self.commit_index
 
     def send_append(self, peer: int, progress: Progress) -> None:
@@ -373,7 +373,7 @@ class Replication(Membership):
         self._accept(message.from_, self.commit_index)
 
     def install(self, snapshot: Snapshot) -> None:
-        """Replace the log by ``snapshot``, and hand the snapshot to the caller with the next ``Ready``."""
+        """Replace the log with ``snapshot``, and hand the snapshot to the caller in the next ``Ready``."""
         assert snapshot.index > self.commit_index, "a snapshot never rolls a replica back"
         self.replace_log(snapshot.index, snapshot.term, snapshot.configuration)
         self.commit_index = self.delivered_index = snapshot.index

@@ -200,7 +200,7 @@ class State:
         """A flag that the caller sets if it will soon propose more entries.  The leader then sends one
         message fewer: it announces a new commit index with the next entries or heartbeat, instead of at once.
 
-        This is safe, because followers only apply later.
+        This is safe, because the only effect is that followers apply the entries a little later.
         """
 
     def _invariants(self, configuration: Configuration) -> list[tuple[bool, str]]:

@@ -1,4 +1,4 @@
-"""The crash points around the state machine.  A plain server is built without this wrapper."""
+"""A wrapper that adds crash points to the state machine.  A plain server doesn't use it."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ REMOVAL_DELAY_SECONDS = 1.0
 
 PEERS_WAIT_SECONDS = 5.0
 PEERS_POLL_SECONDS = 0.01
-"""How long, and how often, a starting member checks whether a quorum is connected."""
+"""How long a starting member waits for a quorum to connect, and how often it checks."""
 
 
 class RemovedError(Exception):
@@ -162,8 +162,8 @@ class Lifecycle:
     async def _speed_up_first_election(self) -> None:
         """Shorten the first election timeout as soon as a quorum is connected.
 
-        The timeout gives a leader time to make itself heard.  In a new cluster there is no leader, so the
-        member with the lowest id starts an election immediately.
+        The remaining timeout gives an existing leader time to contact this member.  A new cluster has no
+        leader, so if PreVote is enabled, the member with the lowest id starts an election immediately.
         """
         log, replica, clock = self._log, self._replica, self._clock
         network = self._components.replication.network

@@ -26,7 +26,7 @@ class Restartable:
     """Runs successive servers with the same ports and data.  Created by :func:`serve_restartable`."""
 
     server: Server
-    """The latest server that got as far as serving clients."""
+    """The most recent server that finished starting and served clients."""
 
     def __init__(self) -> None:
         self._serving = trio.Event()

@@ -286,7 +286,7 @@ def _peer_server_name(config: Config, environment: Environment) -> str:
     """Return the name that peer certificates must be valid for, or "" to use the hosts in the peers' URLs.
 
     SRV records can be forged, and a public CA issues certificates for any host.  So, as in etcd, a new member
-    without its own CA requires the discovery domain.
+    without its own CA requires peer certificates to be valid for the ``--discovery-srv`` domain.
     """
     with contextlib.suppress(OSError):  # opening the data directory reports it
         if config.discovery_srv and not config.peer_trusted_ca_file and not has_member(config, environment):

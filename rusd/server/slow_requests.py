@@ -162,7 +162,10 @@ def _count_of_range(found: rpc_pb2.RangeResponse | None) -> str:
 def _counts(
     request: object, encoded: bytes, found: rpc_pb2.RangeResponse | None
 ) -> tuple[int, int, int] | None:
-    """Return the number of requested writes, their size in bytes, and the number of keys in the response.
+    """Return the request count, request size and response count to log, or None for other request types.
+
+    The request count is 1 for a put, the number of operations in the executed branch for a transaction, and
+    otherwise 0.  The size is in bytes.  The response count is the number of keys found or deleted.
 
     ``encoded`` is the encoded response.  For a Range, ``found`` is its decoded form, or None if it is empty.
     """

@@ -6,7 +6,7 @@ own messages back as responses only if it can't call this member (:mod:`rusd.mem
 The task only makes connections.  It tries the peer's URLs in turn, with exponential backoff.  When the peer
 itself connects to this member, the task retries immediately, because the network seems to work.
 
-When the peer's URLs change, a working stream is kept until the peer answers at a new one.  For example, an
+When the peer's URLs change, a working stream is kept until a new URL is reachable.  For example, an
 operator changes all URLs to https first, and restarts the members with TLS later.
 """
 
@@ -304,9 +304,10 @@ class PeerChannel(PeerStream):
             await context.sleep_until(context.now() + context.timing.max_pause)
 
     async def _leave_old_url(self) -> None:
-        """End the stream as soon as the peer answers at one of its new URLs.
+        """End the stream as soon as one of the peer's new URLs is reachable.
 
-        Otherwise a peer that listens at both would always be sent plain text, although its URL is https.
+        Otherwise, if the peer listens on both its old http URL and its new https URL, the stream would stay
+        unencrypted forever.
         """
         context = self._context
         while True:
@@ -362,10 +363,11 @@ class PeerChannel(PeerStream):
             call.fail(error)
 
     def _is_outdated(self, refusal: StatusError) -> bool:
-        """Return whether the peer rejected this member for being blank, although it no longer is.
+        """Return whether the peer's refusal for lost data is out of date, because this member now has data.
 
-        A slow peer can read the beginning of a stream after a new member has received the log from the leader
-        and has published its URLs.  To that peer it looks like a member that has lost its data.
+        A new member opens its streams with metadata that says it is blank (has no entries from a leader).  A
+        slow peer may read that metadata only after the member has received the log and published its URLs.
+        That peer then mistakes it for a member that has lost its data.
         """
         return says_lost_data(refusal) and not self._context.data_loss.is_blank()
 

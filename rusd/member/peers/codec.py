@@ -21,8 +21,8 @@ This is not protobuf because it has to be fast.  An entry of 120 bytes takes 0.1
 decode here, and 1.5 and 1.2 µs with protobuf.  A leader sends the same entries to each of its followers, and
 :class:`Encoder` encodes them only once.
 
-Everything is checked before it is used.  Some malformed messages would look to Raft like a broken invariant,
-which ends the process.
+Everything is checked before it is used, because Raft would treat some malformed messages as a broken
+invariant, and that stops the server.
 """
 
 from __future__ import annotations
@@ -122,8 +122,8 @@ class Encoder:
     def _pack(self, entries: Sequence[Entry]) -> bytes:
         """Encode consecutive log entries.
 
-        If the first and the last entry are the same objects as before, so are all in between.  A log never
-        changes in the middle: it is truncated, and new entries are appended.
+        The previous result is reused if the number of entries is the same, and the first and last entries are
+        the same objects.  The ones in between can't differ, because a log is only truncated or appended to.
         """
         known = self._entries
         if len(known) == len(entries) and known[0] is entries[0] and known[-1] is entries[-1]:

@@ -44,7 +44,7 @@ _FRAME_TIMEOUT = 3600.0
 """
 
 _OVERHEAD_BYTES = 2 * 1024 * 1024
-"""Room for smaller entries in the same message as the largest one."""
+"""Extra room in a message, so that smaller entries fit alongside an entry of the maximum size."""
 
 
 @frozen

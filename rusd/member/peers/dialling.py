@@ -33,7 +33,10 @@ class ExtraAttempts:
         self._next = -math.inf
 
     async def wait_needed(self) -> None:
-        """Wait while a third member is the leader, because two followers don't exchange messages."""
+        """Wait until extra attempts are worthwhile.
+
+        They aren't while a third member is the leader, because two followers don't exchange messages.
+        """
         context = self._context
         while context.leader_id() not in (NOBODY, context.identity.member_id, self._peer):
             await context.sleep_until(context.now() + self.interval)
@@ -103,8 +106,8 @@ async def probe(peer: int, url: str, context: PeerContext) -> str:
 class _Handshakes:
     """Races a possibly slow TLS handshake against short attempts on new connections.
 
-    A proxy may have dropped the first handshake's bytes.  The extra attempts reach the peer as soon as that
-    fault ends, without waiting for ``handshake_timeout``.
+    The first handshake may be stuck because a proxy dropped its bytes.  The extra attempts reach the peer as
+    soon as the proxy forwards traffic again, without waiting for ``handshake_timeout``.
     """
 
     def __init__(self, address: PeerAddress, context: PeerContext, extra: ExtraAttempts) -> None:
@@ -114,7 +117,10 @@ class _Handshakes:
         self._secured: list[Channel] = []
 
     async def secure(self, channel: Channel) -> Channel:
-        """Return the first connection to become secure.  Raises :class:`OSError` if ``channel`` fails."""
+        """Start a TLS handshake on ``channel``, and return whichever connection completes one first.
+
+        Raises :class:`OSError` if the handshake on ``channel`` fails.
+        """
         try:
             with trio.CancelScope() as race:
                 await with_background(partial(self._try_others, race), partial(self._try_first, channel))

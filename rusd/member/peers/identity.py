@@ -55,7 +55,7 @@ class Identity:
 
         ``uses`` and ``reads`` are format versions (:mod:`rusd.member.formats`).
 
-        The sender comes first.  ``rusd chaos`` has proxies that look for it there.
+        The sender's id comes first, because the proxies of ``rusd chaos`` expect it in that position.
         """
         return (
             (_FROM, b"%x" % self.member_id),
@@ -83,18 +83,19 @@ def _nothing() -> None: ...
 
 @frozen
 class DataLoss:
-    """Keeps members that have lost their data away from Raft.
+    """Prevents members that have lost their data from taking part in Raft.
 
     A member that forgets entries which it has acknowledged could help to elect a leader that doesn't have
     them.  Such a member is *blank*: its log contains only the bootstrap entries that all founding members
     start with.  A member that starts for the first time is blank too, but must be accepted.  The other
-    members can tell the two apart, because a member publishes its client URLs before it serves clients.  A
-    member that has lost its data stays blank, because the leader rejects its responses and so never finds out
-    which entries to send.  It doesn't accept a snapshot from a peer that refuses it, either.  But a peer
-    whose own log ends before the publication cannot recognize it.
+    members can tell the two apart, because a member publishes its client URLs before it serves clients.
+    However, a peer can't detect the loss if its own log ends before the entry that published those URLs.
 
-    ``is_blank()`` is about this member, and ``has_started(member)`` about another one.  ``on_refused`` is
-    called when a peer says that this member has lost its data.
+    A member that has lost its data stays blank, because the leader rejects its responses and so never finds
+    out which entries to send.  Nor does the member accept a snapshot from a peer that refuses its calls.
+
+    ``is_blank()`` returns whether this member is blank.  ``has_started(member)`` returns whether another
+    member has run before.  ``on_refused`` is called when a peer says that this member has lost its data.
     """
 
     is_blank: Callable[[], bool] = lambda: False
@@ -161,7 +162,10 @@ def way_back_metadata(*, for_entries: bool) -> tuple[tuple[str, bytes], ...]:
 
 
 def offered_way_back(call: Call) -> bool | None:
-    """Return whether the responses to ``call`` should carry entries, or None if the caller ignores them."""
+    """Return which messages the caller has offered to receive as responses to ``call``.
+
+    True means entries, False means the other messages, and None means that the caller made no offer.
+    """
     offer = call.metadata.get(_WAY_BACK)
     return None if offer is None else offer == b"entries"
 

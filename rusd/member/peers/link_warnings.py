@@ -54,10 +54,13 @@ class LinkWarnings:
         self._has_failed = True
 
     def probe_answered(self, response: bytes, *, sent_at: float, seconds: float, now: float) -> None:
-        """Warn if the peer's clock is behind.  If it is ahead, the peer warns.
+        """Record a successful probe, and warn if the peer's clock is behind this member's.
 
-        ``response`` is the peer's time in nanoseconds since the epoch, or empty from a release before 0.5.0.
-        ``sent_at`` is in seconds since the epoch.  ``seconds`` is the round trip, and ``now`` is monotonic.
+        If the peer's clock is ahead, the peer logs the warning instead.
+
+        ``response`` is the peer's time in nanoseconds since the epoch.  Releases before 0.5.0 leave it empty.
+        ``sent_at`` is in seconds since the epoch, ``seconds`` is the round-trip time, and ``now`` is the
+        monotonic time.
         """
         self._has_failed, self._round_trip = False, timedelta(seconds=seconds)
         if len(response) != _TIME_BYTES:

@@ -12,18 +12,18 @@ class Timing:
     """Timeouts and intervals between members, in seconds.
 
     ``connect_timeout``
-        The timeout for connecting to a peer's address.  As in etcd, a server adds one second to its election
-        timeout.
+        The timeout for connecting to a peer's address.  As in etcd, a server sets it to its election timeout
+        plus one second.
     ``handshake_timeout``
         The timeout for the TLS handshake, as in etcd.
     ``read_timeout``
-        A peer that sends nothing for this long, not even the response to a ping, counts as lost.  A new
-        connection works as soon as the network does.  An old one would have to wait until TCP sends the lost
-        packets again, which it does less and less often.  This is etcd's ``raft-read-timeout``.
+        A peer that sends nothing for this long, not even the response to a ping, counts as lost.
+        Reconnecting is faster than waiting: a new connection works as soon as the network recovers, while
+        the old one depends on TCP retransmissions, which back off.  This is etcd's ``raft-read-timeout``.
     ``ping_interval``
         A peer is pinged when it has sent nothing for this long.
     ``write_timeout``
-        How long a peer may read nothing while data waits for it.  This is etcd's ``raft-write-timeout``.
+        How long a peer may leave pending data unread.  This is etcd's ``raft-write-timeout``.
     ``first_pause``, ``max_pause``
         The initial and the maximum backoff between connection attempts.
     ``pause_after_refusal``
@@ -31,7 +31,7 @@ class Timing:
     ``log_interval``
         The minimum time between identical log lines about the same peer.
     ``snapshot_message_timeout``
-        How long a snapshot may make no progress, although its connection works.
+        How long a snapshot transfer may stall on a connection that is otherwise working.
     ``snapshot_answer_timeout``
         How long the peer may take to store a snapshot after its last message arrives.
     """

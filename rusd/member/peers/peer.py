@@ -122,8 +122,9 @@ class Peer:
     def is_repetition(self, response: Message) -> bool:
         """Return whether ``response`` duplicates an acknowledgement that was just sent to the peer.
 
-        A leader announces each commit with an append, and doesn't need the response.  Omitting it saves a
-        fifth of all messages.  If the leader does need it, it asks again after its next heartbeat.
+        A leader announces each commit with an append, and doesn't need the response to that append.  Omitting
+        these duplicates saves a fifth of all messages.  If the leader does need one, it asks again after its
+        next heartbeat.
         """
         if response.reject:
             return False

@@ -47,7 +47,10 @@ if TYPE_CHECKING:
     from rusd.member.peers.fetching import FetchCall
 
 MAX_INCOMING_SNAPSHOTS = 2
-"""Only a leader sends snapshots.  The second slot is for a new leader while the old one is still sending."""
+"""The maximum number of snapshots that can be received at the same time.
+
+Only a leader sends snapshots, but a new leader may start while the old one is still sending.
+"""
 
 _REFUSAL_LINES = {
     REMOVED_TEXT: "rejected stream from remote peer because it was removed",

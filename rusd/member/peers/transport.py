@@ -199,9 +199,10 @@ class PeerTransport:
         self._service.disconnect_removed()
 
     def _with_fetched_members(self, urls: Mapping[int, Sequence[str]]) -> Mapping[int, Sequence[str]]:
-        """Add the members fetched when joining, because they may be unable to call this member.
+        """Return ``urls`` merged with the member list that this member fetched when it joined.
 
-        Their URLs are newer than those in the log, at least up to the entry that added this member.
+        This member must call those peers, because they may be unable to call it.  The fetched URLs are newer
+        than those in the log, so they take precedence until the entry that adds this member is applied.
         """
         fetched = {peer: its for peer, its in self._fetched_members.items() if not self._is_removed(peer)}
         is_joining = self._member_of(self._id) is None and not self._is_removed(self._id)
@@ -255,7 +256,7 @@ class PeerTransport:
     def _on_called(self, caller: Caller) -> None:
         """Handle a new stream from a peer.
 
-        The peer may be unknown here.  A member that lags, for example, does not know the newest members
+        This member may not know the peer.  For example, a lagging member doesn't know the newest members
         until it gets the log.  To call the leader, it has to use the URLs that the leader advertises.
         """
         peer = self._peers.get(caller.member_id)

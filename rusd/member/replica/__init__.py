@@ -1,4 +1,4 @@
-"""Keep this member's copy of the data equal to the copies of all other members.
+"""Keep this member's copy of the data in sync with all other members.
 
 This package connects Raft (:mod:`rusd.raft`) to the disk, the network, the data and the requests of clients.
 **Start at** :mod:`~.write_loop`.  It explains when a write is durable, when it is answered, and what
@@ -9,7 +9,7 @@ continues while the disk hangs.  A client's write takes these steps:
 2. The write loop sends the entry, writes and syncs it, and tells Raft.  Raft commits it.
 3. The write loop calls ``Core.apply``, which applies the entry and answers the client.
 
-The other modules are for looking things up:
+Refer to the other modules as needed:
 
 ==============================  ======================================================================
 :mod:`~.replica`                :class:`Replica`, which the rest of the server calls
@@ -30,9 +30,9 @@ The other modules are for looking things up:
 :mod:`~.errors`                 the errors of proposals and reads
 ==============================  ======================================================================
 
-You can skip the rest.  ``group_commit`` and ``streak`` only save time, and ``serial_queues`` has the crash
+You can skip the rest.  ``group_commit`` and ``streak`` are optimizations, and ``serial_queues`` has the crash
 points for tests.  ``message_checks`` drops invalid messages.  ``raft_log_lines``, ``delays`` and
-``timeout_causes`` make etcd's log lines and error texts.
+``timeout_causes`` produce etcd's log lines and error texts.
 
 These words have the same meaning in all modules:
 

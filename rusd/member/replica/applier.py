@@ -150,8 +150,9 @@ class Applier:
     def add(self, entries: Sequence[Entry]) -> None:
         """Queue one or more newly committed entries.
 
-        The first entry of a pair is held back until the next one is committed, because no read and no
-        snapshot may see the state between them (:mod:`rusd.store.state.replacement`).
+        Replacing a role's permission takes a pair of entries (:mod:`rusd.store.state.replacement`).  The
+        first is held back until the second is committed, because reads and snapshots must not see the state
+        between them.
         """
         committed = self.committed
         if self._first_half is not None:

@@ -46,7 +46,7 @@ class _Wait:
         self._warnings = 0
 
     def is_due(self, now: float) -> bool:
-        """Return whether another interval has elapsed since the last call."""
+        """Return whether a warning is due: the wait has entered a new interval since the last call."""
         before, self._warnings = self._warnings, int((now - self.since) / self._interval)
         return self._warnings > before
 

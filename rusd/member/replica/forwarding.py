@@ -23,7 +23,7 @@ from rusd.raft import EntryType
 MAX_HELD_PROPOSALS = 50_000
 """The maximum number of proposals that may wait for a leader."""
 MAX_HELD_BYTES = 512 * 1024 * 1024
-"""The maximum total size of proposals waiting for a leader: as much as clients may have in flight."""
+"""The maximum total size of proposals waiting for a leader.  It matches the limit on in-flight requests."""
 
 
 @frozen

@@ -17,10 +17,11 @@ class GroupCommit:
     connection that has data.  It calls :meth:`begin_turns` before the first, and :meth:`end_turns` after the
     last.  The pass starts only then, so all their proposals are in one batch.
 
-    **The held commit index.**  During a steady stream of writes, the next append comes soon, and can carry
-    the new commit index.  So the pass of :meth:`end_turns` sends no message just for that index, except to a
-    follower whose own client waits.  That gives a single client a sixth more writes (benchmark "cluster").
-    After a single write, the followers are told before the client, because tests often read from one next.
+    **Delaying the commit index.**  During a steady stream of writes, the next append comes soon, and can
+    carry the new commit index.  So the pass that :meth:`end_turns` runs sends no separate message for that
+    index, except to a follower whose own client is waiting.  That raises a single client's write throughput
+    by a sixth (benchmark "cluster").  After an isolated write, the followers get the commit index before the
+    client gets its response, because tests often read from a follower right afterwards.
 
     ``start_pass`` runs a pass immediately, and must not raise.  ``start_pass_soon`` schedules one in a task.
     """
@@ -68,7 +69,10 @@ class GroupCommit:
         self._node.expects_entries = False
 
     def expects_peers(self) -> bool:
-        """Return whether there are peers and a steady stream of writes, with none waiting for the disk."""
+        """Return whether more traffic with peers is expected soon.
+
+        This is true if there are peers, writes arrive in a steady stream, and no batch is being written.
+        """
         return self._outbox.has_peers and self._writer.expects_batch()
 
     def end_polling(self) -> None:

@@ -192,8 +192,9 @@ class Leadership:
         Step down if the entries can't reach a majority, and the other voters can elect a leader by
         themselves.  Return whether this member stepped down.
 
-        A connection that loses packets breaks after ``read_timeout``, and so does the next one.  So an older
-        loss doesn't count: the new connection to that peer is healthy, however slow it is.
+        Only connections that broke within the last ``read_timeout`` seconds count.  On a link that loses
+        packets, each new connection breaks again within that time.  So a connection that has lasted longer is
+        healthy, however slow it is.
         """
         node = self._node
         self._update_stalls()

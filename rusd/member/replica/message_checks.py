@@ -63,7 +63,7 @@ def _problem_with_entries(message: Message) -> str | None:
 class ConfirmedEntries:
     """Detects that ``node`` lost entries that it had acknowledged to the leader.
 
-    Raft assumes that this never happens.  But it does with ``--unsafe-no-fsync``, with a disk that only
+    Raft assumes that this never happens.  But it can happen with ``--unsafe-no-fsync``, with a disk that only
     pretends to sync, or if damage to the last batch looks like a torn write.  The leader never sends
     confirmed entries again, so the member has to stop.
     """

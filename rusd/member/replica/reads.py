@@ -13,8 +13,8 @@ for all of them.  The request or the response may get lost, so the follower repe
 When there is a new leader, all reads without a read index fail with "leader changed".  The follower could
 ask the new leader instead, but etcd does not do so, and etcd's clients repeat the read themselves.
 
-While the member's disk hangs, no read index is requested, so reads wait or time out as in etcd.  They would
-be correct, but health checks read to find out whether a member works.
+While the member's disk hangs, no read index is requested, so reads wait or time out as in etcd.  Serving them
+would be correct, but health checks rely on a read to find out whether a member is working.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class PendingReads:
         """Remove a read without calling its callback.
 
         ``number`` is the value of :attr:`next_number` just after the read was added.  The read index request
-        continues, because the log and the metrics report a slow one.
+        is not cancelled, so that it still shows up in the log and the metrics if it is slow.
         """
         callbacks = self._new if number > self._last_number else self._callbacks.get(number, [])
         with contextlib.suppress(ValueError):  # the read is being answered

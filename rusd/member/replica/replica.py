@@ -66,7 +66,8 @@ class Replica:
     ``member_urls`` returns the peer URLs of all members by member id.  ``request_timeout`` and
     ``tick_interval`` are in seconds.  ``apply_budget`` is explained in :data:`APPLY_BUDGET`.
 
-    With crash points, pass ``lanes`` if the state machine of ``core`` sleeps in their ``applying`` queue.
+    ``lanes`` holds the serial queues for crash points.  Pass it if the core's state machine already uses the
+    ``applying`` queue of such an object, so that the replica waits while that queue sleeps.
     """
 
     def __init__(

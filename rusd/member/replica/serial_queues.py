@@ -1,6 +1,6 @@
 """Crash points, at which a test kills or delays a member.  A plain server has none, so you can skip this.
 
-Work that sleeps at a crash point must not stop the event loop, nor other kinds of work.  So each kind has its
+Work that sleeps at a crash point must not block the event loop or other kinds of work.  So each kind has its
 own :class:`~rusd.base.tasks.serial_queue.SerialQueue`.
 """
 
@@ -100,7 +100,10 @@ class SerialQueues:
                 nursery.start_soon(queue.run, wake, name="end sleeps at crash points")
 
     def drops_messages(self) -> bool:
-        """Return whether incoming messages are being dropped.  Buffering them would take unbounded memory."""
+        """Return whether the ``raftDropHeartbeat`` crash point is dropping incoming messages.
+
+        They are also dropped while it sleeps, because buffering them would take unbounded memory.
+        """
         if not self._receiving.is_asleep:
             try:
                 self._receiving.reach("raftDropHeartbeat")
@@ -132,7 +135,11 @@ def _answer_steps(callback: Callback, result: object, error: Exception | None) -
 
 
 class _QueuedWriteLoop(WriteLoop):
-    """A write loop with crash points.  As in etcd, a sleep blocks steps 1 to 3 of all passes, but not 4."""
+    """A write loop with crash points.
+
+    As in etcd, a sleep at one of them blocks sending, writing and acknowledging in every pass.  Committed
+    entries are still applied.
+    """
 
     def __init__(
         self,

@@ -4,7 +4,7 @@ After a snapshot, the server deletes old entries from the log.  So the log does 
 restart is fast.
 
 As in etcd, a new snapshot is written when there are more than ``snapshot_count`` entries after the last one.
-If this number is below etcd's default, nothing else counts, because tests use that to force snapshots.
+If this number is below etcd's default, it is the only condition, because tests lower it to force snapshots.
 Otherwise, these entries must meet two more conditions:
 
 1. Their total size is at least half the size of the state.  Otherwise, a server with a lot of data would
@@ -12,12 +12,12 @@ Otherwise, these entries must meet two more conditions:
 2. Their total size is at least ``min_log_bytes``.  A server with a smaller log starts in less than half a
    second, so a snapshot would not help much.
 
-Large values don't count for this size while they are still in the state.  A snapshot would write them again,
-and would neither free space nor load faster.
+Large values don't count towards this size while they are still in the state.  A snapshot would write them
+again, and would neither free space nor load faster.
 
 The previous snapshot is kept in case the new one gets damaged on the disk.  A defragmentation removes it,
-because the user wants the space back (:meth:`Snapshotter.shrink`).  So does a disk that has no room for a
-third one (:meth:`Snapshotter.make_room`).
+because the user wants the space back (:meth:`Snapshotter.shrink`).  It is also removed if the disk has no
+room for a third snapshot (:meth:`Snapshotter.make_room`).
 """
 
 from __future__ import annotations
@@ -113,9 +113,9 @@ class Snapshotter:
 
     ``cut(marker)`` returns a view of the current state that later entries do not change.  So a snapshot can
     be written slowly, while the server keeps running.  ``marker`` has the index and the term of the last
-    applied entry.  ``state_bytes()`` returns the size of the state.  ``large_put_bytes()`` returns a sum that
-    grows with large values, and not with small ones.  ``work`` makes sure that this snapshot and other long
-    jobs together leave enough time for requests.
+    applied entry.  ``state_bytes()`` returns the size of the state.  ``large_put_bytes()`` returns the total
+    size of all puts minus a fixed allowance per put, so only large values increase it.  ``work`` makes sure
+    that this snapshot and other long jobs together leave enough time for requests.
 
     ``last_index`` is the index of the snapshot that was loaded when the server started.  ``log_bytes`` is the
     size of the entries after this snapshot.  ``reach`` is called with the name of each crash point.
@@ -238,10 +238,10 @@ class Snapshotter:
             await self._take()
 
     async def make_room(self) -> bool:
-        """Remove the spare snapshot and the log before the newest one, because the disk is nearly full.
+        """Free space on a nearly full disk by keeping only the newest snapshot and the log after it.
 
-        Returns False if there is no snapshot or this was already done.  The caller holds :attr:`writing`.
-        Raises the errors of :meth:`take`.
+        Returns False if there is no snapshot or this was already done.  The caller must hold :attr:`writing`.
+        Raises the same errors as :meth:`take`.
         """
         names = await self._threads.run(self._data_dir.snapshots)
         newest = [name for name in names if name.index == self._last_index]
@@ -256,7 +256,7 @@ class Snapshotter:
     async def at_or_after(self, index: int) -> SnapshotName:
         """Return a snapshot whose index is at least ``index``.  If there is none, write a new snapshot first.
 
-        Raises the errors of :meth:`take`.
+        Raises the same errors as :meth:`take`.
         """
         async with self.writing:
             if self._newest is None or self._newest.index < index:

@@ -214,7 +214,10 @@ class SnapshotTransfers:
         return True
 
     async def _pause_after_failure(self, peer: int) -> None:
-        """Back off after a failure, because a follower that can't be called may still respond to Raft."""
+        """Back off after a failed transfer.
+
+        A follower that can't be called may still respond to Raft, which would then retry the snapshot.
+        """
         pause = self._pauses.get(peer, 0.0)
         self._pauses[peer] = min(2 * pause or self._tick_interval, LONGEST_PAUSE_SECONDS)
         if pause:
@@ -428,7 +431,7 @@ class _FileInThread:
     """Writes and syncs a snapshot file in a thread, while the event loop loads the next chunks.
 
     This saves a fifth of the time for receiving (benchmark "catch-up-idle").  ``sync`` calls its argument in
-    a thread.  :meth:`run` must run in the background.  The other methods raise the errors of ``writer``.
+    a thread.  :meth:`run` must run in the background.  The other methods re-raise errors from ``writer``.
     """
 
     def __init__(
@@ -467,8 +470,9 @@ class _FileInThread:
             raise self._failure
 
     async def finish(self) -> None:
-        """Make the file durable under its final name.  The last chunk must already be flushed
-        (:meth:`flush`).
+        """Make the file durable under its final name.
+
+        Call :meth:`flush` after the last chunk, before calling this method.
         """
         await self.flush()
         await self._sync(self._writer.finish)
@@ -480,7 +484,7 @@ class _FileInThread:
 
 
 class _Chunks:
-    """Iterates over the chunks of ``dump``, encoding each on demand in a time slice of ``work``."""
+    """Iterates over a snapshot's chunks, and encodes each one on demand in its own time slice."""
 
     def __init__(self, dump: Dump, work: LongWork) -> None:
         self._dump = dump

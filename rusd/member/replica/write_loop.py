@@ -46,7 +46,10 @@ if TYPE_CHECKING:
     from rusd.raft import Message, Ready, Snapshot
 
 Pass = Iterator[str]
-"""A pass is a generator, so that it can pause.  It yields :data:`WAIT_FOR_DISK`, or names a crash point."""
+"""One run of the write loop.
+
+It is a generator, so that it can pause.  It yields :data:`WAIT_FOR_DISK` or the name of a crash point.
+"""
 
 WAIT_FOR_DISK: Final = "wait for the disk"
 
@@ -61,8 +64,8 @@ def _ignore_crash_points(steps: Pass) -> None:
 class WriteLoop:
     """Does the work that ``core`` hands out.  The server and the simulation both run this class.
 
-    ``on_status`` is called when the role, the term or the leader has changed.  ``run`` iterates over the
-    crash points of a pass, which executes the pass.
+    ``on_status`` is called when the role, the term or the leader has changed.  ``run`` executes a pass by
+    iterating over it, and so receives the names of its crash points.
     """
 
     def __init__(

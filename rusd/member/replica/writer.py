@@ -234,10 +234,10 @@ class LogWriter:
             self._standby = None
 
     async def _finish_late_batches(self, standby: StandbyThread) -> None:
-        """Report the batches that the event loop has not waited for.
+        """Call ``persisted`` for each batch that becomes durable after :meth:`write` has returned.
 
-        This task always waits for the thread, so such a batch costs only one event loop iteration.  On a disk
-        that needs a millisecond or more, most batches take this path.
+        This task is always waiting for the thread, so such a batch costs only one event loop iteration.  On a
+        disk that takes a millisecond or more to sync, most batches take this path.
         """
         while True:
             try:

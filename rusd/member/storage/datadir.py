@@ -179,7 +179,7 @@ class DataDir:
     def write_snapshot(
         self, name: SnapshotName, header: bytes = b"", *, reach: Callable[[str], object] = lambda _point: None
     ) -> SnapshotWriter:
-        """Create a snapshot file.  It counts only when the log has a marker for it.
+        """Create a snapshot file.  A restart will use it only if the log has a marker for it.
 
         The writer raises :class:`OSError` with ENOSPC rather than use the space that the log needs.  It calls
         ``reach`` at its crash points.
@@ -323,8 +323,9 @@ def conversion_mark(disk: Disk, directory: str) -> str:
 def make_durably(disk: Disk, directory: str) -> None:
     """Create ``directory`` and its missing parents, and sync the parent of each.
 
-    They are created from the top down, and each is synced before the next is created.  So a kill leaves at
-    most one directory that is not durable, which is the deepest existing one.  It is therefore synced again.
+    They are created from the top down, and each is made durable before the next is created.  So if the
+    process is killed, only the deepest existing directory may not be durable.  That is why this function
+    syncs that directory's parent too.
     """
     chain = [directory]
     while not disk.exists(chain[-1]) and _parent_of(chain[-1]) != chain[-1]:

@@ -23,7 +23,7 @@ class SegmentFiles:
     """The segment files of one log.  Every method may raise :class:`OSError`.
 
     ``ends`` maps the sequence number of a segment to the offset where its batches end.  ``file`` is
-    the last segment, opened.  A new log has no segments and no file, and starts with :meth:`begin`.
+    the last segment's open file.  A new log has no segments and no file, and starts with :meth:`begin`.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class SegmentFiles:
         self.is_published = True
 
     def begin(self, segment: Segment) -> None:
-        """Continue the log in a new file, which gets its name in :meth:`sync`.
+        """Continue the log in a new file, which gets its final name in :meth:`sync`.
 
         All batches of the previous segment must have been synced.
         """

@@ -51,7 +51,7 @@ _pack_entry: Final = _ENTRY.pack
 class SnapshotMarker:
     """A log record stating that the snapshot up to ``index`` and ``term`` is durable.
 
-    ``configuration`` is the one in effect at ``index``, which is at least 1.
+    ``index`` is at least 1.  ``configuration`` is the cluster configuration in effect at that index.
     """
 
     index: int

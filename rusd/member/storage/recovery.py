@@ -238,9 +238,10 @@ def _bad_start(log: ScannedLog, data: bytes) -> Exception:
 
 
 def _add_batch(log: ScannedLog, data: bytes, at: int, header: Header) -> None:
-    """Add the intact batch that is at ``log.tail`` in the segment, and at ``at`` in ``data``.
+    """Add an intact batch to the scan result.
 
-    Most batches have only entries.  For those it is enough to read the prefix.
+    The batch starts at offset ``log.tail`` of the segment, which is offset ``at`` of ``data``.  Most batches
+    have only entries, and for those it is enough to read the prefix.
     """
     offset = log.tail
     if header.length < PREFIX_BYTES:
@@ -389,7 +390,7 @@ def _check_torn_header(log: ScannedLog, data: bytes, tail: int, written: list[in
 
 
 def _keep_last_batch(log: ScannedLog, file: DiskFile) -> None:
-    """Keep the sectors of the last batch, with its last byte restored."""
+    """Save the last batch's sectors in ``log.last_batch``, restoring the final byte if it is missing."""
     size = log.tail - log.last_batch_at
     log.last_batch = _read(file, log.last_batch_at, size).ljust(size, b"\0")[:-1] + END
 

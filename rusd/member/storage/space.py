@@ -4,9 +4,9 @@ A sync is much faster if it doesn't have to make the file longer.  So rusd write
 space is needed, in small steps between the batches.  The longer the log, the further ahead it goes.
 A new log takes 1 MiB instead of 64 MiB, because many small test servers may share one disk.
 
-A step is short, because the responses to the last batch wait for it.  No step follows a batch that is larger
-than a step, so a series of such batches catches up with the zeros.  That is intended, because the disk is
-busy then, and filling the space first would double its work.
+Each step is short, because the responses to the last batch wait for it.  No zeros are written after a batch
+that is larger than a step, so a series of such batches uses up the zero-filled space.  That is intended,
+because the disk is busy then, and filling the space first would double its work.
 """
 
 from __future__ import annotations

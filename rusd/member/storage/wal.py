@@ -427,10 +427,10 @@ def _already_failed() -> WalFailedError:
 
 
 def _make_durable(disk: Disk, file: DiskFile, log: ScannedLog) -> None:
-    """Make the log durable as it was read.
+    """Make the log on disk match the result of the scan, and sync it.
 
     After the process is killed, the page cache may have data that the disk doesn't have.  The same is true of
-    names, because the process may have ended after renaming a segment and before syncing the directory.
+    file names, because the process may have ended after renaming a segment and before syncing the directory.
 
     Truncating the file removes a torn write.  When the file grows again, that space reads as zeros.
     Overwriting it with zeros instead could be interrupted by a crash, and leave new partial data for recovery

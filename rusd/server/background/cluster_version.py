@@ -35,7 +35,7 @@ INTERVAL_SECONDS = 4.0
 
 
 class InvalidTargetError(ValueError):
-    """The enabled downgrade is impossible with the current versions."""
+    """The cluster can't be downgraded to the requested target from its current versions."""
 
 
 def decide(current: str, servers: Iterable[str | None], target: str = "") -> str | None:

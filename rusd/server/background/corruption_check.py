@@ -61,8 +61,9 @@ class CorruptionChecker:
         self._checked_revision = 0  # the newest compaction whose hash is the same on all members
 
     async def run(self, interval: float) -> None:
-        """Compare histories every ``interval`` seconds while this member is the leader.  Runs until
-        cancelled.
+        """Compare histories every ``interval`` seconds while this member is the leader.
+
+        Runs until cancelled.
         """
         self._log.info(
             "enabled corruption checking", local_member_id=f"{self._own_id:x}", interval=f"{interval:g}s"
@@ -168,7 +169,7 @@ class CorruptionChecker:
     # -- compactions --------------------------------------------------------------------------
 
     async def check_compactions(self) -> None:
-        """Compare the hashes of the newest compaction that all members remember."""
+        """Compare the members' hashes for the newest compaction that all of them still have a hash for."""
         self._log.info(
             "starting compact hash check",
             local_member_id=f"{self._own_id:x}",

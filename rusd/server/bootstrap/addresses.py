@@ -33,10 +33,10 @@ class _UnresolvedError(Exception):
 
 
 def is_same_host(one: Collection[str], other: Collection[str]) -> bool:
-    """Return whether two sets of addresses belong to the same host, meaning that one is a subset of the
-    other.
+    """Return whether two sets of addresses belong to the same host.
 
-    An overlap is not enough, because different machines can share an address, such as Docker's 172.17.0.1.
+    One set must be a subset of the other.  An overlap is not enough, because different machines can share an
+    address, such as Docker's 172.17.0.1.
     """
     return set(one) <= set(other) or set(other) <= set(one)
 

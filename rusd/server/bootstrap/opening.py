@@ -43,9 +43,10 @@ _MEMORY_DIRECTORY = "/member"
 """The data directory's path on an in-memory disk, which has no working directory."""
 
 _PLACEHOLDER = "rusd-has-a-log"
-"""A placeholder file in ``member/snap``, for a member that was recreated next to a ``before-rusd`` backup.
+"""The name of a file that keeps ``member/snap`` from being empty.
 
-It ensures that in such a directory, an empty ``member/snap`` always means that the user deleted the member.
+In a data directory that was converted from etcd, an empty ``member/snap`` means that the user deleted the
+member.  A member that is then recreated there has no snapshot yet, so it gets this file instead.
 """
 
 LOCK_POLL_SECONDS = 0.05

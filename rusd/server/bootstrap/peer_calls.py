@@ -37,7 +37,7 @@ def peer_environment(config: Config, environment: Environment, log: Logger) -> E
     """Return the environment to use for calls to other members.
 
     If the ``SetMemberLocalAddr`` feature is enabled, calls originate from the first advertised IP address
-    that is not a loopback address.  A simulated network has no addresses to choose from.
+    that is not a loopback address.  The feature has no effect on a simulated network.
     """
     if "SetMemberLocalAddr" not in config.enabled_features:
         return environment
