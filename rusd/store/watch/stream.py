@@ -95,12 +95,12 @@ class WatchStream:
         ``Sizes.catch_up_steps`` is the number allowed per slice.
         """
         self._next_id = 0
-        self._queued: list[bytes] = []  # responses to requests, which are sent first
+        self._queued: list[bytes] = []  # encoded responses, which are sent before anything in _pending
         self._catch_up: CatchUp | None = None
         # Unsent revisions, oldest first.  _offset counts the deliveries already sent from the first one.
         self._pending: list[Publication | ProgressMark] = []
         self._offset = 0
-        self._awaiting_tick: list[Watcher] = []  # periodic progress is due; the next watcher is last
+        self._awaiting_tick: list[Watcher] = []  # not yet checked for periodic progress; the next is last
         self._marks = 0  # the number of progress marks in _pending
         self._batch: Batch | None = None  # covers the first publications in _pending
         self.has_stalled = False

@@ -135,8 +135,8 @@ MISTAKES = (
     ),
     Mistake(
         2,
-        "is_up_to_date requires both a later term and a longer log, so two servers can reject each other"
-        " forever.",
+        "is_up_to_date requires the candidate's last term and its log length both to be at least the voter's,"
+        " so two servers can reject each other forever.",
         {_UP_TO_DATE: "request.lastLogTerm >= last_term and request.lastLogIndex >= self.last_index"},
     ),
     Mistake(

@@ -203,7 +203,7 @@ class Raft:
         self.persist()
 
     def broadcast(self) -> None:
-        """Send each follower the entries that it is missing, or a heartbeat if there are none."""
+        """Send each follower whatever it is missing, or a heartbeat if it is up to date."""
         self.ticks_left = HEARTBEAT_TICKS
         for peer in self.peers:
             self.replicate(peer)

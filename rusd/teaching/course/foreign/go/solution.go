@@ -217,7 +217,7 @@ func (r *Raft) appendEntry(command string) {
 	r.persist()
 }
 
-// broadcast sends each follower the entries that it is missing, or a heartbeat if there are none.
+// broadcast sends each follower whatever it is missing, or a heartbeat if it is up to date.
 func (r *Raft) broadcast() {
 	r.ticksLeft = HeartbeatTicks
 	for _, peer := range r.peers {
@@ -225,7 +225,7 @@ func (r *Raft) broadcast() {
 	}
 }
 
-// replicate sends a follower all entries starting at its NextIndex.
+// replicate sends a follower all entries starting at its NextIndex, or the snapshot if they were compacted.
 func (r *Raft) replicate(peer int) {
 	previous := r.NextIndex[peer] - 1
 	if previous < r.base() {

@@ -232,7 +232,7 @@ impl Raft {
         self.persist();
     }
 
-    /// Sends each follower the entries that it is missing, or a heartbeat if there are none.
+    /// Sends each follower whatever it is missing, or a heartbeat if it is up to date.
     fn broadcast(&mut self) {
         self.ticks_left = HEARTBEAT_TICKS;
         for &peer in &self.peers {
@@ -240,7 +240,7 @@ impl Raft {
         }
     }
 
-    /// Sends a follower all entries starting at its `next_index`.
+    /// Sends a follower all entries starting at its `next_index`, or the snapshot if they were compacted.
     fn replicate(&self, peer: usize) {
         let (term, leader_id) = (self.state.current_term, self.me);
         let previous = self.next_index[&peer] - 1;
