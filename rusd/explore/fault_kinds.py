@@ -25,8 +25,9 @@ class CallEffect(Enum):
     ERROR = auto()
     """The actor may get an error, so the run gives it time to sleep before it retries."""
     LOST = auto()
-    """Only this call fails, and it is not applied.  When such a fault is enabled, a service's logins also
-    become moves (steps that the explorer schedules).
+    """Only this call fails, and it is not applied.
+
+    While such a fault is enabled, the explorer also holds and schedules a service's login calls.
     """
     APPLIED = auto()
     """Only this call fails, but it is still applied.  This finds the most bugs, so it is tried first."""
@@ -44,7 +45,10 @@ class Leases(Enum):
     AT_RISK = auto()
     """Leases may expire or disappear, so the run waits until each one is renewed again."""
     UNRENEWED = auto()
-    """Renewals fail.  This has no effect until the first renewal, so the run waits for that one too."""
+    """Lease renewals fail.
+
+    A service can't notice this before it first renews a lease, so the run also waits for that first renewal.
+    """
     EXPIRED = auto()
     """Leases expire immediately, so the actor's next writes need fencing.  When such a fault is enabled,
     lease renewals also become moves (steps that the explorer schedules).
@@ -56,7 +60,10 @@ class When(Enum):
 
     ALWAYS = auto()
     WITHOUT_CHECK = auto()
-    """Only in ``rusd explore`` without a check, because it shifts revisions that a check might rely on."""
+    """The fault is enabled only when ``rusd explore`` runs without a check.
+
+    It shifts revision numbers, which a check might rely on.
+    """
     NEVER = auto()
 
 
@@ -74,13 +81,16 @@ class FaultKind:
     ends_watches: bool = attrs.field(kw_only=True)
     """Whether a service may have to reopen its watches.  If not, a missing watch is only a warning."""
     is_slow: bool = attrs.field(kw_only=True)
-    """Whether the fault lasts for a while.  Such a fault hits a call only in runs with no other deviation."""
+    """Whether the fault lasts for a while, as an outage does.
+
+    The search injects such a fault into a call only if the schedule has no other deviation.
+    """
     hits_all: bool = attrs.field(kw_only=True)
     """Whether the fault affects all actors.  Only affected services have to show that they recovered."""
     scope: str = attrs.field(default="", kw_only=True)
-    """A description of the calls that the fault can hit.
+    """A description of the calls that the fault can hit, such as "watches".
 
-    The coverage table uses it to explain the other cells.
+    The coverage table shows it to explain why the fault was not tried on other calls.
     """
     no_effect: str = attrs.field(default="there was nothing to hit", kw_only=True)
     """The explanation for a coverage cell where the fault was injected but changed nothing."""
@@ -92,23 +102,28 @@ class FaultKind:
     pauses: bool = False
     """Whether the other actors go first after the fault."""
     promising: tuple[str, ...] = ()
-    """The methods where this fault is known to find bugs.  They are tried early."""
+    """The etcd methods, such as "txn", on which this fault is known to find bugs.  They are tried early."""
     has_fragile_recovery: bool = False
     """Whether services often fail if a second fault hits while they are recovering from this one."""
     restarts: bool = False
-    """Whether a service recovers by restarting.
+    """Whether a service recovers from this fault by restarting.
 
-    A simpler schedule can usually hit the same startup calls.
+    If so, its recovery consists of its startup calls, which a simpler schedule can usually hit too.
     """
     disrupts_recovery: bool = False
-    """Whether this fault is tried early as the second fault during a fragile recovery."""
+    """Whether this fault is tried early as a second fault, while a service is recovering from the first.
+
+    This applies only if the first fault has :attr:`has_fragile_recovery` set.
+    """
 
     # -- how the fault is reported
     family: str = ""
     """Faults in the same family usually make a check fail on the same bug, which is reported once."""
     symptoms: tuple[str, ...] = ()
-    """The symptoms that a service sees, each of which needs its own error handling.  The default is the
-    fault's family or name.
+    """The ways in which a service notices this fault, such as "stream" or "error".
+
+    Each symptom needs its own error handling.  If this is empty, the fault's family or name is used as its
+    only symptom.
     """
     is_named_in_baseline: bool = False
     """Whether not recovering from this fault gets its own baseline entry, because it needs its own fix."""
@@ -117,9 +132,12 @@ class FaultKind:
 
     # -- additional forms, spelled like ``outage.refused`` in replay tokens
     other_errors: tuple[str, ...] = ()
-    """The forms that differ only in the error that the client gets."""
+    """The names of the fault's forms that differ only in the error that the client gets.
+
+    A *form* is a variation of a fault.  For example, ``lost.no-leader`` is a form of ``lost``.
+    """
     variants: Mapping[str, Mapping[str, Any]] = attrs.Factory(dict)
-    """The remaining forms, each with the fields that it overrides."""
+    """The fault's remaining forms by name, each with the fields of this class that it overrides."""
 
     @property
     def times_out(self) -> bool:
@@ -134,7 +152,7 @@ class FaultKind:
 
     @property
     def takes_longest(self) -> bool:
-        """Whether the search for services tries this fault after all others of the same rank."""
+        """Whether this fault takes so long that a survey of services tries it after other faults."""
         return False
 
     def is_promising_at(self, method: str) -> bool:
@@ -155,8 +173,9 @@ class OutageKind(FaultKind):
 
     @property
     def takes_longest(self) -> bool:
-        """True, because an outage takes seconds and mostly finds bugs that a broken watch or a lost lease
-        finds immediately.
+        """True, because an outage takes seconds.
+
+        Most of the bugs that it finds are found immediately by a broken watch or a lost lease.
         """
         return True
 
@@ -172,9 +191,9 @@ class TokenKind(FaultKind):
         return True
 
     def threatens_renewals(self, *, is_idle: bool) -> bool:
-        """Return True only for an idle service.
+        """Return True only if the token expires while the service is idle.
 
-        If a call is hit, the service logs in again before it renews.
+        If the fault hits a call instead, the service logs in again before its next lease renewal.
         """
         return is_idle
 
@@ -183,7 +202,10 @@ class BadMemberKind(FaultKind):
     """The traits of the ``bad-member`` fault."""
 
     def advice_after(self, failed_calls: int) -> Advice | None:
-        """Suggest switching members only if the service retried.  Otherwise it needs a retry first."""
+        """Suggest switching to another member, but only if the service retried its call.
+
+        A service that gave up after one failure has to add a retry first.
+        """
         return self.advice if failed_calls > 1 else None
 
 

@@ -18,8 +18,9 @@ from rusd.explore.fault_kinds import FORMS, FaultKind
 
 
 class Change(NamedTuple):
-    """A write or deletion of a key by ``actor``, or by a bystander if ``actor`` is "".
+    """A write to a key, or its deletion.
 
+    ``actor`` is the program that made the change, or "" for an unrelated client that a fault simulates.
     ``lease`` is the key's current lease, or the one it had when it was deleted.  ``is_same_value`` is true if
     the write left the value unchanged.
     """
@@ -171,8 +172,8 @@ class Printed(Record):
 class Holding(Record):
     """A snapshot of a service's watches and leased keys, recorded whenever they change.
 
-    ``awaits`` lists the ranges it is watching or queued for, and ``keys`` maps its leased keys to their
-    leases.
+    ``awaits`` lists the key ranges that the service watches, and the locks and elections that it is waiting
+    for.  ``keys`` maps its leased keys to their leases.
     """
 
     awaits: tuple[KeyRange, ...]
@@ -192,10 +193,10 @@ class Unanswered(Record):
 
 @attrs.frozen
 class Wait(Record):
-    """An actor that has been waiting for too long.
+    """Records that an actor has been waiting for too long, and what it is waiting for.
 
-    The actor is waiting for the ``awaited`` ranges to change, polling the ``polled`` ranges, or trying to
-    write the ``wanted`` ones.  ``found`` lists the existing keys in all of these ranges.
+    ``awaited`` lists the key ranges that it is waiting to see change, ``polled`` those that it polls, and
+    ``wanted`` those that it is trying to write.  ``found`` lists the existing keys in all of these ranges.
     """
 
     awaited: Sequence[KeyRange] = ()
@@ -237,7 +238,11 @@ class History:
         return [call for call in self.of(Call) if call.actor == actor]
 
     def snapshot(self, entry: Entry) -> Entry:
-        """Return a snapshot of ``entry``, because the entry of a late or queued call changes again later."""
+        """Return a copy of the server's record of a call.
+
+        A copy is needed because the original changes again if the call is a late write or is waiting for a
+        lock.
+        """
         copy = attrs.evolve(entry, source=None, gave_up=entry.gave_up, settled=None)
         self._bytes_left -= entry.size
         if self._bytes_left < 0 and entry.call is not None and entry.size > _SMALL_BYTES:

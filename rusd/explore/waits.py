@@ -17,7 +17,10 @@ LATE_READ_SECONDS = 5.0
 PAUSE_SECONDS = 0.01
 """A loop that pauses for less than this per iteration is a busy loop."""
 BUSY_INTERVAL_SECONDS = 0.1
-"""A service that repeats a call faster than this without a fault is always busy, so no fault is blamed."""
+"""The interval between repeated calls below which a service is considered busy.
+
+If a service repeats a call this fast even without a fault, the loop is not blamed on a fault.
+"""
 
 # -- Limits.  If one of these is too short, a run has no verdict.
 
@@ -47,9 +50,9 @@ OUTAGE = 0.25
 SILENCE = 0.5
 """How long etcd stays unresponsive.  This is 6 s by default, because many clients time out after 5 s."""
 LATE_WRITE = 0.55
-"""How long a service's late write waits for the retry.
+"""How long a service's late write is held back while waiting for the service to retry.
 
-This is 6.6 s by default, because 5 s pauses are common.
+This is 6.6 s by default, because many services pause for 5 s before a retry.
 """
 LATE_WRITE_WITH_LEASE = 0.92
 """Like ``LATE_WRITE``, but for a write with a lease.
@@ -59,11 +62,14 @@ This is 11 s by default, because services often pause longer before they re-regi
 REACTION_SECONDS = 0.5
 """How long a service has to react to a failed renewal before it is compared with its steady state."""
 START_SECONDS = 1.0
-"""How much longer startup may take than in the control run, on top of a proportional allowance."""
+"""The extra time that a service gets to start an activity.
+
+It is added to one and a half times the time that this took in the control run.
+"""
 NEW_WORK_SECONDS = 4.0
 """How long the services have to begin their new work after they change roles."""
 CHANGING_ROLES_SECONDS = 11.0
-"""Each role change restarts ``NEW_WORK_SECONDS``, but only until this long after the fault."""
+"""How long after a fault a role change can still extend the wait given by ``NEW_WORK_SECONDS``."""
 OLD_LEASE_SECONDS = 6.0
 """The maximum time a run waits to see whether an old lease is still being renewed."""
 
@@ -77,9 +83,9 @@ Many clients give up after 5 s.
 LINGER_SECONDS = 1.0
 """How long to hold the other actors while one is blocked on something other than etcd."""
 TIMER_SECONDS = 0.25
-"""A watcher that continues without an event within this time has a short timer.
+"""The longest wait for an event that counts as a short timer in the program.
 
-Anything later is a timeout.
+If a watcher continues without an event after a longer wait, it is considered to have timed out.
 """
 HELD_RENEWAL_SECONDS = 0.5
 """The maximum time to hold a renewal for other actors.  Any longer and its client would assume the lease is
@@ -107,13 +113,16 @@ MAX_LAZY_SAMPLE_SECONDS = 0.3
 SPARE_CAPACITY_SECONDS = 0.3
 """How long the machine must have spare capacity before another parallel run starts."""
 REVIEW_SECONDS = 1e-4
-"""The interval between rule evaluations, per history record, because the rules read the whole history."""
+"""The time between two evaluations of the rules, for each record in the history.
+
+The interval grows with the history, because the rules read all of it.
+"""
 KEEP_ALIVE_SECONDS = 0.3
 """How often the explorer renews leases on a real etcd, whose clock it can't stop."""
 LONGEST_TICK_SECONDS = 0.5
-"""The maximum time a lease can age between two samples.
+"""The most that a lease's timer can count down between two samples.
 
-Anything beyond this is due to a fault or a stall in the explorer.
+A longer gap between samples is caused by a fault or by a stall in the explorer, so it doesn't count.
 """
 
 # -- After a run.  If one of these is too short, the test leaks a thread.

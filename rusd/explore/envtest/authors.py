@@ -58,8 +58,8 @@ class Authors:
     def _is_next_input(self, write: KubeStep) -> bool:
         """Return whether the controller is idle and ``write`` matches the test's next expected write.
 
-        This breaks the tie for writes that either one could have made.  Example: both update a Pod's status,
-        because the test stands in for the kubelet.
+        This decides the author of a write that either the test or the controller could have made.  Example:
+        both update a Pod's status, because the test stands in for the kubelet.
         """
         number = self._test.phase.number
         return self._windows.is_controller_idle and write.signature in self._usual_inputs[number : number + 1]
@@ -76,9 +76,9 @@ class Authors:
         return is_typical and self._windows.has_closed_long_ago
 
     def _begins_like_earlier_test(self, write: KubeStep) -> bool:
-        """Return whether ``write`` looks like a test's first write, because an earlier test made it too.
+        """Return whether the current test has not written yet, and an earlier test made this same write.
 
-        The controller may still be busy with the previous test at that point.  Example: each test starts by
-        creating a namespace.
+        Such a write is probably the current test's first, even though the controller may still be busy with
+        the previous test.  Example: each test starts by creating a namespace.
         """
         return self._test.phase.number == 0 and write.signature in self._made_by_tests

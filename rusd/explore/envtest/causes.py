@@ -22,8 +22,8 @@ _STUCK_ATTEMPTS = 4  # a stale cache explains a few refused creates, but more in
 class Cause:
     """The root cause of a finding.
 
-    Two findings have the same cause if their ``marks`` overlap.  ``text``, if set, is shown before the
-    symptom.
+    ``marks`` are keys that identify the cause, and two findings have the same cause if they share a key.
+    ``text`` is an optional explanation that is shown before the symptom.
     """
 
     marks: frozenset[Hashable]
@@ -32,7 +32,7 @@ class Cause:
 
 
 def cause_of(harm: Difference, history: KubeHistory, fault_free: KubeHistory) -> Cause:
-    """Return the likely reason why the objects differ from those in the fault-free run ``fault_free``."""
+    """Return the likely reason why the objects in ``history`` differ from those in the fault-free run."""
     steps = history.phases[harm.phase]
     usual = fault_free.phases[harm.phase] if harm.phase < len(fault_free.phases) else []
     return (
@@ -59,7 +59,11 @@ def _unrepeatable_create(
 
 
 def _key_created_in_vain(steps: Sequence[KubeStep]) -> str:
-    """Return the key that keeps failing with AlreadyExists even with up-to-date caches, or "" if none."""
+    """Return the key of an object that the controller keeps trying to create, or "" if there is none.
+
+    Each attempt must fail with AlreadyExists.  The count restarts whenever a cache catches up or a write
+    makes progress.
+    """
     refusals: Counter[str] = Counter()
     for step in steps:
         if step.error == "AlreadyExists":
@@ -112,10 +116,10 @@ def _failed_write(harm: Difference, history: KubeHistory, steps: Sequence[KubeSt
 
 
 def _explains(refusal: KubeStep, harm: Difference) -> bool:
-    """Return whether ``refusal``, an error caused by a stale cache, can explain the object's wrong state.
+    """Return whether a write that was refused because of a stale cache can explain an object's wrong state.
 
     Example: the controller tries to create a Deployment that is missing from its cache, and so never updates
-    the real one.  A refused create can't explain a leftover object, though.
+    the real one.  However, a refused create can't explain why a whole object is left over.
     """
     is_about_field = harm.location != harm.kind
     return refusal.error == "Conflict" or (refusal.error == "AlreadyExists" and is_about_field)
@@ -133,7 +137,10 @@ def _never_repeated(steps: Sequence[KubeStep]) -> list[KubeStep]:
 
 
 def _object_of(step: KubeStep) -> str:
-    """Return a key that a write shares with its retry, even if ``generateName`` changes the name."""
+    """Return an identifier for the object that ``step`` writes.
+
+    The identifier is the same for a retry of the write, even if ``generateName`` gives the object a new name.
+    """
     prefix = step.signature.verb is Verb.CREATE and step.content["metadata"].get("generateName")
     return f"{step.resource} {prefix}" if prefix else step.key
 

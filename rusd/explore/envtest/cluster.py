@@ -33,9 +33,10 @@ def is_being_deleted(content: Object | None) -> bool:
 
 
 def awaited(history: KubeHistory, fault_free: KubeHistory, phase: int) -> str:
-    """Describe the cluster action that the controller may be waiting for after ``phase``, or return "".
+    """Describe what the controller may be waiting for a real cluster to do, or return "".
 
-    Waits that also occur in the fault-free run ``fault_free`` are ignored.
+    Only the writes up to and including ``phase`` are considered.  A wait that also occurs in the fault-free
+    run is ignored.
     """
     writes, usual = list(history.writes(phase)), list(fault_free.writes(phase))
     if content := _first_extra(_terminating(writes), _terminating(usual)):
@@ -75,10 +76,10 @@ def _terminating(writes: Iterable[KubeStep]) -> list[Object]:
 
 
 def _changed_after_status(writes: Iterable[KubeStep]) -> list[Object]:
-    """Return the objects that a controller created or changed since the test last set that kind's status.
+    """Return the objects that a controller created or changed after the test simulated a status update.
 
-    Example: a test stands in for the kubelet and marks a Pod as ready, and the controller then replaces the
-    Pod.
+    Only objects of the same kind as the one whose status the test last set are included.  Example: a test
+    stands in for the kubelet and marks a Pod as ready, and the controller then replaces the Pod.
     """
     since: dict[str, list[Object]] = {}
     for write in writes:

@@ -40,7 +40,10 @@ def known_error(lines: Sequence[str]) -> str:
 
 
 def quoting(headline: str, error: str, source: str = "The output") -> str:
-    """Return ``headline`` and ``error`` on one line."""
+    """Return ``headline`` followed by the quoted ``error``, all on one line.
+
+    ``source`` names what printed the error.  A long error is shortened in the middle.
+    """
     words = " ".join(error.split())
     if len(words) > _MAX_LENGTH:  # Go puts the cause at the end
         words = f"{words[: _MAX_LENGTH // 2]}…{words[-_MAX_LENGTH // 2 :]}"
@@ -48,9 +51,9 @@ def quoting(headline: str, error: str, source: str = "The output") -> str:
 
 
 def failure(headline: str, lines: Sequence[str], api_server_log: Sequence[str] = ()) -> ProgramError:
-    """Build the exception for tests that could not run, from their output ``lines``.
+    """Build the exception for tests that could not run, given the lines that they printed.
 
-    Advice is included only if the cause was verified.
+    The exception suggests a fix only if the cause has been verified.
     """
     output = output_lines("tests", lines)
     if found := API_SERVER_ERROR.search("\n".join(api_server_log)):

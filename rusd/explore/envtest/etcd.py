@@ -112,9 +112,10 @@ async def _follow_api_server(
     *,
     task_status: trio.TaskStatus[None],
 ) -> None:
-    """Add the API server's process id to ``programs`` once it is up, and kill it when it starts to stop.
+    """Track the API server's process, and kill it as soon as it starts to shut down.
 
-    A graceful shutdown would wait for open watches, which fails suites that leave a manager running.
+    Its process id is added to ``programs`` once it is up.  It is killed because a graceful shutdown would
+    wait for open watches, which fails suites that leave a manager running.
     """
     start = faults.hold("write", times=1, prefix=_REGISTERED_APIS)
     lease = faults.hold("write", times=None, prefix=_OWN_LEASE)
@@ -152,9 +153,9 @@ async def _next_call(hold: Hold, faults: Faults) -> HeldCall:
 def _may_stop_tests(folder: Path) -> bool:
     """Return whether the test program can be stopped early during discovery, and if so, leave a marker file.
 
-    The search runs the tests later anyway.  But a stopped program fails, which would abort the rest of a
-    script.  So the program must be either the last step of the user's command, or a child of the wrapper that
-    reports success to ``go test``.
+    There is no need to let it finish, because the search runs the tests later.  But a stopped program exits
+    with an error, which would abort the rest of a script.  So the program must be either the last step of the
+    user's command, or a child of the wrapper that reports success to ``go test``.
     """
     tests = psutil.Process(os.getppid())
     if str(folder / "exec") in psutil.Process(tests.ppid()).cmdline():

@@ -78,10 +78,11 @@ def _failed_on_stale_cache(history: KubeHistory, fault_free: KubeHistory) -> Kub
 
 
 def _is_first_check(history: KubeHistory, fault_free: KubeHistory, phase: int) -> bool:
-    """Return whether the test failed on its first check: right after its write, or after a fixed sleep.
+    """Return whether the test failed the first time that it checked a result, instead of polling for it.
 
-    In the fault-free run, the controller finishes before the test continues, so any delay there must be a
-    sleep.
+    That is the case if it failed right after its write, or after a fixed sleep.  The length of the sleep is
+    taken from the fault-free run.  There, the controller finishes before the test continues, so any further
+    delay must be a sleep.
     """
     waited = history.report.failed_at - history.resumed_at(phase)
     sleep = fault_free.ended_at(phase) - fault_free.resumed_at(phase)

@@ -51,14 +51,17 @@ class KubeStep:
     writer: Writer = attrs.field(default=Writer.UNKNOWN, converter=Writer)
     fault: KubeFault = attrs.field(default=KubeFault.NONE, converter=KubeFault)
     is_idle: bool = False
-    """Whether the write repeats an earlier state from this phase, ignoring timestamps and list order."""
+    """Whether the write makes no progress, because the object was already in this state in this phase.
+
+    Timestamps and the order of lists are ignored.
+    """
     is_stale: bool = False
     """Whether any cache was lagging at the time of this step."""
     request: str = ""
     error: str = ""
     """Why the API server refused ``request`` (such as "patch").  A refused request never reaches etcd."""
     events: int = 0
-    """For ADVANCE, the number of events delivered to the caches."""
+    """The number of watch events delivered to the caches, if the verb is ``ADVANCE``."""
 
     @property
     def is_write(self) -> bool:
@@ -121,7 +124,10 @@ class KubeHistory:
         return (step for phase in phases for step in phase if step.is_write)
 
     def with_late_writes(self, until: float = math.inf) -> Iterator[tuple[int, KubeStep, Sequence[KubeStep]]]:
-        """Yield (phase, step, writes not yet in the caches) for each step up to the time ``until``."""
+        """Yield a ``(phase, step, undelivered)`` tuple for each step that happened no later than ``until``.
+
+        ``undelivered`` lists the writes that had not reached the caches before that step.
+        """
         yield from (
             (number, step, before)
             for number, step, before, _ in self._with_undelivered()
@@ -158,11 +164,11 @@ class KubeHistory:
         return (self.phases[phase + 1][0] if self.phases[phase + 1 :] else self.steps[-1]).time
 
     def own_failed_write(self) -> KubeStep | None:
-        """Return the test's own write if a fault accidentally hit it and failed the test, otherwise None.
+        """Return the test's own write if a fault hit it by mistake and made the test fail, otherwise None.
 
-        A controller's timer can trigger a write just when the test is expected to write, so that the
-        controller is blocked instead of the test.  The symptom is a test that fails while it is supposed to
-        be blocked.
+        A controller's timer can trigger a write just when the test is expected to write.  The interceptor
+        then confuses the two, and blocks the controller instead of the test.  This shows up as a test that
+        fails while it is supposed to be blocked.
         """
         if not self.report.has_failed:
             return None
@@ -190,7 +196,10 @@ class KubeHistory:
         return False
 
     def stalled_seconds(self, phase: int) -> float:
-        """Return how long the controller was stalled with up-to-date caches at the end of ``phase``."""
+        """Return how many seconds the controller had gone without progress when ``phase`` ended.
+
+        Return 0 if a cache was still lagging at that point.
+        """
         since = self.phases[phase][0].time
         behind, closed = set[str](), dict[str, float]()
         for step in (step for steps in self.phases[1 : phase + 1] for step in steps):

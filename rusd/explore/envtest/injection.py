@@ -84,10 +84,11 @@ class FailedWrites:
         return is_being_deleted(write.new if self._plan.fault is KubeFault.APPLIED else write.old)
 
     def _has_room_for(self, write: KubeStep) -> bool:
-        """Return whether this phase can afford another failure, given that each one doubles the backoff.
+        """Return whether another write may be failed in this phase.
 
-        Half of the budget is reserved for untried writes and status updates.  Example: a reconcile pass
-        creates ten Pods, and only then updates the status.
+        The number of failures per phase is limited, because each one doubles the controller's backoff.  Half
+        of them are reserved for status updates and for writes that have not been failed before.  Example: a
+        reconcile pass creates ten Pods, and only then updates the status.
         """
         is_urgent = write.signature not in self._tried or write.signature.changes_status
         return len(self._failures.attempts) < (_MAX_FAILURES if is_urgent else _MAX_FAILURES // 2)
@@ -147,8 +148,8 @@ class LateEvents:
     def _is_first_of_its_verb(self, write: KubeStep) -> bool:
         """Count ``write``, and return whether it is the first one with its verb and resource.
 
-        A watch loses only one create, one update and one delete, because each relist takes longer than the
-        previous one.
+        Only one create, one update and one delete event is dropped from each watch, because each relist takes
+        longer than the previous one.
         """
         group = write.resource, Verb.DELETE if write.verb is Verb.REMOVE else write.verb
         self._tried[group] += 1
@@ -156,9 +157,10 @@ class LateEvents:
 
 
 def _may_cause_echo(write: KubeStep) -> bool:
-    """Return whether delaying this write's event could sustain a write loop.
+    """Return whether delaying this write's event could keep a write loop going.
 
-    Detecting a randomly ordered list takes many reconcile passes, but no lag.
+    A write that reorders a list is excluded.  Detecting a random order takes many reconcile passes, but does
+    not require a lagging cache.
     """
     return write.writer is Writer.CONTROLLER and not reordered(write.old, write.new)
 
@@ -182,11 +184,18 @@ class ExtraPasses:
 
     @property
     def have_begun(self) -> bool:
-        """Whether extra passes have started in this phase, so later writes don't indicate a write loop."""
+        """Whether extra passes have started in this phase.
+
+        If so, further writes may be a reaction to them, and are not evidence of a write loop.
+        """
         return self._phase is self._test.phase
 
     async def start(self) -> None:
-        """Repeatedly rewrite the objects that the controller wrote in this phase, if any has a new list."""
+        """Trigger the extra passes by repeatedly rewriting the objects that the controller wrote.
+
+        Only objects written in this phase are used.  Nothing happens unless one of them has a list field that
+        has not been tested yet.
+        """
         written = dict(self._test.phase.written)
         lists = {(write.resource, *path) for write in written.values() for path in _lists_in(write)}
         if lists <= self._seen_lists:
@@ -209,6 +218,9 @@ def _lists_in(write: KubeStep) -> set[tuple[str, ...]]:
 
 
 def race_seconds(plan: SuitePlan, test: CurrentTest, write: KubeStep) -> float:
-    """Return how long to hold a controller's write so that it races with the test's update, or 0."""
+    """Return how many seconds to hold a controller's write, so that it races with the test's update.
+
+    Return 0 if the plan has no race for this write.
+    """
     race = Race(test.name, test.phase.number, write.signature, test.phase.updates[write.signature])
     return plan.races.get(race, 0) if test.gets_fault else 0

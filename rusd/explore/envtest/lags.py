@@ -27,10 +27,10 @@ _RELIST_SECONDS = 15.0  # an informer waits about 1 s before it relists, and dou
 
 @attrs.frozen
 class _LateEvent:
-    """The delayed watch event for ``write``.
+    """The delayed watch event for one write.
 
-    ``position`` is the number of watch responses ahead of it.  If ``has_read_cache`` is given, delivery also
-    waits until the test has had time to read its cache.
+    ``position`` is the number of watch responses ahead of it.  If the ``has_read_cache`` event is given,
+    delivery also waits for it, so that the test has time to read its cache first.
     """
 
     write: KubeStep
@@ -46,10 +46,10 @@ class _Lag:
 
 
 class Lags:
-    """Holds back and later delivers watch events, to inject ``fault``.
+    """Simulates lagging caches by holding back watch events and delivering them later.
 
-    ``note`` is called for each delivery with the verb, the resource and the number of writes.  ``revision``
-    returns the revision of the latest write.
+    ``fault`` is the kind of lag to inject.  ``note`` is called for each delivery with the verb, the resource
+    and the number of writes.  ``revision`` returns the revision of the latest write.
     """
 
     def __init__(
@@ -90,10 +90,11 @@ class Lags:
         self._note(Verb.DELIVER, resource, len(lag.writes))
 
     async def _show_half_done_work(self, lag: _Lag) -> None:
-        """Deliver the event for a controller's write, but hold back its next write to the same object.
+        """Let the controller see its own work half done, by delivering only some of the held events.
 
-        Example: a controller adds a label and then an id.  The label triggers a reconcile pass that doesn't
-        see the id.
+        The event for one write is delivered, while the event for the next write to the same object stays
+        held.  Example: a controller adds a label and then an id.  The label triggers a reconcile pass that
+        doesn't see the id.
         """
         for _ in range(_MAX_PARTS):
             writes = [late.write for late in lag.writes]
@@ -113,7 +114,7 @@ class Lags:
                 return
 
     def _advance(self, lag: _Lag, writes: int) -> None:
-        """Deliver the events for the oldest ``writes`` writes.  At least one write must remain held."""
+        """Deliver the oldest held events.  ``writes`` says how many, and must leave at least one held."""
         if writes:
             del lag.writes[:writes]
             lag.delivered += lag.events.deliver(lag.writes[0].position - lag.delivered)
@@ -131,10 +132,10 @@ class Lags:
 
 
 def _is_continued(write: KubeStep, later: KubeStep) -> bool:
-    """Return whether two writes are steps in the same piece of work.
+    """Return whether ``later`` continues the same piece of work on an object as ``write``.
 
-    Loop iterations don't count.  Neither do two writes to the same field, because a reconcile pass between
-    them could restore a lost change.
+    Iterations of a loop don't count.  Neither do two writes to the same field, because a reconcile pass
+    between them could restore a lost change.
     """
     is_progress = write.writer is not Writer.TEST and not write.is_idle
     first, second = ({path.partition("[")[0] for path in each.fields} for each in (write, later))

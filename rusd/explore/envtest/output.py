@@ -56,7 +56,7 @@ class Report:
     has_crashed: bool = False
     """Whether the program exited during this test, so that later tests did not run."""
     is_checked_later: bool = False
-    """Whether the failure comes from a later, read-only test that checks this test's objects."""
+    """Whether the failure was copied from a later, read-only test that checks this test's objects."""
     panic: str = ""
     """The reason for a controller's panic, or ""."""
     has_mock_failure: bool = False
@@ -66,7 +66,7 @@ class Report:
     goroutine dump.
     """
     is_controller_writing: bool | None = None
-    """Whether a controller sent the write that was held during the goroutine dump.  None if unknown."""
+    """Whether a goroutine dump shows that the controller sent the pending write, or None if unknown."""
 
     @property
     def text(self) -> str:
@@ -95,7 +95,7 @@ class GoOutputParser:
         self._rest = b""
 
     def feed(self, data: bytes, time: float = math.inf) -> None:
-        """Parse the next chunk of output, which was printed no later than ``time``."""
+        """Parse the next chunk of output.  ``time`` is the latest time at which it can have been printed."""
         *lines, self._rest = (self._rest + data).split(b"\n")
         for line in map(plain_text, lines):
             if self._dump or line.startswith("SIGQUIT: "):

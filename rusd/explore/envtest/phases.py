@@ -16,9 +16,9 @@ _MAX_RECORDED = 4 * LOOP_WRITES  # writes to the same fields in one phase
 
 @attrs.define(eq=False)
 class Phase:
-    """Statistics on the writes since the test's latest write.
+    """Statistics on one phase, which lasts from one write by the test until its next.
 
-    ``number`` counts the test's writes so far, and ``cause`` is the signature of the latest one.
+    ``number`` is how many writes the test has made so far, and ``cause`` is the signature of the latest one.
     """
 
     number: int = 0
@@ -106,7 +106,10 @@ class CurrentTest:
             self.note(Verb.UNREADABLE, resource)
 
     def count(self, write: KubeStep) -> KubeStep:
-        """Record a write, and return a copy whose ``is_idle`` says whether it repeats an earlier state."""
+        """Record a write, and return a copy of it with ``is_idle`` filled in.
+
+        That field says whether the write only repeats an earlier state of the object.
+        """
         phase, loop = self.phase, _loop_of(write)
         before, after = (hash((write.key, *sorted(leaves(each)))) for each in (write.old, write.new))
         if write.writer is not Writer.TEST:

@@ -21,7 +21,7 @@ QUIET_SECONDS = 0.2
 """A controller counts as idle after this much silence.  Starting an informer blocks it for 0.1 s."""
 
 PROMPT_SECONDS = 0.06
-"""The maximum gap between a response and the test's next write, if the test isn't waiting for anything."""
+"""How soon after a response the test sends its next write, unless it is waiting for something."""
 
 TestKey = tuple[str, str]
 """A test's package and name."""
@@ -94,8 +94,9 @@ class Race:
 
 @attrs.frozen
 class WritePosition:
-    """Identifies a write across runs, as the first one matching ``signature`` after ``test`` resumes in
-    ``phase``.
+    """Identifies a write across runs.
+
+    It refers to the first write with this signature after the test is unblocked in the given phase.
     """
 
     test: str
@@ -115,20 +116,32 @@ class SuitePlan:
     polled: frozenset[WritePosition] = frozenset()
     """Writes that should fail even outside a window, because they are known to be the controller's."""
     dumps_at: WritePosition | None = None
-    """A write whose author must be identified.  The test program is killed there with a goroutine dump."""
+    """A write whose author is to be identified, or None.
+
+    When that write arrives, the test program is killed in a way that makes it print a goroutine dump.
+    """
     tests: Mapping[str, int] = attrs.Factory(dict)
-    """Maps each test that gets the fault to the first phase where it also waits for delayed events."""
+    """The tests to inject the fault into, each mapped to a phase number.
+
+    From that phase on, the test stays blocked after each write until the delayed events have been delivered.
+    """
     pause_after: int = 0
-    """The phase in which these tests are blocked for ``pause_seconds``."""
+    """The phase in which the planned tests are blocked for ``pause_seconds``."""
     pause_seconds: float = 0.0
     dumps_goroutines: bool = False
     """Whether to kill the test program after the pause, to get a goroutine dump."""
     races: Mapping[Race, float] = attrs.Factory(dict)
-    """How many seconds each of these writes waits for the test's update, after the test resumes."""
+    """The controller's writes to hold back until the test updates the same object.
+
+    Each is mapped to the longest time to hold it, in seconds after the test is unblocked.
+    """
     inputs: Mapping[str, Sequence[WriteSignature]] = attrs.Factory(dict)
     """The writes that each test made in the fault-free run, in order."""
     timers: Mapping[tuple[str, int], float] = attrs.Factory(dict)
-    """For each test and phase, how many seconds a controller's timer kept causing writes."""
+    """How long the controller's timer-driven writes continued in the fault-free run.
+
+    The values are in seconds, and are keyed by test name and phase.
+    """
     reacted_to: frozenset[WriteSignature] = frozenset()
     """The tests' writes that a controller reacted to."""
     reactions: frozenset[WriteSignature] = frozenset()
@@ -146,8 +159,8 @@ class SuitePlan:
 class Replay:
     """A finding's replay token, such as ``lag:pods:./controllers:TestScale``.
 
-    A ``+`` after the fault, as in ``lag+``, sets ``needs_others``: the test can't be replayed alone, because
-    a later test checks its results.
+    A ``+`` after the fault's name, as in ``lag+``, means that the test can't be replayed alone, because a
+    later test checks its results.  This is stored in ``needs_others``.
     """
 
     fault: KubeFault

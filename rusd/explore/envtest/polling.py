@@ -18,7 +18,7 @@ MAX_DUMPS = 4
 
 
 def unknown_writes(tests: Iterable[KubeHistory]) -> list[WritePosition]:
-    """Return the non-redundant writes whose author is unknown."""
+    """Return the positions of the writes whose author is unknown, skipping writes that make no progress."""
     positions = (
         WritePosition(test.name, number, step.signature)
         for test in tests
@@ -41,9 +41,10 @@ def failed_positions(tests: Iterable[KubeHistory]) -> set[WritePosition]:
 
 
 def doubtful_inputs(tests: Iterable[KubeHistory], cached: Collection[str]) -> list[WritePosition]:
-    """Return the writes that were attributed to the test, but always look like a polling controller's.
+    """Return the writes that were attributed to the test, but may have come from a polling controller.
 
-    Example: a controller polls a volume's free space, and then enlarges the claim that the test created.
+    A write is included only if every write with the same signature is in doubt.  Example: a controller polls
+    a volume's free space, and then enlarges the claim that the test created.
     """
     doubtful: list[WritePosition] = []
     by_test: set[WriteSignature] = set()

@@ -29,7 +29,10 @@ class Races:
     async def just_before_rival(
         self, key: str, test_resumed: trio.Event, seconds: float
     ) -> AsyncIterator[None]:
-        """Enter the block when another write to ``key`` arrives, or ``seconds`` after the test resumes."""
+        """Wait for a competing write to ``key``, and hold that write back until the ``with`` block ends.
+
+        If none arrives within ``seconds`` after the test resumes, enter the block anyway.
+        """
         slow = self._slow[key] = _SlowWrite()
 
         async def give_up() -> None:

@@ -36,7 +36,7 @@ class Doubt:
 class RowState:
     """The results so far for one row of the table.
 
-    ``flag`` is the fault's name, and ``hits`` is how often it was injected in tests that passed.
+    ``flag`` is the fault's name.  ``hits`` counts how often the fault was injected into tests that passed.
     """
 
     flag: str
@@ -57,7 +57,7 @@ class RowState:
 
 @attrs.define
 class SuiteCoverage(Coverage):
-    """Counts of the runs performed, the rows with a verdict, and the tests to evaluate."""
+    """The extent of an envtest search: its numbers of runs, tests, table rows, and rows with a verdict."""
 
     rows: int = 0
     judged: int = 0
@@ -107,7 +107,7 @@ class SuiteResult(Result):
     # -- findings
 
     def add_finding(self, finding: Finding, found: KubeFailure) -> None:
-        """Add ``finding``, which is the report for the rule violation ``found``."""
+        """Add a finding to the result.  ``found`` is the rule violation that it reports."""
         if found.legacy_location:
             earlier = attrs.evolve(found.failure, location=found.legacy_location)
             self._earlier_entries[entry_of(found.failure, ())] = entry_of(earlier, ())
@@ -117,7 +117,10 @@ class SuiteResult(Result):
         return {Replay.from_token(finding.replay).fault.flag}
 
     def is_same_entry(self, one: str, other: str) -> bool:
-        """Return whether the baseline line ``one`` accepts ``other``.  Lines from 0.4.0 name no fault."""
+        """Return whether the baseline line ``one`` matches the entry ``other``.
+
+        A line written by rusd 0.4.0 doesn't name a fault, so it matches regardless of the fault.
+        """
         names = other, self._earlier_entries.get(other, other)
         return any(one in (each, each.removesuffix(AFTER_ERROR).removesuffix(AFTER_LAG)) for each in names)
 
@@ -280,7 +283,10 @@ class SuiteResult(Result):
             yield Row(Sign.UNTRIED, state.title, text)
 
     def _same_bug(self, finding: Finding, state: RowState) -> str:
-        """Return a suffix such as "; probably the same bug" if ``finding`` shares another's trace, or ""."""
+        """Return a suffix such as "; probably the same bug" for a finding's table row.
+
+        Return "" unless another finding's trace is shown in place of this one's.
+        """
         if not (shown := self.shown_instead_of(finding)):
             return ""
         if shown in state.findings:

@@ -81,7 +81,7 @@ class RunReviewer:
         return settled
 
     def _in_row_of(self, found: KubeFailure, experiment: Experiment) -> Experiment:
-        """Return ``experiment`` with the table row that ``found`` belongs in.
+        """Return a copy of ``experiment`` that points to the table row where the failure should be reported.
 
         A single run looks for write loops in all resources, but each loop is reported in its own resource's
         row.
@@ -93,10 +93,10 @@ class RunReviewer:
         return experiment
 
     async def _confirm(self, experiment: Experiment, test: KubeHistory, first: KubeFailure) -> bool:
-        """Try to reproduce the failure ``first``, and return whether the test needs no more runs.
+        """Try to reproduce a failure that was seen once, and return whether the test needs no more runs.
 
-        That is the case if, for example, the failure recurs, or disappears when the controller gets more
-        time.
+        No more runs are needed if, for example, the failure recurs, or disappears when the controller gets
+        more time.
         """
         suite, plan, name = experiment.suite, experiment.plan, test.name
         pause: tuple[int, float] = 0, 0
@@ -142,10 +142,12 @@ class RunReviewer:
     async def _excuse_for_standstill(
         self, suite: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]
     ) -> str:
-        """Return why blocking the test may also have blocked the controller, or "" if a dump rules that out.
+        """Check whether the controller made no progress only because the test was blocked.
 
-        Many suites wrap ``Reconcile`` to send each request to the test over a channel.  Such a worker can't
-        retry until the test resumes, which looks exactly like an ignored error.
+        Return a message that explains why this may be so, or "" if a goroutine dump rules it out.
+
+        Many suites wrap ``Reconcile`` to send each request to the test over a channel.  The controller's
+        worker then can't retry until the test resumes, which looks exactly like an ignored error.
         """
         plan = attrs.evolve(plan, pause_seconds=_DUMP_SECONDS, dumps_goroutines=True)
         for _ in range(_ATTEMPTS):
@@ -215,7 +217,10 @@ class RunReviewer:
     def _doubt(
         self, experiment: Experiment, test: KubeHistory, text: str, found: KubeFailure | None = None
     ) -> None:
-        """Mark the row as inconclusive, and attach the test's trace.  ``text`` follows the test's name."""
+        """Mark the experiment's row as inconclusive, and attach the test's trace.
+
+        ``text`` gives the reason.  It completes a sentence that starts with the test's name.
+        """
         text, verbose = f"{quoted(test.name)} {text}", self._settings.verbose
         rows = trace_rows(list(trace_lines(test, found, experiment.suite, values=verbose)), verbose=verbose)
         trace = Listing(

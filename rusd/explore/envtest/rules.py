@@ -23,12 +23,17 @@ from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Advice, Failure
 
 AFTER_ERROR, AFTER_LAG = " [error]", " [lag]"
-"""Suffixes for the ``location`` of unfinished work.  The same symptom may need a different fix per fault."""
+"""Suffixes that record in a failure's ``location`` whether unfinished work followed an error or a cache lag.
+
+They keep the two cases apart, because the same symptom may need a different fix in each.
+"""
 
 _ECHOES, _ROUNDS = 4, 6  # a loop needs _ECHOES echoes in its last _ROUNDS iterations
 _ECHO_SHARE = 1 / 8
-"""A write is an *echo* (a reaction to a delayed event) if the event arrived in this final fraction of the gap
-since the previous write.  That is rarely true of timer-driven writes.
+"""The threshold for treating a write as an *echo*, which is a reaction to a delayed watch event.
+
+The time from the event to the write must be within this fraction of the time since the previous write.
+Timer-driven writes rarely follow an event so closely.
 """
 
 _SLOW_ECHO_SHARE = 1 / 3  # if the loop gets faster without the lag, which no timer does
@@ -111,10 +116,10 @@ def random_orders(history: KubeHistory) -> Iterator[KubeFailure]:
 
 
 def _rounds_of_loops(phase: list[KubeStep], writes: list[KubeStep]) -> Iterable[list[tuple[float, KubeStep]]]:
-    """Return, for each object, the writes that followed a delayed event since progress was last made.
+    """Return, for each object, the writes that may be iterations of a write loop.
 
-    Each write is paired with the fraction of the preceding gap that came after the event.  See
-    :data:`_ECHO_SHARE`.
+    These are the writes since the last progress that each followed a delayed event.  Each is paired with the
+    time since that event, as a fraction of the time since the previous write.  See :data:`_ECHO_SHARE`.
     """
     idle = Counter((step.key, step.signature) for step in writes if step.is_idle)
     total = Counter((step.key, step.signature) for step in writes)
@@ -178,8 +183,9 @@ def surplus(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator
 
 
 def wrong_deletes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
-    """Detect a controller that deletes more objects of some kind than in fault-free runs, and ends up with
-    fewer of them.
+    """Detect a controller that deletes objects it should have kept.
+
+    It must delete more objects of some kind than in the fault-free runs, and end up with fewer of them.
     """
     so_far: list[KubeStep] = []
     for number, phase in enumerate(history.phases):
@@ -202,7 +208,10 @@ def wrong_deletes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> It
 
 
 def stale_writes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
-    """Detect an update based on a stale cache that erases a change preserved in fault-free runs."""
+    """Detect a controller that erases a change to an object, because it updates a stale cached copy.
+
+    This counts only if the change survives in the fault-free runs.
+    """
     for number, step, unseen in _blind_updates(history):
         if step.writer is not Writer.CONTROLLER:
             continue
@@ -298,7 +307,7 @@ def unfinished_work(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> 
 
 
 def last_phase(history: KubeHistory, fault_free: KubeHistory) -> int:
-    """Return a failed test's last phase that is definitely not part of its clean-up."""
+    """Return the last phase of a failed test that certainly comes before its clean-up."""
     phases = enumerate(history.phases[1:], 1)
     usual = [
         n
@@ -316,7 +325,11 @@ def plural(kind: str) -> str:
 
 
 def _speeds_up(writes: Sequence[KubeStep], first: KubeStep, last: KubeStep, rounds: int) -> bool:
-    """Return whether a loop wrote once per delayed event, and then sped up when the lag ended."""
+    """Return whether a loop wrote once per delayed event, and then sped up when the lag ended.
+
+    ``first`` and ``last`` are the loop's first and last writes during the lag, and ``rounds`` is its number
+    of iterations.
+    """
     times = [step.time for step in writes if step.key == first.key and step.time >= first.time]
     later = [time for time in times if 0 < time - last.time < _ECHOES * _FAST_ROUND_SECONDS]
     return times[rounds - 1] == last.time and len(later) >= _ECHOES
@@ -352,7 +365,10 @@ def _is_by_controller(deletion: KubeStep, history: KubeHistory, fault_free: Sequ
 
 
 def _words(content: Object | None) -> set[tuple[str, str]]:
-    """Return an object's (field, word) pairs, except for the status, which every reconcile pass rewrites."""
+    """Split an object's field values into words, and return a ``(field, word)`` pair for each.
+
+    The status is skipped, because every reconcile pass rewrites it.
+    """
     fields = (
         (".".join(path).replace(".[", "["), text) for path, text in leaves(content) if path[0] != "status"
     )
@@ -360,9 +376,10 @@ def _words(content: Object | None) -> set[tuple[str, str]]:
 
 
 def _last_words(history: KubeHistory, phase: int, like: KubeStep) -> set[tuple[str, str]]:
-    """Return the (field, word) pairs in the object written by ``like``, as of the end of ``phase``.
+    """Return the :func:`_words` of an object as it was at the end of ``phase``.
 
-    The namespace is ignored, because its name may be random.
+    The object is the one with the same kind and name as in the step ``like``.  The namespace is ignored,
+    because its name may be random.
     """
     last = {(step.kind, step.content["metadata"]["name"]): step.new for step in history.writes(phase)}
     return _words(last.get((like.kind, like.content["metadata"]["name"])))
@@ -379,9 +396,10 @@ def _sibling_group(step: KubeStep) -> tuple[str, str, str]:
 
 
 def _max_siblings(runs: Iterable[Sequence[KubeStep]], like: KubeStep) -> int:
-    """Return the peak number of objects per owner in ``runs``, counting only the same kind as ``like``.
+    """Return the largest number of objects that a single owner had at once in any of ``runs``.
 
-    Owners are matched by kind only, because UIDs are random.
+    Only objects of the same kind as in the step ``like`` are counted, and their owner must be of the same
+    kind too.  Owners can't be matched by UID, because UIDs are random.
     """
     kinds = _sibling_group(like)[:2]
     return max(
@@ -399,7 +417,10 @@ def _surplus_failure(creation: KubeStep, size: int, limit: int) -> Failure:
 
 
 def _sibling_counts(writes: Iterable[KubeStep]) -> Iterator[tuple[KubeStep, int]]:
-    """Yield each creation and deletion, with the resulting count of new objects for that kind and owner."""
+    """Yield each step that creates or deletes an object, along with the size of its sibling group afterwards.
+
+    Siblings have the same kind and the same owner.  Only objects created by ``writes`` are counted.
+    """
     groups: dict[str, tuple[str, str, str]] = {}
     sizes: Counter[tuple[str, str, str]] = Counter()
     for step in writes:

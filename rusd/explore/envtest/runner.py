@@ -25,7 +25,10 @@ _FIRST_RUN_SECONDS = 3600.0  # Ginkgo's own limit
 
 @attrs.frozen
 class ControlRun:
-    """One test's ``history`` from a second fault-free run.  ``focus`` lists the tests in that run."""
+    """The history of one test in a second fault-free run.
+
+    ``focus`` lists the tests that were selected for that run.
+    """
 
     history: KubeHistory
     focus: Sequence[str]
@@ -79,7 +82,10 @@ class SuiteRunner:
         return SuiteUnderTest(package, fault_free, (), chosen)
 
     async def narrow(self, suite: SuiteUnderTest, names: Collection[str]) -> SuiteUnderTest:
-        """Run only the tests in ``names``, without faults, and keep those that behave as before."""
+        """Return a smaller suite for the tests in ``names``, after running them again without faults.
+
+        The tests that they depend on are run too.  A test is dropped if it behaves differently in this run.
+        """
         focus = suite.with_needs(names)
         fault_free = await self._run_again(suite, self._fault_free_plans[suite.package.name], focus)
         alike = [
@@ -93,10 +99,11 @@ class SuiteRunner:
     async def control(
         self, suite: SuiteUnderTest, name: str, pause_after: int = 0, pause_seconds: float = 0.0
     ) -> ControlRun:
-        """Run one test again without a fault.  See :class:`SuitePlan` for the pause.
+        """Run one test again without a fault, and return that control run.
 
-        The test is first run alone, which is faster.  If it depends on state from earlier tests, it is run
-        with them.
+        The test is blocked for ``pause_seconds`` in the phase ``pause_after``.  It is first run with only the
+        tests that it appears to depend on, which is faster.  If it behaves differently that way, it is run
+        with the whole suite.
         """
         plan = attrs.evolve(
             suite.without_fault, tests={name: 0}, pause_after=pause_after, pause_seconds=pause_seconds

@@ -206,7 +206,10 @@ class SuiteSearch:
     # -- one plan
 
     async def _try(self, first: Experiment, *, task_status: trio.TaskStatus[None]) -> None:
-        """Perform all the runs for one plan.  Its first run is queued before the next plan's first run."""
+        """Perform all the runs for one plan, including its follow-up plans.
+
+        This plan's first run is queued before the next plan's first run.
+        """
         task_status.started()
         untried = _Untried(first.plan)
         try:
@@ -290,8 +293,8 @@ class SuiteSearch:
     ) -> None:
         """Inject a failure into each write in ``polled``.
 
-        This can take several runs, because after an error that the controller ignores, the next write is not
-        failed.
+        This can take several runs.  If the controller ignores one error, the next write is not failed in the
+        same run.
         """
         while polled and not self._result.has_bug(first.row_state):
             names = dict.fromkeys(sorted(each.test for each in polled), 0)
@@ -376,9 +379,10 @@ class _Untried:
                 self._tests[step.signature].add(name)
 
     def plan_after(self, plan: SuitePlan) -> SuitePlan:
-        """Return a follow-up plan for the untried writes.
+        """Return a follow-up plan for the writes that no fault has hit yet.
 
-        The plan contains no tests if the latest runs didn't hit any untried write.
+        If the latest runs hit none of the remaining writes, the plan contains no tests, which ends the
+        follow-ups.
         """
         names = set[str]().union(*self._tests.values()) if self._has_shrunk else ()
         self._has_shrunk = False
@@ -397,7 +401,11 @@ def _unknown_targets(first: Experiment, tests: Mapping[str, KubeHistory]) -> lis
 
 
 def _limits_of(suite: SuiteUnderTest, where: str) -> dict[str, str]:
-    """Return notes on what limits the search in a package, as a map from sentence subject to predicate."""
+    """Return notes that tell the user what limits the search in a package.
+
+    Each note is a sentence split in two.  The key is its subject, such as "2 specs", and the value is the
+    rest.
+    """
     fault_free, lines = suite.fault_free, {}
     if suite.unreadable:
         lines[f"{count(len(suite.unreadable), 'test')}{where}"] = _set_aside_unread(suite)

@@ -24,11 +24,11 @@ State = Counter[tuple[Path, str]]
 
 @attrs.frozen
 class Difference:
-    """A difference from the fault-free runs at the end of ``phase``.
+    """A way in which the objects at the end of a phase differ from those in the fault-free runs.
 
     ``kind`` is the object's kind, ``location`` identifies what differs, and ``text`` describes it for the
-    user.  Up to rusd 0.5.0, ``location`` could come from a later phase's state.  ``legacy_location`` is that
-    value, which baselines may still contain.
+    user.  Up to rusd 0.5.0, the location could be computed from a later phase's state.  ``legacy_location``
+    holds that older value, because baselines may still contain it.
     """
 
     phase: int
@@ -85,7 +85,7 @@ class UsualStates:
             yield Difference(phase, kind, location, text, legacy_location)
 
     def _has_yet_to_delete(self, history: KubeHistory, phase: int) -> bool:
-        """Return whether the test's next write is a deletion that did not happen in ``phase``.
+        """Return whether the test would normally delete an object next, but has not done so in ``phase``.
 
         Example: the test times out waiting for a child object.  The child is also absent after the clean-up,
         but comparing with that state would wrongly report the owner as left over.
@@ -126,10 +126,11 @@ class UsualStates:
 
 
 def _distance(one: State, other: State, controller_fields: Collection[Path]) -> tuple[int, int]:
-    """Return the number of differences in fields that no controller writes, and the total number.
+    """Return a sort key that measures how much two states differ.
 
-    Without the first number, a missing child would look like the state after the test's clean-up, where it is
-    also absent.
+    The key is the number of differences in fields that no controller writes, followed by the total number of
+    differences.  With the total alone, a state that lacks a child object would seem closest to the state
+    after the test's clean-up, where the child is also absent.
     """
     paths = [path for path, _ in (one - other) + (other - one)]
     return sum(path not in controller_fields for path in paths), len(paths)

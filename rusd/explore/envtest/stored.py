@@ -58,7 +58,10 @@ class StoredObjects:
         return KubeStep(time, verb_of(old, new), resource_of(key), key, old, new)
 
     async def apply(self, held: HeldCall, write: KubeStep, may_respond: trio.Event | None = None) -> None:
-        """Release the held call so that ``write`` is applied.  Its response waits for ``may_respond``."""
+        """Release a held call, so that its write is applied.
+
+        If the ``may_respond`` event is given, the response is withheld until that event is set.
+        """
         error = find_error(TIMED_OUT) if write.fault is KubeFault.APPLIED else None
         held.release(error=error, applied=bool(error), answer_after=may_respond)
         await held.wait_settled()

@@ -106,7 +106,7 @@ class SuiteRun:
 
 
 class SuiteCommand:
-    """Discovers and runs the tests behind the shell ``command``.  Temporary files go in ``folder``."""
+    """Discovers and runs the tests that a shell command starts.  Temporary files go in ``folder``."""
 
     def __init__(self, command: str, folder: Path) -> None:
         self._command, self._folder = command, folder

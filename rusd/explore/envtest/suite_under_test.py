@@ -26,10 +26,10 @@ _SPARE_SECONDS = 0.4
 
 
 class SuiteUnderTest:
-    """The tests to explore in a ``package``, and their behaviour in the fault-free run ``fault_free``.
+    """The tests to explore in one package, and how they behaved in a fault-free run.
 
-    ``focus`` lists the tests in that run, or is empty for all tests.  Every test that passes and writes an
-    object is explored, unless ``chosen`` narrows the selection.
+    ``focus`` lists the tests selected for that run, or is empty if all were.  Every test that passes and
+    writes an object is explored, unless ``chosen`` narrows the selection.
     """
 
     def __init__(
@@ -155,7 +155,10 @@ class SuiteUnderTest:
 
 
 def is_alike(alone: KubeHistory, among_others: KubeHistory) -> bool:
-    """Return whether a test passes alone, with the same writes.  Its clean-up may add more writes."""
+    """Return whether a test passes when run alone, and makes the same writes as in the full suite.
+
+    Extra writes at the end are allowed, because its clean-up may add some.
+    """
     return not alone.report.has_failed and alone.inputs[: len(among_others.inputs)] == among_others.inputs
 
 
@@ -175,11 +178,11 @@ def _durations(tests: Mapping[str, KubeHistory]) -> dict[str, float]:
 
 
 def _races(test: KubeHistory) -> Iterator[tuple[Race, float]]:
-    """Yield each controller update that is followed by the test's update of the same object.
+    """Yield the controller's updates that could race with the test's next update of the same object.
 
-    Each is paired with the time that the test needs to reach its update if it doesn't wait for the
-    controller.  An update by an unknown writer counts too, because a test that sets a status looks like a
-    controller.
+    Each is paired with the number of seconds that the test needs to reach its own update if it doesn't wait
+    for the controller.  An update whose author is unknown is treated as the test's, because a test that sets
+    a status looks like a controller.
     """
     latest: dict[str, Race | None] = {}
     for number, phase in enumerate(test.phases):

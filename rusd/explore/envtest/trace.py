@@ -23,7 +23,10 @@ from rusd.explore.schedules.coverage import count
 def trace_lines(
     history: KubeHistory, found: KubeFailure | None, suite: SuiteUnderTest, *, values: bool
 ) -> Iterator[Line]:
-    """Yield the trace's lines up to the violation ``found``, or up to the test's failure if it is None."""
+    """Yield the lines of a test's trace.
+
+    The trace ends at the rule violation ``found``.  If that is None, it ends where the test failed.
+    """
     evidence, blamed = found and found.failure.rule.evidence, found and found.step
     is_standstill = evidence is Evidence.STANDSTILL
     until = math.inf if blamed or is_standstill or not history.report.has_failed else history.report.failed_at

@@ -108,7 +108,10 @@ class Windows:
 
     @property
     def has_closed_long_ago(self) -> bool:
-        """Whether the test would have made its next write by now, unless it is waiting for something."""
+        """Whether the test was unblocked long enough ago to have made its next write.
+
+        A test that has not written by now must be waiting for something.
+        """
         return self._test.phase.number > 0 and self._test.now() > self._closed_at + PROMPT_SECONDS
 
     # -- a window
@@ -121,7 +124,10 @@ class Windows:
 
     @asynccontextmanager
     async def closing(self) -> AsyncIterator[None]:
-        """Unblock the test after the ``with`` block, which times out if the controller stays busy."""
+        """Keep the test blocked during the ``with`` block, and unblock it afterwards.
+
+        The block is cancelled after a timeout, in case the controller never becomes idle.
+        """
         window, pause = self.latest, self._pause_seconds()
         with trio.move_on_after(max(pause, _WINDOW_SECONDS)):
             yield
@@ -134,12 +140,19 @@ class Windows:
         window.has_read_cache.set()
 
     async def wait_for_reaction(self) -> None:
-        """Wait out any planned pause and the controller's known timers, and then wait until it is idle."""
+        """Wait until the controller has finished reacting to the test's write.
+
+        The wait lasts at least as long as any planned pause, and as any timer that the controller is known to
+        use in this phase.
+        """
         timer = self._plan.timers.get((self._test.name, self._test.phase.number), 0)
         await self._wait_until_idle(self._test.now() + max(self._pause_seconds(), timer))
 
     async def wait_for_pass(self, seconds: float) -> None:
-        """Wait for the controller to react to another client's write.  It has ``seconds`` to start."""
+        """Wait for the reconcile pass that another client's write triggers.
+
+        ``seconds`` is how long the controller has to start that pass.
+        """
         self._idle_detector.expect_reaction(seconds)
         await self._wait_until_idle()
 
@@ -168,7 +181,10 @@ class Windows:
     # -- what keeps a window open
 
     def note_write(self, write: KubeStep) -> None:
-        """Allow time for the controller to react to ``write``, unless it is only setup or part of a loop."""
+        """Treat the controller as busy for a while, because it may react to ``write``.
+
+        A write that controllers usually ignore gets only a brief wait, and an iteration of a loop gets none.
+        """
         if write.writer is not Writer.TEST and not write.is_stale:
             self._reacted_to.add(self._test.phase.cause)
         if write.fault:
@@ -179,7 +195,10 @@ class Windows:
             self._idle_detector.expect_reaction()
 
     def _is_set_up(self, signature: WriteSignature) -> bool:
-        """Return whether controllers ignore this kind of write.  Example: a test creates twenty Nodes."""
+        """Return whether this kind of write is only test setup, which controllers have not reacted to so far.
+
+        Example: a test creates twenty Nodes.
+        """
         return self._opened_by[signature] > _SET_UP_WRITES and signature not in self._reacted_to
 
     def note_retry_within(self, seconds: float) -> None:
@@ -194,7 +213,11 @@ class Windows:
     # -- waits before a write
 
     def follow_tests(self) -> bool:
-        """Switch to the running test.  Return False if the previous test's effects have yet to settle."""
+        """Start attributing writes to the test that the program is now running.
+
+        Return False if that must wait, because the controller is still busy with the previous test or a cache
+        is still lagging.
+        """
         if (running := self._test.running_test()) != self._test.name and not self.is_open:
             if self._test.is_in_plan and self._is_busy(with_late_events=True):
                 return False
@@ -202,7 +225,11 @@ class Windows:
         return True
 
     async def wait_until_due(self, write: KubeStep) -> None:
-        """Delay a test's write while the previous test is settling, or while another cache has to relist."""
+        """Delay a test's write until it is safe to apply.
+
+        The write waits while the controller is still busy with the previous test, or while another resource's
+        cache has yet to relist.
+        """
         with trio.move_on_after(_WINDOW_SECONDS):
             while self._begins_test_too_early(write) or self._would_hide_missed_event(write):  # noqa: ASYNC110
                 await trio.sleep(_TICK_SECONDS)

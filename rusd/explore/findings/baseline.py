@@ -22,11 +22,11 @@ _LONG_NUMBER = re.compile(r"\d{3,}")
 
 @attrs.frozen
 class Baseline:
-    """A parsed baseline file, which lists known bugs.  ``entries`` maps each entry to its line number.
+    """A parsed baseline file, which lists known bugs.
 
-    A line containing ``#`` produces one entry for the whole line, followed by entries with the possible
-    comment removed.  If ``accepts_all`` is true, new bugs are accepted too, because they will be added to the
-    file.
+    ``entries`` maps each entry to its line number.  A ``#`` may or may not start a comment, so a line that
+    contains one is entered in full, and again without each possible comment.  If ``accepts_all`` is true, new
+    bugs are accepted too, because they will be added to the file.
     """
 
     path: str
@@ -112,8 +112,9 @@ def identity_of(failure: Failure) -> str:
 
 
 def entry_of(failure: Failure, cause: Collection[str], errors: Collection[str] = ()) -> str:
-    """Return a failure's baseline line.  A check can fail for several reasons, so its line includes
-    ``cause``.
+    """Return the line that represents a failure in a baseline file.
+
+    A check can fail for several reasons, so its line also lists the ``cause``.
     """
     if not failure.rule.has_many_causes:
         named = {name for name, row in KINDS.items() if row.is_named_in_baseline}

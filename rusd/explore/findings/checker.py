@@ -47,9 +47,9 @@ class _Verdict:
 class FailureChecker:
     """Confirms or dismisses the failures in each run, and records the verdicts in ``result``.
 
-    Several methods share two arguments.  If a schedule ran after others in the same run, ``joined`` is the
-    combined plan up to and including it.  If ``purpose`` is given, the schedule's first long wait happens in
-    the background.
+    Several methods take the same two arguments.  ``joined`` is set if the schedule shared a run with earlier
+    schedules, and is the plan that combines them with this one.  ``purpose`` is set if the schedule's first
+    slow confirmation run should happen in the background.
     """
 
     driver: Driver
@@ -234,9 +234,10 @@ class FailureChecker:
         return rerun
 
     def _wait_for_missed_event(self, rerun: Case, suspected: Failure) -> Work[Case]:
-        """Repeat a confirmation run that unexpectedly showed a missed event, and this time wait for it.
+        """Repeat a confirmation run in which a service unexpectedly missed an event.
 
-        Example: a service misses a change, but catches up a few seconds later, because it also polls.
+        The new run gives the service time to catch up.  Example: a service misses a change, but sees it a few
+        seconds later, because it also polls.
         """
         failure = rerun.outcome.failure
         if (
@@ -288,10 +289,10 @@ class FailureChecker:
         return Case(smaller.plan, rerun) if fails_alike(rerun, failure) else case
 
     def _examine_duplicate(self, case: Case, made: Outcome | None) -> Work[_Verdict]:
-        """Record another occurrence of a known failure.  For the table, it is confirmed once per kind of
-        fault.
+        """Record another occurrence of a failure that was already reported.
 
-        ``made`` is the confirmation run, if that was already done in the background.
+        The failure is confirmed again only once per kind of fault, so that it can be shown in that fault's
+        table row.  ``made`` is the confirmation run, if that was already done in the background.
         """
         plan, outcome = case
         failure, known = outcome.failure, self.reporter.known_finding(case)
@@ -311,7 +312,10 @@ class FailureChecker:
     def _examine_warnings(
         self, case: Case, joined: Plan | None, origin: Origin, purpose: Purpose | None
     ) -> Work[_Verdict | None]:
-        """Report the warnings that reproduce.  Return a new verdict if a longer wait changes the old one."""
+        """Report the run's warnings that can be reproduced.
+
+        Return a new verdict for the schedule if a run with a longer wait changes it, and otherwise None.
+        """
         verdict = None
         for warning in case.outcome.warnings:
             rerun: Case | None = case
@@ -349,8 +353,9 @@ class FailureChecker:
     def _needs_confirmation(self, warning: Failure, plan: Plan) -> bool:
         """Return whether a warning needs confirmation.
 
-        It does if it is new, or if it claims that something never happens after a different fault.  A service
-        that never recovers from one kind of fault may just be slow after another.
+        A new warning always does.  So does a known warning that a service never resumes some work, if it now
+        follows a different kind of fault.  A service that never recovers from one kind of fault may just be
+        slow after another.
         """
         if self._is_new_warning(warning, plan):
             return True
@@ -361,7 +366,10 @@ class FailureChecker:
         return warning.signature not in self._doubted and not self.result.find(warning, plan)
 
     def _needs_rerun(self, case: Case, warning: Failure) -> bool:
-        """Return whether a new warning needs another run, to record a trace or to keep etcd silent longer."""
+        """Return whether another run is needed to confirm a warning.
+
+        It is needed if the first run recorded no trace, or if the warning's rule requires a longer outage.
+        """
         is_enough = bool(case.outcome.lines) and warning.rule.evidence is not Evidence.SILENCE
         return not is_enough and self._needs_confirmation(warning, case.plan)
 
@@ -396,7 +404,8 @@ class FailureChecker:
     def complete(self, case: Case) -> Work[Case]:
         """Perform the fault-free runs needed to evaluate ``case``, and return the updated case.
 
-        This is for a replayed or remembered schedule, which runs before anything is known about the program.
+        This is for a schedule that is replayed from a token or was saved by an earlier search.  Such a
+        schedule runs first, before anything is known about the program.
         """
         plan, outcome = case
         if (passing := (yield from self.confirmation.with_real_time_leases(case))) is not None:
@@ -435,7 +444,7 @@ class FailureChecker:
 
 
 def _needs_no_default_run(outcome: Outcome) -> bool:
-    """Return whether the very first run can be evaluated without also running the default schedule."""
+    """Return whether a replayed or saved schedule can be evaluated without running the default schedule."""
     if not outcome.has_deviated:  # random names may have changed the names of its moves
         return False
     if outcome.failure is None:  # services need a steady state to compare with, and mistakes need data
@@ -448,7 +457,7 @@ def _needs_no_default_run(outcome: Outcome) -> bool:
 def _fails_after_all(rerun: Outcome, warning: Failure) -> bool:
     """Return whether a warning's confirmation run ended in a failure that should be reported.
 
-    The failure is ignored if that run kept etcd silent for longer than the fault itself does.
+    The failure is ignored if that run extended a silent outage beyond its normal length.
     """
     return rerun.fails and warning.rule.evidence is not Evidence.SILENCE
 
@@ -456,11 +465,11 @@ def _fails_after_all(rerun: Outcome, warning: Failure) -> bool:
 def _verdict_without_failure(
     first: Outcome, suspected: Failure, rerun: Outcome, *, is_supported: bool
 ) -> _Verdict:
-    """Return the verdict when the ``first`` run failed, but the confirmation run ``rerun`` did not.
+    """Return the verdict when a failure in the first run did not recur in the confirmation run.
 
-    Only a failure that is based on a timeout can be refuted, because waiting longer can't undo an exit or a
-    wrong result.  ``is_supported`` is false if the control run showed that the service behaves the same way
-    without a fault.
+    Only a failure that is based on a timeout can be refuted this way, because waiting longer can't undo an
+    exit or a wrong result.  ``is_supported`` is false if the control run showed that the service behaves the
+    same way without a fault.
     """
     has_tried = rerun.has_deviated or not is_supported  # otherwise it may have missed the injection point
     is_transient = first.is_unconfirmed and has_tried and not rerun.doubt
@@ -472,10 +481,11 @@ def _verdict_without_failure(
 
 
 def _happened_by_chance(suspected: Failure, rerun: Outcome) -> bool:
-    """Return whether the confirmation run never had to wait, so that slowness can't explain the failure.
+    """Return whether a failure disappeared by chance, and not because the confirmation run waited longer.
 
-    A slow service would be out of its steady state for a while in that run too.  Example: the recovery code
-    has a race that the service only sometimes loses.
+    That is the case if the confirmation run never had to wait at all.  A service that is merely slow would
+    have been out of its steady state for a while in that run too.  Example: the recovery code has a race that
+    the service only sometimes loses.
     """
     return suspected.rule.is_loop and rerun.longest_wait <= 0
 

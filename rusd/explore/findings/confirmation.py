@@ -37,7 +37,10 @@ TRIES = 3
 REPEATS = 2
 
 _MAX_IN_OVERTIME = 2
-"""After the time limit, shrinking skips plans with more deviations than this, which could take minutes."""
+"""The most deviations that a plan can have and still be shrunk after the time limit has passed.
+
+Shrinking a larger plan could take minutes.
+"""
 
 
 class Confirmation:
@@ -98,8 +101,8 @@ class Confirmation:
     def is_too_late(self) -> bool:
         """Whether to skip further long waits, because time is up and the search has already found a bug.
 
-        Until a bug is found, every failure is followed up.  Otherwise the search could pass despite having
-        seen one.
+        Until a bug is found, every failure is investigated even after the time limit.  Otherwise the search
+        could pass despite having seen a failure.
         """
         return self._driver.seconds_left <= 0 and bool(self._result.failures)
 
@@ -129,10 +132,10 @@ class Confirmation:
     # -- failures
 
     def with_real_time_leases(self, case: Case) -> Work[Outcome | None]:
-        """Retry a failed run with leases that expire in real time, and return the new run if that fixes it.
+        """Retry a failed run with leases that expire in real time.  Return the new run if it passes.
 
-        All later runs then use real time too.  Normally the explorer pauses and fast-forwards the lease
-        clock, which breaks a program that checks a lease's remaining TTL or sleeps until it expires.
+        In that case, all later runs use real time too.  Normally the explorer pauses and fast-forwards the
+        lease clock, which breaks a program that checks a lease's remaining TTL or sleeps until it expires.
         """
         plan, outcome = case
         if outcome.failure is None or self._mode.real_time_leases or not _may_be_due_to_lease_time(case):
@@ -148,7 +151,10 @@ class Confirmation:
         return again
 
     def simplify(self, case: Case, suspected: Failure, purpose: Purpose | None) -> Work[Case]:
-        """Shrink the schedule behind a warning or slow-to-confirm failure, so only one long run is needed."""
+        """Shrink a schedule first, if it showed a warning or a failure that is slow to confirm.
+
+        Shrinking uses short waits, so this way only one long run is needed.
+        """
         if not suspected.rule.is_slow and case.outcome.failure is not None:
             return case
         try:
@@ -161,7 +167,8 @@ class Confirmation:
     def run_in_background(self, case: Case, suspected: Failure) -> Work[Outcome | None]:
         """Perform a confirmation run in parallel with the search, and wait for the control runs it needs.
 
-        If the run is unusable, return None as soon as :meth:`run_again` can retry it.
+        Return None if there is no usable result.  In that case, this returns only when the caller can retry
+        with :meth:`run_again`.
         """
         if (key := (case.plan, suspected.kind)) in self._in_background:
             # Another schedule was simplified to the same plan, so its verdict may make this run unnecessary.
@@ -185,8 +192,8 @@ class Confirmation:
     def run_again(self, case: Case, suspected: Failure, made: Outcome | None = None) -> Work[Outcome]:
         """Return a confirmation run that has been checked against the control run.
 
-        ``made`` is the first attempt, if there already is one.  The run is retried if it misses its planned
-        deviations, or if it passes for some reason other than the longer wait.
+        ``made`` is the first attempt, if there already is one.  The run is retried if it could not follow its
+        plan, or if it passes for some reason other than the longer wait.
         """
         for _ in range(TRIES):
             if made is None:
@@ -213,8 +220,9 @@ class Confirmation:
     ) -> Work[Outcome]:
         """Run ``plan``, and check its failure and warnings against a control run.
 
-        If the control run contradicts them, the run is repeated with the new information, which is why
-        ``mode`` is a function.  If the two never agree, the outcome is marked as unsettled.
+        If the control run contradicts them, the run is repeated with what the control run has shown.
+        ``mode`` is a function so that it can return the updated settings each time.  If the two runs never
+        agree, the outcome is marked as unsettled.
         """
         for _ in range(TRIES):
             outcome, made = made or (yield RunRequest(plan, mode())), None
@@ -230,7 +238,10 @@ class Confirmation:
         return attrs.evolve(outcome, failure=None, windows=(), overrun=doubt, cutoff=Cutoff.UNSETTLED)
 
     def _learn_patience(self, passed: Outcome, suspected: Failure) -> None:
-        """Lengthen the search's waits, so that a slow service doesn't raise a false alarm for every fault."""
+        """Lengthen the search's waits after a service turned out to be slow rather than broken.
+
+        Otherwise the service would raise the same false alarm for every fault.
+        """
         grace = dict(self._mode.grace)
         if self._control.agrees_with(suspected):  # otherwise the run waited for the wrong thing
             seconds = min(1.5 * passed.longest_wait, CONFIRMATION * passed.options.patience)
@@ -239,9 +250,10 @@ class Confirmation:
         self._mode = attrs.evolve(self._mode, waits_for_actors=waits_for_actors, grace=grace)
 
     def with_earlier_faults(self, joined: Plan | None, suspected: Failure) -> Work[Case | None]:
-        """Try to reproduce ``suspected`` with the combined plan ``joined``.
+        """Try to reproduce a failure together with the faults that preceded it in the same run.
 
-        Return a confirmation run with only the necessary faults, or None if the failure does not recur.
+        ``joined`` is the plan with all of those faults.  Return a confirmation run with only the necessary
+        ones, or None if the failure does not recur.
         """
         if joined is None or self.is_too_late:
             return None
@@ -336,8 +348,8 @@ def _shown_by(outcome: Outcome) -> list[Failure]:
 def _is_still_valid(outcome: Outcome, suspected: Failure) -> bool:
     """Return whether a confirmation run is still valid after the known steady states have changed.
 
-    The run did not wait for activities that start late, so it can only confirm the failure that it was made
-    for.
+    The run did not wait for the newly discovered activities, so it is valid only as evidence for the failure
+    that it was meant to confirm.
     """
     if outcome.failure is None:
         return shows(outcome, suspected)

@@ -25,7 +25,10 @@ from rusd.explore.waits import OBSERVATION, SAMPLE_SECONDS
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 _MARGIN = 1.2
-"""The safety factor applied when a longer control run is needed, so the next failure can reuse the run."""
+"""The factor by which an extra control run is made longer than a failure requires.
+
+The margin lets the next failure reuse the same run.
+"""
 
 
 class Control:
@@ -99,7 +102,10 @@ class Control:
 
     @property
     def should_begin_with_long_run(self) -> bool:
-        """Whether to do the long run first, because otherwise every run would wait for a lease renewal."""
+        """Whether to perform the long control run before the search starts.
+
+        Otherwise every run would have to wait to see whether a service renews one of its leases.
+        """
         steady_states = self.reference.steady_states.values() if self.reference else ()
         has_time = self._driver.seconds_left > 2 * self.long_seconds
         return (
@@ -153,11 +159,11 @@ class Control:
         return True
 
     def supports(self, failures: Sequence[Failure]) -> Work[bool | None]:
-        """Return whether an equally long control run shows all the behaviour that ``failures`` say is
-        missing.
+        """Return whether a control run shows the normal behaviour that each of ``failures`` says is missing.
 
-        Return None if no such run is possible.  A service may release a lock or a watch on its own after some
-        time, in which case the fault is not to blame.
+        The control run must last as long as the failing run, because a service may release a lock or a watch
+        on its own after some time.  The fault is not to blame in that case.  Return None if no such run is
+        possible.
         """
         for failure in failures:
             if (seconds := self.length_needed_for(failure)) and not (yield from self.observe(seconds)):
@@ -174,10 +180,11 @@ class Control:
         return is_supported(failure, self.reference.steady_states if self.reference else {})
 
     def _needed_age(self, failure: Failure) -> float:
-        """Return how long the services must run in a control run to confirm ``failure``.
+        """Return how many seconds the services must run in a control run to confirm ``failure``.
 
-        A warning is not worth the long run, unless it claims that a service never does something.  Only the
-        long run shows what a service does once a minute.
+        This is normally at least the length of the long control run, because only that run shows what a
+        service does once a minute.  A warning doesn't justify the long run, unless it claims that a service
+        never does something.
         """
         if failure.is_warning and not failure.is_missing_activity:
             return failure.age
@@ -203,7 +210,10 @@ class Control:
             self._take(outcome, seconds)
 
     def _has_tried_known_steady_states(self, outcome: Outcome) -> bool:
-        """Return whether every service started its usual work.  Another copy's lock file may block one."""
+        """Return whether every service started all of its known activities in this run.
+
+        A service may have been prevented from doing so, for example by another copy's lock file.
+        """
         assert self.reference is not None
         later = outcome.reference.steady_states if outcome.reference else {}
         known = self.reference.steady_states
@@ -236,7 +246,10 @@ class Control:
 
 
 def _has_lasted(outcome: Outcome) -> bool:
-    """Return whether a control run completed.  The check is ignored, as it may not expect such a long run."""
+    """Return whether a control run lasted to its end without a failure.
+
+    A failure of the user's check is ignored, because the check may not expect such a long run.
+    """
     return not outcome.overrun and outcome.passes_but_for_check
 
 

@@ -35,7 +35,10 @@ class Copies:
             self._groups |= dict.fromkeys(group, (min(group), re.compile(rf"(?<![^\W_])({names})(?![^\W_])")))
 
     def shared(self, location: str) -> str:
-        """Normalize ``location``, which starts with a service's name, to be the same for all copies."""
+        """Rewrite a failure's location so that it is the same for all copies of a service.
+
+        The location must start with the service's name.
+        """
         name, _, rest = location.partition(" ")
         if name not in self._groups:
             return location

@@ -65,7 +65,10 @@ class DataHarm:
         return has_failed
 
     def _examine_mistake(self, case: Case, mistake: Mistake, origin: Origin) -> Work[Finding | None]:
-        """Return the finding for a mistake, or None.  It has ``details`` only if data was corrupted."""
+        """Report a mistake if necessary, and return its finding or None.
+
+        The finding has ``details`` only if the mistake corrupted the data.
+        """
         plan, outcome = case
         known = self._result.find(Failure(mistake.rule, "", location=mistake.location, is_warning=True), plan)
         if known is not None and known.details:
@@ -87,7 +90,10 @@ class DataHarm:
         return (yield from self._reporter.report(Case(plan, again), failure, origin))
 
     def _harm_to_own_keys(self, case: Case, mistake: Mistake) -> Work[tuple[Failure, Outcome | None]]:
-        """Check the keys affected by the mistake.  Return the failure and the traced run, if any."""
+        """Check whether a mistake corrupted the keys that it touched.
+
+        Return the resulting failure, along with the rerun that recorded a trace, if one was made.
+        """
         failure = yield from self._judge(case.outcome, mistake)
         harmless = attrs.evolve(failure, details=(), is_warning=True)
         if not failure.details or failure.signature in self._unstable:
@@ -166,9 +172,10 @@ class DataHarm:
         return runs
 
     def _is_stable(self, mistake: Mistake, outcome: Outcome, again: Outcome) -> Work[bool]:
-        """Return whether the keys that a mistake touched are deterministic, with no ids or timestamps.
+        """Return whether the keys that a mistake touched end up with reproducible values.
 
-        They must match between the two runs with the mistake, and between two runs of the default schedule.
+        Values that contain ids or timestamps do not.  To count as reproducible, the values must match between
+        the two runs with the mistake, and between two runs of the default schedule.
         """
         is_service = self.base is not None and mistake.actor in self.base.services
         seconds = outcome.options.patience if is_service else 0.0  # a service may write on a timer

@@ -54,7 +54,7 @@ class Workers(Protocol):
         """Whether the machine's recent load exceeds its number of cores."""
 
     def has_room(self, begun: int, *, is_urgent: bool) -> bool:
-        """Return whether a run may start while ``begun`` others are active.
+        """Return whether another run may start.  ``begun`` is the number of runs already in progress.
 
         Urgent runs have a higher limit.
         """
@@ -70,7 +70,10 @@ class Workers(Protocol):
 
 
 class Purpose(Enum):
-    """The purpose of a background run.  An idle driver waits on an active run, chosen in this order."""
+    """The purpose of a background run.
+
+    When the driver has nothing else to do, it waits for a run whose purpose comes first in this list.
+    """
 
     SEARCH = auto()
     CONFIRMATION = auto()
@@ -79,14 +82,17 @@ class Purpose(Enum):
 
 
 class WaitFor(Enum):
-    """The conditions that a schedule can wait for, in priority order.  The surveyor ends each wait."""
+    """The conditions that a task can wait for, in priority order.
+
+    The surveyor (:mod:`.surveyor`) resumes the task once its condition holds.
+    """
 
     FIRST_CONTROL_RUN = auto()
     ALL_CONTROL_RUNS = auto()
     OTHER_CONFIRMATION = auto()
-    """A background confirmation has reached a verdict or released its slot."""
+    """Another failure's background confirmation has ended, or has made room for a new one."""
     LULL = auto()
-    """Nothing is being confirmed, and a run has started for every fault at every kind of call."""
+    """No failure is being confirmed, and every fault has been tried or started on every kind of call."""
     ALONE = auto()
     """No other copy of the program is running."""
     END_OF_SEARCH = auto()
@@ -116,7 +122,7 @@ class Case(NamedTuple):
 
     @property
     def pinned(self) -> Plan:
-        """A copy of the plan that expects the same moves as in this run, for reproducing it."""
+        """A copy of the plan with the extra details needed to reproduce this run's order of moves."""
         if any(each.is_slow for each in self.plan.deviations):  # the number of timer-driven calls varies
             return attrs.evolve(self.plan, injection_points=self.outcome.injection_points)
         return attrs.evolve(self.plan, expected=self.outcome.execution.follow(self.plan.deviations).offered)
@@ -169,7 +175,10 @@ class Driver:
         raise AssertionError(f"only work passed to start() may pause, but this work yielded {request}")
 
     def start(self, work: Work[None], case: Case | None = None, ended: Running | None = None) -> None:
-        """Advance ``work`` until it finishes or pauses.  ``ended`` is the run it was waiting for, if any."""
+        """Run a task until it finishes or has to wait.
+
+        When a task is being resumed, ``ended`` is the background run that it was waiting for.
+        """
         try:
             request = self._advance(work, ended)
         except StopIteration:
@@ -183,10 +192,10 @@ class Driver:
             self._paused.append(_Paused(work, case, request.purpose, running))
 
     def resume(self, awaited: Purpose | WaitFor, *, blocks: bool = False) -> None:
-        """Resume the tasks that are waiting for ``awaited``.
+        """Resume the tasks that are waiting for the given condition or kind of background run.
 
-        A task whose run is still in progress is skipped, unless ``blocks`` is true, in which case this waits
-        for the run.
+        A task whose run is still in progress is skipped.  If ``blocks`` is true, this waits for the run to
+        finish instead.
         """
         paused = [each for each in self._paused if each.awaits is awaited]
         for each in [each for each in paused if blocks or each.running is None or each.running.wait(0)]:

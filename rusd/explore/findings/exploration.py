@@ -166,7 +166,11 @@ class Exploration:
         yield from checker.report_known(Case(plan, outcome), Origin.REPLAY, REPEATS)
 
     def _try_earlier_order(self, case: Case, checker: FailureChecker) -> Work[Case]:
-        """Replay an old token with its release's ordering of late writes, and return the worse run."""
+        """Replay a token from an earlier release, applying late writes when that release would have.
+
+        Return the new run if it fails, if only the new run has warnings, or if ``case`` could not follow its
+        plan.  Otherwise return ``case``.
+        """
         plan = attrs.evolve(case.plan, applies_late_writes_early=True)
         outcome = yield from checker.confirmation.run_with_trace(plan)
         has_new_warning = bool(outcome.warnings) and not case.outcome.warnings
@@ -270,7 +274,11 @@ class Exploration:
         checker.begin(first)
 
     def _observe(self, first: Outcome, checker: FailureChecker) -> Work[Outcome]:
-        """Perform the first control run if needed.  Return ``first``, or a rerun if it is stale."""
+        """Perform the first control run if one is needed, and return the run to start the search from.
+
+        That is normally ``first``.  If the control run discovers something new about the services, the
+        default schedule is run again instead.
+        """
         if not first.has_services or first.has_check or first.failure is not None:
             return first
         checker.begin(first)

@@ -19,7 +19,10 @@ from rusd.explore.schedules.coverage import count
 from rusd.explore.schedules.schedule import Plan
 
 _CHANGING = re.compile(r"\d+([.:]\d+)+|\w*\d\w*\d\w*\d\w*|\d+ ?ms|\S*/(rusd-|tmp)\w{8}")
-"""Matches times, ids and temporary folders, but not small numbers, which distinguish lines and results."""
+"""Matches the parts of a test's output that vary between runs: times, ids and temporary folders.
+
+Small numbers are not matched, because line numbers and results tell different failures apart.
+"""
 
 
 @attrs.define
@@ -46,11 +49,11 @@ class Listing:
 
 
 class FailedTests:
-    """The distinct failure outputs for each test.
+    """Collects the distinct outputs with which each test failed.
 
-    For each test, this keeps up to ``max_outputs`` outputs with a recognized mistake, and as many without
-    one.  That way a wrong result is listed even if the test already failed with an etcd error.  ``heading``
-    replaces the default sentence above the list.
+    For each test, this keeps up to ``max_outputs`` outputs in which a mistake was recognized, and the same
+    number of other outputs.  That way a wrong result is listed even if the test already failed with an etcd
+    error.  ``heading`` replaces the default sentence above the list.
     """
 
     def __init__(self, max_outputs: int = 5, heading: str = "") -> None:

@@ -50,9 +50,9 @@ def write_junit(
 
 
 def _fill(case: Element, kind: str, result: Result) -> None:
-    """Fill in a fault's test case.
+    """Add the verdict and the output to the JUnit test case for one kind of fault.
 
-    The case fails if a bug depends on that fault, and passes only if the fault was tried.
+    The case fails if this fault is needed to trigger a bug.  It can pass only if the fault was tried.
     """
     rows = list(result.rows([kind])) if kind != _NO_FAULT and result.coverage.runs else []
     bugs = [each for each in result.failures if kind in _kinds(each, result)]

@@ -106,7 +106,10 @@ class Reporter:
             self.listener.suspected(unconfirmed_failures[key])
 
     def settle(self, plan: Plan, refutation: str) -> None:
-        """Resolve a plan's unconfirmed failure.  It is real unless ``refutation`` gives a reason."""
+        """Record whether the failure that ``plan`` showed turned out to be real.
+
+        ``refutation`` is the reason for dismissing the failure, or "" if it was confirmed.
+        """
         for key, unconfirmed in list(self._result.unconfirmed_failures.items()):
             if unconfirmed.commands.pop(plan, None) is None:
                 continue

@@ -95,7 +95,11 @@ class Result:
 
     @property
     def warnings(self) -> list[Finding]:
-        """The warnings, except those that appear in a failed check's trace and not in the table."""
+        """The findings that are only warnings.
+
+        A warning is omitted if the trace of a failed check already points it out, unless the result table
+        refers to it.
+        """
         checks = [each for each in (*self.failures, *self.accepted) if RULES[each.kind].has_many_causes]
         shown = {line.rule for finding in checks for line in finding.lines}
         warnings = [each.finding for each in self._showable if each.finding.is_warning]
@@ -204,8 +208,9 @@ class Result:
     ) -> None:
         """Add a finding that represents all of ``failures``.
 
-        It replaces a warning about the same problem, or an example of the same bug that shows less harm.
-        Findings whose ``clues`` overlap count as one bug.
+        It replaces an earlier warning about the same problem, or an earlier example of the same bug that
+        shows less harm.  ``clues`` are keys that identify the cause, and findings that share a key count as
+        one bug.
         """
         signatures = frozenset(self.copies.signature(failure) for failure in failures)
         is_proven = not failures[0].is_warning
@@ -236,9 +241,9 @@ class Result:
         self._clues[finding] = clues | self._missing_activities(failures[0], plan)
 
     def _entry_for(self, failure: Failure, cause: Collection[str], plan: Plan) -> str:
-        """Return the baseline line that accepts ``failure`` or one of its ``other_missing_activities``.
+        """Return the baseline entry for a failure, preferring a line that is already in the baseline.
 
-        If there is none, return a new line.
+        An existing line may match either the failure itself or one of its ``other_missing_activities``.
         """
         own = [entry_of(each, cause, _errors(plan)) for each in (failure, *failure.other_missing_activities)]
         lines = self.baseline.entries if self.baseline else ()
@@ -247,7 +252,8 @@ class Result:
     def _missing_activities(self, failure: Failure, plan: Plan) -> frozenset[Hashable]:
         """Return a key for each activity that a service failed to resume, for grouping related findings.
 
-        Example: it never rewrites the keys of a lost lease.  Which keys are affected depends on the timing.
+        Example: a service never rewrites the keys of a lost lease.  Which of its keys are affected depends on
+        the timing, so the same bug can show up with different keys.
         """
         if failure.is_warning or not failure.is_missing_activity:
             return frozenset()
@@ -289,11 +295,12 @@ class Result:
             tally.needs_change_in_each_watch |= fault.ends_watches
 
     def note_unconfirmed(self, plan: Plan, text: str, *, is_transient: bool = False) -> None:
-        """Record an unconfirmed failure, so that the last fault in ``plan`` is not shown as passed.
+        """Record a failure that could not be confirmed, so that its fault is not shown as passed.
 
-        ``is_transient`` means that the failure did not recur in a second run, or that time ran out first.
-        Such a failure is only counted, and its row can still pass if other runs did.  The same applies to the
-        rows of the plan's earlier faults.
+        The fault in question is the last one in ``plan``.  ``is_transient`` means that the failure did not
+        recur in a second run, or that time ran out first.  Such a failure is only counted, and the fault's
+        row can still pass if other runs did.  The rows of the plan's earlier faults are always treated that
+        way.
         """
         kinds = _kinds(plan)
         for kind in set(kinds):
@@ -307,9 +314,10 @@ class Result:
         self.note_unconfirmed(plan, f"the search ended before it was clear whether {failure.headline}")
 
     def needs_mark(self, failure: Failure, plan: Plan) -> bool:
-        """Return whether the table has yet to show ``failure`` for the faults in ``plan``.
+        """Return whether ``failure`` still has to be added to the result table for the faults in ``plan``.
 
-        With several faults, it is enough if any of their rows shows the bug, and a warning is never added.
+        If the plan has several faults, a bug is not added if any of their rows already shows it, and a
+        warning is never added.
         """
         kinds = _kinds(plan)
         if not self.steady_states or not kinds or (kinds[1:] and failure.is_warning):
@@ -318,14 +326,20 @@ class Result:
         return all(mark is None or (not mark.is_proven and not failure.is_warning) for mark in marks)
 
     def row_shows(self, failure: Failure, plan: Plan) -> bool:
-        """Return whether the row for the plan's first fault shows ``failure``, for any fault in that row."""
+        """Return whether the table row for the plan's first fault already shows ``failure``.
+
+        Several kinds of faults can share a row, and an entry for any of them counts.
+        """
         title, signature = FORMS[plan.faults[0]].title, self.copies.signature(failure)
         return any(
             KINDS[kind].title == title and signature in each.marks for kind, each in self._tallies.items()
         )
 
     def mark(self, failure: Failure, plan: Plan, execution: Execution, finding: Finding) -> None:
-        """Show ``failure`` in the table row for the plan's first fault.  ``finding`` has its trace."""
+        """Add ``failure`` to the table row for the plan's first fault, and to the rows of any later faults.
+
+        ``finding`` is the finding whose trace shows the failure.
+        """
         if not plan.faults:
             return
         for step in [step for step in execution.steps if step.fault][-1:]:
@@ -464,7 +478,10 @@ def _shows_more_harm(failure: Failure, plan: Plan, known: _Known) -> bool:
 
 
 def _trace_note(finding: Finding, title: str) -> str:
-    """Return a note that points to the finding's trace, or "" if that belongs to the row ``title``."""
+    """Return a suffix such as "; the same trace as without a fault" for the table row named ``title``.
+
+    The suffix says which row the finding's trace belongs to.  It is "" if the trace belongs to this row.
+    """
     kinds = _kinds(Plan.from_token(finding.replay))
     if not kinds:
         return "; the same trace as without a fault"

@@ -26,8 +26,9 @@ from rusd.explore.schedules.survey import Rank, Survey, join
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 _EARLY_SHARE = 2 / 3
-"""The maximum fraction of runs spent on repetitions while the long control run may still reveal new
-activities.
+"""The fraction of the run budget after which only urgent runs may start during the long control run.
+
+The rest of the budget is saved, because the control run may still reveal new activities.
 """
 
 ONE_AT_A_TIME = "The program failed while another copy was running, so the search does one run at a time."
@@ -42,7 +43,11 @@ class _Key(NamedTuple):
 
 
 class RestartSurveyError(Exception):
-    """Raised to restart the survey, because its moves have new names or parallel runs interfered."""
+    """Raised to restart the survey from the beginning.
+
+    This happens if the names of the program's moves have changed, or if parallel runs interfered with each
+    other.
+    """
 
 
 class Surveyor:
@@ -148,16 +153,20 @@ class Surveyor:
         return failure is None or (bool(failure.claims) and may_overlap(failure))
 
     def _is_outdated(self, case: Case, version: int) -> bool:
-        """Return whether a run must be repeated, because the steady states have changed since ``version``.
+        """Return whether a run must be repeated, because the known steady states have changed since it began.
 
-        A passing run may have overlooked an activity.  A failing run may have expected one that the service
-        stops on its own.
+        ``version`` is the value of :attr:`Control.version` at that time.  A passing run may have overlooked
+        an activity.  A failing run may have expected one that the service stops on its own.
         """
         control, failure = self._control, case.outcome.failure
         return version != control.version and (failure is None or not control.agrees_with(failure))
 
     def _wait_for_turn(self, case: Case) -> Work[_Key | None]:
-        """Wait until a schedule may be evaluated.  Return its key if it gets a background slot."""
+        """Wait until a schedule may be evaluated.
+
+        If its failure may be confirmed in the background, return the key under which that confirmation is
+        registered.  Otherwise return None.
+        """
         checker, has_failed = self._checker, case.outcome.failure is not None
         while (suspected := checker.to_confirm(case)) is not None:
             if has_failed and not may_overlap(suspected):  # a port or a lock of another copy may be the cause
@@ -247,7 +256,8 @@ class Surveyor:
     def _are_new_runs_on_hold(self) -> bool:
         """Whether new runs are on hold, so that a failure can be retried with nothing else running.
 
-        This happens only when the search's own runs are the sole obstacle to the retry.
+        New runs are held only if no confirmation run or control run is in progress, since the retry would
+        have to wait for those anyway.
         """
         others = Purpose.CONFIRMATION, Purpose.FIRST_CONTROL_RUN, Purpose.LONG_CONTROL_RUN
         return self._driver.count(WaitFor.ALONE) > 0 and not self._driver.count(*others)
@@ -329,7 +339,10 @@ class Surveyor:
         return self._await_long_control_run(has_runs_left=has_runs_left)
 
     def _await_long_control_run(self, *, has_runs_left: bool) -> bool:
-        """Wait for the long control run, or perform it now, if there is budget left to act on its results."""
+        """Wait for the long control run, or perform it now, and return whether the survey should continue.
+
+        This is worthwhile only if there are runs and time left to act on what the control run finds.
+        """
         control, driver, left = self._control, self._driver, self._driver.seconds_left
         if driver.sleep():  # only the long control run can still be under way
             return has_runs_left and left > 0

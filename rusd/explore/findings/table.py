@@ -45,7 +45,10 @@ class Mark(NamedTuple):
     text: str
     finding: Finding
     is_proven: bool
-    """Whether the rule failed the run, regardless of the options and the baseline."""
+    """Whether the rule itself reported a bug, and not just a warning.
+
+    The user's options and the baseline don't affect this.
+    """
     shows_harm: bool = False
     brief: str = ""
 
@@ -65,7 +68,10 @@ class Tally:
     """Whether a watched key existed, for faults that need one.  None until the fault has been tried."""
     needs_change_in_each_watch: bool = False
     unchanged_watches: frozenset[str] | None = None
-    """The watched ranges where the fault has yet to hide a change.  None until the fault has been tried."""
+    """The watched key ranges in which no run has yet hidden a change from the service.
+
+    This is None until the fault has been tried.
+    """
     unconfirmed: str = ""
     """A failure that was seen but never confirmed or refuted."""
     transient: list[str] = attrs.Factory(list)
@@ -77,7 +83,10 @@ class Tally:
     """The findings, keyed by signature."""
 
     def count_pass(self, plan: Plan, windows: Sequence[FaultWindow], *, is_single_fault: bool) -> None:
-        """Count a passing schedule.  Recovery times are kept only if a single fault can be the cause."""
+        """Count a schedule that passed.
+
+        Its recovery times are recorded only if it had a single fault, so that their cause is clear.
+        """
         # The row counts injection points, and a fault that only varies the error reuses one.
         if not self.passed or OTHER_ERRORS.isdisjoint(plan.faults):
             self.passed += 1

@@ -28,7 +28,10 @@ _MAX_MARKS = 8
 _MAX_LINES = 2000
 _SHOWN_OUTPUT_LINES = 2
 _SHORT_LINE = 100
-"""A lone log line up to this length is shown, because a note about folding it would also take a line."""
+"""The maximum length of a single log line that is shown instead of being folded away.
+
+Folding it would save nothing, because the note about the omission would also take a line.
+"""
 
 _LOG_LINE = re.compile(
     r"\s|\{|.*\d\d:\d\d:\d\d|.*\b(DEBUG|INFO|WARN(ING)?|ERROR|SLF4J|level=|Traceback)|.{100}"
@@ -184,7 +187,11 @@ def _size(lines: Sequence[Line]) -> int:
 
 
 def _rows(line: Line, width: int) -> Iterator[str]:
-    """Format one trace line, with its outcome aligned after ``width`` columns.  Overflow wraps below."""
+    """Format one trace line as one or more rows of text.
+
+    ``width`` is the width of the column before the outcome.  Anything that doesn't fit continues on the next
+    row.
+    """
     row = f"  {line.actor}  {'| ' if line.is_output else ''}{line.text}"
     indent = " " * (width + len(line.actor) + 4)
     if line.outcome and len(line.text) > width:
@@ -237,7 +244,10 @@ def shortened(lines: Sequence[Line], *, verbose: bool = False) -> list[Line]:
 
 
 def _without_repeats(folded: Sequence[tuple[Line, int]]) -> list[Line]:
-    """Fold the calls that already appeared since the last fault, ignoring their order and any numbers."""
+    """Replace each long stretch of calls that already appeared since the last fault with a one-line note.
+
+    Calls are compared without regard to their order or to any numbers in them.
+    """
     shown: set[Hashable] = set()
     repeats: list[bool] = []
     for line, size in folded:

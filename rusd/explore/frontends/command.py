@@ -105,7 +105,10 @@ def _explain(error: Exception, result: Result, progress: Progress) -> None:
 
 
 def _has_something_to_show(result: Result, status: int) -> bool:
-    """Return whether an aborted search has results to print.  After an error, one run is not enough."""
+    """Return whether an aborted search has results to print.
+
+    If an error ended the search before it found anything, it must have made more than one run.
+    """
     if result.findings or result.accepted or result.pending_confirmations:
         return True
     return result.coverage.runs > (1 if status == 2 else 0)

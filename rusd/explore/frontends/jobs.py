@@ -36,7 +36,11 @@ _MAX_DEFAULT_JOBS = 6
 _MIN_URGENT = 3
 """The number of urgent runs allowed in parallel even on a busy machine, since they mostly wait."""
 _CHEAP_CPU_SECONDS = 1.2
-"""``_MIN_URGENT`` applies only if the first run used less CPU than this.  JVMs would slow each other down."""
+"""The CPU time below which a run is considered cheap.
+
+``_MIN_URGENT`` applies only if the first run was cheap, because heavy programs such as JVMs would slow each
+other down.
+"""
 _READY_PER_CORE = 2
 """The maximum number of runnable threads per core.  Above this, no additional runs are started."""
 _DECAY = 0.9
@@ -44,7 +48,10 @@ _LOST_WORKER = "a --jobs worker exited in the middle of a run"
 
 
 class _Background:
-    """A run in progress in a worker process.  Afterwards, the worker's ``pipe`` returns to ``spare``."""
+    """A run in progress in a worker process.
+
+    When the run ends, the worker's pipe is added to the ``spare`` list, so that the worker can be reused.
+    """
 
     def __init__(self, pipe: Connection, worker: BaseProcess, spare: list[Connection]) -> None:
         self._worker = worker
@@ -110,7 +117,7 @@ class Jobs:
         return max(os.getloadavg()[0], ready_threads() / _READY_PER_CORE) > usable_cores()
 
     def has_room(self, begun: int, *, is_urgent: bool) -> bool:
-        """Return whether a run may start while ``begun`` others are active.
+        """Return whether another run may start.  ``begun`` is the number of runs already in progress.
 
         Urgent runs have a higher limit.
         """

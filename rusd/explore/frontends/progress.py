@@ -188,7 +188,10 @@ class Progress:
             self.printed.append(finding)
 
     def explain(self, error: ProgramError, start: str = "") -> None:
-        """Show the output of a program that can't start, and then the error.  Each is shown only once."""
+        """Print the output of a program that can't start, followed by the error message.
+
+        Neither is repeated if it was already printed.  ``start`` is a prefix for the error message.
+        """
         if os.getpid() != self._process:
             return
         if error.headline in self._shown:

@@ -51,7 +51,10 @@ _FORK_CRASH = (
 )
 
 _forking = threading.Lock()
-"""Held while a child's pipe is open in this process, because another child would keep it open."""
+"""A lock that is held while the write end of a child process's pipe is open in this process.
+
+Another child that started during that time would inherit the pipe and keep it open.
+"""
 
 
 class Address(Protocol):
@@ -240,7 +243,10 @@ class _ProcessActor(Actor):
         self._join_reader()
 
     def _launch(self, spawn: Callable[[int], int]) -> bool:
-        """Call ``spawn`` with the output file descriptor, unless the actor has been stopped."""
+        """Start the process, and return False if the actor has already been stopped.
+
+        ``spawn`` is called with the file descriptor for the process's output, and returns the process id.
+        """
         self.kill()  # the previous incarnation's daemons would keep their ports
         with self._starting, _forking:
             if self._is_stopped:
@@ -339,7 +345,10 @@ class CommandActor(_ProcessActor):
 
 
 class ForkedActor(_ProcessActor):
-    """An actor that runs a function in a forked child, which closes the server's sockets on ``ports``."""
+    """An actor that runs a function in a forked child process.
+
+    The child closes the server's sockets that it inherits, which are identified by ``ports``.
+    """
 
     def __init__(self, name: str, function: Function, ports: Collection[int]) -> None:
         super().__init__(name, function.name)

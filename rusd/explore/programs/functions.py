@@ -88,7 +88,10 @@ class Ending:
 
 
 class Function:
-    """One call of an actor's ``function``.  A coroutine runs in a new event loop from ``library``."""
+    """One call of an actor's function.
+
+    If the function returns a coroutine, that runs in a new event loop.  ``library`` is "asyncio" or "trio".
+    """
 
     def __init__(self, function: Callable[[Any], Any], library: str) -> None:
         self.name = getattr(getattr(function, "func", function), "__name__", "")

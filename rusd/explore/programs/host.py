@@ -51,5 +51,8 @@ class Host:
         return ThreadActor(name, function)
 
     def process(self, name: str, function: Function, ports: Collection[int]) -> Actor:
-        """Return an actor that calls ``function`` in a child process, which closes the server's ``ports``."""
+        """Return an actor that calls ``function`` in a child process.
+
+        ``ports`` are the server's ports.  The child closes the sockets that it inherits for them.
+        """
         return ForkedActor(name, function, ports)

@@ -22,7 +22,7 @@ _FEW_ROUNDS = 3
 """The number of identical calls that may indicate the start of a loop."""
 
 _MANY_ROUNDS = 200
-"""The number of iterations needed before the shorter wait for fast loops applies."""
+"""The number of iterations after which a loop counts as fast, so that a shorter wait confirms it."""
 
 _LONGEST_ROUND = 50
 """A loop with more calls than this per iteration may go undetected."""
@@ -31,9 +31,10 @@ _LONGEST_ROUND = 50
 def busy_loops(
     history: History, name: str, steady_states: Mapping[str, SteadyState], now: float, *, calls_again: bool
 ) -> Iterator[Concern]:
-    """Yield a concern if service ``name`` has been repeating a call nonstop since the last fault.
+    """Yield a concern if a service has been repeating a call nonstop since the last fault.
 
-    ``calls_again`` means that its next call has already arrived, also without a pause.
+    ``name`` is the service's name.  ``calls_again`` means that its next call has already arrived, again
+    without a pause.
     """
     if not history.faults:
         return
@@ -55,7 +56,7 @@ def busy_loops(
 
 
 def _was_interrupted(calls: Sequence[Call]) -> bool:
-    """Return whether a recently started loop has mostly run without pausing, although it is paused now.
+    """Return whether the calls look like the start of a busy loop that was briefly interrupted.
 
     Example: on an overloaded machine, a service gets no CPU time for a second.
     """
@@ -70,8 +71,8 @@ def _was_interrupted(calls: Sequence[Call]) -> bool:
 def is_always_busy(name: str, call: Label, steady_states: Mapping[str, SteadyState]) -> bool:
     """Return whether a service repeats ``call`` rapidly even when there is no fault.
 
-    If the service holds a leased key, the other services' behaviour counts too.  Example: a former leader now
-    spins just as its standby did.
+    A service that holds a leased key may swap roles with another, so it is also excused if any other service
+    does this.  Example: a former leader now polls as rapidly as its standby did.
     """
     own = steady_states.get(name, SteadyState())
     alike = steady_states.values() if own.keys else [own]

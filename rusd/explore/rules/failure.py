@@ -30,17 +30,23 @@ class Evidence(Enum):
     The rule returns an :class:`UnconfirmedFailure`.
     """
     STEADY_STATE = auto()
-    """Part of a service's steady state stays missing through a long wait.
+    """A service fails to resume part of its steady state, even after a long wait.
 
     Services handle each kind of error in different code, so each kind is a separate finding.  The trace ends
-    with the headline, because no call shows what is missing.
+    with the finding's headline, because there is no call that could show what is missing.
     """
     RETRIES = auto()
     """A call keeps failing through a long wait, which explains why the service does not recover."""
     GAP = auto()
-    """A service does not catch up on a missed change during a long wait, as it would if it polled."""
+    """A service does not catch up on a missed change, even after a long wait.
+
+    The wait is needed because a service that also polls would eventually see the change.
+    """
     SILENCE = auto()
-    """A call outlasts an extra-long silent outage, which is needed because its timeout may just be long."""
+    """A client keeps waiting for a response throughout an extended outage in which etcd doesn't respond.
+
+    The outage is extended to tell a missing timeout from a long one.
+    """
     HANG = auto()
     """Actors stay blocked for the full ``patience`` timeout."""
     CHECK = auto()
@@ -50,7 +56,10 @@ class Evidence(Enum):
     SERIAL_DATA = auto()
     """The final data differs from every serial run (one where the actors run one at a time)."""
     ECHOES = auto()
-    """Under envtest, writes are triggered by their own events.  The trace omits rejected writes as noise."""
+    """Under envtest, a controller's writes are triggered by the watch events for its own earlier writes.
+
+    The trace omits rejected writes, because they would make the loop hard to see.
+    """
     STANDSTILL = auto()
     """Under envtest, a controller makes no progress even though the test is paused for half a minute."""
 
@@ -73,15 +82,24 @@ class Rule:
     traces show the same mistakes.
     """
     is_per_actor: bool = False
-    """Whether a baseline entry includes the actor, because ``location`` is a source line actors may share."""
+    """Whether a baseline entry includes the actor's name.
+
+    This is needed if the failure's ``location`` is a source line, which several actors may share.
+    """
     lets_check_run: bool = False
     """Whether the check still runs after this failure, because it describes the harm in the user's terms."""
     excuses_steady_states: bool = False
-    """Whether this rule is more informative than a simultaneous recovery failure, and so supersedes it."""
+    """Whether this rule's failure is reported instead of a ``no-recovery`` failure at the same time.
+
+    It takes priority because it is more informative.
+    """
     needs_fault_free_run: bool = False
     """Whether a replay needs a run without faults too, for example to learn which keys a peer deletes."""
     needs_earlier_faults: bool = False
-    """Whether the warning may appear only after several faults, so it is replayed with the earlier ones."""
+    """Whether the warning may only appear after several faults.
+
+    If so, it is reproduced together with the faults that preceded it in the same run.
+    """
     shows_in_control_run: bool = False
     """Whether the warning is reported from a control run, because the first run is too short to show it."""
 
@@ -241,7 +259,7 @@ class Failure:
     advice: Advice | None = None
     """The fix, if the history suggests something more specific than the rule's advice."""
     check: str = ""
-    """A command that would show the harm, if only the user can judge it."""
+    """A check command to suggest to the user, if the explorer can't tell whether the mistake did harm."""
     other_missing_activities: tuple[Failure, ...] = ()
     """The other activities that the service did not resume.  Which one is overdue first depends on timing."""
     baseline_text: str = ""
@@ -252,7 +270,7 @@ class Failure:
     are free to change.
     """
     shows_harm: bool = False
-    """Whether a service that stopped working was also left without its key or its watch."""
+    """Whether the failure also shows its consequence: the service was left without its key or its watch."""
 
     @classmethod
     def of(cls, kind: str, actor: str, brief: str, *details: str, location: str = "", **more: Any) -> Failure:
@@ -269,7 +287,10 @@ class Failure:
 
     @property
     def is_missing_activity(self) -> bool:
-        """Whether this claims that a service never resumes some work, which always needs the full wait."""
+        """Whether the failure is that a service never resumes some work.
+
+        Confirming such a failure always takes the full wait.
+        """
         return self.rule.evidence is Evidence.STEADY_STATE
 
     @property
@@ -291,7 +312,10 @@ class UnconfirmedFailure:
     is_fast: bool = False
     """Whether a loop has repeated so often that a shorter wait is enough."""
     last: float = math.inf
-    """The time of a loop's latest iteration.  The wait counts only up to then, as the loop may have ended."""
+    """The time of a loop's latest iteration.
+
+    Later time doesn't count toward the wait, because the loop may have ended.
+    """
 
 
 @attrs.frozen
@@ -303,9 +327,9 @@ class Pending:
 
 @attrs.frozen
 class Unprovable:
-    """A problem, open since the time ``since``, that would take too long for any run to confirm or refute.
+    """A suspected problem that would take too long for any run to confirm or refute.
 
-    ``reason`` explains this to the user.
+    ``since`` is the time at which it began, and ``reason`` is an explanation for the user.
     """
 
     since: float

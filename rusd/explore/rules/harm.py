@@ -34,7 +34,10 @@ _SHOWN_CHARACTERS = 40
 
 
 class Claimed(NamedTuple):
-    """A change to ``key`` that only one actor can make, after which the winner writes ``later_key``."""
+    """A claim that an actor won, such as taking a job from a queue.
+
+    The actor ``winner`` made a change to ``key`` that only one actor can make, and then wrote ``later_key``.
+    """
 
     key: str
     winner: str
@@ -65,11 +68,12 @@ class Dependents:
 
 
 def _written_along(calls: Sequence[Call], index: int, key: bytes) -> set[str]:
-    """Return the keys that an actor writes between reading ``key`` and its first read after writing ``key``.
+    """Return the keys that an actor writes as part of one read-modify-write of ``key``.
 
-    A transaction with a comparison also ends that span, because what follows depends on its result.  Example:
-    a worker stores its name in ``last-worker`` and then claims a job.  Which worker gets the job is not a
-    consequence of the first write.
+    The sequence begins when the actor reads the key, and ends at its first read after writing the key.  A
+    transaction with a comparison also ends it, because what follows depends on that transaction's result.
+    Example: a worker stores its name in ``last-worker`` and then claims a job.  Which worker gets the job is
+    not a consequence of the first write.
     """
     first = next((at for at in reversed(range(index)) if _reads(calls[at], key)), None)
     if first is None:
@@ -87,7 +91,10 @@ def _is_guarded(call: Call) -> bool:
 
 
 def _claims(history: History) -> Iterator[Claimed]:
-    """Yield the guarded writes and deletions, each with the keys that its actor changes afterwards."""
+    """Yield the claims in a run, which are its deletions and its writes that are guarded by a comparison.
+
+    Each claim is yielded once for every change that the same actor makes afterwards.
+    """
     won: defaultdict[str, set[str]] = defaultdict(set)
     for call in history.of(Call):
         for change in call.changes:

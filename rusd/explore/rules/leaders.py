@@ -51,7 +51,10 @@ def two_leaders(history: History, steady_states: Mapping[str, SteadyState], now:
 def _wait_for_new_leader(
     history: History, steady_states: Mapping[str, SteadyState], keys: set[bytes], since: float
 ) -> Pending:
-    """After a role change, wait long enough to see an old and a new leader alternate their writes."""
+    """Keep the run going after a role change, in case the old and the new leader both keep writing.
+
+    The wait is long enough to see several alternating writes.
+    """
     changed_at = max(since, *(last_holding(history, name).at for name in steady_states))
     work = {name_of("write", KeyRange(key)) for key in keys}
     pauses = [
@@ -88,10 +91,10 @@ def keys_of_leaders(steady_states: Mapping[str, SteadyState]) -> set[bytes]:
 
 
 def _is_queue(steady_states: Mapping[str, SteadyState], key: bytes) -> bool:
-    """Return whether some service waits for the writer of ``key``, but not vice versa.
+    """Return whether the service that writes ``key`` has a standby.
 
-    This excludes worker pools, which may legitimately share work: their members all watch each other, or none
-    do.
+    A standby watches or reads that service's leased key, but not the other way around.  This excludes worker
+    pools, which may legitimately share work: their members all watch each other, or none do.
     """
 
     def awaits(one: SteadyState, other: SteadyState) -> bool:
@@ -104,7 +107,10 @@ def _is_queue(steady_states: Mapping[str, SteadyState], key: bytes) -> bool:
 
 
 def _alternating_writes(history: History, keys: set[bytes], since: float) -> Mapping[bytes, Sequence[Call]]:
-    """For each key, return the writes that switched to a different writer since the last handover."""
+    """Return, for each key, the writes that came from a different service than the write before.
+
+    A deletion or a guarded write clears the result so far, because a lock may have changed hands.
+    """
     alternating: defaultdict[bytes, list[Call]] = defaultdict(list)
     for call in history.of(Call, history.window):
         if call.at <= since or call.actor not in history.services:

@@ -82,7 +82,10 @@ def _extra_leases(
 
 
 def leaks_without_faults(history: History, now: float) -> Iterator[Failure]:
-    """Yield a warning for each service whose watch or lease count grew in each third of a long run."""
+    """Yield a warning for each service whose number of watches or leases keeps growing without a fault.
+
+    The number is compared at the end of each third of a long run.
+    """
     for name in history.services:
         incarnation = _incarnation(history, name)
         third = (now - incarnation[0].at) / 3

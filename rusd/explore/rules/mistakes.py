@@ -34,11 +34,12 @@ _UNPROVEN = {
 
 @attrs.frozen
 class Mistake:
-    """A mistake that ``actor`` made with ``keys``.  ``index`` and ``at`` locate it in the history.
+    """A mistake that an actor made in handling some keys.
 
-    ``unseen`` has the changes that fell into the gap before a watch and that the actor never read.
-    ``victim`` is the actor whose update was lost.  ``is_idempotent`` means that a repeated write wrote the
-    same values again.  ``advice`` and ``check`` are passed on to the :class:`Failure`.
+    ``index`` and ``at`` are its position and time in the history.  ``unseen`` lists the changes that a watch
+    skipped and that the actor never read.  ``victim`` is the actor whose update was lost.  ``is_idempotent``
+    means that a repeated write wrote the same values again.  ``advice`` and ``check`` are passed on to the
+    :class:`Failure`.
     """
 
     rule: str
@@ -311,8 +312,10 @@ class MistakeReader:
         incarnation.followed.add(watched, start - 1)
 
     def _changes_before(self, watched: KeyRange, gap: _Gap) -> list[Change]:
-        """Return the changes since the last watch on these keys began, falling back to each key's latest
-        change.
+        """Return the changes that a new watch may have skipped.
+
+        If the actor watched these keys before, return the changes between the starts of the two watches.
+        Otherwise return each key's latest change.
         """
         if watched in gap.incarnation.starts:
             first = bisect_left(self._changes, gap.incarnation.starts[watched], key=_revision)
@@ -323,7 +326,10 @@ class MistakeReader:
         return sorted((self._last[key] for key in keys), key=_revision)
 
     def _advice_for_gap(self, watch: Call, incarnation: _Actor) -> Advice | None:
-        """Return a specific fix, if starting the watch right after the last read or event is not enough."""
+        """Return specific advice for a watch that skipped changes, or None if the usual advice applies.
+
+        The usual advice is to start the watch right after the last read or event.
+        """
         (watched,), start = watch.call.access.reads, watch.call.request.create_request.start_revision
         if watched in incarnation.compacted:
             return Advice.COMPACTED
@@ -388,7 +394,10 @@ class MistakeReader:
         )
 
     def _is_new_work(self, last: Call, record: Call) -> bool:
-        """Return whether a write reacquires a lock or is periodic, and so is not a retry of ``last``."""
+        """Return whether a write is new work, and not a retry of the earlier write ``last``.
+
+        That is the case if it acquires a lock again, or if it is one of the service's periodic writes.
+        """
         if any(each.lease and self._last.get(each.key, each).is_deletion for each in last.changes):
             return True
         writes = {
@@ -413,7 +422,10 @@ def _compares(record: Call, key: bytes) -> bool:
 
 
 def _is_unfenced(record: Call, incarnation: _Actor) -> bool:
-    """Return whether an actor whose lease expired writes without comparing any of that lease's keys."""
+    """Return whether an actor writes after its lease expired, without checking that it still holds its keys.
+
+    A safe write is a transaction that compares one of that lease's keys, which is known as fencing.
+    """
     if not incarnation.lost_keys or any(_compares(record, key) for key in incarnation.lost_keys):
         return False
     # Cleaning up is fine.  But if a lost key has a lease again, it now belongs to another client.
@@ -433,7 +445,11 @@ def _have_same_keys(one: Call, other: Call) -> bool:
 
 
 def _check_for(key: bytes, record: Call, incarnation: _Actor) -> str:
-    """Suggest a check command for a lost update, which verifies either a single winner or the final value."""
+    """Return a check command that would show whether a lost update did harm.
+
+    If the actor was claiming a key that it saw as absent, the command checks that the key was written only
+    once.  Otherwise it checks the key's final value.
+    """
     is_claim = key in incarnation.absent and not any(value.isdigit() for value in _values(record))
     return single_write_check(key) if is_claim else value_check(key)
 

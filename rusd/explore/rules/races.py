@@ -138,7 +138,11 @@ def _deleted_key(record: Call) -> bytes | None:
 
 
 def _is_same_work(job: bytes, one: Change, other: Change) -> bool:
-    """Return whether two writes have the same key, or share their first path segment and name the job."""
+    """Return whether two writes appear to store the result of the same job.
+
+    They do if they have the same key, or if their keys start with the same word and both contain the job's
+    name.  Keys such as ``jobs/done/1`` and ``jobs/skipped/1`` count as different results.
+    """
     ours, theirs = _WORD.findall(one.key), _WORD.findall(other.key)
     names_job = ours[:1] == theirs[:1] and any(
         name in ours and name in theirs for name in _WORD.findall(job)[-1:]

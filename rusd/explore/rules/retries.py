@@ -20,7 +20,10 @@ from rusd.explore.schedules.keys import describe, label
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
 SUSPICIOUS_REPEATS = 3
-"""How many identical failures it takes for an otherwise quiet run to wait and see whether they stop."""
+"""The number of identical failures of a call that suggests an endless retry.
+
+From then on, the run waits to see whether they stop, even if nothing else is happening.
+"""
 
 FAST_REPEATS = 20
 
@@ -163,9 +166,10 @@ def _error_of(record: Call) -> str:
 
 
 def _location(resource: str, call: SeenCall) -> str:
-    """Return a label for the code responsible for the failure.
+    """Return a label for the client code that should have handled the error.
 
-    Libraries handle an error in one place for all requests, but separately for each stream type.
+    A client library usually has one error handler for all ordinary requests, and a separate one for each type
+    of stream.
     """
     return f"{resource} for {call}" if call in (WATCH, RENEWAL) else resource
 

@@ -39,8 +39,9 @@ _GRANT = "Lease/LeaseGrant"
 class Activity:
     """Something that a service keeps doing until the end of a control run.
 
-    The service watches ``keys``, keeps them alive with a lease, or reads or writes them repeatedly.  The
-    activity starts ``begin`` seconds after the service does, and has gaps of up to ``pause`` seconds.
+    ``verb`` says whether the service watches the keys, keeps them alive with a lease, or repeatedly reads or
+    writes them.  ``begin`` is the number of seconds from the service's start until the activity starts, and
+    ``pause`` is the longest gap in the activity.
     """
 
     verb: Verb
@@ -117,7 +118,10 @@ class SteadyState:
         return {each.name for each in other.activities} <= {name_of(*each) for each in self.tried}
 
     def periodic_moves(self) -> dict[Label, float]:
-        """Return the labels of recurring moves, each mapped to the longest expected wait in seconds."""
+        """Return the labels of the service's recurring calls and watch events.
+
+        Each is mapped to the longest time, in seconds, that a run should expect to wait for it.
+        """
         moves = {
             label_of(*call): max(each.begin, each.pause) for each in self.activities for call in each.calls
         }
@@ -275,9 +279,9 @@ class _Incarnation:
                 yield Activity("watch", keys, times[0] - self._start, pause, self._is_frequent(pause))
 
     def _kept_keys(self, periodic: Mapping[Name, Activity]) -> list[Activity]:
-        """Return the leased keys that the service held continuously.
+        """Return an activity for each leased key that the service held without interruption.
 
-        Its write activities cover the others.
+        A key that comes and goes is treated as a periodic write instead.
         """
         kept, logs = list[Activity](), list[Activity]()
         for keys, times in self._spans("keep"):
@@ -293,7 +297,7 @@ class _Incarnation:
         return kept or logs  # no run can wait for a log entry's renewal, so logs are only a fallback
 
     def _may_expire(self, lease: int, write: Activity | None) -> bool:
-        """Return True unless the service renews the key's lease or rewrites the key in time."""
+        """Return whether a leased key may expire, because it is neither renewed nor rewritten in time."""
         if lease in self._renewals:
             return False
         return write is None or (self._is_long(lease) and not write.is_frequent)
@@ -341,7 +345,11 @@ def name_of(verb: str, keys: KeyRange) -> Name:
 
 
 def done_by(call: Call) -> list[tuple[Verb, KeyRange]]:
-    """Return ``(verb, keys)`` for each key a call wrote, falling back to the first range it read."""
+    """Return what a call did, as ``(verb, keys)`` pairs.
+
+    There is one pair for each key that the call wrote.  If it changed nothing, there is one for the first
+    range that it read.
+    """
     if written := [change.key for change in call.changes if not change.is_deletion]:
         return [("write", KeyRange(key)) for key in written]
     access = call.call.access
@@ -374,11 +382,11 @@ def lapses_of(records: Sequence[Record]) -> Iterator[tuple[float, Change]]:
 
 
 def renewal_periods(calls: Sequence[Call], now: float) -> dict[int, float]:
-    """Return the seconds between a service's renewals or TTL queries of a lease, indexed by the lease's TTL.
+    """Return how many seconds pass between a service's renewals of a lease, indexed by the lease's TTL.
 
-    The TTL distinguishes leases that the service renews from those that are meant to expire.  If a lease was
-    renewed only right after it was granted, as etcd's Go client does at first, the period is assumed to be
-    half the TTL.
+    A TTL query counts as a renewal.  The result is indexed by TTL because that distinguishes the leases that
+    the service renews from those that are meant to expire.  If a lease was renewed only right after it was
+    granted, as etcd's Go client does at first, the period is assumed to be half the TTL.
     """
     times: dict[int, list[float]] = {}
     for call in calls:

@@ -44,13 +44,16 @@ class Reaction:
     answered_at: float = -math.inf
     """When the actor's last call was released."""
     has_slept: bool = False
-    """Whether all threads have been seen asleep since :attr:`answered_at`, or some thread never sleeps."""
+    """Whether all threads have been seen asleep since :attr:`answered_at`.
+
+    This is also true if some thread never sleeps.
+    """
 
     def pause(self, now: float) -> float:
-        """Return how long the actor paused before a call that arrives at ``now``.
+        """Return how many seconds the actor paused before a call that arrives at the time ``now``.
 
-        Time spent awake is not a pause, so a busy machine doesn't create one.  Example: a shell script
-        immediately starts etcdctl again.
+        Return 0 if the actor stayed awake and the gap was short, so that a busy machine doesn't look like a
+        pause.  Example: a shell script starts etcdctl again immediately.
         """
         seconds = now - self.answered_at
         has_paused = self.has_slept or seconds >= LINGER_SECONDS

@@ -104,7 +104,7 @@ class Arrivals:
     def may_still_call(self, client: Client, *, is_pending: bool) -> bool:
         """Return whether a service may still make its first call.
 
-        ``is_pending`` means it will be restarted.
+        ``is_pending`` says whether the service has exited and is waiting to be restarted.
         """
         if trio.current_time() - self._began >= self._limits.connect or self._is_rejected(client):
             return False
@@ -167,7 +167,7 @@ class Arrivals:
     def _explain(self, client: Client, text: str) -> ProgramError:
         """Build the error for a service that never made a call.
 
-        The message mentions the address only if the service didn't fail.
+        The error suggests checking the service's etcd address only if the service did not exit with an error.
         """
         ending, output = self._last_ends.get(client.name, (None, _output(client)))
         hint = _NO_CALL if client.has_opened_connection else _ADDRESS
@@ -204,16 +204,21 @@ class Arrivals:
         return now - since >= patience and (keeps_waking or is_last_chance)
 
     def _is_hopeless(self, client: Client) -> bool:
-        """Return whether a service keeps failing, and nothing that it could be waiting for is in progress."""
+        """Return whether there is no point in restarting a service that keeps failing before its first call.
+
+        That is the case once no other program or helper process could still provide something that the
+        service needs.
+        """
         now, patience = trio.current_time(), self._limits.head_start
         if client.name in self._timings.callers or self._surroundings.has_helpers():
             return False
         return now - self._began >= patience / 3 and all(map(self._has_nothing_to_set_up, self._clients))
 
     def _has_nothing_to_set_up(self, client: Client) -> bool:
-        """Return whether a program also keeps failing, has finished, or has had enough time for any setup.
+        """Return whether a program is no longer expected to set up anything that another service needs.
 
-        Example: one service creates a key that the other needs in order to start.
+        Example: one service creates a key that the other needs in order to start.  This is no longer expected
+        once the program keeps failing, has finished, or has had enough time since its first call.
         """
         if self._false_starts[client.name] >= _MAX_FALSE_STARTS:
             return True

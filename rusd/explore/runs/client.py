@@ -43,7 +43,10 @@ Later renewals are timer-driven, so their number varies between runs.
 
 @attrs.define(eq=False)
 class Offer:
-    """A held call that the scheduler can choose as a move.  It is named once its actor is quiet."""
+    """A held call that the scheduler can choose as the next move.
+
+    ``name`` is None until the actor has gone quiet.
+    """
 
     held: HeldCall
     since: float
@@ -53,9 +56,12 @@ class Offer:
     text: str = ""
     kind: Kind = Kind.CALL
     is_first: bool = False
-    """Whether this is the first call of its kind in the current fault window."""
+    """Whether this is the actor's first call with this method and similar keys in the fault window."""
     is_first_of_kind: bool = False
-    """Whether this is the first read, the first write, or the first other call in the fault window."""
+    """Whether this is the actor's first call of its category in the fault window.
+
+    The categories are reads, writes, and all other calls.
+    """
 
     @property
     def signature(self) -> Hashable:
@@ -79,7 +85,7 @@ class UnheldCall(NamedTuple):
     obstacle: Obstacle | None = None
     """The obstacle that made the call fail, if any."""
     fault: str = ""
-    """An earlier fault that first took effect by failing this call, or ""."""
+    """The name of an earlier fault, if failing this call was its first effect.  Otherwise ""."""
     is_explored: bool = False
     """Whether the call would have been a move if it had not arrived during an outage."""
     pause: float = math.inf
@@ -94,7 +100,7 @@ class CallFilter:
         self.keys = KeyRange.of_prefix(self.prefix)
         faults = [KINDS[name] for name in options.faults]
         self.renewals = _EXPLORED_RENEWALS if any(each.leases is Leases.EXPIRED for each in faults) else 0
-        """The maximum number of renewals per fault window that can be moves."""
+        """How many of the actor's lease renewals in each fault window may be scheduled as moves."""
         # Only services' logins are explored, because an actor just gives up, as after any failed call.
         self._has_logins = is_service and any(each.call_effect is CallEffect.LOST for each in faults)
 
@@ -239,9 +245,10 @@ class Client:
         return new, passed
 
     def apply_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
-        """Fail each held call with the error returned by ``error_of``, or serve it if there is no error.
+        """Apply an outage to the actor's held calls, by failing or serving each one.
 
-        Late writes are skipped.
+        ``error_of`` returns the error for each call, or None if the call should be served normally.  Late
+        writes are skipped.
         """
         late = {offer.held for offer in self.late}
         self.offers.clear()
@@ -285,9 +292,9 @@ class Client:
         return done
 
     def pass_background_renewals(self, expected: Collection[MoveName] | None) -> None:
-        """Release the lease renewals that aren't scheduled as moves.
+        """Release the held lease renewals that the scheduler doesn't need to order.
 
-        If ``expected`` is given, only the renewals it names can be moves.
+        If ``expected`` is given, it names the moves that the plan expects, and any other renewal is released.
         """
         for offer in list(self.offers):
             if offer.held.call == RENEWAL and offer.name is None and not self._is_move(offer, expected):
@@ -296,8 +303,9 @@ class Client:
                 self.release(offer.held)
 
     def _is_move(self, renewal: Offer, expected: Collection[MoveName] | None) -> bool:
-        """Return whether the actor appears to be blocked on this renewal, because it is doing nothing else.
+        """Return whether a lease renewal should be scheduled as a move.
 
+        It should be if the actor appears to be blocked on it, because the actor is doing nothing else.
         Example: a script renews its lease and then writes, whereas a library renews in the background.
         """
         name = self._names.next(RENEWAL_LABEL)
@@ -384,7 +392,10 @@ class Client:
         self.reaction.is_blocked, self.reaction.woken_at = False, trio.current_time()
 
     def note_progress(self) -> None:
-        """Reset the repeat counts, because the actor has a good reason to make the same calls again."""
+        """Reset the counts of repeated calls, so that the actor's next calls aren't mistaken for polling.
+
+        Call this when the actor has a good reason to make the same calls again.
+        """
         self.repetitions.note_progress()
 
     def release(

@@ -17,7 +17,11 @@ from rusd.explore.waits import TIMER_SECONDS
 
 
 class EventCollector:
-    """Polls the clients for activity, and records in ``seen`` if any of them didn't wait for the explorer."""
+    """Polls the clients for new calls, responses and exits.
+
+    If a client continues without waiting for the explorer, for example after a timeout, that is recorded in
+    ``seen``.
+    """
 
     def __init__(
         self, steps: Steps, script: Script, seen: Observations, lifecycle: Lifecycle, quiet: Quiet
@@ -46,7 +50,11 @@ class EventCollector:
         return ending is not None or self._has_call_in_progress(client)
 
     def note_absent_actors(self, mover: Client) -> None:
-        """Record which actors sit out this step even though they are not waiting for anything in etcd."""
+        """Record which actors miss this step because they are busy with something other than etcd.
+
+        These actors have no held call, and are not waiting for a watch event or a lock.  ``mover`` is the
+        client that makes the step.
+        """
         for client in self._steps.clients:
             if client is mover or client.is_service or not client.incarnation.is_live:
                 continue
@@ -91,7 +99,11 @@ class EventCollector:
         return new
 
     def _note_activity(self, client: Client, *, was_waiting: bool, is_late_call: bool) -> None:
-        """Record that a client made a call or exited, and whether that was unexpected."""
+        """Record that a client made a call or exited.
+
+        Also record if it continued without the event that it seemed to be waiting for, or if its call came
+        only after the others had moved on without it.
+        """
         if was_waiting and client.awaited and not client.gets_unheld_events:
             self._note_timer(client)
         # The others moved without this client, so the search misses the orders where it goes first.

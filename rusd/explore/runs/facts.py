@@ -23,13 +23,16 @@ class ThreadFacts:
     elapsed: float = 0.0
     """The time since the programs last got something to react to."""
     silence: float = 0.0
-    """How much of :attr:`elapsed` all threads spent asleep, minus a penalty for time awake."""
+    """How much of :attr:`elapsed` all threads spent asleep.  Time awake is subtracted at double weight."""
     since_progress: float = 0.0
     """The time since an actor last did something other than polling."""
     stall: float = 0.0
-    """How much of :attr:`since_progress` all threads spent asleep, minus a penalty for time awake."""
+    """How much of :attr:`since_progress` all threads spent asleep.
+
+    As for :attr:`silence`, time awake is subtracted at double weight.
+    """
     slept: float = 0.0
-    """Like :attr:`stall`, but with no penalty for time awake."""
+    """Like :attr:`stall`, but without subtracting the time awake."""
     is_in_same_sleep: bool = False
     """Whether a program has been in the same ``sleep`` call for the whole stall."""
 
@@ -76,14 +79,21 @@ class PlanFacts:
     timers: Mapping[str, float] = attrs.Factory(dict)
     """For actors with short timers, how many seconds they wait for an event before continuing without it."""
     shortens_waits: bool = False
-    """Whether waits can be cut short, because the rules detect recovery and no later fault needs a call."""
+    """Whether the run may treat services as idle sooner than usual.
+
+    This is safe if the rules know the steady states and so can detect a recovery themselves, and the plan's
+    next deviation doesn't target a call.
+    """
     has_deviations_left: bool = False
     is_move_missing: bool = False
     """Whether a move that the plan expects is missing."""
     is_fault_due: bool = False
-    """Whether the run being replayed injected a fault into an idle service before the next call."""
+    """Whether the next fault must be injected into an idle service now, to match the run being replayed."""
     has_call_after_fault: bool = False
-    """Whether, in the run being replayed, one of the held calls came after the fault that is now due."""
+    """Whether a fault is due, and the run holds a call that must wait until it has been injected.
+
+    In the run being replayed, that call came after the fault.
+    """
     is_observing: bool = False
     """Whether this is a control run that is now just observing its idle services."""
     keeps_write_back: bool = False
@@ -171,7 +181,11 @@ class Facts:
     timings: LearnedTimings = attrs.Factory(LearnedTimings)
     is_real_etcd: bool = False
     is_excused: bool = False
-    """Whether a rule, timeout or late write needs more time, so nothing can be concluded from inactivity."""
+    """Whether it is too early to treat inactive programs as idle or stuck.
+
+    That is the case while a rule needs more time, a request has yet to time out, or a late write is being
+    held.
+    """
     awaits_start: bool = False
     """Whether the run is waiting for a service to make its first call or to restart."""
     now: float = 0.0

@@ -45,7 +45,10 @@ class Site:
     call: SeenCall | None = None
     is_live: bool = True
     is_first: bool = False
-    """Whether this is the actor's first call of this kind, or the first of the idle services."""
+    """Whether this is the actor's first call with this method and similar keys.
+
+    For an idle service, it says whether this is the first idle service that faults are offered for.
+    """
     is_opening: bool = False
     """True until the actor makes its first move."""
     can_crash: bool = False
@@ -136,10 +139,10 @@ class Fault:
         raise NotImplementedError
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
-        """Make the move with the fault injected, and record the keys that it touches in ``step``.
+        """Make the step's move with the fault injected, and record in ``step`` which keys it touches.
 
-        Other calls stay held until this returns.  A fault that acts again later therefore needs a second
-        move, as ``late`` has.
+        Other calls stay held until this returns.  A fault that has a second effect later, such as ``late``,
+        therefore needs a second move for that effect.
         """
         raise NotImplementedError
 
@@ -149,10 +152,11 @@ class Fault:
 
 @attrs.frozen
 class Failing(Fault):
-    """A call fails with ``error``.  If etcd returns that error only for some calls, ``is_for`` selects them.
+    """The base class for faults that make one call fail with ``error``.
 
-    A program usually handles errors the same way for all reads, and the same way for all writes.  So errors
-    other than the timeout are injected only into the first call of each.
+    If etcd returns that error only for some calls, ``is_for`` selects them.  A program usually handles errors
+    the same way for all reads, and the same way for all writes.  So errors other than the timeout are
+    injected only into the first read, the first write and the first other call.
     """
 
     error: Callable[[], StatusError] = errors.TIMEOUT
@@ -354,7 +358,10 @@ class Outage(Fault):
                 offer.since = trio.current_time()
 
     def _seconds_when_idle(self, seconds: float, script: Script) -> float:
-        """Return ``seconds``, lengthened so that an idle service can't sleep through the outage."""
+        """Return how long the outage lasts if it hits an idle service.
+
+        The result is at least ``seconds``, and long enough that the service can't sleep through the outage.
+        """
         return max(seconds, 1.1 * script.longest_idle_seconds)
 
     async def _stay_down(
@@ -365,7 +372,11 @@ class Outage(Fault):
         silence: float,
         first_record: int,
     ) -> list[Unanswered]:
-        """Apply the outage to all calls for ``seconds``, and return the calls still waiting at the end."""
+        """Keep the outage going, and return the calls that are still waiting for a response when it ends.
+
+        The outage normally lasts for ``seconds``.  While a call is waiting, it is extended to at most
+        ``silence`` seconds.
+        """
         began = trio.current_time()
         waiting: dict[Entry, float] = {}  # arrival times of the calls from the outage's first half
         # To confirm that a call has no timeout, the outage continues while that call is still waiting.
@@ -441,9 +452,10 @@ class SilentOutage(ConnectionOutage):
 
 
 class LongOutage(Outage):
-    """An outage during which leases expire.
+    """An outage that lasts long enough for leases to expire.
 
-    Expiry needs a leader, so only the clients' member is cut off.
+    Only a leader can expire leases, so the cluster keeps its leader, and just the member that the clients use
+    is cut off.
     """
 
     what = "has a leader, but the member in use is cut off from it"
@@ -672,8 +684,10 @@ def _note_ended_streams(client: Client, steps: Steps) -> None:
 
 
 def _has_shown_enough(steps: Steps, first_record: int, seconds: float) -> bool:
-    """Return whether an outage can end early, because every actor has exited, retried many times, or is just
-    waiting.
+    """Return whether an outage can end early, because continuing it would show nothing new.
+
+    That is the case if there are no services, and every actor has exited, has retried many times, or is just
+    waiting for an event.
     """
     if steps.history.services:
         return False

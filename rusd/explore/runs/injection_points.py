@@ -22,7 +22,10 @@ class InjectionPointTracker:
 
     def __init__(self, planned: InjectionPoints, periodic: Collection[Series]) -> None:
         self.found: InjectionPoints = ()
-        """For the faults after the first, the move that was hit and its injection point."""
+        """The injection points seen so far, as pairs of the move that a fault hit and the move before it.
+
+        The run's first fault is not included.
+        """
         self.misplaced: Deviation | None = None
         """The first fault that missed its planned injection point."""
         self._planned = {name: point for name, point in planned if not name.is_late}
@@ -67,12 +70,18 @@ class InjectionPointTracker:
             self.found += ((move.name, self._last),)
 
     def is_due(self, left: Sequence[Deviation]) -> bool:
-        """Return whether the next deviation in ``left`` is a fault on an idle service that is due now."""
+        """Return whether the next planned fault must be injected into an idle service now.
+
+        That is the case if the last move was its injection point.  ``left`` lists the remaining deviations.
+        """
         point = self._next_injection_point(left)
         return point is not None and point == self._last
 
     def is_early(self, left: Sequence[Deviation]) -> bool:
-        """Return whether the next deviation must wait for its injection point even if services look idle."""
+        """Return whether the next planned fault has an injection point that the run has not reached yet.
+
+        The fault must then wait, even if the services look idle.  ``left`` lists the remaining deviations.
+        """
         point = self._next_injection_point(left)
         return point is not None and point not in self._made
 

@@ -39,9 +39,11 @@ from rusd.explore.waits import OBSERVATION, REVIEW_SECONDS, START_SECONDS
 
 @attrs.frozen
 class Reference:
-    """What a fault-free run showed: the services' steady states, and the patterns of the keys it deleted.
+    """The observations from a fault-free run, which other runs are compared with.
 
-    ``uses`` lists the first keys used.  Comparing them between two such runs reveals which names are random.
+    ``steady_states`` describes the services, and ``temporary`` has the patterns of the keys that the run
+    deleted.  ``uses`` lists the first keys that the programs used.  Comparing these between two fault-free
+    runs reveals which names are random.
     """
 
     steady_states: Mapping[str, SteadyState] = attrs.Factory(dict)
@@ -63,11 +65,11 @@ class Reference:
 
 @attrs.frozen
 class Waits:
-    """How long an unconfirmed failure must persist, in seconds after its ``since`` time.
+    """How many seconds an unconfirmed failure must persist, counted from its ``since`` time.
 
-    ``usual`` applies to a service that has not returned to its steady state and to a slow retry loop,
-    ``fast`` to a retry loop with no pause, ``warning`` to any other warning, and ``gap`` to a service that
-    missed an event.
+    ``usual`` is the wait for a service that has not returned to its steady state, and for a slow retry loop.
+    ``fast`` is the wait for a retry loop with no pause, and ``gap`` is the wait for a service that missed an
+    event.  ``warning`` is the wait for any other warning.
     """
 
     usual: float
@@ -78,10 +80,10 @@ class Waits:
 
 @attrs.frozen
 class FaultWindow:
-    """The outcome of the faults injected between two consecutive idle periods.
+    """The outcome of one fault window: the faults injected between two consecutive idle periods.
 
-    ``hits`` names the faults that had something to hit.  ``recovery_seconds`` is None unless a service had to
-    set something up again.
+    ``hits`` names the faults that took effect.  ``recovery_seconds`` is how long the services took to
+    recover, or None if they had nothing to resume.
     """
 
     hits: tuple[str, ...] = ()
@@ -131,9 +133,10 @@ def _is_unnoticed(incident: Incident, records: Sequence[Record]) -> bool:
 
 
 class Judge:
-    """Maintains a run's verdict as its ``history`` grows.
+    """Applies the rules as a run's history grows, and keeps the verdict.
 
-    An exit that breaks an ``allowed`` rule doesn't end the run.
+    ``allowed`` names the rules that the user has chosen to allow.  If an actor's exit violates one of them,
+    the run continues.
     """
 
     def __init__(
@@ -306,7 +309,11 @@ class Judge:
 
     @property
     def has_new_roles(self) -> bool:
-        """Whether a fault changed a service's role, which makes it impossible to judge another fault."""
+        """Whether a fault has left a service with different watches or keys than usual.
+
+        For example, a standby became the leader.  The recovery from a further fault can't be judged in that
+        state.
+        """
         return bool(self._history.faults) and not self.has_steady_states
 
     def note_hang(self, patience: float) -> None:
@@ -397,9 +404,10 @@ def _with_other_missing_activities(
 
 
 def _with_harm(failure: Failure, overdue: Sequence[Failure]) -> Failure:
-    """Extend a failure with a key or watch that its service never set up, which alone is only a warning.
+    """Add the harm to a ``no-recovery`` failure, if the same service also never set up a key or a watch.
 
-    Example: a candidate stops campaigning after an error.  If its write was lost, it also has no key.
+    On its own, that missing key or watch would only be a warning.  Example: a candidate stops campaigning
+    after an error.  If its write was lost, it also has no key.
     """
     if failure.is_warning or not failure.is_missing_activity:
         return failure

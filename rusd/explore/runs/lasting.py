@@ -18,9 +18,9 @@ from rusd.rpc.grpc import StatusError
 
 
 class Refusal(NamedTuple):
-    """The ``error`` for a call blocked by ``obstacle``.
+    """The error that a call gets because of an ongoing fault, and the obstacle that causes it.
 
-    ``fault`` is set if this is that fault's first effect.
+    ``fault`` is the fault's name if this call is the first that it affects, and otherwise "".
     """
 
     error: StatusError
@@ -57,11 +57,11 @@ class LastingFaults:
         self.bad_member, self._timeout_seconds, self._times_out_at = outage, timeout_seconds, None
 
     def keeps_waiting(self, held: HeldCall) -> bool:
-        """Return whether a request to the leaderless member has yet to time out.
+        """Return whether a request to the leaderless member should stay held, because it has yet to time out.
 
-        The first timeout takes about as long as on etcd, because a client may switch members after a shorter
-        timeout of its own.  Concurrent requests time out together with the first, and later ones fail
-        immediately to save time.
+        The first request takes about as long to time out as on etcd, because a client may switch members
+        after a shorter timeout of its own.  Concurrent requests time out together with the first, and later
+        ones fail immediately to save time.
         """
         if self.bad_member is None or not self.bad_member.refusal(held.entry) or held.entry.gave_up:
             return False

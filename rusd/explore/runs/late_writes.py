@@ -30,9 +30,15 @@ class _Write:
     call: SeenCall
     failed_at: float
     injection_points: dict[str, MoveName]
-    """The last move that a replay token can name, for the writer and each other client that used the keys."""
+    """The moves that this write must follow in a replay, by client name.
+
+    There is at most one for the writer, and one for each other client that used the same keys.
+    """
     pollers: set[str] = attrs.Factory(set)
-    """The other clients that polled the keys.  The token names their next move instead of the poll."""
+    """The other clients that polled the write's keys.
+
+    A replay token can't refer to a poll, so each client's next move becomes the injection point instead.
+    """
     progress_at: float = 0.0
     """When the writer last made a new call."""
     is_overtaken: bool = False
@@ -61,7 +67,11 @@ class LateWrites:
 
     @property
     def held_leases(self) -> set[int]:
-        """The leases of writes that are now delayed only by the explorer.  These leases don't age."""
+        """The leases of the late writes that have already been overtaken by a newer write.
+
+        Such a write is ready to be applied, and any further delay is the explorer's doing.  The timers of
+        these leases are therefore paused.
+        """
         return {
             lease
             for write in self._writes.values()
@@ -86,9 +96,10 @@ class LateWrites:
         return tuple(each for each in moves if each.name not in waiting)
 
     def early_arrivals(self, next_calls: Mapping[MoveName, SeenCall]) -> tuple[Move, ...]:
-        """Return the held writes that a deviation may apply before one of ``next_calls``.
+        """Return the held writes that use the same keys as one of ``next_calls``.
 
-        Example: a service checks whether its write was applied, then retries.  The write may land in between.
+        A deviation may apply such a write before that call.  Example: a service checks whether its write was
+        applied, and then retries.  The write may land between the check and the retry.
         """
         calls = [call for name, call in next_calls.items() if name.series not in self._script.periodic]
         return tuple(
@@ -112,9 +123,9 @@ class LateWrites:
         return waits and not any(map(self._occurs_in_every_run, own))
 
     def _waits_for_retry(self, name: MoveName) -> bool:
-        """Return whether this write is held until its client retries.
+        """Return whether this late write is held until its client retries.
 
-        An actor's writes never are; they are reordered like any other move.
+        This applies only to services.  An actor's late writes are reordered like any other move.
         """
         return name.actor in self._services and not self._script.plan.applies_late_writes_early
 
@@ -172,9 +183,9 @@ class LateWrites:
             write.pollers.discard(move.actor)
 
     def _occurs_in_every_run(self, move: Move) -> bool:
-        """Return whether a replay token can name ``move``.
+        """Return whether a move occurs in every run, so that a replay token can refer to it.
 
-        It can't name polls, because their number varies.
+        Polls and timer-driven calls do not, because their number varies.
         """
         return move.kind.is_new_work and move.name.series not in self._script.periodic
 

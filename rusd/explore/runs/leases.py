@@ -35,7 +35,7 @@ class LeaseTimers:
             self._left[response.ID] = self._ttls[response.ID] = response.TTL
 
     def tick(self, now: float, running: Iterable[int]) -> None:
-        """Advance the timers of the ``running`` leases by the time since the last tick."""
+        """Subtract the time since the last tick from the timer of each lease in ``running``."""
         seconds = min(now - (self._ticked_at or now), LONGEST_TICK_SECONDS)
         self._ticked_at = now
         for lease in running:

@@ -185,7 +185,11 @@ class Ledger:
     # -- what steps depend on
 
     def footprint(self, call: SeenCall) -> tuple[set[Span], set[Span]]:
-        """Return a call's read set and write set.  The write set excludes the keys that the call changes."""
+        """Return a call's read set and write set.
+
+        The write set doesn't include the keys that the call changes, because those are known only after it
+        has been applied.
+        """
         access = call.access
         reads = {span(keys) for keys in (*access.reads, *access.writes)}
         reads |= {

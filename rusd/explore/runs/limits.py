@@ -17,8 +17,9 @@ class Limits:
     patience: float
     """How long all threads must be asleep before the run counts as hung."""
     idle: float
-    """How long services must be asleep before the check runs, usually 0.  A quarter of this is enough if they
-    are waiting for events.
+    """How long services must be asleep before the user's check runs.  This is usually 0.
+
+    A quarter of this time is enough if all of them are waiting for events.
     """
     without_progress: float
     """How long a run may go without progress before it ends without a verdict."""
@@ -28,19 +29,28 @@ class Limits:
     steady_steps: int = 8
     """How many repeated calls it takes for services to count as idle, once the last actor has exited."""
     may_shorten_waits: bool = False
-    """Whether the run may stop waiting for those repeated calls once its plan no longer needs them."""
+    """Whether services may count as idle after fewer repeated calls than :attr:`steady_steps`.
+
+    This applies only while the plan's next deviation doesn't target a call.
+    """
     quiet: float = 0.0
-    """How long services that make no calls must be asleep to count as idle, whatever they are waiting for."""
+    """The minimum time that services must be asleep to count as idle, even if they are waiting for events."""
     connect: float = MIN_CONNECT_SECONDS
     """How long a service has to make its first call, including any restarts."""
     head_start: float = PATIENCE_SECONDS
-    """How long the services may sleep without making a first call before the actors start anyway."""
+    """How long the actors' start is delayed for services that sleep instead of making their first call."""
     fault: float = PATIENCE_SECONDS
-    """The user's full patience.  The duration of a long-lasting fault is a fraction of it."""
+    """The user's ``patience`` option, never shortened.
+
+    The length of a long-lasting fault, such as an outage, is derived from it.
+    """
     chatter: float = math.inf
-    """How long services may keep making new calls, with no actor or fault, before they count as idle."""
+    """How long services may keep making new calls on their own before they count as idle anyway.
+
+    The time counts only while no actor or fault gives them work.
+    """
     silence: float = 0.0
-    """The maximum length of a silent outage, which is extended while a client is still waiting."""
+    """How long a silent outage may be extended while a client is still waiting for a response."""
     observe: float = 0.0
     """How long a control run continues after the services first become idle."""
     expires_orphans_early: bool = True

@@ -64,7 +64,10 @@ class Mode:
     confirms: str = ""
     """In a confirmation run, the rule whose failure is being confirmed.  All other runs wait only briefly."""
     grace: Mapping[str, float] = attrs.Factory(dict)
-    """Longer waits for search runs, in seconds per rule, used once the program has proved to be slow."""
+    """Longer waits for search runs, in seconds, by rule name.
+
+    A rule gets an entry once a confirmation run has shown that the program is slow rather than broken.
+    """
     reference: Reference | None = None
     """The observations from a fault-free run, or None if there hasn't been one yet."""
     masks: Masks = ()
@@ -166,7 +169,7 @@ class Outcome:
     windows: Sequence[FaultWindow]
     """The outcome of the run's initial phase, and of each fault injected into an idle service."""
     hints: frozenset[str]
-    """The rule names of the mistakes in the last fault window."""
+    """The names of the rules for which mistakes were found in the last fault window."""
     mistakes: Sequence[Mistake]
     """The mistakes that can only be shown to be harmful by comparing with other runs."""
     data: Data | None
@@ -191,7 +194,7 @@ class Outcome:
     seconds: float = 0.0
     cpu_seconds: float = 0.0
     cutoff: Cutoff | None = None
-    """The machine-readable form of ``overrun``."""
+    """Why the run has no verdict, as a value that code can test.  ``overrun`` is the message for the user."""
     injection_points: InjectionPoints = ()
     """The injection points of the run's faults and late writes, for a
     :class:`~rusd.explore.schedules.schedule.Plan` that replays it.
@@ -258,5 +261,9 @@ class Outcome:
 
     @property
     def _has_survived_timeout(self) -> bool:
-        """Whether services passed despite a timeout on top of the faults, so call order doesn't matter."""
+        """Whether this is a survey run that found no failure, warning or mistake.
+
+        Such a run passes even if the explorer made a client time out.  The timeout was just one more fault
+        that the services survived, and the order of their calls doesn't matter.
+        """
         return self.is_survey and not (self.failure or self.warnings or self.mistakes)

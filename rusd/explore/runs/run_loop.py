@@ -118,7 +118,10 @@ class RunLoop:
                 self._counts.steady_steps = 0
 
     async def _give_head_start(self) -> None:
-        """Wait for a service's first call before starting the actors, whose calls could time out."""
+        """Wait for a service's first call before starting the actors.
+
+        Otherwise the actors' calls could time out while the services are still starting.
+        """
         services, timings = self._lifecycle.services, self._script.timings
         # A service that waits for requests must be listening before the actors send any.
         listens = LISTENING_SECONDS if any(client.actor.can_crash for client in services) else 0.0
@@ -204,7 +207,10 @@ class RunLoop:
             timings.futile_waits |= {(client.name, client.cause) for client in facts.reacting}
 
     def _pass_renewals(self) -> bool:
-        """Release background renewals, and return whether an actor may have been blocked on one."""
+        """Release the lease renewals that aren't scheduled as moves.
+
+        Return whether an actor may have been blocked on one of them.
+        """
         may_have_waited = False
         for client in self._clients.values():
             had_offers = bool(client.offers)
@@ -300,7 +306,11 @@ class RunLoop:
         return _END
 
     def _moves_while_excused(self, facts: Facts) -> Moves | None:
-        """Keep serving the programs, unless it turns out that a service will never make a call."""
+        """Return the next moves while the run is waiting for a rule or for a service to start.
+
+        The programs' calls are still served.  The run ends if it turns out that a service will never make a
+        call.
+        """
         self._wait_conditions.review_starts()
         if self._wait_conditions.awaits_first_call:
             self._counts.steps = 0
@@ -308,7 +318,11 @@ class RunLoop:
         return _END if self._wait_conditions.is_over else tuple(facts.moves) or _WAIT
 
     def _moves_when_idle(self, moves: Moves) -> Moves | None:
-        """Keep serving idle services while a rule or the plan needs time, then offer their idle moves."""
+        """Return the next moves when only idle services are left.
+
+        Their calls are still served while a rule or the plan needs more time.  After that, each service gets
+        one placeholder move at which a fault can be injected, and then the run ends.
+        """
         self._wait_conditions.review_idle_services()
         if self._wait_conditions.is_over:
             return _END
@@ -327,9 +341,10 @@ class RunLoop:
         return _END
 
     async def _unblock(self, actors: Sequence[Client], moves: Moves) -> Moves | None:
-        """Offer to expire the leases that block the stuck actors, as etcd would.
+        """Handle actors that are stuck.
 
-        If none do, report a hang.
+        If leases are blocking them, offer a move that expires those leases, as etcd eventually would.
+        Otherwise report a hang.
         """
         all_poll = all(actor.offers for actor in actors)
         if not all_poll and self._quiet.has_woken():  # an actor may have just returned from sleep()
@@ -359,7 +374,11 @@ class RunLoop:
     # -- what the plan asks for
 
     def _note_next_deviation(self) -> None:
-        """Record what the next deviation needs.  This stays valid until the next move has settled."""
+        """Decide whether the run may shorten its waits, based on the plan's next deviation.
+
+        It may not if that deviation targets a call, because the run has to wait for the call.  The decision
+        stands until the programs have finished reacting to the next move.
+        """
         left = self._scheduler.left
         needs_call = bool(left) and not left[0].hits_idle_service
         shortens_waits = self._script.limits.may_shorten_waits and not needs_call

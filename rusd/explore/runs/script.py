@@ -43,8 +43,9 @@ class Script:
 
     @property
     def longest_idle_seconds(self) -> float:
-        """The longest steady-state interval between calls or renewals, ignoring those too long for a fault to
-        span.
+        """The longest time that a service normally goes between two periodic calls or lease renewals.
+
+        Intervals longer than the user's ``patience`` are ignored, because a fault is not extended that far.
         """
         pauses = [
             each.pause

@@ -27,7 +27,7 @@ class Settling(Enum):
     """All threads are asleep, but a program may just be pausing before its next call."""
     DONE = auto()
     NEEDLESS = auto()
-    """The next move can be made, whatever the programs are doing."""
+    """There is no need to wait for the programs, so the next move can be made now."""
 
 
 def settling_of(facts: Facts, all_called_after: float = 0.0) -> Settling:
@@ -56,9 +56,10 @@ def _is_exit_pending(facts: Facts) -> bool:
 
 
 def _has_many_held_calls(facts: Facts) -> bool:
-    """Return whether a service has so many held calls that settling after each would time out the last one.
+    """Return whether a service has too many held calls to wait for its reaction to each one.
 
-    Example: the Kubernetes API server lists all its resources concurrently.
+    The last call would time out if the run did so.  Example: the Kubernetes API server lists all its
+    resources concurrently.
     """
     return not facts.actors and any(client.held_calls >= _MANY_HELD_CALLS for client in facts.live)
 
@@ -116,9 +117,11 @@ def _would_delay_recovery(client: ClientFacts, facts: Facts) -> bool:
 
 
 def _is_known_to_wait(client: ClientFacts, facts: Facts) -> bool:
-    """Return whether a program is probably waiting for an event, or made no call here in an earlier run.
+    """Return whether there is probably no point in waiting for a program's next call.
 
-    After an error, a watcher may be pausing before a retry instead.
+    That is the case if it is waiting for an event, or if it made no call in the same situation in an earlier
+    run.  A watcher that just got an error is not assumed to be waiting, because it may be pausing before a
+    retry.
     """
     if client.awaits_event and not client.expects_retry:
         return True
@@ -126,9 +129,10 @@ def _is_known_to_wait(client: ClientFacts, facts: Facts) -> bool:
 
 
 def _would_cause_timeout(facts: Facts) -> bool:
-    """Return whether a service's call is being held, and services are known to have short timeouts.
+    """Return whether waiting any longer could make another service's held call time out.
 
-    Example: one service keeps its turn by working once a second, and the other gives up after two seconds.
+    This applies only if no actors are left, and a service's call has timed out before.  Example: one service
+    makes a call every second and so always goes next, while the other gives up after two seconds.
     """
     is_held = any(client.held_calls for client in facts.live)
     return facts.timings.has_short_timeouts and is_held and not facts.actors

@@ -28,10 +28,12 @@ _RECENT = 50
 
 @attrs.define
 class CurrentStep:
-    """The step in progress.  ``scope`` has the keys that its call can change.
+    """The step in progress.
 
-    ``label`` starts out as the fault's name.  The first history record of the step consumes it, so that the
-    trace marks the fault only once.  A fault that had nothing to hit clears it.
+    ``scope`` lists the key ranges that the step's call can change.
+
+    ``label`` is the fault name to show in the trace.  It is cleared once it has been copied to a history
+    record, so that the trace marks the fault only once.  It is also cleared if the fault had no effect.
     """
 
     move: Move
@@ -126,7 +128,8 @@ class Steps:
     ) -> None:
         """Execute the step's call.
 
-        Optionally return ``error`` after applying it, or read at ``revision``.
+        If ``error`` is given, the call is applied, but the client gets that error.  If ``revision`` is given,
+        a read returns the data as of that revision.
         """
         held = self.take_call(step).held
         reads, writes = self.ledger.footprint(held.call)
@@ -184,9 +187,9 @@ class Steps:
     def _revision_of(self, entry: Entry) -> int:
         """Return the revision of the current step's call, or 0 if it is unknown.
 
-        A streamed range reports its revision only in the last chunk, but an actor may stop reading or make
-        other calls before then, such as a write for each key.  Such a range reflects all of the run's changes
-        so far.
+        A streamed range reports its revision only in its last chunk.  Before that arrives, the actor may stop
+        reading, or make other calls such as a write for each key.  The run's latest revision is used in that
+        case, because the range reflects every change so far.
         """
         if entry.call == RANGE_STREAM and entry.applied and not entry.revision:
             return max(self.ledger.revision, 1)
@@ -206,9 +209,10 @@ class Steps:
     # -- what happens outside of moves
 
     def age_leases(self, held: set[int], *, follow_clock: bool) -> None:
-        """Advance the timers of leases whose owners are not being held back, except for the ``held`` leases.
+        """Count down the timers of the actors' leases.
 
-        If ``follow_clock`` is true, advance them for all owners.
+        A timer is paused while the explorer holds a call or event for its owner, unless ``follow_clock`` is
+        true.  The timers of the leases in ``held`` are always paused.
         """
         running = []
         for client in self.clients:
@@ -232,7 +236,7 @@ class Steps:
     def record_completed_calls(self, client: Client, current: Entry | None = None) -> list[Entry]:
         """Record the calls that completed outside of a move.
 
-        Return those that waited for a lock or election.
+        Return the lock and election calls among them, which had been waiting for their turn.
         """
         queued = []
         for entry in client.take_answered():

@@ -13,9 +13,11 @@ from rusd.explore.runs.steps import Steps
 
 
 async def blocking_leases(steps: Steps, actors: Sequence[Client], *, has_waited_long: bool) -> list[int]:
-    """Return the leases that etcd would expire next, among those holding a key that ``actors`` wait for.
+    """Return the leases whose expiry would unblock the stuck actors.
 
-    Example: an actor waits for a lock whose holder never renews its lease.  That is not a hang.
+    These leases have a key that the actors are waiting for, and no running client renews them.  Example: an
+    actor waits for a lock whose holder never renews its lease.  That is not a hang, because etcd would expire
+    the lease.
     """
     accesses = [offer.held.call.access for client in actors for offer in client.offers]
     polled = [keys for access in accesses for keys in (*access.reads, *access.writes)]

@@ -20,9 +20,9 @@ class Supervisor:
         return self._start_at is not None
 
     def note_end(self, now: float, *, has_failed: bool, has_connected: bool, faults: int) -> bool:
-        """Record the service's exit, and return whether it will restart.
+        """Record that the service exited, and return whether it will be restarted.
 
-        ``faults`` counts the faults so far.
+        ``faults`` is the number of faults injected so far.
         """
         if not self._restarts(has_failed=has_failed, has_connected=has_connected, faults=faults):
             return False

@@ -131,8 +131,9 @@ class _Stopped(BaseException):
 
 
 class Trial:
-    """One run of a test, following ``plan``.  If ``needs_rusd`` is true, it stops immediately on a real etcd.
+    """One run of a test, which follows ``plan``.
 
+    If ``needs_rusd`` is true and the server turns out to be a real etcd, the run stops immediately.
     ``variables`` is added to each command's environment.  ``note`` is called with a progress message while
     the run is waiting for something.
     """
@@ -198,9 +199,9 @@ class Trial:
         self.outcome = attrs.evolve(self.outcome, failure=failure, is_unconfirmed=self.outcome.has_services)
 
     def retry_check(self, check: Callable[[], T]) -> T:
-        """Call ``check`` and return the problem it reports.
+        """Call ``check``, which returns a description of the problem, or a false value if there is none.
 
-        If there are services, retry it for a while first.
+        If there are services, a failing check is retried for a while.  Return the result of the last attempt.
         """
         assert self.outcome is not None
         seconds = self._mode.check_seconds(self.outcome.options.patience) if self.outcome.services else 0.0

@@ -24,9 +24,9 @@ from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 @attrs.define
 class WaitConditions:
-    """Asks the rules and the plan whether a run must keep waiting.
+    """Decides whether a run must keep waiting, based on the rules and the plan.
 
-    Results are stored in ``judge`` or ``seen``.
+    Any verdict is stored in the run's :class:`Judge` or :class:`Observations`.
     """
 
     _steps: Steps
@@ -100,7 +100,10 @@ class WaitConditions:
 
     @property
     def _may_get_no_request(self) -> bool:
-        """Whether a service calls etcd only on an actor's request, which a fault may have prevented."""
+        """Whether a service may never call etcd, because a fault kept an actor from sending it a request.
+
+        This applies to services that call etcd only when they get a request.
+        """
         return self._script.timings.connects_late and bool(self._steps.history.faults)
 
     def _give_up_on(self, service: Client) -> None:
@@ -134,9 +137,10 @@ class WaitConditions:
             self._script.note(f"waiting for {judge.suspected.actor} to recover")
 
     def keeps_watching(self, left: Sequence[Deviation]) -> bool:
-        """Return whether the run must continue after :meth:`review_idle_services`.
+        """Return whether the run must continue even though its services are idle.
 
-        ``left`` is the rest of the schedule.
+        Call this after :meth:`review_idle_services`.  ``left`` lists the deviations that have not been taken
+        yet.
         """
         return self._rules_need_time or self._is_still_starting(left) or self._awaits_planned_move(left)
 

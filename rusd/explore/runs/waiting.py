@@ -18,10 +18,13 @@ _SHORTENED_STEADY_STEPS = 2
 """When waits can be cut short, services count as idle after this many consecutive steady-state calls."""
 
 _CHATTER_TIMES = 5
-"""Services that keep making new kinds of calls get this multiple of :attr:`Limits.chatter` to become idle."""
+"""How many times longer than :attr:`Limits.chatter` the run waits for services that may still be starting.
+
+A service may still be starting as long as it keeps making new kinds of calls.
+"""
 
 _SPINS_PER_SECOND = 250
-"""An actor that never sleeps also counts as waiting after this many polls per second of patience."""
+"""The number of polls, per second of ``patience``, after which an actor that never sleeps counts as stuck."""
 
 _POLLERS_STALL_TIMES = 4
 
@@ -175,7 +178,11 @@ def _only_watch(facts: Facts) -> bool:
 
 
 def _idle_seconds(facts: Facts) -> float:
-    """Return how long services must be quiet.  A replay waits only at its end, to keep the original order."""
+    """Return how long services must be quiet to count as idle.
+
+    If the run may shorten its waits, this is 0 until the last deviation has been taken, so that a replay
+    keeps the original order of calls.
+    """
     if facts.plan.shortens_waits and facts.plan.has_deviations_left:
         return 0.0
     return facts.limits.idle

@@ -19,7 +19,10 @@ from rusd.explore.schedules.names import MoveName
 from rusd.explore.schedules.schedule import Deviation, Move, Scheduler
 
 Span = tuple[bytes, bytes]
-"""A half-open range of resource names.  A name's first byte says whether it is a key, an actor or leases."""
+"""A half-open range of the resources that a step can read or write.
+
+The first byte of a resource's name says whether it is a key, an actor's internal state, or an actor's leases.
+"""
 
 EVERYTHING: Span = (b"", b"\xff")
 
@@ -103,9 +106,11 @@ class _Past:
         return self._latest.get(move.actor, -1), move.name, fault
 
     def causes(self, reads: frozenset[Span], writes: frozenset[Span]) -> _Causes:
-        """Return the events that conflict with a step, and the order of those that wrote its keys.
+        """Return the earlier events that a step with these read and write sets depends on.
 
-        The order matters because revisions expose it, for example to a lock that looks for the oldest key.
+        The result has two parts: the set of all conflicting events, and the events that wrote the step's
+        keys, in order.  The order matters because revisions expose it, for example to a lock that looks for
+        the oldest key.
         """
         touched = reads | writes
         keys = [span for span in touched if span[0].startswith(_KEYS)]

@@ -13,7 +13,10 @@ from rusd.explore.schedules.equivalence import Span, keys_span
 from rusd.explore.schedules.names import Label
 
 Masks = tuple[bytes, ...]
-"""Regular expressions from :mod:`.masks`.  Each matches a random word and captures everything before it."""
+"""Regular expressions that match the parts of keys that vary between runs.  See :mod:`.masks`.
+
+Each matches one random word, and captures the part of the key before it.
+"""
 
 RANDOM = re.compile(
     rb"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"  # a UUID

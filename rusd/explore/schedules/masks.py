@@ -24,9 +24,10 @@ class Use(NamedTuple):
 
 
 def learn_masks(shorter: Sequence[Use], longer: Sequence[Use]) -> Masks:
-    """Return a mask for each word that differs between the keys of two fault-free runs.
+    """Compare the keys used in two fault-free runs, and return a mask for each word that differs.
 
-    The ``longer`` run may have extra keys, but a key that appears only in ``shorter`` must have changed.
+    The longer run may simply have used more keys.  But a key that appears only in the shorter run must have
+    changed its name.
     """
     if len(longer) >= MAX_USES:  # truncated, so expect it to have only the other run's early keys
         shorter = shorter[: MAX_USES // 10]
@@ -66,7 +67,10 @@ def _masks_for(one: bytes, other: bytes, stable: Sequence[list[bytes]]) -> Itera
 def _mask(
     words: list[bytes], index: int, differing: Sequence[int], length: bytes, stable: Sequence[list[bytes]]
 ) -> bytes:
-    """Return a regular expression for the word at ``index``, excluding words that both runs have there."""
+    """Return a regular expression that matches the random word at position ``index`` of a key.
+
+    It does not match the words that both runs had in that position, because those are not random.
+    """
     before = b"".join(
         rb"(?:[a-zA-Z0-9*]+)" if position in differing or word == b"*" else re.escape(word)
         for position, word in enumerate(words[:index])

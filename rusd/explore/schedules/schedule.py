@@ -26,11 +26,17 @@ _AFTER = ":after:"
 _ARRIVES_AFTER = "=after:"
 _ON = ".on"
 _MORE_POLLS = 12
-"""How many consecutive polls a ``keeps_polling`` deviation allows, so that an actor can run out of tries."""
+"""How many more polls in a row an actor gets from a ``keeps_polling`` deviation.
+
+This reveals what a program does when it gives up after a few attempts.
+"""
 
 
 class Kind(IntEnum):
-    """The kinds of moves, in priority order.  Among one actor's moves, the earliest kind is the default."""
+    """The kinds of moves, in priority order.
+
+    If an actor has several possible moves, the default schedule picks the one whose kind is listed first.
+    """
 
     RENEWAL = 0  # of a lease or a login; it is not reordered
     CALL = 1
@@ -71,15 +77,22 @@ class Move:
 
 @attrs.frozen
 class Deviation:
-    """One change to the default schedule: at move ``at``, inject ``fault`` or make the move ``instead``."""
+    """One change to the default schedule.
+
+    ``at`` names the move that the default schedule would make.  The deviation either injects ``fault`` into
+    that move, or makes the move named by ``instead`` in its place.
+    """
 
     at: MoveName
     fault: str = ""
     instead: MoveName | None = None
     keeps_polling: bool = False
-    """Whether the actor that makes the ``instead`` move then keeps its turn for several polls."""
+    """Whether the chosen move is a poll, and its actor may then poll several more times in a row."""
     visit: int = 1
-    """Which occurrence of ``at`` this applies to, because a move that was passed over comes up again."""
+    """The occurrence of the move ``at`` that this deviation applies to, counting from 1.
+
+    A move can be the default several times, because it stays possible when another move goes first.
+    """
     call: str = attrs.field(default="", eq=False)
     """A description of the move ``at``, or "" if the deviation was parsed from a replay token."""
 
@@ -118,8 +131,9 @@ class Deviation:
     def may_follow(self, before: Sequence[Deviation]) -> bool:
         """Return whether the search may append this deviation to those in ``before``.
 
-        Combining costly faults freely would exhaust the time budget.  So they come first in their run, and
-        the only calls explored after them are those of an idle service's recovery.
+        Combining costly faults freely would exhaust the time budget.  So a costly fault must be the first
+        deviation in its schedule, and nothing may follow it.  The exception is a schedule that starts with a
+        fault on an idle service, where any deviation that isn't slow may follow, to explore the recovery.
         """
         if not before:
             return True
@@ -146,9 +160,9 @@ class Plan:
 
     deviations: tuple[Deviation, ...] = ()
     expected: Sequence[frozenset[MoveName]] = attrs.field(default=(), eq=False)
-    """The moves possible at each step of an earlier run, up to the last deviation.
+    """The moves that were possible at each step of an earlier run, up to the last deviation.
 
-    This run waits for them.
+    At each step, this run waits until the same moves are possible, so that it repeats the earlier run.
     """
     timers: tuple[tuple[str, float], ...] = ()
     """For actors with short timers, how many seconds they wait for an event before making a call anyway."""
@@ -280,9 +294,10 @@ class Scheduler:
         return others[taken.instead]
 
     def _offer_further_polls(self, default: Move, others: Sequence[Move]) -> Move | None:
-        """Return a poll that would let the current actor continue, although its turn would normally end here.
+        """Return a poll that lets the current actor continue, when the default is to switch to another actor.
 
-        Example: an actor checks five times whether a key exists, and then gives up.
+        Return None if there is no such poll.  Example: an actor checks five times whether a key exists, and
+        then gives up.
         """
         actor = self._actors[0]
         if not self._may_keep_polling or default.actor == actor:

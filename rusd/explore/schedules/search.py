@@ -25,7 +25,10 @@ from rusd.explore.schedules.targets import Cell, Target, Targets
 T = TypeVar("T")
 
 _HOPELESS = 4
-"""Above this many schedules per remaining run, the search is unlikely to finish even with skipping."""
+"""The number of queued schedules per remaining run above which a depth is unlikely to be completed.
+
+This allows for the schedules that will be skipped because they are equivalent to others.
+"""
 
 
 class _Candidate(NamedTuple):
@@ -43,10 +46,11 @@ class _Candidate(NamedTuple):
 
 
 class Search:
-    """Hands out at most ``runs`` plans, each with up to ``depth`` deviations.
+    """Produces the plans to run, breadth-first.
 
-    At each depth, it keeps a sample of at most ``max_waiting`` schedules.  The order is deterministic, so the
-    same program gives the same finding.
+    ``runs`` limits the number of plans, and ``depth`` the number of deviations in each.  At each depth, the
+    search keeps a sample of at most ``max_waiting`` schedules.  The order is deterministic, so the same
+    program gives the same finding.
     """
 
     def __init__(
@@ -186,8 +190,9 @@ class Search:
         return sorted(candidates, key=is_repetition)
 
     def _sample(self, candidates: list[_Candidate]) -> list[_Candidate]:
-        """Shuffle the candidates, giving an equal share to each fault count and, within that, to each kind of
-        fault.
+        """Shuffle the candidates so that any prefix of the result is a balanced sample.
+
+        Each number of faults gets an equal share.  Within that share, so does each combination of faults.
         """
         self._random.shuffle(candidates)
         groups: dict[int, dict[tuple[str, ...], list[_Candidate]]] = {}

@@ -28,7 +28,7 @@ _SLOW_WINDOW = 3
 """In a joined plan, a fault window that waits for an outage or a renewal counts as this many windows."""
 
 _MAX_MISSES = 2
-"""How many more schedules may try a coverage cell after an inconclusive attempt."""
+"""How many more schedules may try the same fault on the same kind of call after an inconclusive run."""
 
 _WRITES = ("put", "txn", "deleterange")
 
@@ -42,22 +42,35 @@ class Rank(IntEnum):
     """This combination of fault and call has found bugs in other programs."""
     NEW_FAULT = auto()
     NEW_CALL = auto()
-    """The fault has not been tried on this kind of call.  After this rank, every table row has a result."""
+    """The fault has not been tried on this kind of call.
+
+    Once all schedules of this rank have run, every fault in the table has a result.
+    """
     NEW_ERROR = auto()
     NEW_RECOVERY = auto()
-    """The fault was tried on this kind of call, but not in this kind of recovery, or not during startup."""
+    """The fault was tried on this kind of call, but in a different situation.
+
+    The situations are startup, and the recovery from each kind of earlier fault.
+    """
     REPETITION = auto()
     RARE = auto()
     """The schedule only reorders calls, is slow, or is likely to find a known bug again."""
 
 
 _Novelty = tuple[Rank, Hashable]
-"""Something new that a schedule tries, and the rank that it earns until another schedule tries it."""
+"""A rank, and a key for something that a schedule would be the first to try.
+
+The schedule keeps that rank until another schedule tries the same thing.
+"""
 
 
 @attrs.frozen
 class _Schedule:
-    """A plan and the new things that it tries.  Once all of them have been tried, its rank is ``last``."""
+    """A plan, and the information needed to rank it.
+
+    ``novelties`` lists what the plan would be the first to try.  ``last`` is the rank that it falls back to
+    once other schedules have tried all of those things.
+    """
 
     plan: Plan
     target: Target
@@ -66,7 +79,10 @@ class _Schedule:
 
     @property
     def is_one_promising_fault(self) -> bool:
-        """Whether this is a single fault that is likely to find a bug, which would then need no shrinking."""
+        """Whether the schedule consists of a single fault that is likely to find a bug.
+
+        Such a bug is cheap to report, because the schedule needs no shrinking.
+        """
         return len(self.plan.deviations) == 1 and any(rank is Rank.PROMISING for rank, _ in self.novelties)
 
     @property
@@ -158,9 +174,9 @@ class Survey:
         return joined
 
     def put_back(self, plan: Plan) -> None:
-        """Requeue a plan's schedules because its run doesn't count.
+        """Requeue a plan's schedules, because the result of its run can't be used.
 
-        Promising new schedules still go first.
+        They are queued behind any promising schedules that have not run yet.
         """
         if not plan.deviations:
             self._needs_first_run = True
@@ -169,16 +185,20 @@ class Survey:
             self._requeue(each, Rank.NEW_FAULT if each.deviations[0].hits_idle_service else Rank.PROMISING)
 
     def retry_alone(self, plan: Plan) -> None:
-        """Requeue a schedule to run by itself, because earlier faults in a joined plan prevented its call.
+        """Requeue a schedule so that it runs by itself, instead of being joined with others.
 
-        Example: an earlier fault window deleted the key whose event this schedule needs.
+        This is needed if earlier faults in the same run prevented the call that it targets.  Example: an
+        earlier fault deleted the key whose watch event this schedule needs.
         """
         if (queued := self._out.get(plan)) is not None:
             self._out[plan] = queued._replace(needs_start=True)
             self._requeue(plan, Rank.NEW_CALL)
 
     def renew(self) -> None:
-        """Start over with a new first run and retry all faults, because more activities were discovered."""
+        """Start over with a new first run, and try all faults again.
+
+        Call this when a control run has revealed more of the services' activities.
+        """
         self._needs_first_run = self.targets.is_incomplete = self.coverage.depth > 0
         self.coverage.full_depth = min(self.coverage.full_depth, 0)
         self.targets.reopen()
@@ -207,7 +227,10 @@ class Survey:
 
     @staticmethod
     def alone(plan: Plan, execution: Execution) -> Execution:
-        """Return the execution without its startup steps, if the schedule targets an idle service."""
+        """Return the part of an execution that belongs to the schedule itself.
+
+        If the schedule targets an idle service, the steps for the services' startup are removed.
+        """
         starts = _window_starts(execution)
         if not starts or not plan.deviations:
             return execution
@@ -306,10 +329,10 @@ class Survey:
         return queued
 
     def _requeue(self, plan: Plan, best: Rank) -> None:
-        """Requeue a schedule with a rank no better than ``best``.
+        """Requeue a schedule with its previous rank, or with the rank ``best`` if that is worse.
 
-        The new things it tries are already marked as tried, but that doesn't demote it, because no other
-        schedule will try them.
+        Its novelties were marked as tried when it first ran.  That must not lower its rank now, because no
+        other schedule will try them.
         """
         if (queued := self._out.pop(plan, None)) is not None:
             rank = max(queued.rank, best)
@@ -330,9 +353,10 @@ class Survey:
         heapq.heapify(self._queue)
 
     def _peek(self) -> _Queued | None:
-        """Return the best queued schedule.
+        """Return the best queued schedule without removing it, or None if the queue is empty.
 
-        Ranks only get worse, so they are updated lazily at the top of the heap.
+        A schedule's rank can only get worse, so it is recomputed lazily when the schedule reaches the top of
+        the heap.
         """
         while self._queue:
             first = self._queue[0]
@@ -363,7 +387,10 @@ def _sends_event(fault: str) -> bool:
 
 
 def _last_call(plan: Plan) -> Hashable:
-    """Return a key shared by plans that differ only in what their last deviation does."""
+    """Return a key that identifies the move that a plan's last deviation targets.
+
+    Plans have the same key if they differ only in what they do at that move.
+    """
     *before, last = plan.deviations
     return (*before, last.at, last.visit)
 
@@ -383,7 +410,7 @@ def _shifted_step(step: Step, windows: int) -> Step:
 
 
 def _with_novelties(plan: Plan, target: Target) -> _Schedule:
-    """Work out what is new about a plan, and which ranks it can therefore have."""
+    """Work out what a plan would be the first to try, and return it as a schedule that can be ranked."""
     first, last = plan.deviations[0], plan.deviations[-1]
     fault, actor, row = target.fault, target.call.actor, traits_of(target.fault)
     if not fault:

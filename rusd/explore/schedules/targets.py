@@ -82,15 +82,17 @@ class Targets:
     def note_verdict(self, deviations: Sequence[Deviation], state: Cell) -> None:
         """Record a run's verdict in the cell of its last deviation.
 
-        A finding after several deviations may be due to any of them, so it fills no cell until it is shrunk.
+        If a run with several deviations has a finding, any of them may be the cause.  No cell is updated
+        until the schedule has been shrunk.
         """
         if deviations and (len(deviations) == 1 or state <= Cell.PASSED):
             self.note(deviations[-1], state)
 
     def note(self, deviation: Deviation, state: Cell) -> None:
-        """Promote a deviation's cell to ``state``.
+        """Set a deviation's cell to ``state``, unless the cell is already in a state that takes priority.
 
-        A fault form that only varies the error is ignored unless it produced a finding.
+        A form of a fault that only varies the error has no cell of its own.  Its findings are recorded in the
+        base fault's cell, and its other results are ignored.
         """
         target = Target.of(deviation)
         if target.fault in OTHER_ERRORS and state > Cell.PASSED:

@@ -74,9 +74,9 @@ def _unread(service: RecoveryState, failed: Call, index: int) -> list[KeyRange]:
 
 
 def _replays_history(service: RecoveryState, keys: KeyRange, failed: Call) -> bool:
-    """Return whether the service opened a watch that skips no revisions, making the read unnecessary.
+    """Return whether the service made up for a failed read by opening a watch that skips no revisions.
 
-    Example: its read fails after a broken watch, so it resumes from the revision it already had.
+    Example: its read fails after a broken watch, so it resumes watching from the revision it already had.
     """
     calls = [call for call in service.calls if call.is_answered and covers(call.call.access.reads, keys)]
     watches = [call for call in calls if call.call == WATCH and call.at > failed.at]
@@ -110,9 +110,10 @@ def _later_calls(service: RecoveryState, index: int) -> list[Call]:
 
 
 def _may_be_for_request(service: RecoveryState, failed: Call) -> bool:
-    """Return whether the service may have passed the error on to a program that sent it a request.
+    """Return whether a failed call may have been made to serve another program's request.
 
-    That is unlikely during startup: before its first watch, or on its first read of the watched keys.
+    The service may then have passed the error on instead of retrying.  That is unlikely during startup,
+    meaning before its first watch or on its first read of the watched keys.
     """
     awaits = service.steady_state.awaits
     earlier = [

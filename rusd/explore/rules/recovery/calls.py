@@ -64,7 +64,10 @@ class _CallsSinceFault:
         return any(label_of(*call) in self._failed for call in activity.calls)
 
     def _is_due(self, activity: Activity) -> bool:
-        """Return whether to wait for an activity.  Infrequent ones are awaited only if their call failed."""
+        """Return whether the run should wait for an activity to resume.
+
+        It waits for an infrequent activity only if one of the activity's calls failed.
+        """
         return activity.is_frequent or self._has_failed(activity)
 
     def _is_replaced(self, activity: Activity) -> bool:
@@ -78,9 +81,10 @@ class _CallsSinceFault:
         return name_of("write", activity.keys) in self._done or covers(self._followed, activity.keys)
 
     def _lost_to_peers(self, missing: Sequence[Activity]) -> list[Activity]:
-        """Return the writes now won by another service, as long as this service still checks one of the keys.
+        """Return the missing writes that another service has taken over.
 
-        Example: two services try to take the same lock every second, and now the other one always wins.
+        They are excused only if this service still reads or watches one of the keys.  Example: two services
+        try to take the same lock every second, and now the other one always wins.
         """
         service = self._service
         peers = service.steady_states.keys() - {service.name}

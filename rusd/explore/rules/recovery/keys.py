@@ -33,7 +33,10 @@ def missing_keys(service: RecoveryState) -> Iterator[Concern]:
 
 
 def _held_patterns(service: RecoveryState) -> set[bytes]:
-    """Return patterns for the keys held by the service, or taken over by a peer such as a new leader."""
+    """Return the patterns of the leased keys that the service holds or that another service has taken over.
+
+    For example, a new leader takes over the old leader's key.
+    """
     held = set(map(pattern, service.holding.keys))
     for peer in service.peers:
         held |= set(map(pattern, peer.holding.keys)) - set(map(pattern, peer.steady_state.keys))
@@ -49,10 +52,11 @@ def _queues_for(service: RecoveryState, key: bytes) -> bool:
 
 
 def _lost_to_previous_process(service: RecoveryState, lost: Sequence[Activity]) -> UnconfirmedFailure:
-    """Return the warning for keys that a late put attached to the previous process's lease.
+    """Return the warning for keys that a late put attached to the lease of the service's previous process.
 
-    Example: a worker exits when its put times out, and its next process registers again.  The harm is real,
-    but neither process made a mistake, because the new one knows nothing about the old lease.
+    Example: a worker exits when its put times out, and registers again after a restart.  The old put then
+    arrives and overwrites the key.  The harm is real, but neither process made a mistake, because the new one
+    knows nothing about the old lease.
     """
     what = listed(each.keys for each in lost)
     brief = f"loses {what} to a late put from its previous process, and never writes it again"
@@ -61,10 +65,10 @@ def _lost_to_previous_process(service: RecoveryState, lost: Sequence[Activity]) 
 
 
 def _has_lost_them(service: RecoveryState) -> bool:
-    """Return whether the missing keys were deleted with a lease, as opposed to never written at startup.
+    """Return whether the missing keys were lost when a lease ended, rather than never written.
 
-    After a restart, the previous incarnation's leases expire anyway, so they count only if a fault targeted
-    them.
+    If the service restarted, the leases of its previous process expire in any case.  They then count only if
+    one of the faults affects leases.
     """
     if not service.ended_leases:
         return False
@@ -102,9 +106,10 @@ def _never_written_again(service: RecoveryState, lost: Sequence[Activity]) -> Co
 
 
 def _can_know_at(service: RecoveryState, lost: Sequence[Activity]) -> float | None:
-    """Return when the service learns that its lease is gone, or None if no run can wait that long.
+    """Return the time at which the service learned, or should learn, that its lease is gone.
 
-    It finds out at its next renewal.  Until that happens, the renewal is expected after half the TTL.
+    A service finds out at its next renewal.  If that has not happened yet, it is expected half a TTL after
+    the fault.  Return None if no run can wait that long.
     """
     lease_of = {pattern(key): change.lease for key, change in service.last_changes.items()}
     ended = set(service.ended_leases)
@@ -116,7 +121,10 @@ def _can_know_at(service: RecoveryState, lost: Sequence[Activity]) -> float | No
 
 
 def _is_standby(service: RecoveryState, lost: Sequence[Activity]) -> bool:
-    """Return whether the service is still queued, and so may notice the lost lease when its turn comes."""
+    """Return whether the service is a standby that is waiting for another service's key.
+
+    A standby may not notice that it lost its lease until its turn comes.
+    """
     if len(lost) > 1:
         return False
     keys_of_peers = [key for peer in service.peers for key in peer.holding.keys]

@@ -43,9 +43,10 @@ def unnoticed_losses(service: RecoveryState) -> Iterator[Pending]:
 
 
 def possible_renewals(service: RecoveryState) -> Iterator[Pending]:
-    """Keep the run going until an affected lease is first renewed, if it's unknown whether it gets renewed.
+    """Keep the run going in case the service renews a lease that the fault affected.
 
-    Example: a service renews its session every 20 s, and the control run has lasted only 12 s so far.
+    This applies if the control run was too short to show whether the service renews that lease.  Example: a
+    service renews its session every 20 s, and the control run has lasted only 12 s so far.
     """
     if service.was_restarted:
         return
@@ -57,7 +58,10 @@ def possible_renewals(service: RecoveryState) -> Iterator[Pending]:
 
 
 def _has_replaced_lost_leases(service: RecoveryState) -> bool:
-    """Return whether the service has replaced every lost lease with a new one of a kind it renews."""
+    """Return whether the service has been granted a new lease for each one that it lost.
+
+    A new lease counts only if it has the same TTL as leases that the service renews.
+    """
     others = _leases_for_other_work(service) - set(service.lost_leases)
     granted = [
         lease for lease, ttl in service.ttls.items() if ttl in service.renewal_periods and lease not in others
@@ -67,10 +71,11 @@ def _has_replaced_lost_leases(service: RecoveryState) -> bool:
 
 
 def _leases_for_other_work(service: RecoveryState) -> set[int]:
-    """Return unrelated leases that happen to share a TTL with one of the service's renewed, keyless leases.
+    """Return the leases that could be mistaken for a replacement of the service's session lease.
 
-    Example: besides keeping its session alive, a service writes its status every second, each time with a new
-    lease.
+    They have keys and are never renewed, but happen to have the same TTL as a keyless lease that the service
+    does renew.  Example: besides keeping its session alive, a service writes its status every second, each
+    time with a new lease.
     """
     with_keys = {change.lease for call in service.calls for change in call.changes}
     unrenewed = with_keys - {call.call.request.ID for call in service.renewals}
@@ -78,9 +83,10 @@ def _leases_for_other_work(service: RecoveryState) -> set[int]:
 
 
 def outdated_leases(service: RecoveryState) -> Iterator[Pending]:
-    """Keep the run going until an old lease is renewed or expires, if a late write attached a key to it.
+    """Keep the run going if a late write attached a key to one of the service's old leases.
 
-    Example: a service registers again with a new lease, and then its first put arrives.
+    The run waits until that lease is renewed or expires.  Example: a service registers again with a new
+    lease, and then its first put arrives.
     """
     for call in (each for each in service.calls if each.is_late):
         renewed = {each.call.request.ID for each in service.renewals if each.at > call.at}

@@ -49,7 +49,10 @@ def _has_no_login(service: RecoveryState) -> bool:
 
 
 def late_write_of(service: RecoveryState, kept: Activity) -> LateWrite | None:
-    """If a key's last write was a late one that overwrote a newer write, return which process sent it."""
+    """Return which of the service's processes sent a late write that overwrote one of its leased keys.
+
+    Return None unless the last write to that key was a late write, and another write was applied before it.
+    """
     key = pattern(kept.keys.key)
     writes = [call for call in service.calls if any(pattern(each.key) == key for each in call.changes)]
     if len(writes) < 2 or not writes[-1].is_late:

@@ -85,10 +85,10 @@ class RecoveryState:
 
     @cached_property
     def lost_leases(self) -> list[int]:
-        """The first leases to end in this fault window, out of those the service was renewing.
+        """The leases that the service lost in this fault window while it was renewing them.
 
-        Only the newest ``max_leases`` count.  The service normally holds no more than that, so it must have
-        abandoned any older ones.
+        Only the first event that ended any of its leases is considered, and only the newest ``max_leases`` of
+        those leases.  The service normally holds no more than that, so it must have abandoned any older ones.
         """
         ended = next((each.leases for each in self._incidents if self.ttls.keys() & each.leases), ())
         renewed = [lease for lease in ended if self.ttls.get(lease) in self.renewal_periods]
@@ -103,8 +103,9 @@ class RecoveryState:
         return None
 
     def _listed_without(self, lease: int) -> float:
-        """Return when the service last listed all leases as a possible substitute for renewing ``lease``.
+        """Return when the service may have noticed that ``lease`` is gone by listing all leases.
 
+        This is its last such call between the end of the lease and shortly after the next renewal was due.
         Return 0 if there was no such call.
         """
         ended_at = next(each.at for each in self._incidents if lease in each.leases)
@@ -144,7 +145,7 @@ class RecoveryState:
 
     @cached_property
     def started_at(self) -> float:
-        """When the service first started after the faults, falling back to its last start before them."""
+        """When the service first restarted after a fault, or when it last started if it has not restarted."""
         starts = [each.at for each in self.history.of(Start) if each.actor == self.name]
         return next((at for at in starts if at > self.faults[0].at), starts[-1])
 
@@ -183,18 +184,18 @@ class RecoveryState:
         return self.started_at > self.faults[0].at
 
     def due(self, activities: Sequence[Activity], since: float) -> float:
-        """Return the time by which a healthy service would have resumed ``activities``, counting from
-        ``since``.
+        """Return the time by which a healthy service would have resumed all of ``activities``.
 
-        Each activity gets two of its usual intervals.  A newly started service also gets time to begin it.
+        Each activity is allowed two of its usual intervals, counted from the time ``since``.  A newly started
+        service also gets the time that it needs to begin the activity.
         """
         return max(max(since, self.started_at + 1.5 * each.begin) + 2 * each.pause for each in activities)
 
     def polls(self, keys: KeyRange) -> bool:
-        """Return whether the service has kept reading ``keys`` since the last fault.
+        """Return whether the service has been polling ``keys`` since the last fault.
 
-        A single immediate read may just be a reaction to the error, so this requires three reads or a late
-        one.
+        A single read right after the fault may just be a reaction to the error.  So this requires either
+        three reads, or one read that comes well after the fault.
         """
         answered = [call for call in self.calls if call.at > self.faults[-1].at and call.is_answered]
         reads = [call.at for call in answered if call.is_kv_call and covers(call.call.access.reads, keys)]
@@ -206,7 +207,11 @@ class RecoveryState:
     def failure(
         self, brief: str, location: str, missing: Sequence[Activity], advice: Advice, *, is_warning: bool
     ) -> Failure:
-        """Return the failure for ``missing`` activities.  A control run must confirm that they are normal."""
+        """Build the failure for activities that the service has not resumed.
+
+        The failure claims that they are part of the service's normal behaviour, which a control run must
+        confirm.
+        """
         claims = tuple(Claim(each.verb, each.keys, each.pause, each.may_expire) for each in missing)
         location = f"{self.name} {location}"
         return Failure.of(

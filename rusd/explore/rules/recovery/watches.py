@@ -53,7 +53,10 @@ def _patterns(ranges: Iterable[KeyRange]) -> set[bytes]:
 
 
 def _has_closed(service: RecoveryState, keys: KeyRange) -> bool:
-    """Return whether the current process had this watch, and no actor failure explains why it ended."""
+    """Return whether the service's current process had this watch open and then lost or closed it.
+
+    Return False if an actor has failed, because that may explain why the watch ended.
+    """
     own = (each for each in service.history.of(Holding) if each.actor == service.name)
     had_watch = any(each.at > service.running_since and covers(each.awaits, keys) for each in own)
     return had_watch and not service.has_lost_actor
