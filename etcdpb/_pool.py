@@ -6,7 +6,7 @@ can be taken only once.  The modules here register in a pool of their own, so
 that they can be imported beside any of those, whichever comes first.  That
 holds for all of protobuf's implementations: C (upb), C++ and Python.
 
-This has two consequences.   A message of this package is not an instance of the class
+This has two consequences.  A message of this package is not an instance of the class
 with the same name in another package; and ``google.protobuf.Any`` and JSON of
 extensions, which look names up in the default pool, don't find these messages
 (etcd's API uses neither).

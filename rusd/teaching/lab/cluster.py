@@ -56,9 +56,9 @@ MAX_STEPS = 2000
 class Lab:
     """A cluster of ``size`` members in one event loop.
 
-    ``environment`` provides the real clock, from which the lab's adjustable clock is derived.  The methods
-    from :meth:`speed` to :meth:`rule` are the web page's commands.  They raise :class:`ValueError` with a
-    user-facing message if the command is not possible.
+    ``environment`` is the real environment.  The lab's adjustable clock is derived from its clock.  The
+    methods from :meth:`speed` to :meth:`rule` are the web page's commands.  They raise :class:`ValueError`
+    with a user-facing message if the command is not possible.
 
     The members listen for clients on ``client_port`` and the ports after it, or on free ports if it is 0.
     Raises :class:`~rusd.teaching.lab.member.PortError` if one of these ports can't be used.

@@ -108,8 +108,8 @@ def make_parser() -> Parser:
         metavar="RULE",
         nargs="?",
         const=OWN_RULE,
-        help="see what goes wrong without this Raft rule; --rules lists them (default: the rule that the "
-        "lesson is about)",
+        help="see what goes wrong without this Raft rule; --rules lists them; if you omit RULE, it is the "
+        "rule that the lesson is about",
     )
     offer(without, rule_names)
     add(

@@ -232,7 +232,7 @@ COMMANDS: tuple[Phrase[None], ...] = (
     Phrase("crash SERVER", "it stops, and only its disk survives", Cluster.crash),
     Phrase("restart SERVER", "it restarts from its disk", Cluster.restart),
     Phrase("slow SERVER", "its disk stops completing writes", Cluster.slow_down),
-    Phrase("sync SERVER", "its disk completes all pending writes", Cluster.sync),
+    Phrase("sync SERVER", "its disk completes pending and future writes", Cluster.sync),
     Phrase(
         "disconnect SERVERS",
         "they are cut off from the other servers",

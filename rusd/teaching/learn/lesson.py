@@ -173,7 +173,7 @@ def _read_rule(name: str, header: dict[str, str]) -> Rule:
 
 
 def _paragraphs(lines: Sequence[str], start: int) -> Iterator[tuple[int, Paragraph]]:
-    """Split the lines into blocks of prose or commands, and yield each with its first line number."""
+    """Yield each block of prose, commands or headings, with the number of its first line."""
     number = start + 1
     for kind, run in itertools.groupby(lines[start:], _kind):
         found = [" ".join(line.split()) if kind == "command" else line.strip() for line in run]

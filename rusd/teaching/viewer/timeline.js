@@ -1,4 +1,4 @@
-// The timeline from the start until now: the leaders, the faults, and a handle for rewinding.
+// The timeline from the start until now: the leaders, the faults, the violations, and a handle for rewinding.
 
 import { nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
