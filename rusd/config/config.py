@@ -553,7 +553,7 @@ class Config:
             ORIGINS,
             "the origins of the web pages that may read HTTP API responses and open WebSockets; other pages "
             "can still write; each origin needs a port, as in http://localhost:3000, but pages on port 80 "
-            "or 443 can only open WebSockets; * allows all origins",
+            "or 443 can't read HTTP API responses, although they can open WebSockets; * allows all origins",
         ),
     )
     host_whitelist: tuple[str, ...] = attrs.field(
@@ -561,7 +561,7 @@ class Config:
         converter=as_strings,
         metadata=describe(
             HOSTS,
-            "on the client URLs, serve a non-TLS HTTP request only if its Host header is one of these "
+            "on the client URLs, serve a non-TLS HTTP request only if its Host header has one of these "
             "names; omit the port; * allows all hosts; gRPC calls are not checked; --control also accepts "
             "these names, in addition to localhost and IP addresses",
         ),
@@ -635,8 +635,8 @@ class Config:
     warning_apply_duration: float = flag(
         DURATION,
         0.1,
-        "log a warning if applying a write, or reading keys, takes longer than this; with 0, every such "
-        "request is logged",
+        "log a warning if applying a write, or serving a request that reads keys, takes longer than this; "
+        "with 0, every such request is logged",
         was_experimental=True,
     )
     warning_unary_request_duration: float = flag(

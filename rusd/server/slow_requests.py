@@ -165,7 +165,8 @@ def _counts(
     """Return the request count, request size and response count to log, or None for other request types.
 
     The request count is 1 for a put, the number of operations in the executed branch for a transaction, and
-    otherwise 0.  The size is in bytes.  The response count is the number of keys found or deleted.
+    otherwise 0.  The size is in bytes, and for a transaction it covers only those operations.  The response
+    count is the number of keys that a Range found or a DeleteRange deleted, and otherwise 0.
 
     ``encoded`` is the encoded response.  For a Range, ``found`` is its decoded form, or None if it is empty.
     """

@@ -295,7 +295,7 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             COUNTER, "Leases that were granted, through any member of the cluster."
         ),
         "etcd_debugging_lease_renewed_total": Metric(
-            COUNTER, "Lease renewals that this member has handled as the leader."
+            COUNTER, "Successful lease renewals by this member as the leader."
         ),
         "etcd_debugging_lease_revoked_total": Metric(
             COUNTER, "Leases that were revoked through any member of the cluster, or that expired."

@@ -81,7 +81,7 @@ class Claimant:
     def applied(self, result: object, _error: Exception | None) -> None:
         """Record the call's claim if the last operation of an applied Txn put the key.
 
-        That put must have set ``prev_kv``.
+        If the key already existed, that put must have set ``prev_kv``.
         """
         put = result.responses[-1] if isinstance(result, TxnResult) and result.responses else None
         if not isinstance(put, PutResult):

@@ -84,9 +84,9 @@ class ReplicaAnswer(PendingAnswer):
         """The sequence number of the proposal or read index request."""
 
     def give_up(self) -> None:
-        """Stop waiting for the replica, and free the request.
+        """Free the request, because the memory limit can't account for it once its connection has closed.
 
-        Once the request's connection has closed, the memory limit can no longer account for it.
+        A read is cancelled.  A proposal that is already in a log or in transit continues.
         """
         if self._is_read:
             self._core.reads.drop(self.number, self.settle_with)

@@ -89,7 +89,7 @@ class Downgrade:
 
     @contextmanager
     def _cancelling(self) -> Iterator[None]:
-        """Log and re-raise any error in cancelling a downgrade.  etcd would hide it from the client."""
+        """Log and re-raise a :class:`StatusError` from cancelling a downgrade, which etcd would hide."""
         try:
             yield
         except StatusError as error:

@@ -264,8 +264,8 @@ class Recipes:
     async def _entry_slot(self) -> AsyncIterator[None]:
         """Wait until this call may add its key to a queue.  ``max_entering`` limits how many can at a time.
 
-        The call times out only if no other call has added its key within the request timeout.  So without a
-        quorum, the waiting calls time out together rather than one after another.
+        The wait ends in a timeout only if no other call has added or shared a key within the request timeout.
+        So without a quorum, the waiting calls time out together rather than one after another.
         """
         clock = self._context.clock
         began = clock.monotonic()

@@ -45,8 +45,8 @@ _MEMORY_DIRECTORY = "/member"
 _PLACEHOLDER = "rusd-has-a-log"
 """The name of a file that keeps ``member/snap`` from being empty.
 
-In a data directory that was converted from etcd, an empty ``member/snap`` means that the user deleted the
-member.  A member that is then recreated there has no snapshot yet, so it gets this file instead.
+In a data directory that has a ``before-rusd`` backup, an empty ``member/snap`` means that the user deleted
+the member.  A member that is then recreated there has no snapshot yet, so it gets this file instead.
 """
 
 LOCK_POLL_SECONDS = 0.05
