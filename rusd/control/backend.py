@@ -57,7 +57,7 @@ class Backend(Protocol):
     async def change(self, requests: Sequence[Message]) -> int:
         """Apply all ``requests`` in order, and then raise the first error, if there was one.
 
-        If the request is a put, return the revision of the write.  It is not an error if a lease is already
+        Return the revision of the last put, or 0 if there is none.  It is not an error if a lease is already
         granted or revoked, or a revision is already compacted.  Raises :class:`TooLargeError` if a request
         exceeds the server's limits.
         """

@@ -106,7 +106,7 @@ _CALLS = (
     Command(
         "wait_for_call",
         "Wait until clients have made the selected calls, and return the last one. Past calls count too.",
-        [_ANY_METHOD, _COUNT, _TIMEOUT, *_CALL_FILTERS],
+        [_ANY_METHOD, evolve(_COUNT, about="How many calls to wait for."), _TIMEOUT, *_CALL_FILTERS],
         Kind.CALL,
         by="faults",
     ),

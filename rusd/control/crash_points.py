@@ -49,7 +49,7 @@ POINTS: Mapping[str, str] = {
     "beforeLookupWhenForwardLeaseTimeToLive": "before the leader looks up a lease's TTL for another member",
     "beforePublishing": "at startup, before the member publishes its name and URLs",
     "snapshotBeforeWrite": "before the member writes its own snapshot",
-    "snapshotAfterChunk": "after each chunk of a local or received snapshot is written",
+    "snapshotAfterChunk": "after each chunk of a local or received snapshot",
     "snapshotBeforeSync": "before the complete snapshot file is synced",
     "snapshotBeforeRename": "before the snapshot file is renamed to its final name",
     "snapshotBeforeDirSync": "after the rename, before the directory is synced",

@@ -83,7 +83,9 @@ def describe_missing(selection: LeaseSelection, existing: list[Lease]) -> str:
         )
     lines = [f"there is no lease{selection}. These leases exist:"]
     for lease in existing[:_SHOWN_LEASES]:
-        owner = f"of {show(lease.client.encode())}" if lease.client else "of an unnamed client"
+        owner = (
+            f"of {show(lease.client.encode())}" if lease.client else "of a client not named by address_for"
+        )
         keys = ", ".join(map(show, lease.keys[:_SHOWN_KEYS])) or "none"
         lines.append(f"  {lease.id} {owner}, keys: {keys}{', …' if len(lease.keys) > _SHOWN_KEYS else ''}")
     if len(existing) > _SHOWN_LEASES:

@@ -134,7 +134,7 @@ class FaultyStream:
     def _expect_response(self, entry: Entry, *, is_due: bool) -> None:
         """Keep a request's timeline entry open until its response is sent.
 
-        If ``is_due`` is false, the request gets no response, so the entry is finished immediately.
+        If ``is_due`` is false, no response is matched to the request, so the entry is finished immediately.
         """
         if is_due:
             self._unanswered.append(entry)

@@ -225,7 +225,7 @@ class _Resets:
             for prefix in suspicious:
                 terminalreporter.line(f"etcd_restore_exclude: {prefix!r} counts as a single prefix.")
             terminalreporter.line(
-                "To exclude several prefixes, put each on its own line, without quotes or comments."
+                "To keep other keys, put each prefix on its own line, without quotes or comments."
             )
 
     @pytest.fixture(autouse=True)

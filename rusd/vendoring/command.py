@@ -96,6 +96,6 @@ def make_parser() -> Parser:
         dest="source",
         metavar="SOURCE",
         help="the server to pin: a git URL, optionally with @BRANCH, @TAG or @COMMIT, or the path or URL of "
-        "a wheel (default: the git commit that this rusd was installed from, or else a wheel built from it)",
+        "a wheel (default: the git commit that this rusd was installed from, or else this rusd as a wheel)",
     )
     return parser

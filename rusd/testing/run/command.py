@@ -261,7 +261,7 @@ def make_parser() -> Parser:
         help="don't set the ETCDCTL_* variables, for a command that passes flags to its own copy of etcdctl",
     )
     add("--tls", action="store_true", help="serve https, with generated certificates")
-    add("--auth", action="store_true", help="enable access control, with a root user and a random password")
+    add("--auth", action="store_true", help="enable access control, with the user root and a random password")
     add("--frozen-time", action="store_true", help="freeze the lease clock; a test moves it with /advance")
     add(
         "--setup",

@@ -31,7 +31,7 @@ class Recorder(Hooks):
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
         """Wrap a handler so that its calls are recorded, if the method can write.
 
-        Reads are not recorded, because a test that polls would push the writes out of the timeline.
+        Other methods are not recorded, because a test that polls would push the writes out of the timeline.
         """
         can_write = method.path.endswith(("KV/Put", "KV/DeleteRange", "KV/Txn"))
         return self._faults.wrap(method, method.handler) if can_write else method.handler
