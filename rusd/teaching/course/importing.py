@@ -95,7 +95,7 @@ class SiblingImporter:
 def _import_installed(name: str, fromlist: Sequence[str] | None) -> ModuleType:
     """Import an installed module without searching the current folder.
 
-    That folder is on ``sys.path`` only if rusd was started with ``python -m rusd``.
+    ``python -m rusd`` puts that folder on ``sys.path``, but the ``rusd`` command doesn't.
     """
     if name in sys.modules:
         return __import__(name, fromlist=fromlist)

@@ -152,7 +152,7 @@ class Host(Protocol):
 class Encoded:
     """A value saved by a program in another language.
 
-    It is not decoded, because most saved values are soon overwritten.
+    It is decoded only when needed, because most saved values are soon overwritten.
     """
 
     value: Any

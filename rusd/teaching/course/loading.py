@@ -54,13 +54,13 @@ class ProtocolError(CodeError):
 
 
 class Code(ABC):
-    """A learner's Raft implementation, in any language.  ``path`` is its name in error messages."""
+    """A learner's Raft implementation, in any language.  ``path`` is its name in the output."""
 
     path: str
     iterations: int
     """The duration of the latest call, in loop iterations."""
     takes_many_ticks = False
-    """Whether servers have ``on_ticks(max_ticks)``, which runs several ticks and returns how many ran."""
+    """Whether servers have ``on_ticks(max_ticks)``, which runs up to that many and returns how many ran."""
     is_slow = False
     """Whether a call hit a wall-clock or output limit, in which case runs should not be repeated."""
     can_be_forked = True

@@ -154,7 +154,7 @@ class Run:
             return "there is no leader: no server has sent an AppendEntries"
         return (
             "there is no leader: no connected server has sent an AppendEntries since the faults ended."
-            " A heartbeat must be an AppendEntries too, because the grader ignores your own message types"
+            " A heartbeat must be an AppendEntries too, because the grader can't read your own message types"
         )
 
     def _operator(self, member: int, *, adds: bool) -> Iterator[str]:

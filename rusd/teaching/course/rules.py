@@ -410,7 +410,7 @@ class SafetyChecker:
         if type(read) is not int or (server, read) not in self._reads:
             raise Violation(
                 INTERFACE,
-                f"{name(server)} answers {text_of(read)}, but on_read() never received that read",
+                f"{name(server)} answers {text_of(read)}, but its on_read() never received that read",
             )
         needed, members, commit_index = self._reads[server, read]
         if needed is not None and applied < needed.index:

@@ -78,7 +78,7 @@ class Bridge(Node):
     """A node whose log has the entries that a learner's Raft has applied, all of them committed.
 
     It sends no messages of its own, and infers the leader from the learner's messages.  The server's terms
-    are offset from the learner's by ``FOUNDING_TERM``, and its indexes are offset by ``SIZE``.
+    are higher than the learner's by ``FOUNDING_TERM``, and its indexes are higher by ``SIZE``.
 
     The server creates the node, so the learner's Raft is attached later, by :meth:`start`.
     """

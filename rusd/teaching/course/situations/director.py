@@ -182,7 +182,10 @@ class Director:
                 self.spread(leader)
 
     def ask(self, kind: Kind, server: int, other: int) -> None:
-        """Submit a request to a server.  If it sends nothing right away, advance its clock until it does."""
+        """Submit a request to a server.
+
+        If it sends nothing right away, advance its clock until it does, for at most four election timeouts.
+        """
         before = len(self.world.network.in_flight)
         self.do(kind, server, other)
         if len(self.world.network.in_flight) == before:
