@@ -376,7 +376,7 @@ class _Test:
             )
             return [_Shrinking(self._settings, self._given, failure, self._progress).search(runs)]
         if runs:
-            self._progress.say("  The random faults caused no failure, so there is nothing to shrink.")
+            self._progress.say("  The random faults revealed no failure, so there is nothing to shrink.")
         return []
 
     def _command_of(self, scenario: Scenario) -> str:

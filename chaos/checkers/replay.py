@@ -253,7 +253,10 @@ class _Replay:
             writer = self._writers.get(kv.mod)
             suspects = self._by_put[kv.key, kv.value] if writer is None else [writer]
             if not any(_may_cause(one, Event(PUT, kv)) for one in suspects):
-                text = f"{_name(read)} found {describe_results([(kv,)])}, which no request wrote"
+                text = (
+                    f"{_name(read)} found {describe_results([(kv,)])}, which no request wrote at that"
+                    " revision"
+                )
                 self._add("linearizability", text, [read], settled(self._operations, read.returned or 0.0))
 
     def _possible_causes(self, revision: int, events: tuple[Event, ...]) -> list[_Cause]:

@@ -44,7 +44,7 @@ async def until(condition: Callable[[], object], seconds: float) -> bool:
 class FaultRunner:
     """Injects a run's faults.
 
-    ``on_problem`` is called with the reason whenever something forces the run to end without a verdict.
+    ``on_problem`` is called with each reason that the runner finds to end the run without a verdict.
     """
 
     def __init__(

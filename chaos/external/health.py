@@ -43,7 +43,7 @@ MISSED_CONNECTIONS = 7
 """How many new connections a member must miss after an error before it is considered down.
 
 Only the member's usual share of the connections counts as missed.  With a load balancer that chooses at
-random, a healthy member misses this many less than once in a thousand times.
+random, the chance that a healthy member misses this many is less than one in a thousand.
 """
 SMALL_SHARE = 0.1
 TRIES = 3

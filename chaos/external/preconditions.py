@@ -99,7 +99,7 @@ def why_not_break(observation: Observation, needs: Collection[str]) -> str:
 
 
 def _why_no_spare_voter(observation: Observation) -> str:
-    """Return why the cluster might not survive losing one voter, or an empty string.
+    """Return why losing one voter could prevent an election, or an empty string.
 
     This can happen even if all voters respond.  For example, two followers that can reach only the leader
     can't elect a new one.

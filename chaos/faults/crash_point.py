@@ -110,7 +110,7 @@ class CrashPoint:
                 await trio.sleep(POLL_SECONDS)
         if events:
             return "; ".join(events)
-        text = f"no member reached the chosen {plan.shape} crash point in time"
+        text = f"no member reached its {plan.shape} crash point in time"
         done = [f", after {counted(count, noun)}" for noun, count in upkeep.items() if count]
         return missed_unless(len(done), text + "".join(done))
 

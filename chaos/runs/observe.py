@@ -47,7 +47,7 @@ READER = "all keys"
 LEAD_REVISIONS = 10
 """How many extra revisions a watcher skips to get ahead of a client that keeps compacting.
 
-The skip grows by this amount each time a compaction ends the stream before its first event.
+The skip grows by this amount each time that a further compaction ends the stream before its first event.
 """
 
 

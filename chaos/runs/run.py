@@ -187,7 +187,7 @@ class Settings:
         given = {_name_of(flag) for flag in self.flags}
         return [
             f"the fault {fault.name} overrides your flag with {flag} for the whole run; to keep yours,"
-            f" exclude the fault with --faults all,-{fault.name}"
+            f" exclude the fault, for example with --faults all,-{fault.name}"
             for fault in self.faults
             for flag in fault.flags
             if _name_of(flag) in given and flag not in self.flags and not _is_default(flag)
