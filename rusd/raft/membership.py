@@ -136,7 +136,10 @@ def decode_configuration(data: bytes) -> tuple[Configuration, bytes]:
 
 
 FOUNDING_TERM = 1
-"""The term of the entries that :func:`bootstrap` creates, which is 1.  This term never has a leader."""
+"""The term of the entries that :func:`bootstrap` creates, which is 1.
+
+A cluster that starts with these entries has no leader in this term.
+"""
 
 
 def bootstrap(members: Sequence[tuple[int, bytes]]) -> tuple[HardState, list[Entry]]:

@@ -6,7 +6,7 @@ own messages back as responses only if it can't call this member (:mod:`rusd.mem
 The task only makes connections.  It tries the peer's URLs in turn, with exponential backoff.  When the peer
 itself connects to this member, the task retries immediately, because the network seems to work.
 
-When the peer's URLs change, a working stream is kept until a new URL is reachable.  For example, an
+When the peer's URLs change, a working stream is kept until the peer responds at a new one.  For example, an
 operator changes all URLs to https first, and restarts the members with TLS later.
 """
 
@@ -304,7 +304,7 @@ class PeerChannel(PeerStream):
             await context.sleep_until(context.now() + context.timing.max_pause)
 
     async def _leave_old_url(self) -> None:
-        """End the stream as soon as one of the peer's new URLs is reachable.
+        """End the stream as soon as the peer responds at one of its new URLs.
 
         Otherwise, if the peer listens on both its old http URL and its new https URL, the stream would stay
         unencrypted forever.

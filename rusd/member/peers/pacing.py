@@ -23,7 +23,8 @@ class Timing:
     ``ping_interval``
         A peer is pinged when it has sent nothing for this long.
     ``write_timeout``
-        How long a peer may leave pending data unread.  This is etcd's ``raft-write-timeout``.
+        How long a peer may go without reading anything while data is waiting for it.  This is etcd's
+        ``raft-write-timeout``.
     ``first_pause``, ``max_pause``
         The initial and the maximum backoff between connection attempts.
     ``pause_after_refusal``

@@ -5,8 +5,8 @@ calls, and a fixed charge for each stream that outlives its call.  A connection 
 it grows by ``grain_bytes``, so the total is approximate.  When the total exceeds the limit, the connections
 are measured again, and the ones that buffer the most are closed until the total fits.
 
-As a result, even many clients can't exhaust the server's memory, and clients with small buffers are
-unaffected.  A single response may be of any size if nothing else is buffered.
+As a result, clients can't exhaust the server's memory, however many there are.  Clients with small buffers
+are unaffected.  A single response may be of any size if nothing else is buffered.
 
 The number of open calls is limited separately, because a new call can be rejected without affecting others.
 """

@@ -25,7 +25,7 @@ SENT_PER_IDLE_FRAME: Final = 16
 """The peer may send one extra idle frame for every 16 bytes that we send, as counted by ``Sender.sent``."""
 
 IDLE_FRAMES_PER_REQUEST: Final = 4
-"""How many extra idle frames the peer may send for each request.
+"""How many follow-up frames the peer may send for each request before they count as idle frames.
 
 Even an unanswered call may cause four: two WINDOW_UPDATEs, a late DATA frame and a RST_STREAM.
 """

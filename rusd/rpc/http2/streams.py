@@ -127,7 +127,7 @@ class FlowControl:
         :class:`ValueError` if more is consumed than was delivered.
         """
         if not 0 <= length <= self.delivered:
-            raise ValueError(f"can't consume {length} bytes: only {self.delivered} were delivered")
+            raise ValueError(f"can't consume {length} of {self.delivered} delivered bytes")
         self.delivered -= length
         returned = self.returned + length
         if returned * 2 < self.receive_limit or not returned:

@@ -234,7 +234,7 @@ class Client:
     def stream(self, path: str, metadata: Pairs = (), timeout: float | None = None) -> ClientStream:
         """Start a streaming call.  Use the result with ``async with``.
 
-        The arguments are the same as for :meth:`unary`.
+        ``path``, ``metadata`` and ``timeout`` are the same as for :meth:`unary`.
 
         Raises:
             rusd.rpc.grpc.StatusError: The connection is not accepting new calls.  The code is UNAVAILABLE.

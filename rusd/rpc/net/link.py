@@ -318,7 +318,7 @@ class Link:
         if self._limits.two_way and self.reads != self._reads_before_stall:
             self._watch_progress()
             return
-        self._log.warn("closing a connection whose peer stopped reading", remote_addr=self._channel.peer)
+        self._log.warn("closing a connection whose writes are stalled", remote_addr=self._channel.peer)
         self.close()
 
     # -- closing --------------------------------------------------------------------------------

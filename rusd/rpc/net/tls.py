@@ -345,8 +345,8 @@ class TlsDialer:
     def _report(self, server: str, reason: str) -> None:
         """Log that a TLS connection to ``server`` failed, unless its last failure had the same reason.
 
-        This can also happen after the handshake.  In TLS 1.3, a server rejects our certificate only after our
-        side of the handshake is done.
+        This is only for failures after the handshake, such as an alert.  In TLS 1.3, a server rejects our
+        certificate only after our side of the handshake is done.
         """
         if self._failures.get(server) != reason:
             self._failures[server] = reason

@@ -100,7 +100,7 @@ class Role:
         self.size += _size_of_permission(permission)
 
     def would_keep(self, granted: auth_pb2.Permission) -> bool:
-        """Return whether :meth:`grant` would keep an old permission that allows more than the new one."""
+        """Return whether :meth:`grant` would leave an old permission with access that ``granted`` lacks."""
         first, end = bisect_left(self._keys, granted.key), bisect_right(self._keys, granted.key)
         hidden = self.permissions[first + 1 : end]
         types = {each.permType for each in hidden if each.range_end == granted.range_end}

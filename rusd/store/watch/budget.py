@@ -59,8 +59,8 @@ class WatchBudget:
     def make_room(self, share: Share, more: int) -> bool:
         """Try to make room for a stream to use ``more`` additional bytes.  Return True on success.
 
-        If the limit would be exceeded, the largest stream of the client that uses the most memory is closed.
-        If that is the requesting stream, it stays open and the result is False.
+        Until there is room, this repeatedly closes the largest stream of the client that uses the most
+        memory.  If that is the requesting stream, it stays open and the result is False.
         """
         while 0 < self.limit < self.total + more:
             # A client that keeps asking must not make the server look at all streams each time.

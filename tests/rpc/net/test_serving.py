@@ -226,7 +226,7 @@ async def test_a_client_that_never_reads_fills_no_memory_and_is_closed(
         clock.advance(1)
         await trio.testing.wait_all_tasks_blocked()
         assert running.server.connections == 0
-        assert "closing a connection whose peer stopped reading" in running.sink.messages()
+        assert "closing a connection whose writes are stalled" in running.sink.messages()
         channel.close()
 
 
