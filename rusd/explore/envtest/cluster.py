@@ -78,8 +78,8 @@ def _terminating(writes: Iterable[KubeStep]) -> list[Object]:
 def _changed_after_status(writes: Iterable[KubeStep]) -> list[Object]:
     """Return the objects that a controller created or changed after the test simulated a status update.
 
-    Only objects of the same kind as the one whose status the test last set are included.  Example: a test
-    stands in for the kubelet and marks a Pod as ready, and the controller then replaces the Pod.
+    Each kind is tracked separately, from the last time that the test set a status of that kind.  Example: a
+    test stands in for the kubelet and marks a Pod as ready, and the controller then replaces the Pod.
     """
     since: dict[str, list[Object]] = {}
     for write in writes:

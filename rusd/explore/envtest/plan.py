@@ -21,7 +21,7 @@ QUIET_SECONDS = 0.2
 """A controller counts as idle after this much silence.  Starting an informer blocks it for 0.1 s."""
 
 PROMPT_SECONDS = 0.06
-"""How soon after a response the test sends its next write, unless it is waiting for something."""
+"""The maximum time from a response to the test's next write, unless the test is waiting for something."""
 
 TestKey = tuple[str, str]
 """A test's package and name."""

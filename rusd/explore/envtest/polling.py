@@ -43,8 +43,8 @@ def failed_positions(tests: Iterable[KubeHistory]) -> set[WritePosition]:
 def doubtful_inputs(tests: Iterable[KubeHistory], cached: Collection[str]) -> list[WritePosition]:
     """Return the writes that were attributed to the test, but may have come from a polling controller.
 
-    A write is included only if every write with the same signature is in doubt.  Example: a controller polls
-    a volume's free space, and then enlarges the claim that the test created.
+    A write is included only if all of the tests' writes with the same signature are in doubt.  Example: a
+    controller polls a volume's free space, and then enlarges the claim that the test created.
     """
     doubtful: list[WritePosition] = []
     by_test: set[WriteSignature] = set()

@@ -327,8 +327,8 @@ def plural(kind: str) -> str:
 def _speeds_up(writes: Sequence[KubeStep], first: KubeStep, last: KubeStep, rounds: int) -> bool:
     """Return whether a loop wrote once per delayed event, and then sped up when the lag ended.
 
-    ``first`` and ``last`` are the loop's first and last writes during the lag, and ``rounds`` is its number
-    of iterations.
+    Only the loop's last ``rounds`` iterations during the lag are checked.  ``first`` and ``last`` are the
+    first and the last write of those iterations.
     """
     times = [step.time for step in writes if step.key == first.key and step.time >= first.time]
     later = [time for time in times if 0 < time - last.time < _ECHOES * _FAST_ROUND_SECONDS]
@@ -398,8 +398,8 @@ def _sibling_group(step: KubeStep) -> tuple[str, str, str]:
 def _max_siblings(runs: Iterable[Sequence[KubeStep]], like: KubeStep) -> int:
     """Return the largest number of objects that a single owner had at once in any of ``runs``.
 
-    Only objects of the same kind as in the step ``like`` are counted, and their owner must be of the same
-    kind too.  Owners can't be matched by UID, because UIDs are random.
+    An object is counted only if its kind and its owner's kind both match those in the step ``like``.  Owners
+    can't be matched by UID, because UIDs are random.
     """
     kinds = _sibling_group(like)[:2]
     return max(

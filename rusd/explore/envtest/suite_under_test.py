@@ -155,7 +155,7 @@ class SuiteUnderTest:
 
 
 def is_alike(alone: KubeHistory, among_others: KubeHistory) -> bool:
-    """Return whether a test passes when run alone, and makes the same writes as in the full suite.
+    """Return whether a test passes when run alone, and makes the same writes as among the other tests.
 
     Extra writes at the end are allowed, because its clean-up may add some.
     """

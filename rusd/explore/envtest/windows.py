@@ -183,7 +183,7 @@ class Windows:
     def note_write(self, write: KubeStep) -> None:
         """Treat the controller as busy for a while, because it may react to ``write``.
 
-        A write that controllers usually ignore gets only a brief wait, and an iteration of a loop gets none.
+        A write that is only test setup gets just a brief wait, and an iteration of a loop gets none.
         """
         if write.writer is not Writer.TEST and not write.is_stale:
             self._reacted_to.add(self._test.phase.cause)
@@ -227,8 +227,8 @@ class Windows:
     async def wait_until_due(self, write: KubeStep) -> None:
         """Delay a test's write until it is safe to apply.
 
-        The write waits while the controller is still busy with the previous test, or while another resource's
-        cache has yet to relist.
+        The write waits while the previous test's effects are still settling (see :meth:`follow_tests`), or
+        while another resource's cache has yet to relist.
         """
         with trio.move_on_after(_WINDOW_SECONDS):
             while self._begins_test_too_early(write) or self._would_hide_missed_event(write):  # noqa: ASYNC110

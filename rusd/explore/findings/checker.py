@@ -49,7 +49,7 @@ class FailureChecker:
 
     Several methods take the same two arguments.  ``joined`` is set if the schedule shared a run with earlier
     schedules, and is the plan that combines them with this one.  ``purpose`` is set if the schedule's first
-    slow confirmation run should happen in the background.
+    long wait should happen in the background.
     """
 
     driver: Driver
@@ -234,9 +234,9 @@ class FailureChecker:
         return rerun
 
     def _wait_for_missed_event(self, rerun: Case, suspected: Failure) -> Work[Case]:
-        """Repeat a confirmation run in which a service unexpectedly missed an event.
+        """Repeat a confirmation run in which a program unexpectedly missed an event.
 
-        The new run gives the service time to catch up.  Example: a service misses a change, but sees it a few
+        The new run gives the program time to catch up.  Example: a service misses a change, but sees it a few
         seconds later, because it also polls.
         """
         failure = rerun.outcome.failure
@@ -368,7 +368,8 @@ class FailureChecker:
     def _needs_rerun(self, case: Case, warning: Failure) -> bool:
         """Return whether another run is needed to confirm a warning.
 
-        It is needed if the first run recorded no trace, or if the warning's rule requires a longer outage.
+        This applies only to a warning that still needs confirmation.  The run is then needed if the first run
+        recorded no trace, or if the warning's rule requires a longer outage.
         """
         is_enough = bool(case.outcome.lines) and warning.rule.evidence is not Evidence.SILENCE
         return not is_enough and self._needs_confirmation(warning, case.plan)

@@ -37,9 +37,9 @@ TRIES = 3
 REPEATS = 2
 
 _MAX_IN_OVERTIME = 2
-"""The most deviations that a plan can have and still be shrunk after the time limit has passed.
+"""The most deviations that a candidate plan can have and still be tried when shrinking after the time limit.
 
-Shrinking a larger plan could take minutes.
+Trying the larger candidates could take minutes.
 """
 
 
@@ -132,7 +132,7 @@ class Confirmation:
     # -- failures
 
     def with_real_time_leases(self, case: Case) -> Work[Outcome | None]:
-        """Retry a failed run with leases that expire in real time.  Return the new run if it passes.
+        """Retry a failed run with leases that expire in real time.  Return the new run if that fixes it.
 
         In that case, all later runs use real time too.  Normally the explorer pauses and fast-forwards the
         lease clock, which breaks a program that checks a lease's remaining TTL or sleeps until it expires.

@@ -25,7 +25,7 @@ from rusd.explore.waits import OBSERVATION, SAMPLE_SECONDS
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 _MARGIN = 1.2
-"""The factor by which an extra control run is made longer than a failure requires.
+"""The safety factor that is applied to a failure's ``age`` when a longer control run is needed.
 
 The margin lets the next failure reuse the same run.
 """
