@@ -152,7 +152,7 @@ class FaultKind:
 
     @property
     def takes_longest(self) -> bool:
-        """Whether this fault takes so long that a survey of services tries it after other faults."""
+        """Whether this fault takes so long that a survey tries it after all others of the same rank."""
         return False
 
     def is_promising_at(self, method: str) -> bool:

@@ -19,7 +19,7 @@ PAUSE_SECONDS = 0.01
 BUSY_INTERVAL_SECONDS = 0.1
 """The interval between repeated calls below which a service is considered busy.
 
-If a service repeats a call this fast even without a fault, the loop is not blamed on a fault.
+If a service repeats a call faster than this even without a fault, the loop is not blamed on a fault.
 """
 
 # -- Limits.  If one of these is too short, a run has no verdict.

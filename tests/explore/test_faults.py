@@ -159,7 +159,9 @@ def test_reordering_puts_a_change_between_a_read_and_a_watch():
 
     finding = finding_of(waiting_for_ready(wait, []))
     assert (finding.kind, finding.headline) == ("hang", "a waits forever")
-    assert finding.hints == ["a misses the put of ready at revision 2, between its read and this watch"]
+    assert finding.hints == [
+        "a misses the put of ready at revision 2, between what it last saw and this watch"
+    ]
 
 
 def test_break_watch_finds_a_watch_that_restarts_from_now():

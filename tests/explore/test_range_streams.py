@@ -74,7 +74,9 @@ def method(request):
 @pytest.mark.full
 def test_a_watch_misses_a_change_after_the_list(method):
     finding = finding_of(waiter(method, is_fixed=False))
-    assert finding.hints == [f"a misses the put of {LAST} at revision 14, between its read and this watch"]
+    assert finding.hints == [
+        f"a misses the put of {LAST} at revision 14, between what it last saw and this watch"
+    ]
     assert "get k/*" in str(finding)
     assert "revision 13" in str(finding)
     assert passes(waiter(method, is_fixed=True))
@@ -132,4 +134,6 @@ def test_an_actor_may_continue_before_it_finishes_reading_a_large_list(leaves):
 
     actors = wait, lambda address: put(address, "k/00", "1")
     finding = finding_of(exploring(*actors, value="0" * (KEPT_BYTES // 20), keys=35, faults=[]))
-    assert finding.hints == ["a misses the put of k/00 at revision 37, between its read and this watch"]
+    assert finding.hints == [
+        "a misses the put of k/00 at revision 37, between what it last saw and this watch"
+    ]

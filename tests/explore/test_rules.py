@@ -446,7 +446,7 @@ def gap(**watch):
 
 def test_a_change_between_a_read_and_a_watch_is_missed_until_the_key_is_read_again():
     builder = gap()
-    assert unseen(builder) == ["never learns of a change to jobs/x between its read and its watch"]
+    assert unseen(builder) == ["never learns of a change to jobs/x between what it last saw and its watch"]
     builder.watch("a", "jobs/*")
     assert unseen(builder)
     builder.get("a", "jobs/x")

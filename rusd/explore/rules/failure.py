@@ -140,7 +140,7 @@ RULES = {row.name: row for row in (
     Rule("missed-events", Evidence.GAP, lets_check_run=True,
          advice="Start the watch at the revision of the last read or event plus one."),
     Rule("two-leaders", Evidence.LONG_WAIT, excuses_steady_states=True,
-         advice="Lead only while no older candidate is left, and stop working when the lease expires."),
+         advice="Lead only while no older candidate is left, and stop working when the lease is gone."),
     Rule("applied-twice", Evidence.USUAL_DATA,
          advice="A write that timed out may have been applied, so check before repeating it."),
     Rule("lost-update", Evidence.SERIAL_DATA,

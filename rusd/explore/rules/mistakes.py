@@ -74,7 +74,7 @@ def missed_events(
     for mistake in mistakes:
         if mistake.unseen:
             name, key = mistake.actor, without_ids(show(mistake.unseen[0].key))
-            brief = f"never learns of a change to {key} between its read and its watch"
+            brief = f"never learns of a change to {key} between what it last saw and its watch"
             location, keys = f"{name} {mistake.location}", KeyRange(mistake.unseen[0].key)
             failure = Failure.of(mistake.rule, name, brief, location=location, advice=mistake.advice)
             if name not in steady_states:
@@ -276,7 +276,7 @@ class MistakeReader:
         more = f" and {len(gap.changes) - 1} more" if gap.changes[1:] else ""
         text = (
             f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
-            "between its read and this watch"
+            "between what it last saw and this watch"
         )
         is_over = gap.incarnation.has_given_up or gap.incarnation is not self._actors[name]
         unseen = tuple(

@@ -50,7 +50,7 @@ class EventCollector:
         return ending is not None or self._has_call_in_progress(client)
 
     def note_absent_actors(self, mover: Client) -> None:
-        """Record which actors miss this step because they are busy with something other than etcd.
+        """Record which actors miss this step even though they are not waiting for anything in etcd.
 
         These actors have no held call, and are not waiting for a watch event or a lock.  ``mover`` is the
         client that makes the step.

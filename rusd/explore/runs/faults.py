@@ -374,8 +374,8 @@ class Outage(Fault):
     ) -> list[Unanswered]:
         """Keep the outage going, and return the calls that are still waiting for a response when it ends.
 
-        The outage normally lasts for ``seconds``.  While a call is waiting, it is extended to at most
-        ``silence`` seconds.
+        The outage normally lasts for ``seconds``.  While a call from its first half is still waiting, the
+        outage is extended to at most ``silence`` seconds.
         """
         began = trio.current_time()
         waiting: dict[Entry, float] = {}  # arrival times of the calls from the outage's first half

@@ -22,7 +22,7 @@ class InjectionPointTracker:
 
     def __init__(self, planned: InjectionPoints, periodic: Collection[Series]) -> None:
         self.found: InjectionPoints = ()
-        """The injection points seen so far, as pairs of the move that a fault hit and the move before it.
+        """For the faults so far, pairs of the move that the fault hit and its injection point.
 
         The run's first fault is not included.
         """
@@ -72,7 +72,8 @@ class InjectionPointTracker:
     def is_due(self, left: Sequence[Deviation]) -> bool:
         """Return whether the next planned fault must be injected into an idle service now.
 
-        That is the case if the last move was its injection point.  ``left`` lists the remaining deviations.
+        That is the case if its injection point is the most recent move that can be one.  ``left`` lists the
+        remaining deviations.
         """
         point = self._next_injection_point(left)
         return point is not None and point == self._last

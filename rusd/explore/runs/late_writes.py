@@ -96,7 +96,7 @@ class LateWrites:
         return tuple(each for each in moves if each.name not in waiting)
 
     def early_arrivals(self, next_calls: Mapping[MoveName, SeenCall]) -> tuple[Move, ...]:
-        """Return the held writes that use the same keys as one of ``next_calls``.
+        """Return the held writes that use the same keys as a non-periodic call in ``next_calls``.
 
         A deviation may apply such a write before that call.  Example: a service checks whether its write was
         applied, and then retries.  The write may land between the check and the retry.

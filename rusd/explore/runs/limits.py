@@ -34,11 +34,14 @@ class Limits:
     This applies only while the plan's next deviation doesn't target a call.
     """
     quiet: float = 0.0
-    """The minimum time that services must be asleep to count as idle, even if they are waiting for events."""
+    """The minimum time that services that make no calls must be asleep to count as idle.
+
+    This applies even if they are waiting for events.
+    """
     connect: float = MIN_CONNECT_SECONDS
     """How long a service has to make its first call, including any restarts."""
     head_start: float = PATIENCE_SECONDS
-    """How long the actors' start is delayed for services that sleep instead of making their first call."""
+    """How long the services may sleep without making a first call before the actors start anyway."""
     fault: float = PATIENCE_SECONDS
     """The user's ``patience`` option, never shortened.
 
@@ -50,7 +53,7 @@ class Limits:
     The time counts only while no actor or fault gives them work.
     """
     silence: float = 0.0
-    """How long a silent outage may be extended while a client is still waiting for a response."""
+    """The maximum length of a silent outage, which is extended while a client is waiting for a response."""
     observe: float = 0.0
     """How long a control run continues after the services first become idle."""
     expires_orphans_early: bool = True

@@ -320,8 +320,9 @@ class RunLoop:
     def _moves_when_idle(self, moves: Moves) -> Moves | None:
         """Return the next moves when only idle services are left.
 
-        Their calls are still served while a rule or the plan needs more time.  After that, each service gets
-        one placeholder move at which a fault can be injected, and then the run ends.
+        Their calls are still served while a rule or the plan needs more time.  After that, each running
+        service except the senders gets one placeholder move at which a fault can be injected, and then the
+        run ends.  It ends without these moves if it is a serial run, or if the services have changed roles.
         """
         self._wait_conditions.review_idle_services()
         if self._wait_conditions.is_over:

@@ -129,7 +129,7 @@ def _is_known_to_wait(client: ClientFacts, facts: Facts) -> bool:
 
 
 def _would_cause_timeout(facts: Facts) -> bool:
-    """Return whether waiting any longer could make another service's held call time out.
+    """Return whether waiting any longer could make a service's held call time out.
 
     This applies only if no actors are left, and a service's call has timed out before.  Example: one service
     makes a call every second and so always goes next, while the other gives up after two seconds.

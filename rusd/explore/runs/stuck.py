@@ -13,7 +13,7 @@ from rusd.explore.runs.steps import Steps
 
 
 async def blocking_leases(steps: Steps, actors: Sequence[Client], *, has_waited_long: bool) -> list[int]:
-    """Return the leases whose expiry would unblock the stuck actors.
+    """Return the leases that etcd would expire next, among those that block the stuck actors.
 
     These leases have a key that the actors are waiting for, and no running client renews them.  Example: an
     actor waits for a lock whose holder never renews its lease.  That is not a hang, because etcd would expire

@@ -100,7 +100,7 @@ class WaitConditions:
 
     @property
     def _may_get_no_request(self) -> bool:
-        """Whether a service may never call etcd, because a fault kept an actor from sending it a request.
+        """Whether a service may never call etcd, because a fault may have prevented an actor's request.
 
         This applies to services that call etcd only when they get a request.
         """
