@@ -205,7 +205,10 @@ def _listings(history: History) -> dict[int, tuple[KeyValue, ...]]:
 
 
 def _gaps(history: History, streams: Mapping[tuple[str, int], Watch]) -> tuple[list[range], int]:
-    """Return the gaps, and the first revision that none of ``streams`` has reached or skipped."""
+    """Return the ranges of revisions that all ``streams`` skipped because of a compaction.
+
+    Also return the first revision after those that the streams covered or skipped.
+    """
     reached = {
         (one.watcher, one.session): one.events[-1].kv.mod for one in history.of(Delivery) if one.events
     }

@@ -18,9 +18,7 @@ def obstacles(names: Collection[str], server: Server, *, tls: bool = False) -> d
     """Return the faults among ``names`` that can't work here, each with the reason."""
     found: dict[str, str] = {}
     if (wanted := _OF_DISKS.intersection(names)) and not syscalls.available():
-        found |= dict.fromkeys(
-            wanted, "it needs seccomp user notification, which requires Linux 5.5 or later"
-        )
+        found |= dict.fromkeys(wanted, "it needs Linux 5.5 or later, with seccomp user notification")
     if (wanted := _INSIDE_RUSD.intersection(names)) and not is_rusd(server):
         found |= dict.fromkeys(wanted, f"it works only inside rusd, and the server is {server.name}")
     if tls and (wanted := _OF_LINKS.intersection(names)) and not sender.knows_owners():

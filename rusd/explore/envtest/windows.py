@@ -183,7 +183,8 @@ class Windows:
     def note_write(self, write: KubeStep) -> None:
         """Treat the controller as busy for a while, because it may react to ``write``.
 
-        A write that is only test setup gets just a brief wait, and an iteration of a loop gets none.
+        A write that is only test setup gets just a brief wait.  A write that a fault hit gets none, and
+        neither does one that makes no progress in the current test, such as an iteration of a loop.
         """
         if write.writer is not Writer.TEST and not write.is_stale:
             self._reacted_to.add(self._test.phase.cause)

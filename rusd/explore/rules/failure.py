@@ -217,8 +217,9 @@ class Advice(StrEnum):
 
 @attrs.frozen
 class Claim:
-    """An assumption that a failure makes about a service's fault-free behaviour.  A control run must confirm
-    it.
+    """An assumption about how a service behaves without faults.
+
+    A failure that depends on it counts only if a control run confirms the assumption.
 
     ``verb`` says what is assumed:
 

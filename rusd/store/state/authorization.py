@@ -55,7 +55,8 @@ class Authorization:
     def check(self, kind: RequestKind, request: AnyRequest, identity: Identity | None) -> None:
         """Authorize a request from the log.
 
-        Other kinds of requests are either open to all users, or checked before the proposal.
+        Only puts, deletes, transactions, lease revocations and admin requests are checked here.  The other
+        kinds are either open to all users, or were checked before they were proposed.
         """
         match kind:
             case RequestKind.PUT:

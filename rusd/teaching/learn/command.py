@@ -181,7 +181,7 @@ def _choose(name: str, known: Mapping[str, Lesson]) -> Lesson:
         try:
             return parse(name, content.decode("utf-16" if is_utf16 else "utf-8"))
         except UnicodeDecodeError:
-            raise LessonError(f"{name} is not a text file: a lesson must be UTF-8 text") from None
+            raise LessonError(f"can't read {name} as text: save the lesson as UTF-8") from None
     topic = closest(name, [*known, *TOPICS], cutoff=0.85)  # a lower cutoff matches "learner" to "leader"
     if topic in TOPICS:
         commands = ", ".join(f"`rusd learn {each}`" for each in TOPICS[topic])

@@ -215,7 +215,7 @@ class Weather:
         return topic in self._play.topics and self._random.random() < chance
 
     def _lose_replies(self) -> None:
-        """Drop or delay a follower's replies for a while, so the leader thinks that it is further behind."""
+        """Drop or delay a follower's replies for a while, so that the leader underestimates its progress."""
         play, choose, leader = self._play, self._random, self._play.leader
         follower = choose.choice(play.others(leader))
         for _ in range(choose.randint(1, 3)):
