@@ -67,7 +67,10 @@ class _Backup(NamedTuple):
 
 
 class Conversion:
-    """Converts the data directory ``path``.  ``wal_directory`` is the value of ``--wal-dir``, or ""."""
+    """Converts the data directory ``path`` from etcd's format to rusd's.
+
+    ``wal_directory`` is the value of ``--wal-dir``, or "".
+    """
 
     def __init__(self, disk: Disk, path: str, wal_directory: str, log: Logger) -> None:
         self._disk = disk
