@@ -102,7 +102,7 @@ def test_a_mistake_is_only_revealed_on_request(course: Course) -> None:
 def test_the_printed_command_reproduces_the_trace(course: Course) -> None:
     write(9)
     status, output = course("check raft.py")
-    (command,) = re.findall("Reproduce: +rusd course (.*)", output)
+    (command,) = re.findall("Repeat it: +rusd course (.*)", output)
     assert (status, output) == course(command)
 
 
