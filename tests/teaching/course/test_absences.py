@@ -42,7 +42,7 @@ def test_a_rare_mistake_is_found_and_the_printed_command_reproduces_it(course, m
     assert case and case.violation and rule in (None, case.violation.rule)
     status, output = course(f"check --stage 7 --seed {case.seed}")
     assert status == 1
-    assert f"({str(case.seed).replace('-', ' ')})" in output
+    assert f"({str(case.seed).replace('-', ' run ')})" in output
     assert f"!! {case.violation.rule.name}" in output
     assert f"rusd course check raft.py --stage 7 --seed {case.seed}\n" in output
 
