@@ -35,7 +35,7 @@ OUTPUTS = {
         "first client: writes True\nsecond client: writes True\n"
         "first client, awake again: writes False\napples: 7\n"
     ),
-    "work_queue": rf"a worker dies while it does: job 1\n({WORKER} has done: job [1-5]\n){{5}}",
+    "work_queue": rf"a worker dies while working on: job 1\n({WORKER} finished: job [1-5]\n){{5}}",
     "rate_limit": "(ann may send\n){3}ann must wait\nben may send\n",
 }
 """What each recipe prints, as regular expressions."""
@@ -84,7 +84,7 @@ def test_the_cluster_with_certificates_serves_alice(tmp_path: Path) -> None:
     command = [sys.executable, str(TLS_CLUSTER), str(tmp_path), str(port)]
     with started(command, env=ENVIRONMENT | STEADY_LEADER, stdout=subprocess.PIPE, text=True) as program:
         assert program.stdout is not None
-        assert "The cluster runs" in program.stdout.readline(), "see the logs of the members"
+        assert "The cluster is running" in program.stdout.readline(), "see the logs of the members"
         ca, key, cert = ((tmp_path / name).read_bytes() for name in ("ca.crt", "alice.key", "alice.crt"))
         with grpc.secure_channel(f"localhost:{port}", grpc.ssl_channel_credentials(ca, key, cert)) as channel:
             request = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()

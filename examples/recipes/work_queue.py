@@ -84,7 +84,7 @@ async def work(host: str, port: int, name: str) -> None:
                 continue
             await trio.sleep(0.01)  # the work
             if await queue.finish(job):
-                print(f"{name} has done: {job.value.decode()}")
+                print(f"{name} finished: {job.value.decode()}")
 
 
 async def main(host: str, port: int) -> None:
@@ -95,7 +95,7 @@ async def main(host: str, port: int) -> None:
             await queue.add(b"%d" % number, b"job %d" % number)
         lost = await queue.take()
         assert lost is not None
-        print("a worker dies while it does:", lost.value.decode())
+        print("a worker dies while working on:", lost.value.decode())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(work, host, port, "ann")
         nursery.start_soon(work, host, port, "ben")

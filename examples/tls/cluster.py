@@ -36,7 +36,7 @@ def main() -> None:
     try:
         wait_until_ready(folder, members)
         endpoints = ",".join(f"https://127.0.0.1:{port}" for port in MEMBERS.values())
-        print(f"""The cluster runs. In another terminal, use it as alice:
+        print(f"""The cluster is running. In another terminal, use it as alice:
 
 export ETCDCTL_ENDPOINTS={endpoints}
 export ETCDCTL_CACERT={folder}/ca.crt ETCDCTL_CERT={folder}/alice.crt ETCDCTL_KEY={folder}/alice.key

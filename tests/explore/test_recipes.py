@@ -90,7 +90,7 @@ def test_a_job_is_done_as_long_as_one_worker_survives(recipe, faults):
     def test(etcd):
         etcd.put("queue/jobs/1", "job")
         run = etcd.explore(worker, worker, faults=faults, async_library="trio")
-        assert "".join(run.output.values()).count("has done") <= 1
+        assert "".join(run.output.values()).count("finished:") <= 1
         assert len(run.gave_up) == 2 or not etcd.items("queue/jobs/"), "A worker exited, and a job is left"
 
     run_test(test, remember=False)
