@@ -22,7 +22,7 @@ QUOTING = {ROOT / "scripts/idioms.py", ROOT / "tests/scripts/test_idioms.py"}
 """The files that quote the phrases."""
 ADVICE = {
     r"for ever": "forever",
-    r"mend(?:s|ed)?(?![(`]| =)": "fix",
+    r"mend(?:s|ed)?(?![(`])": "fix",
     r"(?:has|have) got": "has, or has received",
     r"(?<!there )is no (?:bug|error|failure|folder|hang|proof)(?=[.,:])": "is not a ...",
     r"the present (?:test|run|call|process)": "the current ...",

@@ -61,7 +61,7 @@ class Damage:
                 file.write(self.original[start:end])
         return is_there
 
-    mend = repair  # its name in earlier releases
+    mend = repair  # its name in earlier releases  # frozen text
 
     def _present(self) -> Path:
         """Return where the file is now.  rusd and etcd rename a damaged snapshot."""

@@ -12,7 +12,7 @@ def test_a_phrase_is_reported_with_its_line_and_a_better_wording(tmp_path, capsy
 
 
 @pytest.mark.parametrize(
-    "text", ["for every key", "There is no bug.", "amended", "mend = repair", '"for ever"  # frozen text']
+    "text", ["for every key", "There is no bug.", "amended", '"for ever"  # frozen text']
 )
 def test_ordinary_english_passes(text):
     assert list(problems(text)) == []
