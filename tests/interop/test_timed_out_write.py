@@ -1,6 +1,6 @@
 """A write that times out although it was applied, as clients in Go, Python and Node see it.
 
-What a test gets from :meth:`rusd.testing.Etcd.fail` must look to them like a real etcd cluster's error.
+To these clients, the error from :meth:`rusd.testing.Etcd.fail` must look like a real etcd cluster's.
 """
 
 from __future__ import annotations

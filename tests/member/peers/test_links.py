@@ -48,7 +48,7 @@ async def test_a_slow_connection_attempt_is_restarted_when_the_peer_calls(
         a.transport.set_members({2: [b.url]})
         await trio.sleep(30.3)
         attempts = len(cluster.network.attempts)
-        cluster.network.heal()  # the current attempt is lost for good
+        cluster.network.heal()  # the current attempt is lost permanently
         began = trio.current_time()
         b.transport.set_members({1: [a.url]})
         await a.until_active(b)
