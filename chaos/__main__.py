@@ -30,6 +30,7 @@ from .checkers.judge import Verdict, judge
 from .checkers.known import BUGS
 from .command import endpoints
 from .command.flags import choose, choose_scenarios, make_parser, named, replay_command, without
+from .command.shell_scripts import generate_scripts
 from .command.signals import interruptions, until_interrupted
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
 from .faults.preview import preview
@@ -79,6 +80,8 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
     progress = Progress()
     if options.list_faults:
         return _list(progress)
+    if options.generate_scripts is not None:
+        return _generate_scripts(parser, Path(options.generate_scripts), given)
     is_random = options.seed is None
     if is_random:
         options.seed = random.SystemRandom().randrange(1_000_000)
@@ -509,6 +512,16 @@ def _check(file: Path) -> int:
     print_findings(happened, verdict, progress)
     print_result(happened, verdict, folder, progress)
     return _status(verdict)
+
+
+def _generate_scripts(parser: Parser, folder: Path, given: Sequence[str]) -> int:
+    if without(given, "--generate-scripts"):
+        parser.error("--generate-scripts takes no other flags; the scripts have their own settings")
+    try:
+        generate_scripts(folder, Progress())
+    except OSError as error:
+        parser.error(f"--generate-scripts needs a writable folder: {error}")
+    return PASSED
 
 
 def _list(progress: Progress) -> int:

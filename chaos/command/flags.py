@@ -29,6 +29,7 @@ Examples:
   rusd chaos --command ./my-tests.sh              test your own program
   rusd chaos --endpoints a:2379,b:2379,c:2379 --break './kill $MEMBER' --heal './start $MEMBER'
                                                   test your own cluster
+  rusd chaos --generate-scripts .                 write scripts that kill and restart a local cluster
 
 The --break and --heal commands get these variables:
   MEMBER                                     the member's position in --endpoints, starting at 1
@@ -97,7 +98,7 @@ class _Parser(Parser):
         return super().with_usual_names(words)
 
 
-def _program(text: str) -> str:
+def _path(text: str) -> str:
     if not text:  # which would mean the current folder
         raise argparse.ArgumentTypeError(
             "the path is empty; a variable or $(command) may have expanded to nothing"
@@ -208,12 +209,12 @@ def _add_cluster_flags(parser: Parser) -> None:
         "(default: 3)",
     )
     program = group.add_mutually_exclusive_group().add_argument
-    program("--etcd-binary", metavar="PATH", type=_program, help="test this etcd binary instead of rusd")
-    program("--e", dest="etcd_binary", type=_program, help=argparse.SUPPRESS)  # predates --env
+    program("--etcd-binary", metavar="PATH", type=_path, help="test this etcd binary instead of rusd")
+    program("--e", dest="etcd_binary", type=_path, help=argparse.SUPPRESS)  # predates --env
     server = program(
         "--server",
         metavar="NAME",
-        type=_program,
+        type=_path,
         help="the server to test: rusd, etcd, or the path to an etcd binary; etcd is taken from $ETCD_BIN, "
         "a build in a checkout, or PATH (default: rusd)",
     )
@@ -267,8 +268,8 @@ def _add_fault_flags(parser: Parser) -> None:
         "--seed",
         metavar="N",
         type=int,
-        help="with the same seed and flags, the same faults are planned and the clients make the same "
-        "choices; the timing still differs (default: random)",
+        help="with the same seed, flags and set of possible faults, the same faults are planned and the "
+        "clients make the same choices; the timing still differs (default: random)",
     )
     add(
         "--show-schedule",
@@ -301,6 +302,13 @@ def _add_external_flags(parser: Parser) -> None:
         action="append",
         help="test an existing cluster instead of starting one; takes the comma-separated addresses of its "
         "members, or the address of its load balancer",
+    )
+    add(
+        "--generate-scripts",
+        metavar="FOLDER",
+        type=_path,
+        help="write cluster.sh and kill-loop.sh to this folder, and exit; they start a local cluster, and "
+        "kill, pause or restart its members; existing files are kept",
     )
     for flag, metavar, text in (
         (
