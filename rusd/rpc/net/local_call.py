@@ -147,7 +147,7 @@ def _end_for_stop(call: LocalCall) -> None:
 class LocalCall(Call):
     """An in-process call.  The caller starts it, receives its responses, and closes it.
 
-    It implements ``Responses`` and ``AnswerParts`` for the handler, and ``Holder`` for the memory budget.
+    It implements ``Responses`` for a streaming handler, and ``Holder`` for the memory budget.
     """
 
     def __init__(
