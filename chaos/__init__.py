@@ -34,7 +34,9 @@ To extend it:
 
 * A fault is a class in ``faults/``.  Its method ``plan`` makes all random choices, so that the same seed
   always leads to the same faults.  Its method ``play`` starts the fault, waits, and ends it in a ``finally``
-  block.  A row in ``faults/preview.py`` describes its plan.
+  block.  Its ``traits`` say what it needs, and what the checks must know.  Add it to its module's ``FAULTS``,
+  which ``faults/registry.py`` collects, and describe its plan in ``faults/preview.py``.  A new fault changes
+  every seed's schedule for ``--faults all``.
 * A scenario is an async function in ``scenarios/``: see ``docs/chaos/scenarios.md``.
 * A workload is an async function in ``workloads/``.  It takes a client session and a random number generator.
 * A check is a function that takes the history of a run and returns the errors that it finds.  Add it to the

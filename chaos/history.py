@@ -201,9 +201,14 @@ class Fault:
         return Effect.described_by(self.detail)
 
     @property
+    def is_stall(self) -> bool:
+        """Whether the tool itself stalled.  The user's script may have the same name, but it has a number."""
+        return self.name == STALL and not self.number
+
+    @property
     def happened(self) -> bool:
         """Whether it counts as a fault: it was planned, and is known to have had an effect."""
-        return self.name != STALL and self.effect not in (Effect.MISSED, Effect.IMPOSSIBLE)
+        return not self.is_stall and self.effect not in (Effect.MISSED, Effect.IMPOSSIBLE)
 
 
 @attrs.frozen
@@ -520,7 +525,7 @@ class History:
 
     def was_starved(self, begun: float, ended: float) -> bool:
         """Return whether this tool was stalled for most of the time from ``begun`` to ``ended``."""
-        stalls = (one for one in self.of(Fault) if one.name == STALL)
+        stalls = (one for one in self.of(Fault) if one.is_stall)
         lost = sum(max(0.0, min(one.ended, ended) - max(one.begun, begun)) for one in stalls)
         return lost > (ended - begun) / 2
 

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from ..faults.base import Trait
+from ..faults.registry import names_with
 from ..history import OK, Fault, History, Operation, Run, Trouble
 from ..model import DELETE, PUT, Grant, KeepAlive, Lock, Range, Txn
 from ..words import listed
-from .lease import TOO_EARLY
 from .log import Log
 from .verdict import Violation
 
@@ -51,7 +52,7 @@ def recognise(history: History, log: Log, violations: Sequence[Violation]) -> di
             case "lock", [Operation(request=Lock()) as one] if bug := _bug_of_waiter(one, log):
                 found[violation] = bug
             case "lease", [Operation(request=Grant(lease=lease) | KeepAlive(lease=lease))]:
-                if violation.headline == TOO_EARLY and _has_woken(history, _end_of(lease, log)):
+                if violation.is_early_expiry and _has_woken(history, _end_of(lease, log)):
                     found[violation] = OLD_TIMERS
     return found
 
@@ -87,7 +88,8 @@ def _bug_of_waiter(one: Operation, log: Log) -> str:
 def _has_woken(history: History, at: float) -> bool:
     """Return whether a member may have been stalled until shortly before the time ``at``."""
     if not history.is_external:
-        ends = (one.ended for one in history.of(Fault) if one.name in ("pause", "slow-disk"))
+        stalling = names_with(Trait.STALLS_MEMBER)
+        ends = (one.ended for one in history.of(Fault) if one.name in stalling)
         return any(0 <= at - ended < WAKING_SECONDS for ended in ends)
     # The effects of the user's faults are visible only through the clients.  A paused member leaves reads
     # unanswered, but unlike a killed one, it does not refuse connections.

@@ -16,6 +16,8 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
+from ..faults.base import Trait
+from ..faults.registry import names_with
 from ..history import FAILED, OK, Fault, History, Operation, Skew, Status
 from ..model import Grant, KeepAlive, Range, Revoke
 from .log import Cursor, Log
@@ -56,7 +58,8 @@ def check(history: History, log: Log, ends: Mapping[int, int]) -> list[Violation
                 leases[lease].revocations.append(one)
             case Revoke(lease=lease):
                 leases[lease].refused.append(one)
-    faults = [fault for fault in history.of(Fault) if fault.name != "clock"]
+    skewing = names_with(Trait.SKEWS_CLOCKS)
+    faults = [fault for fault in history.of(Fault) if fault.name not in skewing]
     statuses, skews = history.of(Status), history.of(Skew)
     knows_faults = not history.is_external
     violations: list[Violation] = []
@@ -159,6 +162,7 @@ def _check_end(
                 settled([last, *requests.refused], at),
                 (last.id,),
                 TOO_EARLY,
+                is_early_expiry=True,
             )
         )
     return violations

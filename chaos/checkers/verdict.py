@@ -16,7 +16,8 @@ class Violation:
     ``rule`` is the name of the check.  ``operations`` are the ids of the requests that show the problem.
     ``at`` is when the violation became provable, in seconds: the time of the latest response or event that
     the proof needs.  An earlier time would wrongly rule out a fault in between as the cause.  ``headline``
-    says what happened, if the rule's name does not make that clear.
+    says what happened, if the rule's name does not make that clear.  ``is_early_expiry`` marks a lease that
+    ended before its TTL ran out.
     """
 
     rule: str
@@ -24,6 +25,7 @@ class Violation:
     at: float | None = None
     operations: tuple[int, ...] = ()
     headline: str = ""
+    is_early_expiry: bool = False
 
 
 def settled(operations: Iterable[Operation], at: float) -> float:

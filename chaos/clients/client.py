@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import attrs
 import trio
@@ -84,6 +84,17 @@ class Failed(CallError):  # noqa: N818 - an outcome's name
 
 class NotSent(Failed):
     """The request was never sent, because the client could not connect or log in."""
+
+    reason = ""
+    """The error of the connection or the login."""
+    was_connected = False
+
+    @classmethod
+    def because(cls, error: StatusError, *, was_connected: bool) -> Self:
+        """Return the outcome of a request that ``error`` prevented."""
+        outcome = cls(f"not sent: {error.message}")
+        outcome.reason, outcome.was_connected = error.message, was_connected
+        return outcome
 
 
 class NoLogin(NotSent):
@@ -235,8 +246,9 @@ class Client:
             metadata = [("token", self.token.encode())] if self.token else []
             stream = connection.stream(path, metadata, timeout)
         except StatusError as error:
+            was_connected = self._connection is not None
             self.disconnect()
-            raise NotSent(f"not sent: {error.message}") from error
+            raise NotSent.because(error, was_connected=was_connected) from error
         return stream if self.confinement is None else ConfinedStream(stream, path, self.confinement)
 
     def note_end(self, reason: str) -> None:
@@ -273,7 +285,7 @@ class Client:
         try:
             return await shared.token_for(address, log_in, self._nursery, seconds)
         except StatusError as error:
-            raise NoLogin(f"not sent: {error.message}") from error
+            raise NoLogin.because(error, was_connected=True) from error
 
     async def _log_in_for_all(self, address: Address) -> str:
         """Log in on a separate connection, which stays open if this client moves to another member."""

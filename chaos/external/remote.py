@@ -15,7 +15,7 @@ from rusd.environment import Environment
 from rusd.member.peers.http import get
 from rusd.member.replica.peers import PeerError
 
-from ..clients.client import CALL_SECONDS, Address, CallError, Client, Credentials, opened
+from ..clients.client import CALL_SECONDS, Address, CallError, Client, Credentials, NotSent, opened
 from ..clients.confinement import Confinement
 from ..clients.session import Session
 from ..clients.translate import to_message
@@ -144,8 +144,10 @@ class Remote:
                 async with self.client(position) as client:
                     await client.send(Delete(WHOLE, WHOLE))  # the prefix is new, so this just tests access
                     return await list_voters(client, CALL_SECONDS)
+            except NotSent as error:
+                reason, was_connected = error.reason, error.was_connected
             except CallError as error:
-                reason = str(error).removeprefix("not sent: ")
+                reason, was_connected = str(error), True
             for sign, advice in _REFUSALS.items():
                 if sign in reason:
                     wanted = advice.format(prefix=self.confinement.prefix)
@@ -159,9 +161,7 @@ class Remote:
                 )
             elif trio.current_time() > deadline:
                 need = "a client certificate (--cert, --key)" if self.credentials.dialer else "TLS (--cacert)"
-                hint = (
-                    "" if reason.startswith("no connection") else f"; it may have no leader, or need {need}"
-                )
+                hint = f"; it may have no leader, or need {need}" if was_connected else ""
                 raise NotStartedError(f"{self.describe(position)} does not answer: {reason}{hint}")
             await trio.sleep(RETRY_SECONDS)
 

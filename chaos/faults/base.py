@@ -6,6 +6,7 @@ import itertools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from enum import Flag, auto
 from typing import Protocol
 
 import attrs
@@ -133,8 +134,26 @@ class Stage:
         return done
 
 
+class Trait(Flag):
+    """What a fault needs from the run, and what the checks must know about it."""
+
+    INTERCEPTS_SYNCS = auto()
+    """It can't work unless the members' disk syncs are intercepted."""
+    DROPS_UNSYNCED_DATA = auto()
+    """It uses a record of the members' unsynced data, on systems that can keep one."""
+    CONTROLS_LINKS = auto()
+    """It needs to know which member opened each connection."""
+    SKEWS_CLOCKS = auto()
+    """It replaces rusd's clocks.  It excuses a late lease only as far as its ``Skew`` records say."""
+    USES_CRASH_POINTS = auto()
+    NEEDS_TLS = auto()
+    NEEDS_APPLICATION = auto()
+    STALLS_MEMBER = auto()
+    """It can stall a leader for longer than an election, which triggers etcd's bug ``OLD_TIMERS``."""
+
+
 class Fault(Protocol):
-    """One kind of fault."""
+    """One kind of fault.  Its class may also have an attribute ``traits``, which is a :class:`Trait`."""
 
     @property
     def name(self) -> str: ...
@@ -163,6 +182,11 @@ class Fault(Protocol):
         If it had no effect, return the result of :func:`missed`, :func:`missed_unless` or :func:`impossible`.
         The fault must also end if this method is cancelled.
         """
+
+
+def traits_of(fault: Fault) -> Trait:
+    """Return the traits that ``fault`` declares."""
+    return getattr(fault, "traits", Trait(0))
 
 
 class Description(str):

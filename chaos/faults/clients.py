@@ -10,7 +10,7 @@ import trio
 from ..network.links import Rule
 from ..network.proxy import APPLICATION
 from ..words import counted
-from .base import Fault, Plan, Stage, missed_unless, repeat_for
+from .base import Fault, Plan, Stage, Trait, missed_unless, repeat_for
 from .network import both
 from .processes import named, some
 
@@ -29,6 +29,7 @@ class Clients:
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.NEEDS_APPLICATION
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         members, shape = some(rng, nodes), rng.choice(("cut", "slow", "reset"))

@@ -8,7 +8,7 @@ import attrs
 import trio
 
 from ..history import Skew
-from .base import Fault, Plan, Stage, impossible, missed
+from .base import Fault, Plan, Stage, Trait, impossible, missed
 
 WALL, JUMP, RATE = "wall", "jump", "rate"
 _AMOUNTS = {
@@ -27,6 +27,7 @@ class Clock:
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.SKEWS_CLOCKS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         (shape,) = rng.choices((WALL, JUMP, RATE), (3, 1, 2))

@@ -22,7 +22,7 @@ from rusd.control.crash_points import PANIC_STATUS
 from ..clients.client import CallError
 from ..model import Put, Range
 from ..words import counted
-from .base import Fault, Plan, Stage, impossible, missed_unless
+from .base import Fault, Plan, Stage, Trait, impossible, missed_unless
 from .storage import FREQUENT_SNAPSHOTS, SURVIVALS, described
 from .upkeep import defragment
 
@@ -90,6 +90,7 @@ class CrashPoint:
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = (FREQUENT_SNAPSHOTS, f"--snapshot-catchup-entries={KEPT_ENTRIES}")
+    traits = Trait.USES_CRASH_POINTS | Trait.DROPS_UNSYNCED_DATA
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         can_transfer = nodes >= 3 and seconds >= TRANSFER_SECONDS

@@ -20,7 +20,7 @@ from ..clients.client import CallError
 from ..disks import syscalls
 from ..model import Delete, Put, prefix_end
 from ..words import counted
-from .base import Fault, Plan, Stage, impossible, missed, missed_unless
+from .base import Fault, Plan, Stage, Trait, impossible, missed, missed_unless, traits_of
 
 QUOTA_BYTES = 32 * 1024 * 1024
 FILLER_PREFIX = "filler/"
@@ -39,6 +39,7 @@ class SlowDisk:
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.INTERCEPTS_SYNCS | Trait.STALLS_MEMBER
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         amount = rng.choice((0.02, 0.1, 0.3, 1.0))
@@ -69,6 +70,7 @@ class BadDisk:
     alone: bool = False
     flags: tuple[str, ...] = ()
     death_seconds: float = DEATH_SECONDS
+    traits = Trait.INTERCEPTS_SYNCS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         return Plan(at, seconds, self.name, (rng.randrange(nodes),), rng.random() < 0.4)
@@ -179,8 +181,9 @@ FAULTS: tuple[Fault, ...] = (
 
 
 def needs_sync_interceptor(names: set[str]) -> bool:
-    """Return whether one of the named faults needs a sync interceptor and this system supports that."""
-    return bool(names & {"slow-disk", "full-disk", "bad-disk"}) and syscalls.available()
+    """Like :func:`chaos.faults.needs.intercepts_syncs`, for this module's faults.  Releases offered it."""
+    is_needed = any(one.name in names and Trait.INTERCEPTS_SYNCS in traits_of(one) for one in FAULTS)
+    return is_needed and syscalls.available()
 
 
 gates_needed = needs_sync_interceptor  # its name in earlier releases

@@ -14,7 +14,7 @@ import trio
 from ..history import Trouble
 from ..members.security import MEMBER, WRONG_CERTIFICATES
 from ..model import Put
-from .base import Fault, Plan, Stage
+from .base import Fault, Plan, Stage, Trait
 from .processes import named
 
 SHORTEST_SECONDS = 4.0
@@ -31,6 +31,7 @@ class Impostor:
     nodes: int = 3
     alone: bool = True
     flags: tuple[str, ...] = ()
+    traits = Trait.NEEDS_TLS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         order, shape = tuple(rng.sample(range(nodes), nodes)), rng.choice(WRONG_CERTIFICATES)

@@ -14,7 +14,7 @@ import trio
 
 from ..network.links import Rule, Way
 from ..words import counted
-from .base import Fault, Plan, Stage, missed_unless, repeat_for
+from .base import Fault, Plan, Stage, Trait, missed_unless, repeat_for
 from .processes import named
 
 Shape = Callable[[tuple[int, ...]], set[Way]]
@@ -113,6 +113,7 @@ class Partition:
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.CONTROLS_LINKS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         order, leader = _order(rng, nodes), rng.random() < 0.5
@@ -133,6 +134,7 @@ class Delay:
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.CONTROLS_LINKS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         shape = rng.choice(("isolate", "shatter", "mute"))
@@ -154,6 +156,7 @@ class Rate:
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.CONTROLS_LINKS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         shape = rng.choice(("isolate", "shatter", "mute"))
@@ -175,6 +178,7 @@ class Reset:
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.CONTROLS_LINKS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         shape, pause = rng.choice(("isolate", "shatter")), rng.choice((0.1, 0.5, 2.0))
@@ -199,6 +203,7 @@ class HalfOpen:
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.CONTROLS_LINKS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         shape = rng.choice(("isolate", "mute", "deaf", "shatter"))

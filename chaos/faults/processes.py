@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import attrs
 import trio
 
-from .base import Fault, Plan, Stage
+from .base import Fault, Plan, Stage, Trait
 
 
 def some(rng: random.Random, nodes: int) -> tuple[int, ...]:
@@ -83,6 +83,7 @@ class Pause:
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.STALLS_MEMBER
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         return Plan(at, seconds, self.name, some(rng, nodes), leader=rng.random() < 0.5)

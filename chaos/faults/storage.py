@@ -13,7 +13,7 @@ from ..disks.power import PowerCutLoss
 from ..history import Effect
 from ..model import Range
 from ..words import counted
-from .base import Description, Fault, Plan, Stage, impossible
+from .base import Description, Fault, Plan, Stage, Trait, impossible
 from .processes import named, some
 from .replace import Replace
 
@@ -36,6 +36,7 @@ class PowerLoss:
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
+    traits = Trait.INTERCEPTS_SYNCS | Trait.DROPS_UNSYNCED_DATA
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         members = tuple(range(nodes)) if rng.random() < 0.4 else some(rng, nodes)

@@ -34,7 +34,7 @@ from ..clients.stale_reads import serve_stale_reads
 from ..clients.watching import Watcher
 from ..faults import FAULTS, Fault, Plan, Stage, equipment_for
 from ..faults.base import CUT_OFF, effect_of, missed
-from ..faults.disk import needs_sync_interceptor
+from ..faults.needs import intercepts_syncs
 from ..faults.schedule import Selection, make_schedule, select
 from ..history import (
     COMMAND,
@@ -235,7 +235,7 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
                 members,
                 token=f"chaos-{settings.seed}",
                 more=settings.member_flags,
-                intercept_syncs=needs_sync_interceptor({fault.name for fault in settings.faults}),
+                intercept_syncs=intercepts_syncs({fault.name for fault in settings.faults}),
                 equipment=equipment_for({fault.name for fault in settings.faults}, settings.server),
                 application=settings.serve_clients,
                 first_listener=await _listen(settings.port) if settings.serve_clients else None,

@@ -9,15 +9,17 @@ import sys
 from pathlib import Path
 from unittest.mock import Mock
 
+import attrs
 import pytest
 import trio
 
 from chaos.disks.syscalls import SyncInterceptor, available
 from chaos.faults import FAULTS, Plan, Stage
 from chaos.faults.disk import BadDisk
-from chaos.history import MISSED, RUNNING, STOPPED, Fault, Recorder, Trouble
+from chaos.faults.needs import equipment_for, intercepts_syncs, obstacles
+from chaos.history import MISSED, RUNNING, STALL, STOPPED, Fault, History, Recorder, Trouble
 from chaos.members.cluster import Cluster, ClusterError, Equipment, running
-from chaos.members.server import Server
+from chaos.members.server import Server, find_server
 from chaos.runs import run
 from rusd.environment import real_environment
 
@@ -149,3 +151,28 @@ async def test_a_member_that_cannot_be_started_raises_cluster_error(tmp_path: Pa
         cluster.server = Server("missing", (str(tmp_path / "missing"),), os.environ)
         with pytest.raises(ClusterError, match="cannot run"):
             cluster.launch(0)
+
+
+@pytest.mark.parametrize(
+    ("name", "equipment", "intercepts"),
+    [
+        ("bad-disk", Equipment(), True),
+        ("power-loss", Equipment(caches=True), True),
+        ("crash-point", Equipment(caches=True, crash_points=True), False),
+        ("clock", Equipment(clocks=True), False),
+        ("delay", Equipment(), False),
+    ],
+)
+def test_a_new_fault_gets_what_its_class_needs(name, equipment, intercepts, monkeypatch) -> None:
+    monkeypatch.setitem(FAULTS, "new", attrs.evolve(FAULTS[name], name="new"))
+    monkeypatch.setattr("chaos.disks.syscalls.available", lambda: True)
+    assert (equipment_for(["new"], find_server("rusd")), intercepts_syncs(["new"])) == (equipment, intercepts)
+    monkeypatch.setattr("chaos.disks.syscalls.available", lambda: False)
+    monkeypatch.setattr("chaos.network.sender.knows_owners", lambda: False)
+    assert list(obstacles(["new", "kill"], Server("other", ("true",)), tls=True)) == ["new"]
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_a_script_may_have_the_name_of_the_tools_own_stalls(number: int) -> None:
+    history = History([Fault(STALL, 0, 9, number=number)])
+    assert bool(history.faults) == bool(number) != history.was_starved(0, 9)

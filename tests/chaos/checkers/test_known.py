@@ -7,6 +7,7 @@ import pytest
 
 from chaos.checkers.judge import judge
 from chaos.checkers.known import BUGS
+from chaos.faults import FAULTS
 from chaos.history import ACCEPTED, FAILED, UNKNOWN, VIOLATED, Fault, History, Operation, Trouble
 from chaos.model import Compare, Delete, Grant, Lock, Put, Range, Txn
 from tests.chaos.histories import ModelServer, changed, with_answer
@@ -68,6 +69,11 @@ def test_a_known_bug_passes_only_on_etcd_and_if_it_is_allowed(bug, history):
 def test_a_similar_failure_is_not_known(history):
     outcome, detail, _ = judged(history, allowed=BUGS).outcome("")
     assert (outcome, detail.splitlines()[-1]) == (VIOLATED, "not a known bug in etcd 3.7.4")
+
+
+def test_a_new_fault_that_stalls_a_member_explains_old_timers(monkeypatch):
+    monkeypatch.setitem(FAULTS, "freeze", attrs.evolve(FAULTS["pause"], name="freeze"))
+    assert judged(early_end("freeze"), allowed=("OLD_TIMERS",)).passed
 
 
 SILENT = Operation(90, 90, 1, "probe", Range("p"), 2.0, None, UNKNOWN)

@@ -292,6 +292,12 @@ async def test_a_member_that_closes_a_tls_connection_may_need_a_certificate(
         await played(settings, tmp_path)
 
 
+async def test_a_closed_port_gets_no_advice_about_tls(tmp_path, autojump_clock) -> None:
+    settings = Settings([Url("http", HOST, 1)], Credentials(), simulated(), [], [], 1)
+    with pytest.raises(NotStartedError, match=r"does not answer: no connection [^;]*$"):
+        await played(settings, tmp_path)
+
+
 async def test_a_user_needs_permissions_for_only_one_prefix(tmp_path, autojump_clock) -> None:
     async with served() as (environment, address):
         async with opened([address], 0, environment) as client:
