@@ -364,3 +364,31 @@ def test_after_resigning_a_replica_does_not_follow_its_old_leader_again() -> Non
     node.step(message(HEARTBEAT, 1))
     assert node.leader_id == 0
     carry_out(node)
+
+
+def test_a_sync_that_began_before_the_election_does_not_count_as_the_own_vote() -> None:
+    node = make_node(pre_vote=False)
+    node.step(message(HEARTBEAT, 1))
+    earlier = node.ready()
+    node.campaign()
+    node.persisted(*earlier.mark)
+    node.step(message(VOTE, node.term))
+    assert node.role is Role.CANDIDATE
+    carry_out(node)
+    assert node.role is Role.LEADER
+
+
+def test_a_learner_ignores_the_request_to_take_over() -> None:
+    node = make_node(voters=(2, 3), learners=(1,), term=1)
+    node.step(message(MessageType.TIMEOUT_NOW, 1))
+    assert (node.role, node.term, sent(node)) == (Role.FOLLOWER, 1, [])
+
+
+def test_a_leader_that_gives_way_stays_out_of_the_election() -> None:
+    node = make_leader()
+    node.give_way(2, ticks=100)
+    assert [(each.type, each.to) for each in sent(node)] == [(MessageType.TIMEOUT_NOW, 2)]
+    tick(node, 99)
+    assert (node.role, node.ticks_left, node.transfer_target) == (Role.FOLLOWER, 1, 0)
+    node.tick()
+    assert node.role is Role.CANDIDATE

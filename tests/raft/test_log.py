@@ -197,3 +197,9 @@ def test_check_notices_what_is_wrong(broken: dict[str, int]) -> None:
         setattr(log, name, value)
     with pytest.raises(InvariantViolation):
         log.check()
+
+
+def test_a_log_without_room_keeps_the_entries_that_are_still_needed() -> None:
+    log = make_log(max_entries=0)
+    assert not log.trim(4)
+    assert (log.base_index, log.base_term) == (4, 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import struct
 from typing import Any
 
 import pytest
@@ -290,3 +291,28 @@ def test_why_a_leader_commits_in_its_own_term_before_it_changes_the_configuratio
     cluster.deliver()
     elect(cluster, "a")
     assert (cluster.violations > 0) == caught
+
+
+def test_only_one_of_several_voters_can_be_demoted() -> None:
+    demoted = changed(configuration({1, 2}), Change(ChangeKind.DEMOTE, 2))
+    assert demoted == configuration({1}, {2})
+    for member in (1, 2, 3):
+        with pytest.raises(ChangeRefused, match="not one of several voters"):
+            changed(demoted, Change(ChangeKind.DEMOTE, member))
+
+
+@pytest.mark.parametrize("ids", [(2, 1, 3), (1, 1, 3), (0, 1, 3), (1, 2, 2)], ids=str)
+def test_a_configuration_with_bad_ids_is_refused(ids: tuple[int, ...]) -> None:
+    two_voters_and_a_learner = struct.pack(">II3Q", 2, 1, *ids)
+    with pytest.raises(ValueError, match="bad ids"):
+        decode_configuration(two_voters_and_a_learner)
+
+
+def test_the_indexes_of_configurations_follow_the_log() -> None:
+    node = make_node([1])
+    data = encode_configuration(configuration({1, 2, 3}, {4}))
+    node.step(append(1, 1, 1, [Entry(1, 2, EntryType.CONFIGURATION, data)]))
+    assert node.configuration_index == 2
+    assert [node.configurations_after(index) for index in (1, 2)] == [[2], []]
+    node.step(append(2, 1, 1, entries(2, first=2)))
+    assert (node.configuration_index, node.configurations_after(0)) == (0, [])

@@ -340,3 +340,10 @@ def test_all_fields_of_raft_are_declared_by_state() -> None:
                         stored = set(re.findall(r"self\.(\w+)(?::[^=\n]+)? [-+]?= ", ast.unparse(part)))
                         assigned[f"{found.name}.{part.name}"] = stored
     assert set().union(*assigned.values()) == assigned["State.__init__"]
+
+
+def test_a_message_can_be_hashed_and_prints_only_the_fields_that_are_set() -> None:
+    one = message(MessageType.HEARTBEAT, 3)
+    assert len({one, one.replace(), one.replace(commit=1)}) == 2
+    assert one != "heartbeat"
+    assert repr(one) == f"Message(from_=2, term=3, to=1, type={MessageType.HEARTBEAT!r})"

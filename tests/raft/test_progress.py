@@ -343,3 +343,30 @@ def test_progress_notices_a_window_that_does_not_add_up() -> None:
         with pytest.raises(InvariantViolation):
             progress.check()
         setattr(progress, name, before)
+
+
+def test_the_rejection_of_an_earlier_probe_is_ignored() -> None:
+    node = make_leader([1, 1, 1, 1])
+    rejection = message(ACK, node.term, index=4, reject=True, reject_hint=2, log_term=1)
+    assert response_to(node, rejection).index == 2
+    node.step(rejection)
+    assert sent(node) == []
+
+
+def test_late_reports_about_a_peer_change_nothing() -> None:
+    node = replicating(make_leader([1, 1]), 2)
+    before = {peer: (each.flow, each.next, each.paused) for peer, each in node.progress.items()}
+    node.report_snapshot(2)  # it has caught up
+    node.report_unreachable(3)  # it is being probed anyway
+    node.report_snapshot(9)  # it is not a member
+    node.report_unreachable(9)
+    assert {peer: (each.flow, each.next, each.paused) for peer, each in node.progress.items()} == before
+
+
+def test_a_snapshot_is_pending_until_the_caller_takes_it() -> None:
+    node = make_node()
+    snapshot = Snapshot(index=5, term=1, configuration=node.configuration)
+    node.step(message(MessageType.INSTALL_SNAPSHOT, 1, snapshot=snapshot))
+    assert node.pending_snapshot == snapshot
+    assert node.ready().snapshot == snapshot
+    assert node.pending_snapshot is None

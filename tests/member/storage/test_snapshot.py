@@ -176,3 +176,13 @@ def test_abort_removes_an_unfinished_file_but_not_a_finished_one() -> None:
         writer.finish()
     write(disk, [b"b"]).abort()
     assert read(disk)[1] == [b"b"]
+
+
+def test_a_writer_replaces_the_longer_file_of_an_unfinished_one() -> None:
+    disk = new_disk()
+    SnapshotWriter(disk, DIRECTORY, NAME).write(bytes(2 * CHUNK_BYTES))
+    write(disk, [b"a"])
+    assert read(disk) == (b"header", [b"a"])
+    assert disk.list_directory(DIRECTORY) == [NAME.name]
+    with contextlib.closing(SnapshotReader(disk, DIRECTORY, NAME)) as reader:
+        assert 0 < reader.size < CHUNK_BYTES

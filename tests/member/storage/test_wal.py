@@ -622,3 +622,34 @@ def test_a_segment_of_another_log_is_refused() -> None:
     disks[0].open(name).write_at(0, foreign.read_at(0, foreign.size()))
     with pytest.raises(CorruptionError):
         wal.open(disks[0], DIRECTORY, segment_bytes=SMALL)
+
+
+def test_a_leftover_of_a_failed_preparation_does_not_get_into_the_log() -> None:
+    disk = MemoryDisk()
+    log = wal.create(disk, DIRECTORY, b"id", segment_bytes=SMALL)
+    with contextlib.closing(disk.open(f"{DIRECTORY}/next.tmp", create=True)) as file:
+        file.write_at(0, b"junk" * SMALL)
+    for index in range(1, 11):
+        save(log, index, b"a")
+    assert "next.tmp" not in disk.list_directory(DIRECTORY)
+    assert len(wal.open(disk.crash(), DIRECTORY)[1].entries) == 10
+
+
+def test_a_second_sync_does_not_use_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = MemoryDisk()
+    log = wal.create(disk, DIRECTORY, b"id")
+    save(log, 1, b"a")
+    syncs: list[object] = []
+    monkeypatch.setattr(type(disk.open("/file", create=True)), "sync", lambda file: syncs.append(file.size()))
+    save(log, 2, b"b")
+    log.sync()
+    assert len(syncs) == 1
+
+
+def test_the_log_counts_what_it_wrote_and_what_a_restart_would_read() -> None:
+    log = wal.create(MemoryDisk(), DIRECTORY, b"id")
+    before = log.bytes_written
+    save(log, 1, b"a")
+    save(log, 2, b"b")
+    assert log.bytes_written - before == 2 * SECTOR_BYTES
+    assert [log.bytes_after(index) / SECTOR_BYTES for index in (0, 2, 3)] == [2, 0, 0]
