@@ -121,8 +121,13 @@ class Through:
 
 def client_of(member: Server) -> AbstractAsyncContextManager[Client]:
     """Connect to a member, for the few calls that the load generator doesn't make."""
+    return client_at(member.port)
+
+
+def client_at(port: int) -> AbstractAsyncContextManager[Client]:
+    """Connect to a port of this machine."""
     environment = real_environment()
-    return connect(environment, "127.0.0.1", member.port, make_logger(Silence(), environment.clock))
+    return connect(environment, "127.0.0.1", port, make_logger(Silence(), environment.clock))
 
 
 async def status(member: Server, timeout: float = 1.0) -> Status | None:

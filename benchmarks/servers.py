@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -147,7 +148,7 @@ class Server(ServerProcess):
 
     def memory_bytes(self) -> int:
         """Return the resident memory.  It includes mapped files."""
-        return int(Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * _PAGE_BYTES
+        return memory_bytes(self.pid)
 
     def peak_memory_bytes(self) -> int:
         """Return the highest resident memory so far."""
@@ -164,4 +165,18 @@ class Server(ServerProcess):
 
     def disk_bytes(self) -> int:
         """Return the disk space of all its files."""
-        return sum(one.stat().st_blocks * 512 for one in self.folder.rglob("*") if one.is_file())
+        return disk_bytes(self.folder)
+
+
+def memory_bytes(pid: int) -> int:
+    """Return the resident memory of a process."""
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE_BYTES
+
+
+def disk_bytes(folder: Path) -> int:
+    """Return the disk space of all files in a folder."""
+    total = 0
+    for file in filter(Path.is_file, folder.rglob("*")):
+        with contextlib.suppress(FileNotFoundError):  # a running server deletes old files
+            total += file.stat().st_blocks * 512
+    return total

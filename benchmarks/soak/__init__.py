@@ -1,0 +1,1 @@
+"""The soak: a cluster under steady load, whose members are killed and restarted by ``cluster.sh``."""
