@@ -3,22 +3,54 @@
 #
 #   kill-loop.sh [times] [seconds down] [seconds up]
 #
-# It uses the cluster of cluster.sh, and the same environment variables.
+# It uses the cluster of cluster.sh, and the same environment variables.  After Ctrl-C or SIGTERM, it restarts
+# the member that it has killed, and exits.
 set -eu
 
-here=$(cd "$(dirname "$0")" && pwd)
 times=${1:-0}
 down=${2:-3}
 up=${3:-5}
-size=$(cat "${CHAOS_DIR:-./chaos-cluster}/size")
+dir=${CHAOS_DIR:-./chaos-cluster}
+victim='' sleeper=''
+
+fail() { echo "kill-loop.sh: $*" >&2; exit 2; }
+
+# Signals are ignored here, because half a restart could leave a member without its pid file.
+cluster() (
+    trap '' HUP INT TERM
+    exec "$(dirname "$0")/cluster.sh" "$@"
+)
+
+# A signal interrupts `wait`, but not a command in the foreground.
+delay() {
+    sleep "$1" >/dev/null 2>&1 &
+    sleeper=$!
+    wait "$sleeper" || { sleeper=''; echo "kill-loop.sh: can't sleep for $1 seconds" >&2; finish 2; }
+    sleeper=''
+}
+
+finish() {
+    trap '' HUP INT TERM
+    [ -z "$sleeper" ] || kill -9 "$sleeper" 2>/dev/null || :
+    [ -z "$victim" ] || cluster restart "$victim"
+    exit "$1"
+}
+trap 'finish 129' HUP
+trap 'finish 130' INT
+trap 'finish 143' TERM
+
+case $times in *[!0-9]*) fail "usage: kill-loop.sh [times] [seconds down] [seconds up]" ;; esac
+size=$(cat "$dir/size" 2>/dev/null) || fail "there is no cluster in $dir; create one with: cluster.sh start"
 
 round=0
 while [ "$times" -eq 0 ] || [ "$round" -lt "$times" ]; do
     # not $RANDOM, because some shells do not have it
-    victim=$(($(od -An -N2 -tu2 /dev/urandom) % size))
-    "$here/cluster.sh" kill "$victim"
-    sleep "$down"
-    "$here/cluster.sh" restart "$victim"
-    sleep "$up"
+    random=$(od -An -N2 -tu2 /dev/urandom | tr -d ' ')
+    victim=$((random % size))
+    cluster kill "$victim"
+    delay "$down"
+    cluster restart "$victim"
+    victim=''
+    delay "$up"
     round=$((round + 1))
 done

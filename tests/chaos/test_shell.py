@@ -1,42 +1,84 @@
-"""The shell scripts, on a server that only sleeps."""
+"""The shell scripts, on real servers, and on one that only sleeps."""
 
 from __future__ import annotations
 
 import os
+import re
+import shlex
+import shutil
+import signal
+import socket
 import subprocess
-import time
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-SCRIPTS = Path(__file__).parents[2] / "chaos" / "shell"
-SECONDS = 120
+from benchmarks.soak.cluster import consecutive_ports
+from etcdpb import rpc_pb2
+from tests.support.client import Client, eventually
+from tests.support.processes import started
+from tests.support.tools import etcd_binary, program
+
+ROOT = Path(__file__).parents[2]
+SECONDS = 100
+SLEEPER = 'echo "$0" "$@"; [ "$1" = --version ] || exec sleep 300'
+RUSD = f'exec {shlex.quote(sys.executable)} -m rusd "$@"'
+BASIC_TOOLS = "awk cat cut date dirname grep mkdir nohup od paste rm sed sleep tail tr"
 
 pytestmark = pytest.mark.full
 
 
+def write_program(path: Path, code: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{code}\n")
+    path.chmod(0o755)
+
+
 class Shell:
-    """The scripts, with a folder of their own."""
+    """A copy of the scripts, with a folder and ports of their own, and only the most basic programs."""
 
-    def __init__(self, folder: Path) -> None:
-        server = folder / "server"
-        server.write_text('#!/bin/sh\necho "$@"\nexec sleep 300\n')
-        server.chmod(0o755)
-        self.folder = folder / "cluster"
-        self._environment = {
-            **os.environ,
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        self.folder = home / "cluster"
+        self.scripts = shutil.copytree(ROOT / "chaos" / "shell", home / "clone" / "chaos" / "shell")
+        self.port = consecutive_ports(6)[0]
+        self.variables = {
+            "HOME": str(home),
+            "PATH": str(home / "bin"),
+            "PYTHONPATH": str(ROOT),
             "CHAOS_DIR": str(self.folder),
-            "CHAOS_SERVER": str(server),
-            "CHAOS_FLAGS": "--one=1 --two=2",
-            "CHAOS_PORT": "23790",
+            "CHAOS_SERVER": str(home / "server"),
+            "CHAOS_PORT": str(self.port),
+            "CHAOS_WAIT": "0",
         }
+        write_program(home / "server", SLEEPER)
+        (home / "bin").mkdir()
+        self.install(*BASIC_TOOLS.split())
 
-    def run(self, script: str, *arguments: str, status: int = 0) -> str:
+    def install(self, *names: str) -> None:
+        for name in names:
+            (self.home / "bin" / name).symlink_to(sys.executable if name == "python3" else program(name))
+
+    def use_server(self, code: str) -> None:
+        """Use a server that answers or exits, and so is worth waiting for."""
+        write_program(self.home / "server", code)
+        self.variables["CHAOS_WAIT"] = "80"
+
+    def imitate_macos(self) -> None:
+        """Let bash run the scripts, with ps instead of /proc."""
+        self.install("ps")
+        for script in self.scripts.iterdir():
+            text = script.read_text().replace("/proc/", "/missing/")
+            script.write_text(text.replace("#!/bin/sh", f"#!{program('bash')} --posix"))
+
+    def run(self, script: str, *arguments: str, status: int = 0, **variables: str) -> str:
         """Run a script, and return its output."""
         done = subprocess.run(
-            [str(SCRIPTS / script), *arguments],
-            env=self._environment,
+            [self.scripts / script, *arguments],
+            env=self.variables | variables,
+            cwd=self.home,
             capture_output=True,
             text=True,
             timeout=SECONDS,
@@ -50,24 +92,41 @@ class Shell:
         lines = self.run("cluster.sh", "status").splitlines()
         return [line.split()[0] for line in lines if line.split()[1] == "up,"]
 
+    def command_of(self, name: str) -> str:
+        """Return the command line that a sleeping server has logged."""
+        log = self.folder / name / "log"
+        eventually(lambda: log.exists() and log.read_text().endswith("\n"), "the server logs its command")
+        return log.read_text()
+
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell]:
-    shell = Shell(tmp_path)
+def shell(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Shell]:
+    shell = Shell(tmp_path / "with space")
+    if getattr(request, "param", "") == "macos":
+        shell.imitate_macos()
     yield shell
-    if (shell.folder / "size").exists():
-        shell.run("cluster.sh", "down")
+    shell.run("cluster.sh", "down")
 
 
+on_both_systems = pytest.mark.parametrize("shell", ["linux", "macos"], indirect=True)
+
+
+@on_both_systems
 def test_members_start_die_and_come_back(shell: Shell) -> None:
-    shell.run("cluster.sh", "start", "3")
+    assert "warning: some members report no leader" in shell.run("cluster.sh", "start", "3")
     assert shell.up() == ["n0", "n1", "n2"]
-    shell.run("cluster.sh", "kill", "1")
+    assert shell.run("cluster.sh", "kill", "1") == "n1 down\n"
     shell.run("cluster.sh", "pause", "2")
+    assert "paused: n2" in shell.run("cluster.sh", "status")
     shell.run("cluster.sh", "resume", "2")
+    assert "paused" not in shell.run("cluster.sh", "status")
+    shell.run("cluster.sh", "pause", "2")
     shell.run("cluster.sh", "stop", "2")
     assert shell.up() == ["n0"]
-    shell.run("cluster.sh", "restart", "1")
+    line = shell.run("cluster.sh", "restart", "1")
+    pid = int((shell.folder / "n1" / "pid").read_text())
+    assert line == f"n1 up, process {pid}, http://127.0.0.1:{shell.port + 2}\n"
+    assert shell.run("cluster.sh", "restart", "1") == f"{line}cluster.sh: n1 is already running\n"
     assert shell.up() == ["n0", "n1"]
     shell.run("cluster.sh", "start")
     assert shell.up() == ["n0", "n1", "n2"]
@@ -76,17 +135,90 @@ def test_members_start_die_and_come_back(shell: Shell) -> None:
 
 
 def test_each_member_gets_its_own_flags(shell: Shell) -> None:
-    shell.run("cluster.sh", "start", "2")
-    log = shell.folder / "n1" / "log"
-    deadline = time.monotonic() + SECONDS
-    while not (log.exists() and log.read_text().endswith("\n")):
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-    words = log.read_text().split()
+    shell.run("cluster.sh", "start", "2", CHAOS_FLAGS="--one=1 --two=2")
+    words = shell.command_of("n1").split()
+    urls = [f"http://127.0.0.1:{shell.port + number}" for number in range(4)]
     assert "--name=n1" in words
-    assert "--initial-cluster=n0=http://127.0.0.1:23791,n1=http://127.0.0.1:23793" in words
+    assert f"--initial-cluster=n0={urls[1]},n1={urls[3]}" in words
     assert words[-2:] == ["--one=1", "--two=2"]
-    assert shell.run("cluster.sh", "endpoints") == "http://127.0.0.1:23790,http://127.0.0.1:23792\n"
+    assert shell.run("cluster.sh", "endpoints", CHAOS_PORT="") == f"{urls[0]},{urls[2]}\n"
+
+
+def test_the_server_is_found_after_each_kind_of_install(shell: Shell) -> None:
+    del shell.variables["CHAOS_SERVER"]
+    write_program(shell.home / "bin/python3", "exit 1")
+    shell.install("perl")
+    assert "rusd was not found" in shell.run("cluster.sh", "start", "1", status=2)
+    write_program(shell.home / "clone/rusd/cli.py", "")
+    for better in ("clone/scripts/serve", ".venv/bin/rusd", ".local/bin/rusd", "bin/rusd", "bin/python3"):
+        write_program(shell.home / better, f'[ "$1" != -c ] || exit 0; {SLEEPER}')
+        shell.run("cluster.sh", "start")
+        assert (shell.home / shell.command_of("n0").split(" -")[0]).samefile(shell.home / better)
+        shell.run("cluster.sh", "down")
+        shutil.rmtree(shell.folder / "n0")
+
+
+@pytest.mark.parametrize(("shell", "server"), [("linux", "rusd"), ("macos", "etcd")], indirect=["shell"])
+def test_members_can_be_named_by_their_role(shell: Shell, server: str) -> None:
+    shell.install("curl", "perl")
+    shell.use_server(RUSD if server == "rusd" else f'exec {shlex.quote(str(etcd_binary()))} "$@"')
+    [leader] = re.findall(r"leader: n(\d)", shell.run("cluster.sh", "start"))
+    with Client(f"127.0.0.1:{shell.port + 2 * int(leader)}") as client:
+        status = client.call("Maintenance/Status", rpc_pb2.StatusRequest()).message
+    assert (status.leader, status.header.revision) == (status.header.member_id, 1)
+    assert shell.run("cluster.sh", "kill", "leader") == f"n{leader} down\n"
+    paused = shell.run("cluster.sh", "pause", "follower")
+    assert re.fullmatch(rf"paused: n[^{leader}]\n", paused)
+    assert shell.run("cluster.sh", "restart", "leader").startswith(f"n{leader} up")
+    assert shell.run("cluster.sh", "resume", "follower") == ""
+    shell.run("cluster.sh", "down")
+    assert shell.run("cluster.sh", "restart", "0").startswith("n0 up")  # without a quorum
+
+
+@pytest.mark.parametrize("tool", ["curl", "perl", "python3"])
+def test_another_clusters_leader_is_not_taken_for_ours(shell: Shell, tool: str) -> None:
+    shell.install(tool)
+    shell.use_server(RUSD)
+    assert "leader: n0" in shell.run("cluster.sh", "start", "1", http_proxy=f"127.0.0.1:{shell.port + 5}")
+    assert "already in use" in shell.run("cluster.sh", "start", "1", status=2, CHAOS_DIR="other")
+    assert "no follower" in shell.run("cluster.sh", "kill", "follower", status=2)
+    assert shell.up() == ["n0"]
+
+
+def test_a_member_that_exits_fails_the_command_with_its_log(shell: Shell) -> None:
+    shell.install("curl")
+    shell.use_server(RUSD)
+    with socket.socket() as taken:  # the other two members can still elect a leader
+        taken.bind(("127.0.0.1", shell.port + 4))
+        for command in (["start"], ["restart", "2"]):
+            output = shell.run("cluster.sh", *command, status=2)
+            assert "n2 has exited" in output
+            assert "address already in use" in output.lower()
+            assert " up, " not in output
+
+
+@on_both_systems
+def test_a_stale_pid_file_never_gets_a_process_signalled(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    shell.run("cluster.sh", "kill", "0")
+    with started(["cat"], stdin=subprocess.PIPE) as other:
+        (shell.folder / "n0" / "pid").write_text(f"{other.pid}\n")
+        (shell.folder / "n0" / "identity").write_text(f"{other.pid} 1\n")
+        for command in ("kill", "stop", "pause", "resume"):
+            assert "not running" in shell.run("cluster.sh", command, "0", status=2)
+        shell.run("cluster.sh", "down")
+        assert f"process {other.pid}," not in shell.run("cluster.sh", "restart", "0")
+    assert other.returncode == 0
+
+
+@on_both_systems
+def test_members_of_the_older_scripts_are_recognised(shell: Shell) -> None:
+    shell.install("curl")
+    shell.use_server(RUSD)
+    shell.run("cluster.sh", "start", "1")
+    (shell.folder / "n0" / "identity").unlink()
+    (shell.folder / "port").unlink()
+    assert shell.run("cluster.sh", "kill", "leader", CHAOS_DIR="./cluster") == "n0 down\n"
 
 
 def test_a_kill_loop_round_ends_with_all_members_up(shell: Shell) -> None:
@@ -98,11 +230,37 @@ def test_a_kill_loop_round_ends_with_all_members_up(shell: Shell) -> None:
     assert sum(before[name] != after[name] for name in before) == 1
 
 
+@pytest.mark.parametrize(("shell", "tool"), [("linux", "python3"), ("macos", "perl")], indirect=["shell"])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(("seconds_down", "last_line"), [("300", "n0 down"), ("0", "n0 up")])
+def test_an_interrupted_kill_loop_leaves_its_victim_running(
+    shell: Shell, tool: str, number: int, seconds_down: str, last_line: str
+) -> None:
+    shell.install(tool)
+    shell.run("cluster.sh", "start", "1")
+    command = [shell.scripts / "kill-loop.sh", "0", seconds_down, "300"]
+    options = {"env": shell.variables, "stdout": subprocess.PIPE, "text": True, "process_group": 0}
+    with subprocess.Popen(command, **options) as loop:
+        try:
+            assert any(line.startswith(last_line) for line in loop.stdout)
+            os.killpg(loop.pid, number)
+            assert loop.wait(SECONDS) == 128 + number
+        finally:
+            loop.kill()
+    pid = int((shell.folder / "n0" / "pid").read_text())
+    eventually(lambda: os.getsid(pid) == pid, "the member has its own session")
+    assert shell.run("cluster.sh", "stop", "0") == "n0 down\n"
+
+
 def test_invalid_commands_are_rejected(shell: Shell) -> None:
     assert "no cluster" in shell.run("cluster.sh", "kill", "0", status=2)
+    assert "no cluster" in shell.run("kill-loop.sh", status=2)
+    assert "1 or more" in shell.run("cluster.sh", "start", "three", status=2)
     shell.run("cluster.sh", "start", "1")
     assert "no member 7" in shell.run("cluster.sh", "kill", "7", status=2)
     assert "name a member from 0 to 0" in shell.run("cluster.sh", "kill", "x", status=2)
+    assert "no leader" in shell.run("cluster.sh", "kill", "leader", status=2)
     assert "start [N]" in shell.run("cluster.sh", "nonsense", status=2)
+    assert "can't sleep" in shell.run("kill-loop.sh", "1", "long", status=2)
     shell.run("cluster.sh", "kill", "0")
     assert "not running" in shell.run("cluster.sh", "pause", "0", status=2)
