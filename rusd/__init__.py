@@ -15,20 +15,10 @@ CONTRIBUTING.md lists the packages, and docs/reference/python.md says which name
 
 import sys
 
-# In rusd's own commands, a signal during the imports should terminate the process without a traceback.  Set
-# that up here, because main() runs only after more imports.  Other programs that import rusd keep their
-# signal handlers.
-if (
-    # The program's name, or the module's name under `python -m`.
-    "".join((sys.orig_argv[-len(sys.argv) :] if sys.argv[:1] == ["-m"] else sys.argv)[:1]).rpartition("/")[2]
-    in ("rusd", "rusdutl", "rusd.rusdutl", "etcd", "etcdutl")
-):
-    from rusd.base.default_signals import GO_STATUS, use_default_actions
+from rusd.base import own_command as _own_command
 
-    use_default_actions(status=GO_STATUS)
-    from rusd.isolation import isolate
-
-    isolate(sys.argv[1:])
+if _own_command.is_own_command():
+    _own_command.prepare_process()  # before the other imports
 
 from importlib import import_module
 from typing import TYPE_CHECKING
