@@ -100,21 +100,33 @@ class ServerBackend:
         return [member for member, _ in self._context.machine.alarms.active(NOSPACE)]
 
     async def change(self, requests: Sequence[Message]) -> int:
-        if any(request.ByteSize() > self._max_bytes for request in requests):
-            raise TooLargeError(errors.REQUEST_TOO_LARGE.text)
-        revision = 0
+        revision, refusals = 0, []
         for first in range(0, len(requests), _PROPOSED_TOGETHER):
             # Proposals made in one event loop iteration are adjacent in the log, so no client write can come
             # between them.
-            with translated_refusals():
-                waiting = [
-                    (each, self._propose(each)) for each in requests[first : first + _PROPOSED_TOGETHER]
-                ]
-                for request, future in waiting:
-                    with suppress(_ALREADY_DONE.get(type(request), LeaseExistsError)):
+            waiting = [(each, self._submit(each)) for each in requests[first : first + _PROPOSED_TOGETHER]]
+            for request, future in waiting:
+                try:
+                    with translated_refusals(), suppress(_ALREADY_DONE.get(type(request), LeaseExistsError)):
                         if isinstance(result := await future.wait(), PutResult):
                             revision = result.revision
+                except ValueError as error:
+                    refusals.append(error)
+        if refusals:
+            raise refusals[0]
         return revision
+
+    def _submit(self, request: Message) -> Future:
+        """Propose ``request`` unless it is too large.  Any refusal is raised by the future."""
+        refused = Future()
+        if request.ByteSize() > self._max_bytes:
+            refused.settle(None, TooLargeError(errors.REQUEST_TOO_LARGE.text))
+        else:
+            try:
+                return self._propose(request)
+            except errors.REFUSALS as error:
+                refused.settle(None, error)
+        return refused
 
     def _propose(self, request: Message) -> Future:
         future = Future()

@@ -7,7 +7,10 @@ from typing import Any
 import pytest
 import trio
 
+from etcdpb import rpc_pb2
 from rusd.control import Control, Faults
+from rusd.control.backend import TooLargeError
+from rusd.control.server_backend import ServerBackend
 from tests.support.cluster import Machine, running_cluster
 
 
@@ -61,3 +64,20 @@ async def test_advancing_revokes_each_lease_once(autojump_clock: Any, callers: i
         assert len(leader.state.leases) == 0
         await leader.put(b"after all revocations")
         assert leader.replica.applied_index == before + 150 + 1
+
+
+@pytest.mark.parametrize(
+    ("size", "kind", "text"), [(1, ValueError, "lease not found"), (2 << 20, TooLargeError, "too large")]
+)
+async def test_a_change_applies_all_other_requests_and_then_raises_the_first_error(
+    autojump_clock: Any, size: int, kind: type[Exception], text: str
+) -> None:
+    refused = rpc_pb2.PutRequest(key=b"k", value=bytes(size), lease=7)
+    puts = [rpc_pb2.PutRequest(key=b"k%d" % number) for number in range(300)]  # several batches
+    async with running_cluster("a", frozen_time=True) as cluster:
+        server = (await cluster.leader()).server
+        assert server is not None
+        backend = ServerBackend(server.components.context, server.components.services.lease, max_bytes=0)
+        with pytest.raises(kind, match=text):
+            await backend.change([refused, rpc_pb2.CompactionRequest(revision=10**6), *puts])
+        assert len(await backend.read(b"k", b"l")) == len(puts)
