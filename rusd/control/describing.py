@@ -9,6 +9,8 @@ import json
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+import attrs
+
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import WATCH
@@ -46,6 +48,29 @@ _SIGNS = dict(enumerate(("=", ">", "<", "!=")))
 _TARGETS = dict(enumerate(("version", "create_revision", "mod_revision", "value", "lease")))
 
 
+@attrs.frozen(kw_only=True)
+class Style:
+    """How to word a description.
+
+    To change the wording, add a field here.  Don't edit the finished text, because a key or a value in it may
+    contain the same words.
+    """
+
+    values: bool = True
+    show_value: Callable[[bytes], str] = show_value
+    show_counter: Callable[[int], str] = str
+    """Formats watch ids and the revisions in outcomes, which change when a client repeats a call."""
+    client: str = ""
+    """The name in ``but a was told "…"``.  Without it, the text is ``but told "…"``."""
+    lost_response: bool = True
+    """Whether to show the error that a client received although its call was applied."""
+    success: str = "succeeded"
+    """The word for a transaction whose comparisons held."""
+
+
+_NO_VALUES, _WITH_VALUES = Style(values=False), Style()
+
+
 def as_lines(entries: Sequence[Entry], values: bool = False) -> Iterator[str]:
     """Yield a line for each entry: the seconds since the start, who acted, and what happened."""
     width = max((len(_actor(entry)) for entry in entries), default=0)
@@ -78,19 +103,27 @@ def as_json(entry: Entry, values: bool = False) -> dict[str, Any]:
     return always | {name: value for name, value in fields.items() if value}
 
 
-def describe_request(entry: Entry, values: bool = False) -> str:
-    """Describe an entry's request, event or action, for example ``txn if version(n) = 0: put n``."""
+def describe_request(entry: Entry, values: bool = False, *, style: Style | None = None) -> str:
+    """Describe an entry's request, event or action, for example ``txn if version(n) = 0: put n``.
+
+    A ``style`` overrides ``values``.
+    """
+    style = style or _plain(values)
     if entry.call is None:
         owner = f" of {show(entry.client.encode())}" if entry.client else ""
         return entry.text if entry.kind == "action" else f"lease {entry.lease:x}{owner} ended"
     if entry.kind == "event":
-        return _events(entry, values)
-    return _operation(entry.call, entry.call.request, values, 0)
+        return _events(entry, style)
+    return _operation(entry.call, entry.call.request, style, 0)
 
 
-def describe_outcome(entry: Entry, values: bool = False) -> str:
-    """Return the result and the revision, for example ``2 keys, revision 7``."""
-    revision = f"revision {entry.revision}" if entry.revision else ""
+def describe_outcome(entry: Entry, values: bool = False, *, style: Style | None = None) -> str:
+    """Return the result and the revision, for example ``2 keys, revision 7``.
+
+    A ``style`` overrides ``values``.
+    """
+    style = style or _plain(values)
+    revision = f"revision {style.show_counter(entry.revision)}" if entry.revision else ""
     if entry.kind != "call":
         return revision
     error_text = "" if entry.error is None else json.dumps(entry.error.message.removeprefix("etcdserver: "))
@@ -102,13 +135,20 @@ def describe_outcome(entry: Entry, values: bool = False) -> str:
         if entry.is_waiting:
             return "waits for its turn"
         return "no answer" if entry.is_done else "no answer yet"
-    result = _result(entry, values)
+    result = _result(entry, style)
     if entry.call == WATCH:
         return result or "ok"  # the result already includes the relevant revision
     if not error_text and not entry.gave_up:
         return _joined(", ", result, revision) or "ok"
     applied = _joined(", ", result, _joined(" at ", "applied", revision))
-    return f"{applied}, but told {error_text}" if error_text else f"{applied}, but the client had given up"
+    if not error_text:
+        return f"{applied}, but the client had given up"
+    told = f"{style.client} was told" if style.client else "told"
+    return f"{applied}, but {told} {error_text}" if style.lost_response else applied
+
+
+def _plain(values: bool) -> Style:
+    return _WITH_VALUES if values else _NO_VALUES
 
 
 def _actor(entry: Entry) -> str:
@@ -118,7 +158,7 @@ def _actor(entry: Entry) -> str:
 
 def _happening(entry: Entry, values: bool) -> str:
     if entry.kind == "call" and entry.call is not None:  # show the method name that faults select by
-        request = _joined(" ", entry.call, _arguments(entry.call, entry.call.request, values, 0))
+        request = _joined(" ", entry.call, _arguments(entry.call, entry.call.request, _plain(values), 0))
     else:
         request = describe_request(entry, values)
     faults = f"[{'; '.join(entry.faults)}]" if entry.faults else ""
@@ -128,81 +168,81 @@ def _happening(entry: Entry, values: bool) -> str:
 # -- requests
 
 
-def _operation(name: str, request: Any, values: bool, depth: int) -> str:
-    return _joined(" ", _VERBS.get(name, name), _arguments(name, request, values, depth))
+def _operation(name: str, request: Any, style: Style, depth: int) -> str:
+    return _joined(" ", _VERBS.get(name, name), _arguments(name, request, style, depth))
 
 
-def _arguments(name: str, request: Any, values: bool, depth: int) -> str:  # noqa: PLR0911 - a table
+def _arguments(name: str, request: Any, style: Style, depth: int) -> str:  # noqa: PLR0911 - a table
     match name:
         case "KV/Range" | "KV/RangeStream":
             at = f"at revision {request.revision}" if request.revision else ""
-            only = "(keys only)" if request.keys_only and values else ""
+            only = "(keys only)" if request.keys_only and style.values else ""
             return _joined(" ", _keys(request), at, only, "(serializable)" if request.serializable else "")
         case "KV/Put":
-            pair = _pair(request.key, request.value, values and not request.ignore_value)
+            pair = _pair(request.key, request.value, _NO_VALUES if request.ignore_value else style)
             return _joined(" ", pair, _with_lease(request.lease))
         case "KV/DeleteRange":
             return _keys(request)
         case "KV/Txn":
-            return _txn(request, values, depth)
+            return _txn(request, style, depth)
         case "KV/Compact":
             return f"before revision {request.revision}"
         case "Watch/Watch":
-            return _watch(request)
+            return _watch(request, style)
         case "Lease/LeaseGrant":
             return f"for {request.TTL} s"
         case "Lease/LeaseRevoke" | "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive":
             return f"lease {request.ID:x}"
         case "Lock/Lock" | "Election/Campaign":
-            value = _pair(request.name, request.value, values) if name != "Lock/Lock" else show(request.name)
+            value = _pair(request.name, request.value, style) if name != "Lock/Lock" else show(request.name)
             return _joined(" ", value, _with_lease(request.lease))
         case "Election/Proclaim":
-            return _pair(request.leader.key, request.value, values)
+            return _pair(request.leader.key, request.value, style)
         case "Election/Resign":
             return show(request.leader.key)
     names = (getattr(request, field, "") for field in ("key", "name", "user", "role"))
     return " ".join(show(each if isinstance(each, bytes) else each.encode()) for each in names if each)
 
 
-def _txn(txn: Any, values: bool, depth: int) -> str:
+def _txn(txn: Any, style: Style, depth: int) -> str:
     if depth >= _NESTED:
         return "…"
 
     def operation(each: Any) -> str:
         name, request = inner_call(each)
-        text = _operation(name, request, values, depth + 1)
+        text = _operation(name, request, style, depth + 1)
         return f"({text})" if name == "KV/Txn" else text
 
     success = _listed(txn.success, operation) or "nothing"
     if not txn.compare:
         return success
-    condition = _listed(txn.compare, lambda compare: _comparison(compare, values), " and ")
+    condition = _listed(txn.compare, lambda compare: _comparison(compare, style), " and ")
     return f"if {condition}: {success}" + (f"; else {_listed(txn.failure, operation)}" if txn.failure else "")
 
 
-def _comparison(compare: Any, values: bool) -> str:
+def _comparison(compare: Any, style: Style) -> str:
     target = _TARGETS.get(compare.target, "version")
     if target == "value":
-        wanted = show_value(compare.value) if values else "…"
+        wanted = style.show_value(compare.value) if style.values else "…"
     else:
         wanted = format(getattr(compare, target), "x" if target == "lease" else "d")
     return f"{target}({_keys(compare)}) {_SIGNS.get(compare.result, '?')} {wanted}"
 
 
-def _watch(request: rpc_pb2.WatchRequest) -> str:
+def _watch(request: rpc_pb2.WatchRequest, style: Style) -> str:
     match request.WhichOneof("request_union"):
         case "create_request":
             start = request.create_request.start_revision
             return f"watch {_keys(request.create_request)} from {f'revision {start}' if start else 'now'}"
         case "cancel_request":
-            return f"cancel watch {request.cancel_request.watch_id}"
+            return f"cancel watch {style.show_counter(request.cancel_request.watch_id)}"
     return "request progress"
 
 
 # -- responses
 
 
-def _result(entry: Entry, values: bool) -> str:  # noqa: PLR0911 - a table
+def _result(entry: Entry, style: Style) -> str:  # noqa: PLR0911 - a table
     response = entry.response
     if response is None:
         return ""
@@ -210,11 +250,11 @@ def _result(entry: Entry, values: bool) -> str:  # noqa: PLR0911 - a table
         return f"{entry.cut_bytes} bytes"
     match entry.call:
         case "KV/Range" | "KV/RangeStream" if entry.call is not None:
-            return _found(entry.found, values, keys_only=entry.call.request.keys_only)
+            return _found(entry.found, style, keys_only=entry.call.request.keys_only)
         case "KV/DeleteRange":
             return f"{_count(response.deleted)} deleted"
         case "KV/Txn" if entry.call is not None:
-            branch = "succeeded" if response.succeeded else "comparison failed"
+            branch = style.success if response.succeeded else "comparison failed"
             request = entry.call.request
             asked = request.success if response.succeeded else request.failure
             reads = [
@@ -222,13 +262,14 @@ def _result(entry: Entry, values: bool) -> str:  # noqa: PLR0911 - a table
                 for operation, reply in zip(asked, response.responses, strict=False)
                 if reply.HasField("response_range")
             ]
-            found = _listed(reads, lambda read: _found(read[0], values, keys_only=read[1]))
+            found = _listed(reads, lambda read: _found(read[0], style, keys_only=read[1]))
             return _joined(", ", branch if request.compare else "", found)
         case "Watch/Watch" if response.canceled:
             return f"refused: {response.cancel_reason}"
         case "Watch/Watch" if entry.call is not None:
             start = entry.call.request.create_request.start_revision or response.header.revision + 1
-            return f"watch {response.watch_id} starts at revision {start}"
+            watch = style.show_counter(response.watch_id)
+            return f"watch {watch} starts at revision {style.show_counter(start)}"
         case "Lease/LeaseGrant":
             return f"lease {response.ID:x}"
         case "Lease/LeaseKeepAlive":
@@ -240,30 +281,30 @@ def _result(entry: Entry, values: bool) -> str:  # noqa: PLR0911 - a table
         case "Election/Campaign":
             return f"leads with {show(response.leader.key)}"
         case "Election/Leader":
-            return _pair(response.kv.key, response.kv.value, values)
+            return _pair(response.kv.key, response.kv.value, style)
     return ""
 
 
-def _found(response: Any, values: bool, *, keys_only: bool) -> str:
-    if values and response.kvs:
-        return _listed(response.kvs, lambda kv: _pair(kv.key, kv.value, not keys_only))
+def _found(response: Any, style: Style, *, keys_only: bool) -> str:
+    if style.values and response.kvs:
+        return _listed(response.kvs, lambda kv: _pair(kv.key, kv.value, _NO_VALUES if keys_only else style))
     return _count(len(response.kvs) or response.count)
 
 
-def _events(entry: Entry, values: bool) -> str:
+def _events(entry: Entry, style: Style) -> str:
     response = entry.response
     if response.canceled:
         reason = response.cancel_reason or f"compacted before revision {response.compact_revision}"
         keys = _keys(entry.call.request.create_request) if entry.call else ""
-        return f"watch {response.watch_id} of {keys} is cancelled: {reason}"
+        return f"watch {style.show_counter(response.watch_id)} of {keys} is cancelled: {reason}"
 
     def event(each: kv_pb2.Event) -> str:
         if each.type == kv_pb2.Event.DELETE:
             return f"delete {show(each.kv.key)}"
-        return f"put {_pair(each.kv.key, each.kv.value, values and not entry.cut_bytes)}"
+        return f"put {_pair(each.kv.key, each.kv.value, _NO_VALUES if entry.cut_bytes else style)}"
 
     rest = f", … ({entry.cut_bytes} bytes)" if entry.cut_bytes else ""
-    return f"event for watch {response.watch_id}: {_listed(response.events, event)}{rest}"
+    return f"event for watch {style.show_counter(response.watch_id)}: {_listed(response.events, event)}{rest}"
 
 
 # -- formatting helpers
@@ -273,8 +314,8 @@ def _keys(message: Any) -> str:
     return str(KeyRange(message.key, message.range_end))
 
 
-def _pair(key: bytes, value: bytes, values: bool) -> str:
-    return f"{show(key)} = {show_value(value)}" if values else show(key)
+def _pair(key: bytes, value: bytes, style: Style) -> str:
+    return f"{show(key)} = {style.show_value(value)}" if style.values else show(key)
 
 
 def _with_lease(lease: int) -> str:

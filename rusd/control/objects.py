@@ -8,11 +8,12 @@ from typing import Any
 from rusd.base.printable import printable
 from rusd.control import kubernetes
 from rusd.control.calls import KeyRange, inner_call
-from rusd.control.describing import LISTED, as_lines, describe_outcome, describe_request
+from rusd.control.describing import LISTED, Style, as_lines, describe_outcome, describe_request
 from rusd.control.entries import Entry
 from rusd.control.kubernetes import Object
 
 _ROOT = kubernetes.ROOT.encode()
+_OUTCOME_STYLE = Style(values=False, success="")
 
 
 def object_lines(entries: Sequence[Entry], values: bool = False, *, last: int | None = None) -> list[str]:
@@ -77,7 +78,7 @@ class _Objects:
         else:
             text = describe_request(entry)
         if text and (entry.error or entry.gave_up or not entry.applied):
-            return f"{text} → {describe_outcome(entry).removeprefix('succeeded, ')}"
+            return f"{text} → {describe_outcome(entry, style=_OUTCOME_STYLE)}"
         return text
 
     def _write(self, entry: Entry, key: bytes, revision: int, value: bytes | None) -> str:

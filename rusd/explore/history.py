@@ -129,6 +129,8 @@ class Incident(Record):
     fault: str = ""
     changes: Sequence[Change] = ()
     leases: Sequence[int] = ()
+    before: Entry | None = None
+    """The call that the incident prevented."""
 
 
 @attrs.frozen

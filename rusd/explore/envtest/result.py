@@ -315,7 +315,7 @@ class SuiteResult(Result):
 
     def _row(self, finding: Finding, title: str, text: str) -> Row:
         sign = Sign.BUG if self._fails_search(finding) else Sign.WARNING
-        return Row(sign, title, f"{text} (accepted)" if finding in self.accepted else text)
+        return Row(sign, title, f"{text} (accepted)" if finding in self.accepted else text, finding.kind)
 
 
 def _describe_unknown_writes(state: RowState) -> str:

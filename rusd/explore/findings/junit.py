@@ -56,11 +56,11 @@ def _fill(case: Element, kind: str, result: Result) -> None:
     """
     rows = list(result.rows([kind])) if kind != _NO_FAULT and result.coverage.runs else []
     bugs = [each for each in result.failures if kind in _kinds(each, result)]
-    marks = [row.text for row in rows if row.sign is Sign.BUG]
+    marks = [row for row in rows if row.sign is Sign.BUG]
     if bugs:
         _add(case, "failure", "\n\n".join(map(str, bugs)), message=bugs[0].title, type=bugs[0].kind)
     elif marks:  # another test case has the trace
-        _add(case, "failure", "\n".join(marks), message=marks[0], type=marks[0].partition(":")[0])
+        _add(case, "failure", "\n".join(row.text for row in marks), message=marks[0].text, type=marks[0].rule)
     elif reason := _why_unjudged(kind, rows, result):
         _add(case, "skipped", "", message=reason)
     _add_output(case, kind, rows, result)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -11,8 +10,9 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.control.calls import show
-from rusd.control.describing import describe_outcome, describe_request
+from rusd.control.describing import Style, describe_outcome, describe_request
 from rusd.control.methods import QUEUEING, RENEWAL
+from rusd.control.values import show_value
 from rusd.explore.fault_kinds import CallEffect, traits_of
 from rusd.explore.findings.trace import Line
 from rusd.explore.history import Call, End, Event, History, Incident, Printed, Record, Wait
@@ -25,8 +25,6 @@ _OUTPUT_CHARACTERS = 300
 _VALUE_CHARACTERS = 48
 _SHOWN_KEYS = 4
 _LONG_ID = 1 << 32
-_WORD = re.compile(r"[^\s,;]+(… \(\d+ bytes\))?")
-_SIZE = re.compile(r"… \(\d+ bytes\)")
 
 
 def narrate(history: History, steady_states: Mapping[str, SteadyState] = {}) -> list[Line]:
@@ -39,19 +37,22 @@ def narrate(history: History, steady_states: Mapping[str, SteadyState] = {}) -> 
             Mistake(race.kind, race.actor, race.headline, (), index, history.records[index].at)
         )
     leases = _lease_names(history)
-    ids = re.compile("|".join(sorted(leases, key=len, reverse=True)) or "(?!)")
+    spellings = "|".join(sorted(leases, key=len, reverse=True)) or "(?!)"
+    ids = re.compile(rf"(?<!\d)(?:{spellings})(?!\d)")  # not as a part of a longer number
 
     def clean(text: str) -> str:
         return printable(ids.sub(lambda found: leases[found[0]], text.expandtabs(4)))
+
+    def short_value(value: bytes) -> str:
+        text = clean(show_value(value))
+        return text if len(text) <= _VALUE_CHARACTERS else f"{text[: _VALUE_CHARACTERS - 8]}…"
 
     lines = []
     for index, record in enumerate(history.records):
         hint = "; ".join(mistake.text for mistake in hints[index])
         rule, advice = (hints[index][-1].rule, hints[index][-1].advice) if hint else ("", None)
-        for line in _lines(record, history):
+        for line in _lines(record, history, Style(show_value=short_value, client=record.actor)):
             text, outcome = clean(line.text), clean(line.outcome)
-            if not line.is_output:
-                text, outcome = _with_short_values(text), _with_short_values(outcome)
             fault = traits_of(line.fault).name
             lines.append(
                 attrs.evolve(
@@ -61,22 +62,16 @@ def narrate(history: History, steady_states: Mapping[str, SteadyState] = {}) -> 
     return lines
 
 
-def _lines(record: Record, history: History) -> Iterator[Line]:
+def _lines(record: Record, history: History, style: Style) -> Iterator[Line]:
     name = record.actor
     match record:
         case Call() if record.call != RENEWAL or not record.is_background or _has_failed(record):
-            yield Line(
-                name,
-                describe_request(record.entry, values=True),
-                _outcome(record),
-                record.fault,
-                record.source,
-            )
+            yield _exchange(record, style, record.source)
         case Event():
-            entry = record.entry
-            yield Line(name, describe_request(entry, values=True), describe_outcome(entry), record.fault)
+            yield _exchange(record, style)
         case Incident():
-            yield Line(name, record.text + _deletions(record), fault=record.fault)
+            before = f" before {describe_request(record.before, style=style)}" if record.before else ""
+            yield Line(name, record.text + before + _deletions(record), fault=record.fault)
         case Printed():
             yield from (Line(name, text[:_OUTPUT_CHARACTERS], is_output=True) for text in record.lines)
         case Wait():
@@ -93,16 +88,25 @@ def _has_failed(renewal: Call) -> bool:
     return renewal.entry.error is not None or is_hopeless(renewal)
 
 
-def _outcome(record: Call) -> str:
+def _exchange(record: Call | Event, style: Style, source: str = "") -> Line:
+    shown, shape = (
+        (describe_request(record.entry, style=each), _outcome(record, each))
+        for each in (style, attrs.evolve(style, show_counter=lambda _: ""))
+    )
+    return Line(record.actor, *shown, record.fault, source, shape=shape)
+
+
+def _outcome(record: Call | Event, style: Style) -> str:
     entry = record.entry
-    outcome = describe_outcome(entry, values=True)
-    if record.is_late:
-        outcome = f"arrives only now: {outcome.partition(', but told')[0]}"
-    elif traits_of(record.fault).call_effect is CallEffect.LATE:
-        outcome += ", but the request is still in flight"
-    elif record.call in QUEUEING and not entry.is_done:
-        outcome = "waits for its turn"
-    return outcome.replace("but told", f"but {record.actor} was told")
+    if isinstance(record, Call):
+        if record.is_late:  # an earlier line shows what the client was told
+            style = attrs.evolve(style, lost_response=False)
+            return f"arrives only now: {describe_outcome(entry, style=style)}"
+        if traits_of(record.fault).call_effect is CallEffect.LATE:
+            return f"{describe_outcome(entry, style=style)}, but the request is still in flight"
+        if record.call in QUEUEING and not entry.is_done:
+            return "waits for its turn"
+    return describe_outcome(entry, style=style)
 
 
 def _deletions(incident: Incident) -> str:
@@ -132,22 +136,3 @@ def _lease_names(history: History) -> dict[str, str]:
             if lease >= _LONG_ID:
                 leases.setdefault(lease, f"L{len(leases) + 1}")
     return {format(lease, form): name for lease, name in leases.items() for form in ("x", "016x", "X", "d")}
-
-
-def _with_short_values(text: str) -> str:
-    """Truncate each long value after " = ".  A value is a word, a quoted string or a JSON object."""
-    done, rest = "", text
-    while " = " in rest:
-        before, _, rest = rest.partition(" = ")
-        try:
-            end = json.JSONDecoder().raw_decode(rest)[1] if rest.startswith(('"', "{")) else 0
-        except (ValueError, RecursionError):
-            end = 0
-        size = _SIZE.search(rest) if rest.startswith("{") and not end else _SIZE.match(rest, end)
-        word = _WORD.match(rest)
-        end = size.end() if size else end or (word.end() if word else 0)
-        value, rest = rest[:end], rest[end:]
-        done += (
-            f"{before} = {value if len(value) <= _VALUE_CHARACTERS else value[: _VALUE_CHARACTERS - 8] + '…'}"
-        )
-    return done + rest

@@ -20,7 +20,7 @@ from rusd.explore.findings.summary import (
     steady_state_lines,
     undecided_lines,
 )
-from rusd.explore.findings.trace import Finding, Line, shortened, without_logs
+from rusd.explore.findings.trace import Finding, Line, plain_title, shortened, without_logs
 from rusd.explore.schedules.coverage import Coverage, count
 
 _SIGNS = {
@@ -155,7 +155,7 @@ def _finding(finding: Finding, *, is_accepted: bool = False) -> str:
     origin = f"{finding.origin[:1].upper()}{finding.origin[1:]}."
     return "\n".join(
         (
-            f"<h1>{badge} {escape(finding.title.removeprefix('Warning, ').removeprefix('Warning: '))}</h1>",
+            f"<h1>{badge} {escape(plain_title(finding))}</h1>",
             f'<p class="about">{escape(" ".join((origin, *finding.notes)))}</p>',
             _gist(finding),
             _trace_table(trace, finding),

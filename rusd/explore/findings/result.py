@@ -370,6 +370,7 @@ class Result:
             is_proven=not failure.is_warning,
             shows_harm=failure.shows_harm,
             brief=failure.brief or failure.headline,
+            rule=failure.kind,
         )
 
     def _marks_of(self, kinds: Sequence[str]) -> list[Mark]:
@@ -401,7 +402,7 @@ class Result:
             title = f"{words} ({', '.join(kinds)})"
             marks = self._marks_of(kinds)
             for mark in marks:
-                yield Row(Sign.WARNING if mark.is_warning else Sign.BUG, title, mark.text)
+                yield Row(Sign.WARNING if mark.is_warning else Sign.BUG, title, mark.text, mark.rule)
             if not marks:
                 tally = sum((self._tallies[kind] for kind in kinds), Tally())
                 left, missed = self._describe_left(kinds), KINDS[kinds[0]].untried

@@ -36,6 +36,8 @@ class Row:
     sign: Sign = attrs.field(converter=_as_sign)
     title: str
     text: str
+    rule: str = attrs.field(default="", eq=False)
+    """The name of the violated rule, if the row shows a finding."""
 
 
 class Mark(NamedTuple):
@@ -51,6 +53,7 @@ class Mark(NamedTuple):
     """
     shows_harm: bool = False
     brief: str = ""
+    rule: str = ""
 
 
 @attrs.define

@@ -37,7 +37,6 @@ _LOG_LINE = re.compile(
     r"\s|\{|.*\d\d:\d\d:\d\d|.*\b(DEBUG|INFO|WARN(ING)?|ERROR|SLF4J|level=|Traceback)|.{100}"
 )
 _NUMBER = re.compile(r"[\da-f-]{8,}|\d+")
-_COUNTER = re.compile(r"\b(watch|revision) \d+")
 
 
 @attrs.frozen
@@ -46,6 +45,7 @@ class Line:
 
     ``source`` is the source line that made the call.  ``hint`` points out a mistake, which violates ``rule``
     and may have its own ``advice``.  If ``is_output`` is true, ``text`` is output that the actor printed.
+    ``shape`` is the text and the outcome without watch ids and revisions, if the line can have any.
     """
 
     actor: str
@@ -57,6 +57,7 @@ class Line:
     is_output: bool = False
     rule: str = ""
     advice: Advice | None = None
+    shape: tuple[str, str] | None = attrs.field(default=None, eq=False, repr=False)
 
 
 class Finding(AssertionError):  # noqa: N818 - it is what the search is for
@@ -139,12 +140,9 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         """A one-line description of the finding.  For most rules, it starts with the rule's name.  Warnings
         are prefixed with "Warning".
         """
-        name = "" if RULES[self.kind].has_many_causes else f"{self.kind}: "
-        return (
-            f"{'Warning, ' if name else 'Warning: '}{name}{self.headline}"
-            if self.is_warning
-            else name + self.headline
-        )
+        if not self.is_warning:
+            return plain_title(self)
+        return f"Warning{':' if RULES[self.kind].has_many_causes else ','} {plain_title(self)}"
 
     @property
     def advice(self) -> str:
@@ -170,6 +168,11 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         yield from self.notes
         yield self.advice
         yield f"Repeat it:  {self.command}"
+
+
+def plain_title(finding: Finding) -> str:
+    """Return a finding's title, without saying whether it is a warning."""
+    return finding.headline if RULES[finding.kind].has_many_causes else f"{finding.kind}: {finding.headline}"
 
 
 def trace_rows(lines: Sequence[Line], *, verbose: bool) -> Iterator[str]:
@@ -292,13 +295,7 @@ def _without_cycles(lines: Sequence[Line]) -> list[tuple[Line, int]]:
 
 def _shape(line: Line) -> Hashable:
     """Return a key for comparing lines across loop iterations, ignoring watch ids and revisions."""
-    return (
-        line.actor,
-        re.sub(r"watch \d+", "", line.text),
-        _COUNTER.sub("", line.outcome),
-        line.fault,
-        line.hint,
-    )
+    return line.actor, line.shape or (line.text, line.outcome), line.fault, line.hint
 
 
 def _repeats(shapes: Sequence[Hashable], start: int, size: int) -> int:

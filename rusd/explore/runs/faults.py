@@ -17,7 +17,6 @@ import trio
 from rusd.api.services import errors
 from rusd.control import leaderless, outages
 from rusd.control.calls import KeyRange, SeenCall, show
-from rusd.control.describing import describe_request
 from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
@@ -307,10 +306,12 @@ class Crash(Fault):
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client, offer = step.client, step.offer
-        before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
-        steps.record_incident(
-            step, "is killed" if step.move.kind is Kind.IDLE else f"is killed before {before}"
-        )
+        if step.move.kind is Kind.IDLE:
+            steps.record_incident(step, "is killed")
+        elif offer is None:
+            steps.record_incident(step, "is killed before its next event")
+        else:
+            steps.record_incident(step, "is killed", before=offer.held.entry)
         client.incarnation.was_crashed = True
         await client.actor.crash()
         for each in list(client.offers):

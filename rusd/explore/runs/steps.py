@@ -157,13 +157,14 @@ class Steps:
         leases: Sequence[int] = (),
         *,
         is_outside: bool = False,
+        before: Entry | None = None,
     ) -> None:
         """Record an effect of the step other than a call.
 
         It is attributed to the step's actor, or to etcd if ``is_outside`` is true.
         """
         name = "" if is_outside else step.client.name
-        self.history.add(Incident(name, trio.current_time(), text, step.label, changes, leases))
+        self.history.add(Incident(name, trio.current_time(), text, step.label, changes, leases, before))
         step.label = ""
         self._note_changes(step, changes)
 
