@@ -179,16 +179,17 @@ def _is_usable(key: object) -> bool:
 
 def _read_authorities(path: str, problems: list[str], may_trust_none: bool) -> Sequence[ParsedCertificate]:
     """Return the certificates in a CA file.  As in etcd, PEM block labels are ignored."""
-    found, blocks = [], list(pem.blocks(read_file(path)))
-    for number, block in enumerate(blocks, 1):
+    found, ignored = [], ""
+    for number, block in enumerate(pem.blocks(read_file(path)), 1):
         try:
             found.append(parse(block.data))
         except ValueError as error:
-            problems.append(f"{path}: block {number} is ignored: {error}")
+            ignored = f"block {number} is ignored: {error}"
+            problems.append(f"{path}: {ignored}")
     if not found:
         reason = f"{path}: no CA certificate in PEM format"
-        if blocks:
-            raise OSError(f"{reason} ({problems[-1].removeprefix(f'{path}: ')})")
+        if ignored:
+            raise OSError(f"{reason} ({ignored})")
         if not may_trust_none:
             raise OSError(reason)
         problems.append(f"{reason}, so every certificate is refused")

@@ -14,6 +14,7 @@ from rusd.teaching.course.interface import (
     RequestVote,
     RequestVoteReply,
 )
+from rusd.teaching.course.loading import Frame
 from rusd.teaching.course.rules import COMPACTION, FAST_REPAIR, PROGRESS, Violation
 from rusd.teaching.course.tracing import Scene, Trace
 from rusd.teaching.course.world import Envelope
@@ -50,11 +51,7 @@ def record(trace: Trace, path: str) -> dict[str, Any]:
     if violation is None:
         recorder.emit("note", text="No rule was violated.", level="info")
     else:
-        location = (
-            f" ({violation.stack_trace[-1].removeprefix('| ').partition(': ')[0]})"
-            if violation.stack_trace
-            else ""
-        )
+        location = f" ({_location(violation.stack_trace[-1])})" if violation.stack_trace else ""
         text = f"The rule “{violation.rule.name}” is violated: {violation}{location}."
         clues = [clue for clue, _ in trace.clues()]
         recorder.emit("note", text=text, level="wrong", blames=_blamed(trace, violation), clues=clues)
@@ -68,6 +65,13 @@ def record(trace: Trace, path: str) -> dict[str, Any]:
         "rules": {},
         "events": recorder.events,
     }
+
+
+def _location(line: str) -> str:
+    """Return a line of a stack trace without its source code."""
+    if isinstance(line, Frame):
+        return f"{line.location}, in {line.function}"
+    return line.removeprefix("| ").partition(": ")[0]  # a program in another language has printed it
 
 
 def _blamed(trace: Trace, violation: Violation) -> dict[str, Any]:

@@ -38,6 +38,23 @@ _FORBIDDEN_IMPORTS = {
 }
 
 
+class Frame(str):
+    """A line of a stack trace, such as ``raft.py:7, in on_tick: self.vote()``, that keeps its parts."""
+
+    __slots__ = ("function", "location")
+
+    function: str
+    location: str
+
+    @classmethod
+    def of(cls, path: str, line: int, function: str, code: str) -> Frame:
+        """Return the frame for a ``line`` of the file ``path``.  ``code`` is its source, or "" if unknown."""
+        location, function = printable(f"{path}:{line}"), printable(function)
+        frame = cls(f"{location}, in {function}" + (f": {printable(code)}" if code else ""))
+        frame.location, frame.function = location, function
+        return frame
+
+
 class CodeError(Exception):
     """Raised when the learner's code fails to load, raises an exception, or doesn't terminate.
 
@@ -47,6 +64,10 @@ class CodeError(Exception):
     def __init__(self, text: str, stack_trace: Sequence[str] = ()) -> None:
         super().__init__(printable(text))
         self.stack_trace = [printable(line) for line in stack_trace]
+
+
+class UnreadableError(CodeError):
+    """Raised when the learner's source file is missing or can't be opened."""
 
 
 class ProtocolError(CodeError):
@@ -179,21 +200,24 @@ class Program(Code):
     def stack_trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
         if frames is None:
             frames = reversed(list(traceback.walk_stack(sys._getframe())))
+        return [*self._own_frames(frames)]
+
+    def _own_frames(self, frames: Iterable[tuple[FrameType, int]]) -> list[Frame]:
         own = [(line, frame.f_code) for frame, line in frames if frame.f_code.co_filename in self._files]
         return [
             self._format_frame(code.co_filename, line, code.co_name) for line, code in own[-_SHOWN_FRAMES:]
         ]
 
-    def _format_frame(self, filename: str, line: int, function: str) -> str:
+    def _format_frame(self, filename: str, line: int, function: str) -> Frame:
         path, lines = self._files[filename]
         code = lines[line - 1].strip() if 0 < line <= len(lines) else ""
-        return printable(f"{path}:{line}, in {function}: {code}")
+        return Frame.of(path, line, function, code)
 
     def _raised(self, error: BaseException) -> CodeError:
-        stack_trace = self.stack_trace(traceback.walk_tb(error.__traceback__))
+        stack_trace = self._own_frames(traceback.walk_tb(error.__traceback__))
         if isinstance(error, CodeError):  # a module that the file imports can't be compiled
             return CodeError(str(error), stack_trace + error.stack_trace)
-        location = stack_trace[-1].partition(", in ")[0] if stack_trace else self.path
+        location = stack_trace[-1].location if stack_trace else self.path
         said = traceback.TracebackException(type(error), error, None).format_exception_only()
         text = " ".join("".join(said).split()).removeprefix(f"{MODULE}.")
         return CodeError(f"{location}: {without_addresses(text)}", stack_trace)
@@ -222,7 +246,7 @@ def _read(path: str) -> str:
         with tokenize.open(path) as file:
             return file.read()
     except OSError as error:
-        raise CodeError(f"cannot read {path}: {error.strerror}") from error
+        raise UnreadableError(f"cannot read {path}: {error.strerror}") from error
     except (SyntaxError, UnicodeError):
         raise CodeError(f"{path} is not a UTF-8 Python source file") from None
 

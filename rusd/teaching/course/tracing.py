@@ -50,6 +50,10 @@ _LEGEND = (
 )
 
 
+class _Output(Event):
+    """A line that the learner's code has printed."""
+
+
 @attrs.define
 class Scene:
     """One numbered item of a trace: a step, part of a step, or a summary of several steps."""
@@ -81,8 +85,9 @@ class Scene:
         ):
             values = [value for _, _, value in group]
             if what != "sends":
+                kind = _Output if what == "prints" else Event
                 events += [
-                    Event(name(server) if server else "", text) for text in _happened(what, values, self.step)
+                    kind(name(server) if server else "", text) for text in _happened(what, values, self.step)
                 ]
             elif arrives is not None:
                 events += _sent(values, arrives)
@@ -511,14 +516,14 @@ def _arrivals(scene: Scene, age: str = "") -> str:
     return f"{names(receivers)} {verb} the {age}{kind} from {names(senders)}."
 
 
-def _fault_free_title(scene: Scene) -> str:
+def _fault_free_title(scene: Scene, how_long: str) -> str:
     away = scene.step.group if scene.step else ()
     if scene.step and scene.step.kind is Kind.CHANGE:
         member = name(scene.step.server)
-        return f"There are no faults from here on, and an operator wants to add or remove {member}."
+        return f"There are no faults {how_long}, and an operator wants to add or remove {member}."
     if away:
         return f"The network cuts off {names(away)}. Time passes without faults on the other servers."
-    return "There are no faults from here on, and time passes on all servers."
+    return f"There are no faults {how_long}, and time passes on all servers."
 
 
 def _summaries(ticks: Sequence[Scene]) -> list[Scene]:
@@ -543,7 +548,7 @@ def _summary(ticks: Sequence[Scene]) -> Scene:
     others = [each for each in actions if each[1] not in {"prints", "sends", "saves", "applies"}]
     others += sorted((each for each in actions if each[1] == "applies"), key=lambda each: each[0])
     apply_stacks = {entry: stack for tick in ticks for entry, stack in tick.apply_stacks.items()}
-    title = _fault_free_title(last).replace("from here on", "for a while")
+    title = _fault_free_title(last, "for a while")
     return attrs.evolve(
         last, title=title, moves=[], actions=others + prints, apply_stacks=apply_stacks, follows_gap=True
     )
@@ -552,7 +557,7 @@ def _summary(ticks: Sequence[Scene]) -> Scene:
 def _excerpt(ticks: Sequence[Scene]) -> list[Scene]:
     """Return the first and last few ticks of a fault-free period, skipping uneventful ones."""
     first, *rest = ticks
-    first.title = _fault_free_title(first)
+    first.title = _fault_free_title(first, "from here on")
     away = first.step.group if first.step else ()
     numbers = list(accumulate(int(not before.is_continued) for before in ticks[:-1]))
     seen: set[tuple[int, str]] = set()
@@ -701,7 +706,7 @@ def _steps(trace: Trace, painter: Painter) -> Iterator[str]:
 
 def _abridged(events: Sequence[Event]) -> Sequence[Event]:
     """Leave out the middle of a very busy step, except for what the learner has printed."""
-    own = [at for at, event in enumerate(events) if not event.text.startswith("prints: ")]
+    own = [at for at, event in enumerate(events) if not isinstance(event, _Output)]
     if len(own) <= 2 * _MAX_LINES:
         return events
     hidden = set(own[2:-2])

@@ -35,11 +35,11 @@ def describe_request(request: Any) -> str:
     """
     match request:
         case rpc_pb2.PutRequest():
-            return f"put {shorten(request.key)}={shorten(request.value)}"
+            return f"put {_assignment(request)}"
         case rpc_pb2.RangeRequest():
-            return f"get {_range(request)}"
+            return f"get {describe_range(request)}"
         case rpc_pb2.DeleteRangeRequest():
-            return f"delete {_range(request)}"
+            return f"delete {describe_range(request)}"
         case rpc_pb2.TxnRequest():
             return _transaction(request)
         case rpc_pb2.CompactionRequest():
@@ -55,6 +55,15 @@ def describe_request(request: Any) -> str:
     return _spaced(type(request).__name__.removesuffix("Request"))
 
 
+def _brief(request: Any) -> str:
+    """Describe a request for a cell of the log, where a put needs no verb."""
+    return _assignment(request) if isinstance(request, rpc_pb2.PutRequest) else describe_request(request)
+
+
+def _assignment(put: rpc_pb2.PutRequest) -> str:
+    return f"{shorten(put.key)}={shorten(put.value)}"
+
+
 def _transaction(request: rpc_pb2.TxnRequest) -> str:
     operations = [_operation(each) for each in request.success]
     text = "if …: " if request.compare else ""
@@ -67,7 +76,8 @@ def _operation(operation: rpc_pb2.RequestOp) -> str:
     return describe_request(getattr(operation, kind)) if kind else "nothing"
 
 
-def _range(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest) -> str:
+def describe_range(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest) -> str:
+    """Return the keys that a request covers, for example ``a*`` or ``a to c``."""
     key, end = request.key, request.range_end
     if not end:
         return shorten(key)
@@ -113,8 +123,7 @@ def describe_entry(entry: Entry, member_name: Callable[[int], str] = "{:x}".form
     except (ValueError, DecodeError):
         return f"{len(entry.data)} bytes", "write"
     kind = "system" if decoded.kind in _SYSTEM_KINDS else "write"
-    text = describe_request(as_message(decoded.request))
-    return text.removeprefix("put "), kind
+    return _brief(as_message(decoded.request)), kind
 
 
 _SYSTEM_KINDS = frozenset(

@@ -12,7 +12,7 @@ from rusd.control import Faults
 from rusd.environment import RealClock
 from rusd.rpc.grpc import Call, HandlerKind, Method, Requests, Responses
 from rusd.rpc.grpc.registry import CallCounts
-from rusd.teaching.events.requests import describe_request
+from rusd.teaching.events.requests import describe_range
 
 if TYPE_CHECKING:
     from rusd.teaching.lab.member import Member
@@ -53,5 +53,5 @@ class Watches:
         """Return all watches as JSON objects."""
         for record, ends in self._streams.items():
             for keys, events in record.sent_events():
-                text = describe_request(rpc_pb2.RangeRequest(key=keys.key, range_end=keys.end))
-                yield ends | attrs.asdict(SeenWatch(text.removeprefix("get "), events))
+                text = describe_range(rpc_pb2.RangeRequest(key=keys.key, range_end=keys.end))
+                yield ends | attrs.asdict(SeenWatch(text, events))

@@ -134,3 +134,10 @@ def test_a_file_without_a_raft_is_rejected(content: bytes, expected: str, tmp_pa
     file.write_bytes(content)
     with pytest.raises(CodeError, match=expected):
         Program.read(str(file)).load(1)
+
+
+def test_an_error_names_a_path_that_contains_the_separators_of_a_stack_trace() -> None:
+    path = "week 3: Raft, in Python/raft.py"
+    with pytest.raises(CodeError, match=f"^{path}:1: ZeroDivisionError") as caught:
+        Program(path, "1 / 0").load(1)
+    assert caught.value.stack_trace == [f"{path}:1, in <module>: 1 / 0"]

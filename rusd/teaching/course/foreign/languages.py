@@ -14,7 +14,7 @@ from importlib.resources import files
 import attrs
 
 from rusd.teaching.course.foreign.adapter import Foreign
-from rusd.teaching.course.loading import Code, CodeError, Program
+from rusd.teaching.course.loading import Code, CodeError, Program, UnreadableError
 from rusd.teaching.course.mistakes import patched
 
 _SHOWN_LINES = 60  # of a compiler's output
@@ -151,7 +151,7 @@ def _project(language: Language, path: str, temporary: str) -> str:
         with open(path, "rb") as file:
             source = file.read()
     except OSError as error:
-        raise CodeError(f"cannot read {path}: {error.strerror}") from error
+        raise UnreadableError(f"cannot read {path}: {error.strerror}") from error
     folder, name = os.path.split(path)
     if name == language.file and os.path.exists(os.path.join(folder, language.manifest)):
         return folder or "."

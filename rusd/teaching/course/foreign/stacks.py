@@ -9,6 +9,8 @@ from contextlib import suppress
 
 import attrs
 
+from rusd.teaching.course.loading import Frame
+
 _SHOWN_FRAMES = 6
 
 
@@ -26,7 +28,7 @@ class Stack:
     frame: re.Pattern[str]
     support: tuple[str, ...]
 
-    def stack_trace(self, printed: bytes, folder: str) -> list[str]:
+    def stack_trace(self, printed: bytes, folder: str) -> list[Frame]:
         """Return the stack frames in files under ``folder``, innermost last."""
         text, folder = printed.decode(errors="replace"), os.path.realpath(folder)
         found = self.dump.search(text)
@@ -38,7 +40,7 @@ class Stack:
                 # The paths of the C library are relative too, but there are no such files.
                 if not name.startswith("..") and name not in self.support and os.path.isfile(path):
                     line = int(frame["line"])
-                    frames.append(f"{name}:{line}, in {frame['function']}{_code(path, line)}")
+                    frames.append(Frame.of(name, line, frame["function"], _code(path, line)))
             if frames:
                 return frames[:_SHOWN_FRAMES][::-1]
         return []
@@ -50,7 +52,7 @@ class Stack:
 
 def _code(path: str, line: int) -> str:
     with suppress(OSError, IndexError), open(path, encoding="utf-8", errors="replace") as file:
-        return f": {file.readlines()[line - 1].strip()[:200]}"
+        return file.readlines()[line - 1].strip()[:200]
     return ""
 
 
