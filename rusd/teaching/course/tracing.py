@@ -516,7 +516,7 @@ def _arrivals(scene: Scene, age: str = "") -> str:
     return f"{names(receivers)} {verb} the {age}{kind} from {names(senders)}."
 
 
-def _fault_free_title(scene: Scene, how_long: str) -> str:
+def _fault_free_title(scene: Scene, how_long: str = "from here on") -> str:
     away = scene.step.group if scene.step else ()
     if scene.step and scene.step.kind is Kind.CHANGE:
         member = name(scene.step.server)
@@ -557,7 +557,7 @@ def _summary(ticks: Sequence[Scene]) -> Scene:
 def _excerpt(ticks: Sequence[Scene]) -> list[Scene]:
     """Return the first and last few ticks of a fault-free period, skipping uneventful ones."""
     first, *rest = ticks
-    first.title = _fault_free_title(first, "from here on")
+    first.title = _fault_free_title(first)
     away = first.step.group if first.step else ()
     numbers = list(accumulate(int(not before.is_continued) for before in ticks[:-1]))
     seen: set[tuple[int, str]] = set()
