@@ -5,7 +5,7 @@ The programs under test are called *actors*.  The explorer runs them many times,
 
 A test calls :meth:`rusd.testing.Etcd.explore`.  pytest or :func:`run_test` repeats the test for each
 schedule, and ``rusd explore`` does the same for commands.  See docs/explore.md and
-docs/internals/architecture.md.
+docs/internals/explorer.md.
 
 * :mod:`.schedules`: which orderings and faults to try.  Start reading here
 * :mod:`.programs`: the threads and processes under test

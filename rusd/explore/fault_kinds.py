@@ -3,7 +3,7 @@
 Each fault has a row here, and a class in :mod:`rusd.explore.runs.faults` that injects it.  Other code reads
 the row's traits and never branches on a fault's name.  A trait that several faults share is a field.
 Behaviour that only one fault needs is a method, which that fault's subclass overrides.  To add a fault, see
-docs/internals/architecture.md.
+docs/internals/explorer.md.
 """
 
 from __future__ import annotations

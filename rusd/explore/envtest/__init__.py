@@ -1,6 +1,6 @@
 """``rusd explore --envtest``: runs a Kubernetes operator's unmodified tests while injecting faults.
 
-See docs/kubernetes.md for usage, and docs/internals/architecture.md for the method.
+See docs/kubernetes.md for usage, and docs/internals/explorer.md for the method.
 
 * :mod:`.search` chooses the runs.  Start with its theory of operation, which defines the terms.
 * :mod:`.suite_under_test` derives the plans and rounds from a fault-free run.

@@ -1,7 +1,7 @@
 """The table of rules, and the types that rules use to report their results.
 
 Code outside a rule reads the traits in the rule's row and never branches on its name.  To add a rule, see
-docs/internals/architecture.md.
+docs/internals/explorer.md.
 """
 
 from __future__ import annotations
