@@ -5,16 +5,12 @@ from __future__ import annotations
 import gc
 import os
 import signal
-from pathlib import Path
 
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["tests.support.hangs", "tests.support.slow", "tests.support.systems", "tests.support.tools"]
-
-FULL_FOLDERS = tuple(
-    f"{Path(__file__).parent / name}/" for name in ("crash", "differential", "floods", "interop")
-)
-"""All tests in these folders have the mark ``full``."""
+pytest_plugins = [
+    f"tests.support.{name}" for name in ("hangs", "slow", "full", "systems", "tools", "browser")
+]
 
 YOUNG_OBJECTS = 30_000
 """The number of new objects between collections.  With the default of 700, they take 10% of the time."""
@@ -41,11 +37,6 @@ settings.load_profile("any speed")
 
 def pytest_collection():
     gc.disable()  # imports make many objects and little garbage
-
-
-def pytest_itemcollected(item):
-    if str(item.path).startswith(FULL_FOLDERS):
-        item.add_marker("full")
 
 
 def pytest_collection_finish():

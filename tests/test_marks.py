@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import shutil
+import subprocess
+import sys
 
 import pytest
 
-from tests.support import slow
+from tests.support import full, slow
 from tests.support.prepare import python_with
 from tests.support.tools import etcd_binary, program
 
@@ -20,6 +23,31 @@ def test_a_quick_test_that_asks_for_a_program_is_told_the_mark(ask) -> None:
 @pytest.mark.full
 def test_a_full_test_gets_the_program() -> None:
     assert program("sh") == shutil.which("sh")
+
+
+def test_each_listed_full_test_exists() -> None:
+    for line in full.LINES:
+        path, *names = line.split("::")
+        assert (full.TESTS / path).exists(), line
+        for name in names:
+            assert re.search(rf"\b{name}\b", (full.TESTS / path).read_text()), line
+
+
+@pytest.mark.full
+def test_a_listed_test_is_full_and_not_quick() -> None:
+    folder, file, function = (
+        "tests/" + next(line for line in full.LINES if re.search(kind, line))
+        for kind in (r"^\w+$", r"\.py$", "::")
+    )
+
+    def collected(marks: str) -> str:
+        paths = (folder, file, function.partition("::")[0])
+        command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", marks, *paths]
+        return subprocess.check_output(command, cwd=full.TESTS.parent, text=True, timeout=100)
+
+    quick, others = collected(full.QUICK), collected("full")
+    for listed in (folder, file, function):
+        assert listed in others and listed not in quick
 
 
 def test_each_slow_test_exists() -> None:

@@ -11,6 +11,7 @@ Black-box tests run real processes:
 * :mod:`~tests.support.processes` starts and kills a server process: rusd, or a real etcd to compare with.
   :mod:`~tests.support.members` does the same for a cluster.
 * :mod:`~tests.support.client` calls either server through grpcio, which shares no code with rusd.
+* :mod:`~tests.support.browser` opens pages in Chromium.
 * :mod:`~tests.support.release` runs earlier releases of rusd.
 * :mod:`~tests.support.tools` finds Go, Node and etcd's binaries, and skips a test if one is missing.
 * :mod:`~tests.support.prepare` downloads and builds the clients in other languages.

@@ -11,9 +11,9 @@ import pytest
 LIST = Path(__file__).parents[1] / "slow.txt"
 
 
-def entries() -> list[str]:
-    """Return the lines of the list, without comments."""
-    return [line for line in LIST.read_text().splitlines() if line and not line.startswith("#")]
+def entries(file: Path = LIST) -> list[str]:
+    """Return the lines of a list, without comments."""
+    return [line for line in file.read_text().splitlines() if line and not line.startswith("#")]
 
 
 def is_listed(test_id: str, lines: Iterable[str]) -> bool:

@@ -14,7 +14,7 @@ from tests.chaos.histories import application_run, put_call
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-pytestmark = pytest.mark.long  # because of Chromium
+pytestmark = pytest.mark.full
 
 CUT_OFF = """() => [...document.querySelectorAll('td, th, .names div, svg text, header *')]
     .filter((one) => one.getBoundingClientRect().right > innerWidth

@@ -18,7 +18,7 @@ from tests.support.tools import etcd_binary
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-pytestmark = pytest.mark.long  # because of Chromium, which CI would have to install each time
+pytestmark = pytest.mark.full
 
 SECONDS = 60
 
