@@ -100,6 +100,7 @@ class _LessonRecorder:
             return
         request: _Request | None = None
         reports: Sequence[Report] = ()
+        first_event = len(self.events)
         try:
             request = self._begin_request(line)
             reports = self._player.step(line)
@@ -111,6 +112,10 @@ class _LessonRecorder:
         self._show_violations(cluster, reports)
         if commands.starts_cluster(line):
             self.first_members = [{"id": each.id, "name": each.name} for each in cluster.servers.values()]
+            # The servers started while their cluster was being built, so their names were not known yet.
+            for event in self.events[first_event:]:
+                if event["kind"] == "member":
+                    event["name"] = self._name(event["member"])
         if request is not None:
             self._track_request(request)
         self._show_faults(cluster)

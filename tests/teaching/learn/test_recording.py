@@ -32,6 +32,8 @@ def test_every_lesson_can_be_recorded(name: str) -> None:
         assert set(ended) <= set(sent)
         assert len(set(ended)) == len(ended)
         assert {event["rule"] for event in events if "rule" in event} <= recording["rules"].keys()
+        names = {(event["member"], event["name"]) for event in events if event["kind"] == "member"}
+        assert names <= set(enumerate("abcde", 1))
         json.dumps(recording)
 
 

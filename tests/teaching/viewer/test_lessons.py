@@ -1,0 +1,38 @@
+"""The pages that ``rusd learn --page`` writes, in a browser."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from rusd.teaching.learn.command import main
+from rusd.teaching.learn.lesson import lessons
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Page
+
+pytestmark = pytest.mark.full
+
+
+@pytest.mark.parametrize(("name", "added"), [("election", ""), ("figure-8", ""), ("membership", "de")])
+def test_a_lesson_shows_the_names_of_its_script_from_the_first_frame(
+    tab: Page, name: str, added: str, tmp_path: Path
+) -> None:
+    first_step = next(paragraph for paragraph in lessons()[name].beginning if paragraph.is_step)
+    servers = first_step.lines[0].removeprefix("servers").removesuffix("with PreVote").split()
+    file = tmp_path / "lesson.html"
+    assert main([name, "--page", str(file)]) == 0
+    tab.clock.install(time=0)
+    tab.clock.pause_at(3600)  # the page plays only when the test advances the clock
+    tab.goto(file.as_uri())
+    circles = tab.locator("svg text.name")
+    rows = tab.get_by_role("region", name="Logs").locator("tbody th b")
+    for _ in range(3):
+        tab.clock.run_for(100)
+        assert circles.all_text_contents() == rows.all_text_contents() == servers
+        tab.keyboard.press("ArrowRight")
+    tab.get_by_role("slider", name="Time").press("End")
+    tab.clock.run_for(100)
+    assert circles.all_text_contents() == rows.all_text_contents() == [*servers, *added]
