@@ -18,10 +18,10 @@ import tempfile
 import traceback
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import attrs
-import trio
 
 from rusd.base.arguments import Parser
 
@@ -31,7 +31,7 @@ from .checkers.known import BUGS
 from .command import endpoints
 from .command.flags import choose, choose_scenarios, make_parser, named, replay_command, without
 from .command.shell_scripts import generate_scripts
-from .command.signals import interruptions, until_interrupted
+from .command.signals import Interruption, interruptions
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
 from .faults.preview import preview
 from .faults.schedule import format_selection, parse_selection
@@ -41,6 +41,7 @@ from .reports.junit import write_junit
 from .reports.results import (
     REPORT,
     as_played,
+    how_to_check,
     indented,
     print_findings,
     print_played,
@@ -48,7 +49,16 @@ from .reports.results import (
     write_pages,
 )
 from .runs.progress import Progress
-from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, head, interrupted_history, run
+from .runs.run import (
+    HISTORY,
+    MEMBERS,
+    NotStartedError,
+    Settings,
+    head,
+    interrupted_history,
+    mark_interrupted,
+    run,
+)
 from .runs.scenario_runner import ScenarioRunner
 from .runs.shrink import Failure, Search, Trial, find_failure
 from .scenarios import SCENARIOS, Scenario
@@ -150,26 +160,46 @@ def _start(
         progress.say(f"{options.report} is not empty, so this run writes to {folder}")
     for line in left_out:
         progress.say(line)
+    stopping = f"  interrupted: {test.ending}; a second signal exits at once"
+    interruption = Interruption(
+        on_first=partial(progress.say, stopping, is_error=True),
+        on_second=partial(_abandon, test, folder, options.junit, progress),
+    )
     try:
-        with interruptions():
-            verdict = test.play(folder)
+        with interruptions(interruption.handle):
+            verdict = test.play(folder, interruption)
             if options.junit is not None:
                 write_junit(options.junit, test.results, folder, verdict.untested)
             return _status(verdict)
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # This includes bugs in this tool.  They must not cause exit status 1, which means that the cluster
         # violated a guarantee.
-        reason = _reason(error, progress)
-        if not _has_failed(test.results):
-            return _give_up(reason, options.junit, progress, test.results, folder)
-        if options.junit is not None:
-            with suppress(OSError):
-                write_junit(options.junit, test.results, folder, reason)
-        progress.say(f"FAIL: a violation was found, and then the run ended early: {indented(reason)}")
-        return BROKEN
+        return _end_early(_reason(error, progress), options.junit, progress, test.results, folder)
     finally:
         if options.report is None and not _has_failed(test.results) and not (folder / REPORT).exists():
             shutil.rmtree(folder, ignore_errors=True)
+
+
+def _abandon(
+    test: _Test | endpoints.ExternalTest, folder: Path, junit: Path | None, progress: Progress
+) -> int:
+    """Say what a second signal leaves undone, and return the exit status."""
+    reason = "\n".join(["interrupted twice", *test.left_undone(folder)])
+    with suppress(RuntimeError):  # the signal arrived during another write to the same stream
+        _end_early(reason, junit, progress, test.results, folder)
+    return BROKEN if _has_failed(test.results) else NOTHING
+
+
+def _end_early(
+    reason: str, junit: Path | None, progress: Progress, results: Sequence[history.Played], folder: Path
+) -> int:
+    if not _has_failed(results):
+        return _give_up(reason, junit, progress, results, folder)
+    if junit is not None:
+        with suppress(OSError):
+            write_junit(junit, results, folder, reason)
+    progress.say(f"FAIL: a violation was found, and then the run ended early: {indented(reason)}")
+    return BROKEN
 
 
 def _has_failed(results: Sequence[history.Played]) -> bool:
@@ -322,6 +352,9 @@ def _new_folder(chosen: Path | None) -> Path:
 class _Test:
     """The scenarios and random faults that one command line runs.  ``results`` lists the finished parts."""
 
+    ending = "checking what was recorded"
+    """What the test still does after the first signal."""
+
     def __init__(
         self,
         settings: Settings,
@@ -338,30 +371,29 @@ class _Test:
         self._given = given
         self._progress = progress
 
-    def play(self, folder: Path) -> Verdict:
-        """Run the scenarios, and then the random faults unless their duration is 0."""
+    def play(self, folder: Path, interruption: Interruption) -> Verdict:
+        """Run the scenarios, and then the random faults unless their duration is 0.
+
+        Raises :class:`KeyboardInterrupt` if the test is interrupted before there is anything to check.
+        """
         settings = self._settings = attrs.evolve(self._settings, folder=folder)
-        scenarios, shrink_runs, progress = self._scenarios, self._shrink_runs, self._progress
-        later: list[history.Record] = []
-        if scenarios:
-            runner = ScenarioRunner(settings, self._command_of, self._keep, self._on_result)
-            later += trio.run(until_interrupted, runner.play, scenarios, progress)
-        if settings.duration:
-            try:
-                happened, verdict = _play(settings, progress)
-            except KeyboardInterrupt:
-                happened, shrink_runs = interrupted_history(settings.folder), None
-                verdict = judge(happened)
-                if not verdict.violations:
-                    raise
+        scenarios, progress = self._scenarios, self._progress
+        later: list[history.Record] = [*self._play_scenarios(interruption)]
+        if settings.duration and not (scenarios and interruption.is_requested):
+            happened, verdict = self._play_random_faults(interruption)
             self.results.append(as_played(verdict))
             write_pages(happened, verdict, settings.folder)
             if scenarios:
                 print_played(attrs.evolve(self.results[-1], report=""), settings.folder, progress)
             print_findings(happened, verdict, progress)
-            later += self._shrink(happened, verdict, shrink_runs)
+            later += self._shrink(happened, verdict, interruption)
         else:
-            happened, later = history.History(), [head(settings), *later]
+            summary = attrs.evolve(head(settings), duration=0.0, faults=(), workloads=())
+            happened, later = history.History(), [summary, *later]
+            if settings.duration:
+                later.append(history.Note("left out: the random faults, which follow the scenarios"))
+            if interruption.is_requested:
+                later.append(history.Unfinished(history.INTERRUPTED))
         if later:
             happened.records += later
             with (settings.folder / HISTORY).open("a") as file:
@@ -371,13 +403,44 @@ class _Test:
         print_result(happened, verdict, settings.folder, progress)
         return verdict
 
-    def _shrink(self, happened: history.History, verdict: Verdict, runs: int | None) -> list[history.Shrunk]:
+    def left_undone(self, folder: Path) -> list[str]:
+        """Return advice for the user, in case the process exits now."""
+        return [how_to_check(folder)]
+
+    def _play_scenarios(self, interruption: Interruption) -> list[history.Played]:
+        if not self._scenarios:
+            return []
+        runner = ScenarioRunner(self._settings, self._command_of, self._keep, self._on_result)
+        with suppress(KeyboardInterrupt):
+            interruption.run(runner.play, self._scenarios, self._progress)
+        self.results += runner.not_started
+        return [*runner.results, *runner.not_started]
+
+    def _play_random_faults(self, interruption: Interruption) -> tuple[history.History, Verdict]:
+        folder = self._settings.folder
+        try:
+            return _play(self._settings, self._progress, interruption)
+        except KeyboardInterrupt:
+            self._progress.begin("checking")
+            happened = interrupted_history(folder)
+            verdict = judge(happened)
+            if not (self.results or verdict.violations or verdict.outcomes or happened.of(history.Load)):
+                raise
+        _tidy(verdict, folder)
+        return happened, verdict
+
+    def _shrink(
+        self, happened: history.History, verdict: Verdict, interruption: Interruption
+    ) -> list[history.Shrunk]:
+        runs = None if interruption.is_requested else self._shrink_runs
         if runs and (failure := find_failure(happened, verdict)) is not None:
             self._progress.say(
                 f"Shrinking, with at most {counted(runs, 'run')}.  Press Ctrl-C to keep the best result so"
                 " far."
             )
-            return [_Shrinking(self._settings, self._given, failure, self._progress).search(runs)]
+            return [
+                _Shrinking(self._settings, self._given, failure, self._progress, interruption).search(runs)
+            ]
         if runs:
             self._progress.say("  The random faults revealed no failure, so there is nothing to shrink.")
         return []
@@ -401,10 +464,15 @@ def _status(verdict: Verdict) -> int:
     return BROKEN if verdict.violations else NOTHING if verdict.untested else PASSED
 
 
-def _play(settings: Settings, progress: Progress) -> tuple[history.History, Verdict]:
-    """Run the test and check it."""
-    happened = trio.run(until_interrupted, run, settings, progress)
+def _play(
+    settings: Settings, progress: Progress, interruption: Interruption
+) -> tuple[history.History, Verdict]:
+    """Run the test and check it.  Raises :class:`KeyboardInterrupt` if a signal cancels the test."""
+    happened = interruption.run(run, settings, progress)
     verdict = judge(happened)
+    if interruption.is_requested and verdict.passed:  # a script must not continue after Ctrl-C
+        happened.records.append(mark_interrupted(settings.folder))
+        verdict = attrs.evolve(verdict, untested=history.INTERRUPTED, is_unfinished=True)
     _tidy(verdict, settings.folder)
     return happened, verdict
 
@@ -419,8 +487,14 @@ class _Shrinking:
     """Runs the trials of ``--shrink``, and keeps only the folder of the smallest failing trial."""
 
     def __init__(
-        self, settings: Settings, given: Sequence[str], failure: Failure, progress: Progress
+        self,
+        settings: Settings,
+        given: Sequence[str],
+        failure: Failure,
+        progress: Progress,
+        interruption: Interruption,
     ) -> None:
+        self._interruption = interruption
         self._settings = settings
         self._given = given
         self._failure = failure
@@ -460,7 +534,7 @@ class _Shrinking:
             echo=False,
         )
         shutil.rmtree(self._folder, ignore_errors=True)
-        happened, verdict = _play(settings, self._progress)
+        happened, verdict = _play(settings, self._progress, self._interruption)
         failure = find_failure(happened, verdict, self._failure.kind)
         if failure is not None:
             write_pages(happened, verdict, self._folder)

@@ -80,6 +80,8 @@ class Run:
     prefix: str = ""
     allowed: tuple[str, ...] = ()
     """The known etcd bugs that don't fail the run."""
+    version: str = ""
+    """The server's name and version, such as "etcd 3.5.1", if its ``--version`` printed them."""
 
     @property
     def has_auto_compaction(self) -> bool:
@@ -249,6 +251,13 @@ class Status:
 
 
 @attrs.frozen
+class Version:
+    """An etcd version that a member reported, such as "3.5.1".  A rolling upgrade has several."""
+
+    number: str
+
+
+@attrs.frozen
 class Life:
     """A member's process changed to ``RUNNING``, ``PAUSED`` or ``STOPPED`` at the time ``at``."""
 
@@ -404,7 +413,7 @@ class Played:
 
     ``outcome`` is one of the keys of ``MARKS``.  ``detail`` says how often the target situation was reached,
     what violated the ``rule``, or why nothing was tested.  ``report`` is the relative path of its report, and
-    ``command`` reruns just this scenario.
+    ``command`` reruns just this scenario.  ``version`` names the tested server.
     """
 
     name: str
@@ -415,6 +424,7 @@ class Played:
     seconds: float = 0.0
     report: str = ""
     command: str = ""
+    version: str = ""
 
     @property
     def summary(self) -> str:
@@ -434,6 +444,7 @@ Record = (
     | Skew
     | Cut
     | Status
+    | Version
     | Life
     | Hash
     | Trouble
@@ -555,6 +566,7 @@ class Recorder:
         self.now = now
         self.history = History()
         self._file = file
+        self._versions: set[str] = set()
         self.operations = 0
         """The number of operations and calls started so far."""
 
@@ -563,6 +575,12 @@ class Recorder:
         self.history.records.append(record)
         if self._file is not None:
             self._file.write(to_line(record))
+
+    def note_version(self, number: str) -> None:
+        """Record the etcd version that a member reported, unless it is empty or already known."""
+        if number and number not in self._versions:
+            self._versions.add(number)
+            self.add(Version(number))
 
     def next_id(self) -> int:
         """Return the id for the next operation or call."""

@@ -22,12 +22,14 @@ from ..history import (
     Fault,
     History,
     Load,
+    Operation,
     Played,
     Run,
     Trouble,
     Unfinished,
+    Version,
 )
-from ..words import alike, counted
+from ..words import alike, counted, listed
 from . import (
     access,
     durability,
@@ -53,6 +55,7 @@ from .verdict import Violation
 LAST_WAIT_SECONDS = 30.0
 """The minimum time that a run waits at its end before reporting that a member did not recover."""
 STARVED = "the tool itself got too little CPU time, so it could not tell whether the cluster recovered"
+KILLED = "the run was interrupted, so its history is incomplete"
 
 
 @attrs.frozen
@@ -82,6 +85,10 @@ class Verdict:
     """The violations that don't count, because the user allows these known bugs."""
     bugs: dict[Violation, str] = attrs.Factory(dict)
     """Maps each violation that is a known etcd bug to the bug's name."""
+    version: str = ""
+    """The name and version of the tested server, if they are known."""
+    is_unfinished: bool = False
+    """Whether the run ended early, so that only a part of it was checked."""
 
     @property
     def passed(self) -> bool:
@@ -150,6 +157,13 @@ class Verdict:
             )
         return " and ".join(parts)
 
+    @property
+    def partial_result(self) -> str:
+        """What the checks found in a run that ended early without a violation, or an empty string."""
+        if self.is_unfinished and self.untested and (self.outcomes or self.usage or self.scenarios):
+            return f"no {self.violation_phrase} in what was recorded: {self.work}"
+        return ""
+
     def outcome(self, held: str) -> tuple[str, str, str]:
         """Return the ``outcome``, ``detail`` and ``rule`` fields for a :class:`Played` record.
 
@@ -161,7 +175,7 @@ class Verdict:
             return HELD, held, ""
         text = found[0].text
         if self.run is not None and not (self.run.is_rusd or self.run.endpoints) and found[0].rule != COMMAND:
-            text += f"\n{known.remark(found, self.bugs)}"
+            text += f"\n{known.remark(found, self.bugs, self.version)}"
         return VIOLATED if self.violations else ACCEPTED, text, found[0].rule
 
     def line(self) -> str:
@@ -245,12 +259,42 @@ def _without_starved_end(history: History) -> History | None:
     return attrs.evolve(history, records=[*records, Unfinished(STARVED)])
 
 
+def _was_killed(history: History) -> bool:
+    """Return whether the history just stops, as it does after SIGKILL or a second Ctrl-C."""
+    has_given_up = any(trouble.fatal and not trouble.etcd_bug for trouble in history.of(Trouble))
+    return not (history.of(End) or history.of(Unfinished) or has_given_up or proof.is_summary(history))
+
+
+def _proven_despite_kill(history: History, violations: list[Violation]) -> list[Violation]:
+    """Return the violations that no missing record could explain.
+
+    Requests and faults are recorded when they end, so a killed run lacks those that were in progress.  Such a
+    request could explain anything after it was sent, and such a fault could explain a late lease.
+    """
+    if history.has_application:  # its requests and leases are not checked
+        return violations
+    complete_until, next_id, sent = 0.0, 1, {}
+    for operation in history.each(Operation):
+        sent[operation.id] = operation.invoked
+        while next_id in sent:
+            complete_until, next_id = sent.pop(next_id), next_id + 1
+    return [
+        one
+        for one in violations
+        if one.at is not None and one.at < complete_until and (one.rule != "lease" or one.is_early_expiry)
+    ]
+
+
 def judge(history: History) -> Verdict:
     """Run all checks."""
+    if was_killed := _was_killed(history):
+        history = attrs.evolve(history, records=[*history.records, Unfinished(KILLED)])
     runs = history.of(Run)
     only_tool_compacts = watch.has_application_never_compacted(history)  # a window has no calls
     found = windows.examine(history, partial(_find, only_tool_compacts=only_tool_compacts))
     violations, bugs = found.violations, found.bugs
+    if violations and runs and was_killed:
+        violations = _proven_despite_kill(history, violations)
     if violations and (starved := _without_starved_end(history)):
         return judge(starved)
     accepted = [one for one in violations if runs and bugs.get(one) in runs[0].allowed]
@@ -258,13 +302,6 @@ def judge(history: History) -> Verdict:
     troubles = history.of(Trouble)
     unfinished = next((one.reason for one in history.of(Unfinished)), "")
     scenarios = tuple(history.of(Played))
-    if not (
-        proof.is_summary(history)
-        or unfinished
-        or history.of(End)
-        or any(trouble.fatal and not trouble.etcd_bug for trouble in troubles)
-    ):
-        violations.append(Violation(RECOVERY, "the run was interrupted, so its history is incomplete"))
     played = [fault for fault in history.of(Fault) if fault.number]
     impossible = [f"{one.name} was {one.detail}" for one in played if one.effect is Effect.IMPOSSIBLE]
     violations += [
@@ -292,7 +329,17 @@ def judge(history: History) -> Verdict:
         accepted=tuple(accepted),
         bugs=bugs,
         reached="".join(aim.reached for aim in history.of(Aim)),
+        version=_version(history),
+        is_unfinished=bool(unfinished),
     )
+
+
+def _version(history: History) -> str:
+    if known_version := next((run.version for run in history.of(Run)), ""):
+        return known_version
+    numbers = [one.number for one in history.of(Version)]
+    # Members that run rusd also report a version of etcd.
+    return f"etcd {listed(numbers)}, as reported by the members" if numbers else ""
 
 
 def _once_each(texts: list[str]) -> tuple[str, ...]:

@@ -57,17 +57,18 @@ def recognise(history: History, log: Log, violations: Sequence[Violation]) -> di
     return found
 
 
-def remark(violations: Sequence[Violation], bugs: Mapping[Violation, str]) -> str:
+def remark(violations: Sequence[Violation], bugs: Mapping[Violation, str], tested: str = "") -> str:
     """Return a phrase that says whether all ``violations`` are known bugs.
 
-    ``bugs`` is the result of :func:`recognise`.
+    ``bugs`` is the result of :func:`recognise`.  ``tested`` is the name and version of the tested server.
     """
+    other = "" if tested in ("", ETCD) else f"; this run tested {tested}"
     if not all(one in bugs for one in violations):
-        return f"not a known bug in {ETCD}"
+        return f"not a known bug in {ETCD}{other}"
     names = dict.fromkeys(bugs[one] for one in violations)
     what = "known bugs" if len(names) > 1 else "a known bug"
     versions = listed(dict.fromkeys(_ONLY_IN.get(name, ETCD) for name in names))
-    return f"{what} in {versions}, which --allow {','.join(names)} accepts"
+    return f"{what} in {versions}, which --allow {','.join(names)} accepts{other}"
 
 
 def _bug_of_waiter(one: Operation, log: Log) -> str:

@@ -8,7 +8,7 @@ import math
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
@@ -28,12 +28,11 @@ from ..external.run import run
 from ..external.scripts import Scripts
 from ..external.settings import Settings, without_password
 from ..history import Fault, History, Played
-from ..long_history import LongHistory
-from ..reports.results import as_played, print_findings, print_result, write_pages
+from ..reports.results import as_played, how_to_check, print_findings, print_result, write_pages
 from ..runs.progress import Progress
 from ..workloads import WORKLOADS
 from .flags import EXTERNAL_FLAGS, choose, make_parser, named, replay_command, without
-from .signals import interruptions
+from .signals import Interruption
 
 WATCH_SECONDS = 60.0
 _COMMON_FLAGS = (
@@ -52,40 +51,45 @@ _COMMON_FLAGS = (
 class ExternalTest:
     """A test of the cluster at ``--endpoints``.  ``results`` holds the result once the test has finished."""
 
+    ending = "healing the fault, removing this run's keys, and checking what was recorded"
+    """What the test still does after the first signal."""
+
     def __init__(self, settings: Settings, progress: Progress) -> None:
         self.results: list[Played] = []
         self.heading = f"seed={settings.seed} endpoints={','.join(map(str, settings.urls))}"
         self._settings = settings
         self._progress = progress
+        self._has_cleaned_up = False
 
-    def play(self, folder: Path) -> Verdict:
+    def play(self, folder: Path, interruption: Interruption) -> Verdict:
         """Run the test and print its result.  Raises :class:`NotStartedError`."""
-        with interruptions(lambda *_: None):  # the result may say that a member is down
-            happened = trio.run(self._run, folder)
-            # A long run has already reported that, and its checks take minutes, so allow Ctrl-C.
-            with interruptions() if isinstance(happened, LongHistory) else nullcontext():
-                verdict = judge(happened)
-            played = as_played(verdict)
-            faults = [f"{one.name}: {one.detail}" for one in happened.of(Fault) if one.number]
-            detail = "\n".join([played.detail, *faults, *verdict.notes])
-            self.results.append(attrs.evolve(played, name="your-cluster", detail=detail))
-            write_pages(happened, verdict, folder)
-            print_findings(happened, verdict, self._progress)
-            print_result(happened, verdict, folder, self._progress)
+        happened = trio.run(self._run, folder, interruption)
+        self._has_cleaned_up = True
+        verdict = judge(happened)
+        played = as_played(verdict)
+        faults = [f"{one.name}: {one.detail}" for one in happened.of(Fault) if one.number]
+        detail = "\n".join([played.detail, *faults, *verdict.notes])
+        self.results.append(attrs.evolve(played, name="your-cluster", detail=detail))
+        write_pages(happened, verdict, folder)
+        print_findings(happened, verdict, self._progress)
+        print_result(happened, verdict, folder, self._progress)
         return verdict
 
-    async def _run(self, folder: Path) -> History:
+    def left_undone(self, folder: Path) -> list[str]:
+        """Return advice for the user, in case the process exits now."""
+        advice = [how_to_check(folder)]
+        if self._settings.faults:
+            advice.append("check that all members are up; a pending --heal still runs in the background")
+        if not self._has_cleaned_up:
+            advice.append("this run's keys may be left under the prefix that it printed at the start")
+        return advice
+
+    async def _run(self, folder: Path, interruption: Interruption) -> History:
         """Run the test, and return its history.
 
-        A signal stops the test, but does not interrupt healing or cleanup.  Timeouts limit those steps.
+        The first signal stops the test, but not healing or cleanup.  Timeouts limit those steps.
         """
-        playing, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
-
-        def interrupt() -> None:
-            playing.cancel()
-            self._progress.say("  Stopping, after healing the fault and removing this run's keys.")
-
-        with interruptions(lambda *_: token.run_sync_soon(interrupt)):
+        with interruption.cancelling(playing := trio.CancelScope()):
             return await run(self._settings, folder, self._progress, playing)
 
 

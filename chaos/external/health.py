@@ -317,6 +317,7 @@ class Health:
             raise
         del self._status_errors[member]
         self._leader = status.leader
+        self._remote.recorder.note_version(status.version)
         self.space.note(status.dbSize, status.dbSizeQuota)
         if self.is_direct:
             leader, header = self._positions.get(status.leader, -1), status.header
@@ -352,6 +353,8 @@ class Health:
         if (metrics := await self._remote.metrics(position)) is None:
             self._links.note(Metrics(self._now()))
             return False
+        if self.voters:  # etcd's grpc-proxy would report its own version
+            self._remote.recorder.note_version(metrics.version)
         self.space.note(metrics.size, metrics.quota)
         if metrics.started - self._started.get(metrics.member, metrics.started) > FRESH_SECONDS:
             self.outages.note_restart(metrics.member)

@@ -36,6 +36,7 @@ class Metrics:
     started: float = 0.0
     """The start time of the member's process.  It can vary by a second without a restart."""
     is_leader: bool = False
+    version: str = ""
 
     @classmethod
     def parse(cls, page: str, asked: float) -> Metrics:
@@ -53,6 +54,7 @@ class Metrics:
 
         links = lines(rf"etcd_network_active_peers\{{Local={_ID},Remote={_ID}\}}")
         ids = links or lines(rf"etcd_server_id\{{server_id={_ID}\}}")
+        versions = lines(r'etcd_server_version\{server_version="([\w.+-]+)"\}')
         return cls(
             asked,
             member=int(ids[0][0], 16) if ids else 0,
@@ -63,6 +65,7 @@ class Metrics:
             quota=int(gauge("etcd_server_quota_backend_bytes")),
             started=gauge("process_start_time_seconds"),
             is_leader=bool(gauge("etcd_server_is_leader")),
+            version=versions[0][0] if versions else "",
         )
 
 

@@ -80,6 +80,7 @@ class Stage:
     async def status(self, client: Client, member: int, timeout: float) -> Status:
         """Fetch and record ``member``'s status.  Raises :class:`CallError`."""
         response = await client.call(_STATUS, rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse, timeout)
+        self.recorder.note_version(response.version)
         leader = self.cluster.proxy.directory.ids.get(f"{response.leader:x}", -1)
         now, last = self.recorder.now(), self.statuses.get(member)
         status = Status(member, now, leader, response.raftTerm, response.raftIndex, response.header.revision)

@@ -121,7 +121,7 @@ class Quota:
                     written += 1
             await trio.sleep(plan.seconds)
         finally:
-            with trio.move_on_after(ROOM_SECONDS, shield=True):
+            with stage.cluster.repairing(ROOM_SECONDS):
                 await self._make_room(stage)
         return f"full after {counted(written, 'value')} of {FILLER_BYTES} bytes"
 

@@ -155,6 +155,8 @@ class Cluster:
         self.interceptors: dict[int, SyncInterceptor] = {}
         """Each member's disk sync interceptor, if :meth:`start_intercepting_syncs` was called."""
         self._interceptor_nursery: trio.Nursery | None = None
+        self._repairs: set[trio.CancelScope] = set()
+        self._is_discarded = False
         for member in members:
             self._know(member, founding_id(member.peer_url, token))
         proxy.directory.pids = self.pids
@@ -404,6 +406,29 @@ class Cluster:
         member.id = member_id
         self.proxy.directory.ids[f"{member_id:x}"] = member.index
 
+    @contextmanager
+    def repairing(self, seconds: float) -> Iterator[None]:
+        """Give a fault ``seconds`` to undo its damage, even if the fault was cancelled.
+
+        The time ends as soon as the whole cluster is cancelled.  Its proxies stop then, so no repair could
+        succeed.
+        """
+        with trio.move_on_after(seconds, shield=not self._is_discarded) as scope:
+            self._repairs.add(scope)
+            try:
+                yield
+            finally:
+                self._repairs.remove(scope)
+
+    async def permit_repairs(self) -> None:
+        """Wait until cancelled, and then let the cancellation into all :meth:`repairing` blocks."""
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._is_discarded = True
+            for scope in self._repairs:
+                scope.shield = False
+
     def stop_all(self) -> None:
         """Kill all members."""
         for member in self.members:
@@ -477,6 +502,7 @@ async def running(
         if intercept_syncs or (equipment is not None and equipment.caches):
             cluster.start_intercepting_syncs(nursery)
         nursery.start_soon(cluster.notice_exits, name="notice exits")
+        nursery.start_soon(cluster.permit_repairs, name="permit repairs")
         try:
             for member in members:
                 cluster.launch(member.index)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import functools
 import hashlib
 import os
+import re
 import subprocess
 from pathlib import Path
 
 from rusd.base.guessing import did_you_mean
 from rusd.isolation import caller_environment
 from rusd.testing.process import Program, ServerProcess, this_rusd
+from rusd.version import RUSD_VERSION
 
 from ..etcd import NoEtcdError, find_etcd
 
@@ -46,20 +48,29 @@ def is_rusd(server: Program) -> bool:
     """Return whether ``server`` is this rusd installation, or another one according to ``--version``."""
     if server.command == this_rusd().command:
         return True
-    return _says_rusd(server.command, tuple(server.environment.items()))
+    return "(rusd " in _version_output(server.command, tuple(server.environment.items()))
+
+
+def version_of(server: Program) -> str:
+    """Return a text such as "etcd 3.5.1" or "rusd 0.8.0", or an empty string if ``--version`` has none."""
+    if server.command == this_rusd().command:
+        return f"rusd {RUSD_VERSION}"
+    output = _version_output(server.command, tuple(server.environment.items()))
+    found = re.search(r"\((rusd) ([\w.+-]+)", output) or re.search(r"(etcd) Version: ([\w.+-]+)", output)
+    return " ".join(found.groups()) if found else ""
 
 
 @functools.cache  # because it blocks, and each scenario asks while others run
-def _says_rusd(command: tuple[str, ...], variables: tuple[tuple[str, str], ...]) -> bool:
+def _version_output(command: tuple[str, ...], variables: tuple[tuple[str, str], ...]) -> str:
     try:
-        return b"(rusd " in subprocess.check_output(
+        return subprocess.check_output(
             [*command, "--version"],
             env=caller_environment() | dict(variables),
             stderr=subprocess.STDOUT,
             timeout=30,
-        )
+        ).decode(errors="replace")
     except (OSError, subprocess.SubprocessError):
-        return False
+        return ""
 
 
 def founding_id(peer_url: str, token: str) -> int:

@@ -27,6 +27,8 @@ def write_junit(path: Path, results: Sequence[Played], folder: Path, error: str 
     ``error`` says why the run has no verdict.  Raises :class:`OSError`.
     """
     suite = Element("testsuite", name=_NAME, time=f"{sum(one.seconds for one in results):.3f}")
+    if version := next((one.version for one in results if one.version), ""):
+        SubElement(SubElement(suite, "properties"), "property", name="server", value=printable(version))
     uses: Counter[str] = Counter()
 
     def add(name: str, seconds: float, tag: str, text: str) -> Element:
@@ -41,7 +43,8 @@ def write_junit(path: Path, results: Sequence[Played], folder: Path, error: str 
 
     for one in results:
         links = f"\nreport: {folder / one.report}\nagain:  {one.command}" if one.report else ""
-        content = add(one.name, one.seconds, _TAGS[one.outcome], one.summary + links)
+        server = f"\nserver: {version}" if version else ""  # few CI systems show properties
+        content = add(one.name, one.seconds, _TAGS[one.outcome], one.summary + server + links)
         if one.rule:
             content.set("type", one.rule)
     if error:

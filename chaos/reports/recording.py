@@ -34,10 +34,11 @@ def record(history: History, verdict: Verdict, back: str = "") -> dict[str, Any]
     events = [*_members(history), *_faults(history), *_links(history), *_calls(requests, verdict)]
     last = max([0.0, *(one.ended for one in requests), *(end.at for end in history.of(End))])
     notes = list(_notes(history, verdict, last))
+    title = verdict.word if verdict.passed else f"{verdict.word}: {headline(history, verdict)}"
     recording = {
         "format": 1,
         "source": "chaos",
-        "title": verdict.word if verdict.passed else f"{verdict.word}: {headline(history, verdict)}",
+        "title": f"{title} ({verdict.version})" if verdict.version else title,
         "unit": "ms",
         "members": [{"id": number + 1, "name": f"n{number}"} for number in numbers],
         "events": sorted([*events, *notes], key=lambda event: event["at"]),

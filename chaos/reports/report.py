@@ -240,12 +240,17 @@ class _Page:
 
     def _first_screen(self) -> Iterable[str]:
         verdict = self._verdict
+        if verdict.version:
+            yield f"<p>Server: <b>{escape(verdict.version)}</b></p>"
         if self._command:
             yield f"<p><code>{escape(cut(self._command, LONGEST_TEXT))}</code></p>"
         if verdict.run is not None and verdict.run.scenario:
             reached = f" ({escape(verdict.reached)})" if verdict.reached else ""
             yield f"<p>Scenario: <b>{escape(verdict.run.scenario)}</b>{reached}</p>"
-        if verdict.untested:
+        if verdict.partial_result:
+            yield f"<p>This run has no verdict, because {escape(verdict.untested)}.</p>"
+            yield f"<p>The checks found {escape(verdict.partial_result)}.</p>"
+        elif verdict.untested:
             yield f"<p>This run proves nothing, because {escape(verdict.untested)}.</p>"
         if not self._history.is_external:  # otherwise the notes get their own section
             yield from (f"<p>{escape(_capital(note))}.</p>" for note in verdict.notes)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import textwrap
 from pathlib import Path
 
+from rusd.base.quoting import shell_line
 from rusd.teaching import viewer
 
 from .. import history
@@ -13,6 +14,7 @@ from ..checkers.judge import Verdict
 from ..checkers.repeats import find_unanswered_writes
 from ..history import HELD, LEFT_OUT, MARKS, Played
 from ..runs.progress import Progress
+from ..runs.run import HISTORY
 from ..runs.shrink import describe
 from ..words import alike, counted
 from . import recording, report
@@ -44,7 +46,7 @@ def print_findings(happened: history.History, verdict: Verdict, progress: Progre
         more = f", and {len(others)} more like it" if others else ""
         progress.say(f"  {first.rule}{at}{more}: {indented(first.text)}")
         if first in verdict.bugs:
-            progress.say(f"      {known.remark([first], verdict.bugs)}")
+            progress.say(f"      {known.remark([first], verdict.bugs, verdict.version)}")
     if groups[SHOWN:]:
         progress.say(f"  … and {sum(map(len, groups[SHOWN:]))} more")
     unanswered = (
@@ -73,10 +75,22 @@ def print_result(happened: history.History, verdict: Verdict, folder: Path, prog
     for shrunk in happened.of(history.Shrunk):
         progress.say(f"  shrunk:  {describe(shrunk)}")
         progress.say(f"           {shrunk.command}")
+    if verdict.partial_result:
+        progress.say(f"  {verdict.partial_result}")
+    if verdict.version:
+        progress.say(f"  server:  {verdict.version}")
     progress.say(f"  report:  {folder / REPORT}")
     if verdict.run is not None and verdict.run.command:
         progress.say(f"  again:   {verdict.run.command}")
     progress.say(verdict.line())
+
+
+def how_to_check(folder: Path) -> str:
+    """Return advice on what to do with the files of a run that wrote no report."""
+    file = folder / HISTORY
+    if not (file.exists() and file.stat().st_size):  # each scenario has its own history
+        return f"the files of this run are in {folder}"
+    return f"to check what was recorded: {shell_line(['rusd', 'chaos', 'check', str(file)])}"
 
 
 def print_played(played: Played, folder: Path, progress: Progress) -> None:
@@ -95,7 +109,9 @@ def as_played(verdict: Verdict) -> Played:
     outcome, detail, rule = verdict.outcome(
         str(verdict.usage or counted(verdict.outcomes.total(), "operation"))
     )
-    return Played(name, title, outcome, detail, rule, verdict.seconds, REPORT, verdict.run.command)
+    return Played(
+        name, title, outcome, detail, rule, verdict.seconds, REPORT, verdict.run.command, verdict.version
+    )
 
 
 # Their names in earlier releases.

@@ -11,6 +11,7 @@ The order at the end matters, because the history must be complete before it can
 from __future__ import annotations
 
 import itertools
+import math
 import random
 import shlex
 import shutil
@@ -57,7 +58,7 @@ from ..history import Fault as FaultRecord
 from ..long_history import load
 from ..members.cluster import START_SECONDS, Cluster, Member, running
 from ..members.security import Certificates, Right, Security, User
-from ..members.server import Server, is_rusd
+from ..members.server import Server, is_rusd, version_of
 from ..model import WHOLE, Put, Range
 from ..programs.application import Transcript, play_application
 from ..programs.calls import Taps
@@ -263,9 +264,15 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
 
 def interrupted_history(folder: Path) -> History:
     """Mark the history in ``folder`` as interrupted, and return it."""
-    with (folder / HISTORY).open("a") as file:
-        file.write(to_line(Unfinished(INTERRUPTED)))
+    mark_interrupted(folder)
     return load(folder / HISTORY)
+
+
+def mark_interrupted(folder: Path) -> Unfinished:
+    """Append the record of an interruption to the history in ``folder``, and return that record."""
+    with (folder / HISTORY).open("a") as file:
+        file.write(to_line(record := Unfinished(INTERRUPTED)))
+    return record
 
 
 async def _listen(port: int) -> trio.SocketListener:
@@ -294,6 +301,7 @@ def head(settings: Settings) -> Run:
         scenario=settings.scenario.title if settings.scenario else "",
         is_rusd=is_rusd(settings.server),
         allowed=tuple(settings.allowed),
+        version=version_of(settings.server),
     )
 
 
@@ -415,25 +423,30 @@ class Running:
         self._progress.begin("running", 0.0 if command else self._settings.duration)
         async with trio.open_nursery() as nursery:
             faults = await nursery.start(self._play_schedule)
-            async with trio.open_nursery() as clients:
-                process = 0
-                for workload in self._settings.workloads:
-                    for _ in range(workload.clients):
-                        process += 1
-                        clients.start_soon(self._play_client, workload, process, name=f"client {process}")
-                if self._settings.workloads:
-                    clients.start_soon(ask_every_member, self._stage, self._settings.rate, name="probes")
-                if self._settings.serve_clients:
-                    await self._serve_application()
-                else:
-                    with trio.move_on_after(self._settings.duration):
-                        while not self._settings.until(self._recorder.history):
-                            await trio.sleep(RETRY_SECONDS)
-                clients.cancel_scope.cancel()
-            self._recorder.add(Load(begun, self._recorder.now(), command, len(self._settings.plans)))
+            try:
+                await self._play_clients()
+            finally:
+                self._recorder.add(Load(begun, self._recorder.now(), command, len(self._settings.plans)))
             self._progress.begin("recovering")
             self._is_over.set()
             faults.deadline = trio.current_time() + FAULT_PATIENCE_SECONDS
+
+    async def _play_clients(self) -> None:
+        async with trio.open_nursery() as clients:
+            process = 0
+            for workload in self._settings.workloads:
+                for _ in range(workload.clients):
+                    process += 1
+                    clients.start_soon(self._play_client, workload, process, name=f"client {process}")
+            if self._settings.workloads:
+                clients.start_soon(ask_every_member, self._stage, self._settings.rate, name="probes")
+            if self._settings.serve_clients:
+                await self._serve_application()
+            else:
+                with trio.move_on_after(self._settings.duration):
+                    while not self._settings.until(self._recorder.history):
+                        await trio.sleep(RETRY_SECONDS)
+            clients.cancel_scope.cancel()
 
     async def _serve_application(self) -> None:
         """Run the user's command, or print how to connect to the cluster and wait."""
@@ -466,6 +479,7 @@ class Running:
                     self._progress.say(line, is_error=is_error)
 
             problem = await play_application(command, variables, self._settings.duration, on_line)
+        await trio.lowlevel.checkpoint()  # a signal that interrupts the run may have hit the command too
         if problem:
             self._recorder.add(Trouble(self._recorder.now(), f"'{command}' {problem}", True, COMMAND))
 
@@ -567,6 +581,9 @@ class Running:
                 if not scenario.file:
                     raise
                 error = as_scenario_error(scenario.file, group)
+        finally:
+            if trio.current_effective_deadline() == -math.inf:
+                scene.end_faults()  # this records them, and the checks of an interrupted run need that
         if error is not None:
             return error
         self._recorder.add(

@@ -15,7 +15,7 @@ from rusd.testing.process import UNKNOWN_FLAG
 
 from ..checkers.judge import Verdict, judge
 from ..faults import FAULTS, obstacles
-from ..history import EXIT, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
+from ..history import EXIT, INTERRUPTED, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
 from ..members.server import is_rusd
 from ..scenarios.base import PATIENT_FLAGS, LeftOut, Scenario, ScenarioError, require_flags
 from ..words import counted
@@ -79,7 +79,18 @@ class ScenarioRunner:
         self._began = time.monotonic()
         self._started_sizes: set[int] = set()  # the cluster sizes that started successfully
         self._results: dict[int, Played] = {}
+        self._waiting: deque[tuple[int, Scenario]] = deque()
         self._error: Exception | None = None
+
+    @property
+    def results(self) -> list[Played]:
+        """The results so far, in the order of the scenarios.  They include the interrupted scenarios."""
+        return [played for _, played in sorted(self._results.items())]
+
+    @property
+    def not_started(self) -> list[Played]:
+        """A result for each scenario that was still waiting when :meth:`play` was cancelled."""
+        return [Played(one.name, one.title, LEFT_OUT, INTERRUPTED) for _, one in self._waiting]
 
     async def play(self, scenarios: Sequence[Scenario], progress: Progress) -> list[Played]:
         """Run ``scenarios``, and return their results in the same order.
@@ -87,7 +98,7 @@ class ScenarioRunner:
         Raises :class:`ScenarioError`, or :class:`NotStartedError` if no cluster can be started at all.
         """
         progress.begin("scenarios")
-        waiting = deque(enumerate(scenarios))
+        waiting = self._waiting = deque(enumerate(scenarios))
 
         async def work() -> None:
             while waiting:
@@ -109,7 +120,7 @@ class ScenarioRunner:
             nursery.cancel_scope.cancel()
         if self._error is not None:
             raise self._error
-        return [played for _, played in sorted(self._results.items())]
+        return self.results
 
     async def _play(self, scenario: Scenario, number: int) -> Played:
         began = time.monotonic()
@@ -127,6 +138,10 @@ class ScenarioRunner:
                 played = await self._try(scenario, settings, is_last=True)
         except LeftOut as reason:
             return Played(scenario.name, scenario.title, LEFT_OUT, str(reason))
+        except BaseException:
+            if trio.current_effective_deadline() == -math.inf:  # cancelled, for example by Ctrl-C
+                self._report_cancelled(scenario, number, settings)
+            raise
         assert played is not None
         return attrs.evolve(played, seconds=round(time.monotonic() - began, 3), command=settings.command)
 
@@ -159,18 +174,15 @@ class ScenarioRunner:
             if is_usual and scenario.members in self._started_sizes and isinstance(error, ExitedError):
                 return Played(name, title, VIOLATED, str(error), EXIT)  # this configuration started before
             return Played(name, title, NOT_REACHED, str(error))
-        except BaseException:
-            if trio.current_effective_deadline() == -math.inf:  # cancelled, for example by Ctrl-C
-                self._report_if_violated(scenario, settings)
-            raise
         self._started_sizes.add(scenario.members)
         return self._result(scenario, settings, happened, judge(happened))
 
-    def _report_if_violated(self, scenario: Scenario, settings: Settings) -> None:
-        """Check an interrupted scenario's history, and report the result if it has a violation."""
+    def _report_cancelled(self, scenario: Scenario, number: int, settings: Settings) -> None:
+        """Check and report a cancelled scenario.  After another scenario's error, only a violation counts."""
         happened = interrupted_history(settings.folder)
-        if (verdict := judge(happened)).violations:
-            self._on_result(self._result(scenario, settings, happened, verdict))
+        if (verdict := judge(happened)).violations or self._error is None:
+            self._results[number] = self._result(scenario, settings, happened, verdict)
+            self._on_result(self._results[number])
 
     def _result(self, scenario: Scenario, settings: Settings, happened: History, verdict: Verdict) -> Played:
         report = (settings.folder / self._keep(happened, verdict, settings)).relative_to(
@@ -180,7 +192,14 @@ class ScenarioRunner:
         if outcome == NOT_REACHED:
             detail = "".join(aim.missed for aim in happened.of(Aim)) or detail
         return Played(
-            scenario.name, scenario.title, outcome, detail, rule, report=str(report), command=settings.command
+            scenario.name,
+            scenario.title,
+            outcome,
+            detail,
+            rule,
+            report=str(report),
+            command=settings.command,
+            version=verdict.version,
         )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 import signal
 import sys
 from pathlib import Path
@@ -15,7 +16,7 @@ import trio
 
 from chaos.disks.syscalls import SyncInterceptor, available
 from chaos.faults import FAULTS, Plan, Stage
-from chaos.faults.disk import BadDisk
+from chaos.faults.disk import ROOM_SECONDS, BadDisk
 from chaos.faults.needs import equipment_for, intercepts_syncs, obstacles
 from chaos.history import MISSED, RUNNING, STALL, STOPPED, Fault, History, Recorder, Trouble
 from chaos.members.cluster import Cluster, ClusterError, Equipment, running
@@ -176,3 +177,29 @@ def test_a_new_fault_gets_what_its_class_needs(name, equipment, intercepts, monk
 def test_a_script_may_have_the_name_of_the_tools_own_stalls(number: int) -> None:
     history = History([Fault(STALL, 0, 9, number=number)])
     assert bool(history.faults) == bool(number) != history.was_starved(0, 9)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", FAULTS)
+async def test_no_fault_waits_for_a_cluster_that_is_discarded(name: str, tmp_path: Path) -> None:
+    plan = FAULTS[name].plan(random.Random(1), 3, 0, PATIENCE)
+    equipment = Equipment(clocks=True, crash_points=True)
+    with trio.CancelScope() as scope:
+        async with running(IDLE, 3, tmp_path, equipment=equipment) as cluster:
+            stage = stage_of(cluster)
+            stage.gates = dict.fromkeys(range(3), Mock(SyncInterceptor, held=0))
+            scope.deadline = trio.current_time() + 0.03
+            await FAULTS[name].play(stage, plan)
+    assert trio.current_time() - scope.deadline < ROOM_SECONDS / 2
+    assert not cluster.pids()
+
+
+async def test_a_repair_outlasts_its_fault_but_not_the_cluster(tmp_path: Path) -> None:
+    with trio.CancelScope() as whole_run:
+        async with running(IDLE, 1, tmp_path) as cluster:
+            with trio.move_on_after(0), cluster.repairing(PATIENCE):
+                await trio.lowlevel.checkpoint()
+                whole_run.cancel()
+                with trio.fail_after(PATIENCE / 2):
+                    await trio.sleep_forever()
+    assert whole_run.cancelled_caught

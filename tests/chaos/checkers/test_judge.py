@@ -290,7 +290,7 @@ def test_a_cluster_that_does_not_recover_fails() -> None:
 
 def test_a_truncated_history_does_not_pass() -> None:
     records = ModelServer().history().records
-    assert rules(judge(History(records[:1])).violations) == {"recovery"}
+    assert judge(History(records[:1])).word == "NOT TESTED"
 
 
 def test_the_result_line_names_only_faults_that_happened() -> None:

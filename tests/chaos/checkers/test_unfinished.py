@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -45,6 +46,23 @@ def test_an_interrupted_run_with_random_faults_is_checked(
 
     monkeypatch.setattr("chaos.__main__.run", run)
     assert main(["--faults=none", f"--report={tmp_path}"]) == status
+    assert "the run was interrupted" in (tmp_path / "report.html").read_text()
+
+
+def test_a_signal_and_its_copy_do_not_cut_the_checks_short(tmp_path: Path, monkeypatch) -> None:
+    async def run(*_: object) -> History:
+        return ModelServer().history()
+
+    def interrupted_judge(history: History):
+        signal.raise_signal(signal.SIGTERM)
+        signal.raise_signal(signal.SIGTERM)
+        return judge(history)
+
+    monkeypatch.setattr("chaos.__main__.run", run)
+    monkeypatch.setattr("chaos.__main__.judge", interrupted_judge)
+    monkeypatch.setattr("chaos.command.signals.time", Mock(monotonic=float))
+    assert main(["--faults=none", f"--report={tmp_path}"]) == NOTHING
+    assert "the run was interrupted" in (tmp_path / "report.html").read_text()
 
 
 def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monkeypatch, capsys) -> None:
@@ -71,7 +89,40 @@ def test_an_interrupted_scenario_is_checked(is_wrong, status, tmp_path: Path, mo
 
     monkeypatch.setattr("chaos.runs.scenario_runner.run", run)
     assert main(["--scenarios=lost-place", f"--report={tmp_path}"]) == status
-    assert (tmp_path / "scenarios/lost-place/report.html").exists() == is_wrong
+    assert (tmp_path / "scenarios/lost-place/report.html").exists()
+
+
+def test_the_scenarios_that_held_do_not_make_an_interrupted_run_pass(tmp_path: Path, monkeypatch) -> None:
+    async def run(settings, _progress) -> History:
+        settings.folder.mkdir(parents=True)
+        if settings.scenario.name != "lost-place":
+            signal.raise_signal(signal.SIGTERM)
+            await trio.sleep_forever()
+        return ModelServer().history()
+
+    monkeypatch.setattr("chaos.runs.scenario_runner.run", run)
+    monkeypatch.setattr("chaos.runs.scenario_runner.at_once", lambda tls: 1)
+    flags = ["--scenarios=lost-place,paused-leader,past-watchers", "--faults=kill", f"--report={tmp_path}"]
+    assert main([*flags, f"--junit={tmp_path}/junit.xml"]) == NOTHING
+    assert 'tests="4" failures="0" errors="1" skipped="2"' in (tmp_path / "junit.xml").read_text()
+    assert main(["check", str(tmp_path / "history.jsonl")]) == NOTHING
+    page = (tmp_path / "report.html").read_text()
+    assert "1 held, 1 not reached, 1 left out" in page
+    assert "Left out: the random faults" in page
+
+
+@pytest.mark.parametrize(("is_wrong", "word"), [(True, "FAIL"), (False, "NOT TESTED")])
+def test_a_killed_run_lacks_the_requests_that_were_in_flight(is_wrong, word) -> None:
+    model = ModelServer()
+    model.do(Put("register/a", "x"))
+    read = model.do(Range("register/a"))
+    model.do(Range("register/b"))
+    in_flight = model.do(Put("register/a", "y"))
+    model.do(Range("register/a"))
+    model.do(Range("register/a"))
+    history = with_answer(model.history(), read, results=((),)) if is_wrong else model.history()
+    records = [one for one in history.records if one != in_flight and not isinstance(one, End)]
+    assert judge(History(records)).word == word
 
 
 def test_a_violation_does_not_hide_why_the_run_ended() -> None:

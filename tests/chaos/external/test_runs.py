@@ -255,6 +255,7 @@ async def test_a_member_that_never_reports_its_status_is_not_down(
     async with running_slowly("a") as cluster:
         _, verdict = await played(one_fault(cluster, Restarts(cluster)), tmp_path)
     assert verdict.passed
+    assert verdict.version.startswith("etcd 3.")  # from its metrics
     assert not any("quota" in note or "may be left" in note for note in verdict.notes)
 
 

@@ -54,7 +54,7 @@ def test_the_first_and_last_lines_are_recorded_without_colours() -> None:
         ([KILL, Traffic(0, 1.0, 9.0, 0, 9)], "made no call, although it opened 1 connection;"),
         ([put_call(1, 2.0), put_call(2, 5.0)], "no fault hit the command"),
         ([put_call(1, 2.0), KILL], "no fault hit the command"),
-        ([put_call(1, 3.5), attrs.evolve(KILL, name=STALL)], "no fault hit the command"),
+        ([put_call(1, 3.5), attrs.evolve(KILL, name=STALL, number=0)], "no fault hit the command"),
         ([put_call(1, 3.5), attrs.evolve(KILL, effect=Effect.IMPOSSIBLE)], "no fault hit the command"),
         ([put_call(1, 2.0), put_call(2, 5.0), KILL], ""),
         ([put_call(1, 2.0), Traffic(0, 3.5, 3.5, 0, 0, refused=True), KILL], ""),
