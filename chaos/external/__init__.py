@@ -7,8 +7,8 @@ pass.  Both require positive evidence, not just the absence of errors.
     The phases of the run: workloads, faults, the final check, and cleanup.
 ``fault_runner``
     Injects the faults, one at a time.
-``health``, ``outages``, ``metrics``, ``space``
-    Which members respond, which one is the leader, and how much space is left.
+``health``, ``outages``, ``latency``, ``metrics``, ``space``
+    Which members respond and how fast, which one is the leader, and how much space is left.
 ``remote``
     Creates all clients, each confined to the run's key prefix, and runs the preflight checks.
 ``scripts``, ``script_runner``

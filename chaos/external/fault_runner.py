@@ -20,8 +20,16 @@ from ..programs.application import Transcript
 from ..runs.progress import Progress
 from ..words import listed
 from .health import PAUSE_SECONDS, Health
+from .latency import Latencies, Period, Slowdown
 from .metrics import proof_seconds
-from .preconditions import Observation, risk, why_not_break, why_not_healthy, why_quorum_is_in_doubt
+from .preconditions import (
+    SMALLEST_TOLERANT_CLUSTER,
+    Observation,
+    risk,
+    why_not_break,
+    why_not_healthy,
+    why_quorum_is_in_doubt,
+)
 from .remote import REACH_SECONDS, Marks, Remote
 from .scripts import ExternalFault, Invocation
 from .settings import Settings, without_password
@@ -61,6 +69,7 @@ class FaultRunner:
         """The number of times that the cluster was seen to recover."""
         self.is_broken = False
         """True from the start of a fault until the tool has finished waiting for the members to recover."""
+        self.latencies = Latencies(remote.size if health.is_direct and settings.faults else 0)
         self._settings = settings
         self._remote = remote
         self._health = health
@@ -78,10 +87,11 @@ class FaultRunner:
         """Record the scripts' remaining output."""
         self._transcript.close()
 
-    def describe(self, since: float) -> str:
+    def describe(self, since: float, slowdown: Slowdown | None = None) -> str:
         """Describe the outages and the longest pause in writes after the time ``since``."""
         pause = longest_pause(self._recorder.history, since, self._now())
-        return f"{self._health.outages.describe(since)}; no write succeeded for {pause:.1f} s"
+        slow = f"{slowdown}; " if slowdown else ""
+        return f"{slow}{self._health.outages.describe(since)}; no write succeeded for {pause:.1f} s"
 
     async def may_begin(self) -> bool:
         """Return whether the cluster is healthy enough to start.
@@ -157,9 +167,18 @@ class FaultRunner:
         """Run one fault's scripts, wait for the cluster to recover, and record the observed effect."""
         health, begun, has_returned = self._health, self._now(), False
         target = _target(position) + " (the leader)" * (position == observation.leader_position)
+        slowdown: Slowdown | None = None
+
+        async def hold() -> None:
+            nonlocal slowdown
+            broken = self._now()
+            await trio.sleep(self._settings.hold)
+            slowdown = self._find_slowdown(position, observation, begun, broken)
+
+        self.latencies.forget_before(begun - QUIET_SECONDS)
         invocation = Invocation(
             observation.variables(position),
-            hold=partial(trio.sleep, self._settings.hold),
+            hold=hold,
             on_line=lambda line: self._transcript.add(without_password(line, self._settings.credentials)),
             on_problem=partial(self._script_has_failed, fault.name),
         )
@@ -171,17 +190,51 @@ class FaultRunner:
                 self._remote.fault_ended.unpark_all()
                 if not self._has_script_failed:
                     await until(lambda: health.outages.prove_effect(begun), QUIET_SECONDS)
-                    has_returned = bool(await self._require(self._wait, why_not_healthy))
+                    is_healthy = bool(await self._require(self._wait, why_not_healthy))
+                    has_returned = is_healthy and (slowdown is None or await self._require_speed(slowdown))
                     self.is_broken = False
         finally:
-            effect = Effect.HAPPENED if health.outages.prove_effect(begun) else Effect.MISSED
-            detail = f"{target}: {self.describe(begun)}"
+            effect = Effect.HAPPENED if slowdown or health.outages.prove_effect(begun) else Effect.MISSED
+            detail = f"{target}: {self.describe(begun, slowdown)}"
             played = Fault(
                 fault.name, begun, self._now(), detail, number, effect=effect, has_returned=has_returned
             )
             self._recorder.add(played)
             self._progress.say(f"  {fault.name} for {detail}")
         return played
+
+    def _find_slowdown(
+        self, position: int, observation: Observation, begun: float, broken: float
+    ) -> Slowdown | None:
+        """Return the member that a fault has only slowed.  ``--break`` ran from ``begun`` to ``broken``."""
+        if self._health.outages.prove_effect(begun):
+            return None
+        is_needed = position == observation.leader_position or self._remote.size < SMALLEST_TOLERANT_CLUSTER
+        before, bottleneck = Period(begun - QUIET_SECONDS, begun), position if is_needed else None
+        # A script such as `timeout 5 cpulimit ...` has its effect while it runs.
+        for during in (Period(broken, self._now()), Period(begun, broken)):
+            if slowdown := self.latencies.find_slowdown(before, during, bottleneck):
+                return slowdown
+        return None
+
+    async def _require_speed(self, slowdown: Slowdown) -> bool:
+        """Wait until a slow member is fast again.  Otherwise record why the run has to end.
+
+        That is not a violation, because the script may not have been the cause.
+        """
+
+        def has_ended() -> bool:
+            return self.latencies.has_ended(slowdown, Period(self._now() - QUIET_SECONDS, self._now()))
+
+        with trio.move_on_after(self._settings.recovery):
+            while not has_ended():
+                await trio.sleep(PAUSE_SECONDS)
+            return True
+        self._on_problem(
+            f"n{slowdown.position + 1} was still slow {self._settings.recovery:g} s after --heal, so no"
+            " further faults were injected; check that --heal undoes --break"
+        )
+        return False
 
     def _warn(self, text: str) -> None:
         """Print a warning now, and repeat it with the result."""

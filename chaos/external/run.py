@@ -40,6 +40,7 @@ from ..words import counted, listed
 from ..workloads import Workload
 from .fault_runner import QUIET_SECONDS, FaultRunner, until
 from .health import FRESH_SECONDS, Health
+from .latency import Probe
 from .preconditions import NEED_ADDRESSES
 from .remote import REACH_SECONDS, Marks, Remote, Survey
 from .settings import Settings
@@ -229,6 +230,7 @@ class _Running:
                     nursery.start_soon(self._pulse, position)
                 nursery.start_soon(ask_every_member, self._remote, settings.rate, name="probes")
                 if settings.faults:
+                    nursery.start_soon(self._fault_runner.latencies.observe, self._remote)
                     can_finish = await self._fault_runner.play()
                 else:
                     await trio.sleep(settings.duration or 0.0)
@@ -274,7 +276,11 @@ class _Running:
             )
             await trio.sleep(PULSE_SECONDS * position)
             while True:
-                await session.do(Put(f"pulse/{position + 1}", session.unique()), timeout=TIMEOUT_SECONDS)
+                sent, put = self._now(), Put(f"pulse/{position + 1}", session.unique())
+                answer = await session.do(put, timeout=TIMEOUT_SECONDS)
+                seconds = min(self._now() - sent, TIMEOUT_SECONDS)
+                if answer is not None or seconds == TIMEOUT_SECONDS:
+                    self._fault_runner.latencies.note(position, Probe.WRITE, sent, seconds)
                 await trio.sleep(PULSE_SECONDS * self._remote.size)
 
     # -- the end --------------------------------------------------------------------------------
