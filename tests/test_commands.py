@@ -23,6 +23,7 @@ from rusd.config import ExitRequest, UsageError, parse
 from rusd.config.usage import COMMANDS
 from rusd.rusdutl import command as rusdutl
 from tests.support.processes import started
+from tests.support.tools import program
 from tests.test_cli import DEADLINE, PORTS, environment, run
 
 
@@ -279,8 +280,7 @@ def completed_in_terminal(command, folder) -> list[str]:
 @pytest.mark.full
 @pytest.mark.parametrize("shell", SHELLS)
 def test_real_shells_complete(shell, tmp_path, capsys) -> None:
-    if not shutil.which(shell):
-        pytest.skip(f"{shell} is not installed")
+    program(shell)
     (tmp_path / "some.pem").touch()
     (tmp_path / "script").write_text(scripts_for(shell, capsys))
     if shell == "fish":

@@ -30,6 +30,10 @@ def test_stuck():
     with started(["sleep", "1000"]):  # it keeps the output open, so run_pytest returns only if it is killed
         trio.run(main)
 
+@pytest.mark.hang_seconds(600)
+def test_that_may_take_minutes():
+    assert 120 < signal.getitimer(signal.ITIMER_REAL)[0] <= 600
+
 @pytest.mark.long
 def test_that_may_take_hours():
     assert signal.getitimer(signal.ITIMER_REAL)[0] == 0
@@ -42,6 +46,6 @@ def test_a_test_that_hangs_fails_with_the_stacks_of_its_tasks(tmp_path):
     folder.mkdir()
     (folder / "test_it.py").write_text(TESTS)
     run = run_pytest(folder, "-p", "tests.support.hangs", "-o", "markers=long", "-n", "1", "-s")
-    assert "1 failed, 1 passed" in run.output
+    assert "1 failed, 2 passed" in run.output
     assert "test_it.py::test_stuck hangs." in run.output
     assert "in wait_for_an_answer" in run.output.partition("Task the client:")[2]

@@ -30,7 +30,7 @@ jobs:
 
   all:
     runs-on: ubuntu-latest
-    timeout-minutes: 50
+    timeout-minutes: 75
     steps:
       - uses: actions/checkout@v6
         with:

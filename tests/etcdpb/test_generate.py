@@ -3,31 +3,23 @@
 from __future__ import annotations
 
 import subprocess
-import sys
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
 import pytest
 
+from tests.support.prepare import python_with
+
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "etcdpb"
 
-PINNED = "1.72."
-"""The version of grpcio-tools that the modules are generated with; see etcdpb/generate.py."""
+GENERATORS = ["grpcio-tools==1.72.2", "purerpc==0.8.0"]
+"""The same versions as in ``tox -e protos``."""
 
 
-def tools_version() -> str:
-    try:
-        return version("grpcio-tools")
-    except PackageNotFoundError:
-        return ""
-
-
-@pytest.mark.skipif(not tools_version().startswith(PINNED), reason=f"needs grpcio-tools {PINNED}x")
+@pytest.mark.full
 def test_the_modules_are_up_to_date(tmp_path: Path) -> None:
-    subprocess.run(
-        [sys.executable, PACKAGE / "generate.py", tmp_path], check=True, capture_output=True, timeout=100
-    )
+    python = python_with(GENERATORS)
+    subprocess.run([python, PACKAGE / "generate.py", tmp_path], check=True, capture_output=True, timeout=100)
 
     made = {path.name: path.read_text() for path in (tmp_path / "etcdpb").iterdir()}
     kept = {

@@ -80,7 +80,7 @@ def test_a_test_is_repeated_with_fresh_fixtures_and_its_finding_replays(project)
     assert "an increment is lost (replayed; no fault)" in run_pytest(project, *command.split()).output
 
 
-@pytest.mark.long
+@pytest.mark.full
 def test_with_a_real_etcd_the_search_runs_on_rusd_and_the_finding_on_etcd(project):
     path = etcd_binary()
     run = run_pytest(project, "-k", "test_bad", f"--etcd-binary={path}")

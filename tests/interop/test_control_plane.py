@@ -19,7 +19,6 @@ from tests.support.tools import missing
 
 pytestmark = [
     pytest.mark.interop,
-    pytest.mark.long,
     pytest.mark.skipif(sys.platform != "linux", reason="the control plane needs Linux"),
 ]
 
@@ -71,6 +70,7 @@ def listed(plane, path):
     return plane.wait_until(f"{path} is listed", lambda: plane.api.find(path))["items"]
 
 
+@pytest.mark.hang_seconds(600)
 def test_a_deployment_survives_the_death_of_each_member(tmp_path):
     try:
         find_programs()

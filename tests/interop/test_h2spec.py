@@ -37,7 +37,7 @@ from rusd.testing import ListSink
 from tests.support.prepare import go_program
 from tests.support.processes import Server, kind_under_test
 
-pytestmark = [pytest.mark.interop, pytest.mark.long]
+pytestmark = pytest.mark.interop
 
 MODULE = Path(__file__).parent / "h2spec"
 RUN_SECONDS = 300.0

@@ -17,19 +17,15 @@ from rusd.control.commands import COMMANDS
 from tests.interop.conftest import ROOT, run
 from tests.support import go_source
 from tests.support.client import eventually
+from tests.support.envtest import OPERATOR, QUICK_BUILD
 from tests.support.prepare import BUILD_SECONDS, GO_PACKAGE, LIKE_ETCD, go_test
 from tests.support.release import RELEASES, released_go_files, released_program
 from tests.support.tools import missing, program
 
 pytestmark = pytest.mark.interop
 
-OPERATOR = ROOT / "examples" / "kubernetes"
-QUICK_BUILD = ("-vet=off", "-gcflags=all=-N -l -dwarf=false")
-"""Without optimizations, the Kubernetes libraries take less time to compile."""
-
 WITH_GO = RELEASES[1:]
 """The releases that have the package."""
-NEWEST_IN_EACH_RUN = [*(pytest.param(one, marks=pytest.mark.long) for one in WITH_GO[:-1]), WITH_GO[-1]]
 
 
 def test_the_package_passes_its_tests(installed: dict[str, str]) -> None:
@@ -56,7 +52,7 @@ def run_go_tests(files: dict[str, str], folder: Path, installed: dict[str, str],
     assert passed, "the module has no tests"
 
 
-@pytest.mark.parametrize("release", NEWEST_IN_EACH_RUN)
+@pytest.mark.parametrize("release", WITH_GO)
 def test_the_package_passes_the_tests_of_a_release(release: str, tmp_path: Path, installed) -> None:
     tests = distinct_files(release, go_source.is_test)
     package = {
@@ -66,7 +62,7 @@ def test_the_package_passes_the_tests_of_a_release(release: str, tmp_path: Path,
     run_go_tests(package | tests, tmp_path / "module", installed, "-skip=TestAProcessIsOnlyForItsVariables")
 
 
-@pytest.mark.parametrize("release", NEWEST_IN_EACH_RUN)
+@pytest.mark.parametrize("release", WITH_GO)
 def test_the_package_of_a_release_works_with_this_server(release: str, tmp_path: Path, installed) -> None:
     run_go_tests(distinct_files(release, lambda _name: True), tmp_path / "module", installed)
 

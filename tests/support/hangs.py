@@ -27,6 +27,7 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
+    config.addinivalue_line("markers", "hang_seconds(seconds): this test gets at least this much time")
     config.stash[_STDERR] = stderr = os.dup(2)  # during a test, pytest captures the original
     config.add_cleanup(lambda: os.close(stderr))
     _configs.append(config)
@@ -51,6 +52,8 @@ def pytest_runtest_protocol(item):
     seconds, stderr = float(item.config.getini("hang_seconds")), item.config.stash[_STDERR]
     if not seconds or item.get_closest_marker("long"):
         return (yield)
+    if mark := item.get_closest_marker("hang_seconds"):
+        seconds = max(seconds, *mark.args)
 
     def report(*_):
         try:

@@ -1,6 +1,7 @@
 """``rusd explore --envtest`` as a command."""
 
 import os
+import shlex
 import subprocess
 import sys
 from functools import partial
@@ -14,9 +15,9 @@ from rusd.explore.frontends import envtest
 from rusd.explore.frontends.command import main
 from rusd.explore.frontends.flags import parse_flags
 from tests.explore.envtest import simulated
-from tests.support.tools import missing
-
-EXAMPLE = Path(__file__).parents[3] / "examples" / "kubernetes"
+from tests.support import hangs
+from tests.support.envtest import OPERATOR, build_suite
+from tests.support.tools import missing, program
 
 
 def explore(command, folder, *flags):
@@ -114,7 +115,7 @@ def api_server():
 @pytest.mark.long
 @pytest.mark.parametrize("flaky", [0, 1])
 def test_a_scaffold_with_a_manager_gets_a_verdict_and_its_flaky_test_is_reported(flaky, api_server):
-    done = explore(f"FLAKY={flaky} go test ./scaffold", EXAMPLE, "--faults", "conflict")
+    done = explore(f"FLAKY={flaky} go test ./scaffold", OPERATOR, "--faults", "conflict")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "✓ an update has a conflict" in done.stdout
     assert done.stdout.count('! "A widget can be painted" is flaky') == flaky
@@ -123,6 +124,17 @@ def test_a_scaffold_with_a_manager_gets_a_verdict_and_its_flaky_test_is_reported
 @pytest.mark.long
 @pytest.mark.parametrize(("bug", "row"), [(1, "✗ the cache of Pods lags"), (0, "✓ the cache of Pods lags")])
 def test_the_example_has_a_bug_that_can_be_switched_on(bug, row, api_server):
-    done = explore(f"BUG={bug} go test ./pods", EXAMPLE)
+    done = explore(f"BUG={bug} go test ./pods", OPERATOR)
     assert done.returncode == bug, done.stdout + done.stderr
     assert row in done.stdout
+
+
+@pytest.mark.full
+@pytest.mark.hang_seconds(600)
+def test_a_search_with_a_real_api_server_finds_the_bug_of_the_example(api_server):
+    program("go")
+    with hangs.paused():
+        command = shlex.join(build_suite())
+    done = explore(f"BUG=1 {command}", OPERATOR, "--faults", "lag")
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "✗ the cache of Pods lags" in done.stdout
