@@ -8,6 +8,7 @@ import posixpath
 import stat
 from pathlib import Path
 
+import google_crc32c
 import pytest
 
 from rusd.environment import RealDisk
@@ -452,3 +453,28 @@ def test_pruning_before_the_first_snapshot_keeps_the_whole_log() -> None:
     member.prune(log)
     assert len(segments) > 1
     assert disk.list_directory(member.wal_directory) == segments
+
+
+def test_a_snapshot_of_a_newer_release_is_refused_although_an_older_snapshot_exists() -> None:
+    disk = MemoryDisk()
+    member, log = new_member(disk)
+    fill(log, 1, 9)
+    snapshot(member, log, 3)
+    file = disk.open(f"{member.snapshot_directory}/{snapshot(member, log, 6).name}")
+    header = file.read_at(0, 8) + (99).to_bytes(4, "little") + file.read_at(12, 21)
+    file.write_at(0, header + google_crc32c.value(header).to_bytes(4, "little"))
+    with pytest.raises(FormatError, match="version 99"):
+        DataDir(disk.copy(), PATH).open_member(segment_bytes=SMALL)
+
+
+def test_a_log_in_another_directory_is_forgotten_only_after_it_was_deleted() -> None:
+    disk = MemoryDisk()
+    start(disk, "/old")
+    member = DataDir(disk, PATH)
+    member.forget_log()
+    with pytest.raises(MissingLogError, match="--wal-dir=/old"):
+        member.create_member(b"new")
+    for name in disk.list_directory("/old"):
+        disk.remove(f"/old/{name}")
+    member.forget_log()
+    assert member.create_member(b"new").identity == b"new"
