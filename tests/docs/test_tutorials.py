@@ -4,7 +4,7 @@ A tutorial has three kinds of blocks:
 
 - ``python`` starts with a comment that says where it goes: ``# jobs.py``, ``# jobs.py, at the end``,
   ``# jobs.py, at the end of claim`` or ``# jobs.py, in place of claim``.
-- ``sh`` is a command.  The first one installs rusd, and only a long test runs it.
+- ``sh`` is a command.  The first one installs rusd, and only the test with a new user runs it.
 - ``text`` is part of what the command before it prints.  "…" stands for any text.
 
 Each step is a separate test, because some commands take half a minute.
@@ -20,11 +20,12 @@ import shutil
 import signal
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from scripts.compiled import SOURCES
 from tests.support.installed_pytest import ROOT, with_rusd_installed
+from tests.support.new_user import new_user
 from tests.support.pages import fences, is_printed
 from tests.support.prepare import RUSD_AND_ETCD3GW, python_with
 from tests.support.processes import started
@@ -47,6 +48,7 @@ NUMBERS_VARY = ("rusd explore", "rusd chaos", "rusd course check", "rusd lab", "
 WRITES_FILES = "rusd course start"
 ENDS_WITH_CTRL_C = "rusd lab"
 SECONDS = 110
+FIRST_STEPS = 3
 
 
 def save(block: str, folder: Path) -> None:
@@ -67,9 +69,9 @@ def save(block: str, folder: Path) -> None:
     file.write_text("".join(lines))
 
 
-def run(command: str, folder: Path, variables: dict[str, str]) -> str:
+def run(command: str, folder: Path, variables: dict[str, str], **account: Any) -> str:
     """Return what a command prints."""
-    options = {"cwd": folder, "env": variables, "stdin": subprocess.DEVNULL, "text": True}
+    options = {"cwd": folder, "env": variables, "stdin": subprocess.DEVNULL, "text": True, **account}
     with started(
         ["sh", "-c", f"exec {command}"], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options
     ) as process:
@@ -90,14 +92,14 @@ def comparable(text: str, command: str) -> str:
     return re.sub(r" ?… ?", "…", " ".join(text.split()))
 
 
-def follow(blocks: list[tuple[str, str]], folder: Path, variables: dict[str, str]) -> None:
+def follow(blocks: list[tuple[str, str]], folder: Path, variables: dict[str, str], **account: Any) -> None:
     """Do what a step says, and compare the output."""
     command = output = ""
     for language, block in blocks:
         if language == "python":
             save(block, folder)
         elif language == "sh":
-            command, output = block, run(block, folder, variables)
+            command, output = block, run(block, folder, variables, **account)
         else:
             assert is_printed(comparable(block, command), comparable(output, command)), (
                 f"{command}did not print:\n{block}\nbut:\n{output}"
@@ -143,17 +145,25 @@ def test_a_step_prints_what_it_shows(
     follow(step, folder, installed)
 
 
-@pytest.mark.long
+@pytest.mark.full
 @pytest.mark.parametrize("name", TUTORIALS)
-def test_a_tutorial_works_from_an_empty_folder(name: str, tmp_path: Path) -> None:
-    checkout, home = tmp_path / "checkout", tmp_path / "home"
-    for folder in (checkout, home):
-        folder.mkdir()
-    for source in SOURCES:  # a copy, because pip builds in the folder that it installs
-        (shutil.copytree if (ROOT / source).is_dir() else shutil.copy)(ROOT / source, checkout / source)
-    [(_, installation)], *steps = TUTORIALS[name]
-    script = installation.replace("~/src/rusd", shlex.quote(str(checkout)))
-    subprocess.run(["sh", "-ec", script], cwd=home, check=True, timeout=900)
-    [folder] = home.iterdir()
-    for blocks in steps:
-        follow(blocks, folder, with_programs(folder / ".venv" / "bin") | {"PYTHONPATH": ""})
+@pytest.mark.parametrize(
+    "count", [pytest.param(FIRST_STEPS, id="first"), pytest.param(None, id="all", marks=pytest.mark.long)]
+)
+def test_a_new_user_can_follow_the_steps(name: str, count: int | None) -> None:
+    [(_, installation)], *steps = TUTORIALS[name][:count]
+    with new_user() as user:
+        output = subprocess.check_output(
+            ["sh", "-ec", f"{installation}printenv PWD PATH"],
+            cwd=user.home,
+            env=user.variables,
+            text=True,
+            timeout=900,
+            **user.account,
+        )
+        folder, path = output.splitlines()[-2:]
+        shutil.rmtree(user.clone)  # only the wheel that pip has built remains
+        if count is None:  # a later step needs etcd
+            shutil.copy(etcd_binary(), path.split(os.pathsep)[0])
+        for blocks in steps:
+            follow(blocks, Path(folder), user.variables | {"PATH": path}, **user.account)

@@ -2,6 +2,8 @@
 
 Each page gets an empty folder that looks like the repository, and its own network, where all the usual
 ports are free.  When the shell exits, the system kills all servers that it started.
+
+The README and the opening of the chaos guide are pasted by a new user, who really installs rusd.
 """
 
 from __future__ import annotations
@@ -11,17 +13,18 @@ import subprocess
 import sys
 import textwrap
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.interop.conftest import ROOT
+from tests.support.new_user import new_user
 from tests.support.pages import is_printed
 from tests.support.tools import etcd_binary, missing, program
 
 pytestmark = pytest.mark.interop
 
 PAGES = {
-    "README.md": "",
     "docs/start.md": "",
     "docs/service.md": "scripts/serve",
     "docs/troubleshooting.md": "scripts/serve",
@@ -57,9 +60,6 @@ NOT_RUN = re.compile(
 
 SHELL = r"""
 set -eu
-ip link set lo up
-export HOME=$PWD PATH=$PWD/bin:$PATH STARTED=$PWD/started
-mkdir started
 stop() {
     kill $(jobs -p) 2>/dev/null || true
     wait || true
@@ -78,6 +78,20 @@ fails() {
         exit 1
     fi
     cat error
+}
+"""
+
+CHAOS_OPENING = (ROOT / "docs" / "chaos.md").read_text().partition("\n## ")[0]
+
+NOT_FOR_A_NEW_USER = ("scripts/test", "pip install", "rusd explore")
+"""The first would run these tests again.  The others need the reader's project, which the tutorials have."""
+
+READY_ON_THE_DEFAULT_PORT = """
+ready() {
+    until curl --silent --fail localhost:2379/health; do
+        kill -0 $!
+        sleep 0.2
+    done
 }
 """
 
@@ -136,43 +150,64 @@ def pasted(block: str) -> str:
     return "\n".join([*lines, "ready"])
 
 
+def check_output(script: list[str], expected: list[str], **options: Any) -> None:
+    """Run commands in their own network, and compare the output.  ``options`` are for ``subprocess``."""
+    unshare = [program("unshare"), "--map-current-user", "--keep-caps", "--net"]
+    unshare += ["--pid", "--mount-proc", "--fork", "--kill-child"]
+    # Only `ip` needs the capabilities.
+    setup = f'{program("ip")} link set lo up && exec {program("setpriv")} --inh-caps=-all bash -c "$0"'
+    shell = [*unshare, "sh", "-c", setup]
+    options |= {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "timeout": 600}
+    if subprocess.run([*shell, "true"], check=False, **options).returncode:
+        missing("this system doesn't let a test have its own network")
+    done = subprocess.run([*shell, "\n".join([SHELL, *script])], check=False, **options)
+    assert done.returncode == 0, done.stdout + done.stderr
+    for block in expected:
+        assert is_printed(block, done.stdout), f"not printed:\n{block}\nbut:\n{done.stdout}"
+
+
+def test_a_new_user_gets_from_the_readme_to_a_chaos_test_that_passes() -> None:
+    program("/usr/bin/pipx")
+    program("curl")
+    readme = blocks((ROOT / "README.md").read_text())
+    with new_user() as user:
+        script, expected = [READY_ON_THE_DEFAULT_PORT, '[ "$(id -u)" != 0 ]'], []
+        for block in readme + blocks(CHAOS_OPENING):
+            if "…" in block:
+                expected.append(block)
+            elif SERVER.match(block):
+                script += [pasted(block), "stop"]
+            elif not block.startswith(NOT_FOR_A_NEW_USER):
+                script.append(block)
+            if block.startswith("pipx install"):  # only the wheel that pipx has built remains
+                script.append(f"cd; rm -r {user.clone}")
+        check_output(script, [*expected, "\nPASS "], cwd=user.clone, env=user.variables, **user.account)
+    assert readme[:2] == ["scripts/serve", "scripts/test"]
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_work_when_they_are_pasted(page: str, tmp_path: Path) -> None:
-    unshare = [program("unshare"), "--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"]
-    if subprocess.run(
-        [*unshare, program("ip"), "link"], capture_output=True, check=False, timeout=100
-    ).returncode:
-        missing("this system doesn't let a test have its own network")
     for path, command in PROGRAMS.items():
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(f"#!/bin/bash\n{command}\n")
         (tmp_path / path).chmod(0o755)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
+    (tmp_path / "started").mkdir()
 
-    script, expected = [SHELL, pasted(PAGES[page]) if PAGES[page] else ""], []
-    for block in blocks((ROOT / page).read_text()):
+    script, expected = [pasted(PAGES[page]) if PAGES[page] else ""], []
+    for block in blocks((ROOT / page).read_text().removeprefix(CHAOS_OPENING)):
         if COMMAND.match(block) and not NOT_RUN.match(block):
             script.append(pasted(block))
         elif not NOT_RUN.match(block):
             expected.append(block)
     environment = {
-        "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
+        "HOME": str(tmp_path),
+        "STARTED": str(tmp_path / "started"),
+        "PATH": f"{tmp_path}/bin:/usr/sbin:/usr/bin:/sbin:/bin",
         "PYTHON": sys.executable,
         "PYTHONUNBUFFERED": "1",
         "PYTHONPATH": str(ROOT),
         "ETCD": str(etcd_binary().parent),
         "ETCD_BIN": str(etcd_binary()),
     }
-    done = subprocess.run(
-        [*unshare, "bash", "-c", "\n".join(script)],
-        cwd=tmp_path,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=300,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    for block in expected:
-        assert is_printed(block, done.stdout), f"not printed:\n{block}\nbut:\n{done.stdout}"
+    check_output(script, expected, cwd=tmp_path, env=environment)

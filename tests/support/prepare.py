@@ -25,11 +25,12 @@ from pathlib import Path
 import pytest
 
 from tests.support import hangs
-from tests.support.tools import etcd_binary, only_in_full_tests, program
+from tests.support.tools import etcd_binary, missing, only_in_full_tests, program
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("TOX_WORK_DIR", ROOT / ".tox")) / "interop"
 BUILD_SECONDS = 900.0
+SYSTEM_PYTHON = "/usr/bin/python3"
 
 GO_CLIENT = ROOT / "tests" / "interop" / "go"
 GO_WORKER = ROOT / "examples" / "explore" / "go"
@@ -87,6 +88,22 @@ def python_with(requirements: Sequence[str]) -> Path:
             _run([*install, *requirements], ROOT)
             done.touch()
     return python
+
+
+def wheels() -> Path:
+    """Return a folder with the packages that a reader of the manual downloads, for the system's Python."""
+    python = Path(program(SYSTEM_PYTHON)).resolve()
+    requirements = [*RUSD_AND_ETCD3GW, "pip", "setuptools", "wheel"]
+    folder = CACHE / f"wheels-{hashlib.sha256(f'{python} {requirements}'.encode()).hexdigest()[:12]}"
+    with installing(folder.name):
+        if not (done := folder / "installed").exists():
+            if subprocess.run([python, "-c", "import ensurepip, tomllib"], check=False).returncode:
+                missing(f"{python} is too old, or python3-venv is missing")
+            _run(
+                [sys.executable, "-m", "pip", "--python", python, "wheel", "-w", folder, *requirements], ROOT
+            )
+            done.touch()
+    return folder
 
 
 @functools.cache
@@ -187,6 +204,7 @@ OTHER_STEPS: dict[str, Callable[[], object]] = {
     "the Node client": node_folder,
     "the Node test runners": node_test_runners,
     "the Java libraries": maven,
+    "a new user's downloads": wheels,
     "uv": partial(python_with, UV),
     "aetcd": partial(python_with, AETCD),
     "python-etcd3 with rusd": partial(python_with, RUSD_AND_ETCD3),
