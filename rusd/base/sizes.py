@@ -47,6 +47,8 @@ class Sizes:
     """The number of small records per snapshot chunk.  Encoding them takes one or two milliseconds."""
     compaction_records: int = 256
     """How many records a compaction removes per time slice when a defragmentation is waiting for it."""
+    garbage_bytes: int = 2 << 20
+    """Compacted records up to this size may wait for their removal, however small the store is."""
     hash_records: int = 1000
     """How many records are hashed per time slice."""
 
@@ -56,6 +58,10 @@ class Sizes:
     """The default for ``--snapshot-count``, as in etcd 3.7.4."""
     min_log_bytes: int = 16 << 20
     """The minimum log size for taking a snapshot, if ``--snapshot-count`` is at least its default."""
+    max_log_bytes: int = 64 << 20
+    """The log size at which a small state gets a snapshot, however few entries the log has."""
+    short_log_bytes: int = 1 << 20
+    """A log up to this size may be read in one piece at startup.  A longer one is replayed in steps."""
     small_put_bytes: int = 512
     """The average put size, in bytes, above which values count as large when deciding to take a snapshot.
 

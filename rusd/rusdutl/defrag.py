@@ -47,10 +47,12 @@ def defragment(path: str, wal_directory: str = "", *, timeout: float) -> None:
         raise CommandError(f"rusd was interrupted while converting {path}; start rusd on it again")
     if os.path.isdir(logs) and is_own_log(disk, logs):
         with contextlib.closing(_lock(path, logs, timeout)) as directory:
-            stored = directory.open_member()
+            stored = directory.open_member(with_entries=False)
             with contextlib.closing(stored.wal):
                 _write_snapshot(directory, stored)
                 directory.prune(stored.wal, keep=1)
+                for name in directory.snapshots():
+                    directory.save_database_size(name, 0)
     elif os.path.exists(os.path.join(path, "member", "snap", "db")):
         sys.stderr.write(
             f"Warning: {printable(path)} is an etcd data directory, and stays unchanged until rusd converts "
@@ -80,13 +82,15 @@ def _write_snapshot(directory: DataDir, stored: StoredMember) -> None:
     configuration = recovered.marker.configuration if recovered.marker else Configuration()
     member = rusd_pb2.Identity.FromString(recovered.identity).member_id
     marker = None
-    for entry in recovered.entries:
-        # The stored commit index lags behind, but a sole voter commits its entries without other members.
-        is_certain = configuration.voters == {member} and entry.type != EntryType.CONFIGURATION
-        if entry.index > recovered.hard_state.commit and not is_certain:
-            break
-        configuration = replay(machine, [entry]) or configuration
-        marker = SnapshotMarker(entry.index, entry.term, configuration)
+    first = stored.snapshot.index + 1 if stored.snapshot else 1
+    with contextlib.closing(stored.wal.stream(first, stored.wal.last_index + 1)) as entries:
+        for entry in entries:
+            # The stored commit index lags behind, but a sole voter commits its entries on its own.
+            is_certain = configuration.voters == {member} and entry.type != EntryType.CONFIGURATION
+            if entry.index > recovered.hard_state.commit and not is_certain:
+                break
+            configuration = replay(machine, [entry]) or configuration
+            marker = SnapshotMarker(entry.index, entry.term, configuration)
     if marker is None:
         return
     write_snapshot(directory, machine, marker)

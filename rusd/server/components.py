@@ -321,12 +321,14 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         environment.clock,
         log,
         cut=cut,
-        state_bytes=lambda: machine.store.bytes_in_use,
+        state_bytes=lambda: machine.store.bytes_retained,
         large_put_bytes=lambda: machine.store.put_bytes - work.sizes.small_put_bytes * machine.store.puts,
         work=work,
         snapshot_count=config.snapshot_count,
         last_index=member.snapshot_index,
         log_bytes=member.wal.bytes_after(member.snapshot_index),
+        last_state_bytes=member.snapshot_bytes,
+        database_size=machine.database_size,
         threads=environment.threads,
         reach=environment.reach,
         release_memory=environment.release_memory,
@@ -372,6 +374,8 @@ def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObse
         pause=config.compaction_sleep_interval,
         reach=inputs.environment.reach,
     )
+    for job in machine.store.compactions:  # left by the replay of a long log
+        compactor.add(job)
     machine.observer = observer = ServerObserver(
         machine,
         hub=WatchHub(machine.store, sizes=machine.sizes),
@@ -380,7 +384,7 @@ def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObse
             checkpoints="LeaseCheckpoint" in config.enabled_features,
             discard=replication.work.discard,
         ),
-        quota=Quota(config.quota_backend_bytes, machine.bytes_in_use),
+        quota=Quota(config.quota_backend_bytes, machine.bytes_in_use, machine.database_size),
         compactor=compactor,
         logins=_build_logins(inputs, replication),
         clock=inputs.environment.lease_clock,

@@ -80,7 +80,7 @@ class ServerObserver(Observer):
         self.logins.password_changed(user)
 
     def history_compacted(self, job: Compaction) -> None:
-        self.quota.about_to_shrink()
+        self.quota.limit_garbage(self._machine.store.bytes_compacted)
         self.hub.compacted(job.revision)
         self.compactor.add(job)
 

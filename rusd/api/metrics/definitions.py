@@ -223,7 +223,7 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE,
             "An estimate of the size that etcd's database file would have, including freed space. rusd has "
             "no such file, so this is neither rusd's memory usage nor its disk usage. The value is the peak "
-            "of etcd_mvcc_db_total_size_in_use_in_bytes since the last defragmentation. A restart or a "
+            "of etcd_mvcc_db_total_size_in_use_in_bytes since the last defragmentation. A "
             "snapshot from the leader can lower the value too. The quota applies to this size.",
         ),
         "etcd_mvcc_db_total_size_in_use_in_bytes": Metric(

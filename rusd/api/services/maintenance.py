@@ -146,15 +146,13 @@ class MaintenanceService:
     async def _shrink(self) -> None:
         context = self._context
         try:
-            if (shrinking := self._shrink_disk()) is not None:
-                await shrinking
+            if (shrinking := self._shrink_disk()) is None:
+                context.quota.defragment()
+            else:
+                await shrinking  # as in etcd, the work continues if the client stops waiting
         except (OSError, StorageError) as error:
             context.log.warn("failed to defragment", error=error)
             raise StatusError(Code.UNKNOWN, f"failed to defragment: {error}") from error
-        except trio.Cancelled:
-            context.quota.defragment()  # as in etcd, the work continues if the client stops waiting
-            raise
-        context.quota.defragment()
 
     async def hash(self, call: Call, _request: rpc_pb2.HashRequest) -> bytes:
         """Hash the entire state.  The result is only comparable with hashes from other rusd servers."""

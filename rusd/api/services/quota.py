@@ -15,6 +15,7 @@ from typing import Final
 
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
 from rusd.store.mvcc.requests import PutRequest, TxnRequest
+from rusd.store.state.database_size import DatabaseSize
 
 DEFAULT_QUOTA_BYTES: Final = 2 * 1024**3
 PAGE_BYTES: Final = 4096
@@ -40,13 +41,15 @@ class Quota:
     """The size that etcd's database would have, and its limit.
 
     ``limit`` is in bytes; 0 selects the default, and a negative value disables the quota.  ``bytes_in_use``
-    returns the size of the state.
+    returns the size of the state, and ``database_size`` tracks its peak.
     """
 
-    def __init__(self, limit: int, bytes_in_use: Callable[[], int]) -> None:
+    def __init__(
+        self, limit: int, bytes_in_use: Callable[[], int], database_size: DatabaseSize | None = None
+    ) -> None:
         self.limit = limit if limit else DEFAULT_QUOTA_BYTES
         self._bytes_in_use = bytes_in_use
-        self._largest = 0
+        self._database_size = database_size or DatabaseSize(bytes_in_use)
 
     @property
     def size_in_use(self) -> int:
@@ -56,17 +59,12 @@ class Quota:
     @property
     def size(self) -> int:
         """The size of the database in bytes, including freed pages."""
-        in_use = self._bytes_in_use()
-        self._largest = max(self._largest, in_use)
-        return _pages(self._largest)
+        return _pages(self._database_size.measure())
 
     def admits(self, cost: int) -> bool:
         """Return whether the quota has room for a request that adds about ``cost`` bytes."""
-        in_use = self._bytes_in_use()
-        if in_use > self._largest:  # noqa: PLR1730  `size` written out, which halves the time
-            self._largest = in_use
         return (
-            self._largest + cost < self.limit - _MAX_ADDED_BYTES
+            self._database_size.measure() + cost < self.limit - _MAX_ADDED_BYTES
             or self.limit < 0
             or self.size + cost < self.limit
         )
@@ -80,11 +78,20 @@ class Quota:
 
     def about_to_shrink(self) -> None:
         """Record the current size, because the state is about to shrink and etcd's file would not."""
-        self._largest = max(self._largest, self._bytes_in_use())
+        self._database_size.measure()
+
+    def limit_garbage(self, size: int) -> None:
+        """Count ``size`` bytes of compacted records against the quota, if they threaten the server's memory.
+
+        That takes a compactor that is blocked for a long time, for example by a very slow snapshot transfer.
+        """
+        if size > 2 * max(self.limit, DEFAULT_QUOTA_BYTES):
+            self._database_size.grow_to(size)
 
     def defragment(self) -> None:
         """Reclaim the freed pages, so that the reported size drops to the size in use."""
-        self._largest = self._bytes_in_use()
+        self._database_size.begin_defragmentation()
+        self._database_size.finish_defragmentation()
 
 
 def put_cost(request: PutRequest) -> int:

@@ -15,6 +15,10 @@ Otherwise, these entries must meet two more conditions:
 Large values don't count towards this size while they are still in the state.  A snapshot would write them
 again, and would neither free space nor load faster.
 
+A few large entries can fill the disk too.  So whatever their number, a snapshot is also written when their
+total size reaches both ``max_log_bytes`` and twice the size of the state.  Such a snapshot adds at most half
+to the bytes written, and a state that only grows never gets one.
+
 The previous snapshot is kept in case the new one gets damaged on the disk.  A defragmentation removes it,
 because the user wants the space back (:meth:`Snapshotter.shrink`).  It is also removed if the disk has no
 room for a third snapshot (:meth:`Snapshotter.make_room`).
@@ -39,6 +43,7 @@ from rusd.environment import Threads, WorkerThreads
 from rusd.member.storage import SnapshotMarker, StorageError, WalFailedError
 from rusd.member.storage.datadir import SNAPSHOTS_KEPT
 from rusd.member.storage.snapshot import CHUNK_BYTES, SnapshotName
+from rusd.store.state.database_size import DatabaseSize
 
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
@@ -118,8 +123,11 @@ class Snapshotter:
     that this snapshot and other long jobs together leave enough time for requests.
 
     ``last_index`` is the index of the snapshot that was loaded when the server started.  ``log_bytes`` is the
-    size of the entries after this snapshot.  ``reach`` is called with the name of each crash point.
-    ``release_memory`` is called in a thread at the end of a defragmentation.
+    size of the entries after this snapshot.  If some of them are already applied, ``last_state_bytes`` is the
+    size that the state had before them.
+
+    ``database_size`` is stored with each snapshot, and reset by a defragmentation.  ``reach`` is called with
+    the name of each crash point.  ``release_memory`` is called in a thread at the end of a defragmentation.
     """
 
     def __init__(
@@ -137,6 +145,8 @@ class Snapshotter:
         large_put_bytes: Callable[[], int] = lambda: 0,
         last_index: int,
         log_bytes: int,
+        last_state_bytes: int | None = None,
+        database_size: DatabaseSize | None = None,
         threads: Threads | None = None,
         reach: Reach = lambda _point: None,
         release_memory: Callable[[], None] | None = None,
@@ -158,6 +168,10 @@ class Snapshotter:
         # ``log_bytes_written`` is 0 when a process starts.  So the value here is negative if an earlier
         # process has written entries after the snapshot.
         self._last = self._measure()._replace(log=replica.log_bytes_written - log_bytes)
+        if last_state_bytes is not None:
+            self._last = self._last._replace(state=last_state_bytes, large_puts=0)
+        self._database_size = database_size or DatabaseSize(state_bytes)
+        self._must_prune = False  # whether a snapshot from the leader has made the other files obsolete
         self._threads = threads or WorkerThreads()
         self._due = Signal()
         self.writing = trio.Lock()
@@ -188,6 +202,8 @@ class Snapshotter:
         """Write a snapshot whenever one is due.  Runs until cancelled."""
         while True:
             await self._due.wait()
+            if self._must_prune:
+                await self._prune()
             if self._next_shrinking.wanted.is_set():
                 await self._shrink()
             if not self._is_due():
@@ -200,6 +216,14 @@ class Snapshotter:
                 with contextlib.suppress(trio.TooSlowError):
                     await finish_by(self._clock, retry, self._next_shrinking.wanted.wait)
                 self._due.set()
+
+    async def _prune(self) -> None:
+        async with self.writing:
+            self._must_prune = False
+            try:
+                await self._replica.with_log(self._data_dir.prune)
+            except (OSError, StorageError) as error:  # the next snapshot removes them
+                self._log.warn("failed to remove old snapshots and log segments", error=error)
 
     async def _shrink(self) -> None:
         async with self.writing:
@@ -274,6 +298,8 @@ class Snapshotter:
         """Called after a snapshot from the leader has replaced the state."""
         self._newest = name
         self._last_index, self._last = name.index, self._measure()
+        self._must_prune = True
+        self._due.set()
 
     async def _take(self, *, shrinks: bool = False) -> None:
         try:
@@ -296,6 +322,10 @@ class Snapshotter:
         index, term = core.applied_index, core.applied_term
         sizes = self._measure()
         marker = SnapshotMarker(index, term, core.node.configuration_at(index))
+        if shrinks:
+            self._database_size.begin_defragmentation()
+        has_freed_space = not shrinks and self._database_size.has_freed_space
+        database_size = self._database_size.measure() if has_freed_space else 0
         cut = self._cut(marker)
         budget = TimeBudget(0, self._work.sizes)
         began = self._clock.monotonic()
@@ -311,8 +341,11 @@ class Snapshotter:
             # The older snapshot is about to be deleted, so this one must be readable.
             await self._threads.run(self._verify, SnapshotName(index, term))
             keep = 1
+        await self._threads.run(self._data_dir.save_database_size, SnapshotName(index, term), database_size)
         await self._pass("raftBeforeWALSaveSnaphot")
         await self._replica.with_log(partial(self._record, marker))
+        if shrinks:
+            self._database_size.finish_defragmentation()
         await self._pass("snapshotBeforeRelease")
         await self._replica.with_log(partial(self._data_dir.prune, keep=keep))
         await self._pass("raftAfterWALRelease")
@@ -323,14 +356,16 @@ class Snapshotter:
         self._log.info("saved snapshot", snapshot_index=index, snapshot_bytes=writer.bytes_written)
 
     def _is_due(self) -> bool:
-        applied = self._replica.core.applied_index
-        if applied - self._last_index <= self._snapshot_count:
+        entries = self._replica.core.applied_index - self._last_index
+        logged = self._replica.log_bytes_written - self._last.log
+        if entries > 0 and logged >= self._work.sizes.max_log_bytes and logged >= 2 * self._state_bytes():
+            return True
+        if entries <= self._snapshot_count:
             return False
         if self._only_count:
             return True
         last, state_bytes = self._last, self._state_bytes()
         minimum = max(self._work.sizes.min_log_bytes, state_bytes // 2)
-        logged = self._replica.log_bytes_written - last.log
         if logged < minimum:
             return False
         in_large_values = min(self._large_put_bytes() - last.large_puts, state_bytes - last.state)

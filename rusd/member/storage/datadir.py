@@ -5,6 +5,7 @@
     <data-dir>/member/lock     locked while a process uses the directory; contains the --wal-dir
     <data-dir>/member/wal/     the log, unless there is a --wal-dir
     <data-dir>/member/snap/    snapshot files; a damaged one is renamed to <name>.broken
+    <data-dir>/member/db-size  the size that counts against the quota, as of each snapshot
     <data-dir>/member/before-rusd/   the files of the etcd from which this member was converted
 
 As in etcd, all directories have mode 0700.  Each segment of the log and each snapshot begins with the
@@ -28,6 +29,7 @@ from rusd.member.storage.record import SnapshotMarker
 from rusd.member.storage.recovery import is_own_log, segment_names
 from rusd.member.storage.reserve import SparingWriter
 from rusd.member.storage.segment import TEMPORARY_SUFFIX
+from rusd.member.storage.size_file import SizeFile
 from rusd.member.storage.snapshot import SnapshotName, SnapshotReader, SnapshotWriter, list_snapshots
 from rusd.member.storage.wal import Recovered, Wal
 from rusd.raft.messages import Entry, HardState
@@ -78,6 +80,7 @@ class DataDir:
         self.wal_directory = _without_slash(wal_directory or self._usual_wal_directory)
         self._is_wal_elsewhere = self.wal_directory != self._usual_wal_directory
         self.snapshot_directory = posixpath.join(self.member_directory, "snap")
+        self._size_file = SizeFile(disk, self.member_directory)
         self._refuse_etcd()
         # If there is a lock file, take the lock before syncing anything.  A process waiting for the lock
         # retries many times, and its syncs would slow down the lock holder.
@@ -129,6 +132,7 @@ class DataDir:
                 f"{noted or self.wal_directory}: the log of this member is missing; put the log back "
                 "(is its disk mounted?), pass its --wal-dir, or move the data directory away to start over"
             )
+        self._size_file.write({})  # a deleted member may have left its sizes behind
         return wal.create(
             self._disk,
             self.wal_directory,
@@ -139,11 +143,13 @@ class DataDir:
             segment_bytes=segment_bytes,
         )
 
-    def open_member(self, *, segment_bytes: int = wal.SEGMENT_BYTES) -> StoredMember:
+    def open_member(
+        self, *, segment_bytes: int = wal.SEGMENT_BYTES, with_entries: bool = True
+    ) -> StoredMember:
         """Open the log, and choose the newest intact snapshot that it can be replayed from.
 
         Incomplete files left by a crash are removed.  Damaged snapshots are renamed so that :meth:`prune`
-        doesn't count them.
+        doesn't count them.  See :func:`rusd.member.storage.wal.open` for the arguments.
 
         Raises :class:`OSError`, :class:`CorruptionError`, :class:`FormatError` or
         :class:`MissingSnapshotError`.  The last three leave the files unchanged.
@@ -154,6 +160,7 @@ class DataDir:
             self.wal_directory,
             is_usable=lambda marker: self._is_whole(marker, problems),
             segment_bytes=segment_bytes,
+            with_entries=with_entries,
         )
         try:
             self._note_wal_directory()
@@ -191,6 +198,15 @@ class DataDir:
     def read_snapshot(self, name: SnapshotName) -> SnapshotReader:
         """Open a snapshot file.  Raises the same errors as :class:`SnapshotReader`."""
         return SnapshotReader(self._disk, self.snapshot_directory, name)
+
+    def database_size(self, name: SnapshotName) -> int:
+        """Return the size that :meth:`save_database_size` has stored for a snapshot, or 0."""
+        return self._size_file.read().get(name, 0)
+
+    def save_database_size(self, name: SnapshotName, size: int) -> None:
+        """Durably store the database size as of a snapshot.  0 means that it has no freed space."""
+        sizes = self._size_file.read() | {name: size}
+        self._size_file.write({each: sizes[each] for each in self.snapshots() if sizes.get(each)})
 
     def open_temporary(self) -> DiskFile:
         """Create an anonymous file that disappears when it is closed or the process exits."""

@@ -201,7 +201,7 @@ def _scan_segment(
         if is_live:
             _scan_live_end(log, file)
         else:
-            _scan_end(log, _read(file, 0, file.size()))
+            _scan_end(log, _read_end(file, log.tail))
     if is_last:
         _keep_last_batch(log, file)
 
@@ -308,21 +308,29 @@ def _add_opening(log: ScannedLog, opening: Opening) -> None:
 # -- the end of the last segment ------------------------------------------------------
 
 
+def _read_end(file: DiskFile, tail: int) -> bytes:
+    """Read a segment from ``tail`` on, without most of its trailing zeros, which can take 64 MiB."""
+    for start in reversed(range(tail, file.size(), WINDOW_BYTES)):
+        if not is_zero(_read(file, start, WINDOW_BYTES)):
+            return _read(file, tail, start + WINDOW_BYTES - tail)
+    return b""
+
+
 def _scan_end(log: ScannedLog, data: bytes) -> None:
-    """Check the bytes after the intact batches for a torn write or damage.  ``data`` is the whole segment."""
-    header = read_header(data, log.tail)
+    """Check ``data``, the bytes after the intact batches, for a torn write or damage."""
+    header = read_header(data)
     if _last_batch_is_complete(log, data, log.tail, header):
         assert header is not None
-        _add_batch(log, data.ljust(log.tail + header.size, b"\0"), log.tail, header)
+        _add_batch(log, data.ljust(header.size, b"\0"), 0, header)
 
 
 def _scan_live_end(log: ScannedLog, file: DiskFile) -> None:
     """Check the end of a segment that a server may be writing.  Only persistent damage is reported."""
     for reads_left in reversed(range(_READS_OF_LIVE_END)):
-        data = _read(file, 0, file.size())
-        header = read_header(data, log.tail)
-        if header is not None and batch_is_intact(data, log.tail, header):
-            _add_batch(log, data, log.tail, header)  # the scan ends here, because the server may never pause
+        data = _read_end(file, log.tail)
+        header = read_header(data)
+        if header is not None and batch_is_intact(data, 0, header):
+            _add_batch(log, data, 0, header)  # the scan ends here, because the server may never pause
             return
         try:
             _scan_end(log, data)
@@ -336,15 +344,16 @@ def _scan_live_end(log: ScannedLog, file: DiskFile) -> None:
 def _last_batch_is_complete(log: ScannedLog, data: bytes, tail: int, header: Header | None) -> bool:
     """Return whether there is one more complete batch at ``tail``, missing only its last byte.
 
-    Otherwise the data there is a torn write that can be dropped.  Raises :class:`CorruptionError`.
+    Otherwise ``data``, which starts at ``tail``, is a torn write that can be dropped.  Raises
+    :class:`CorruptionError`.
     """
-    written = list(written_sectors(data, tail))
+    written = list(written_sectors(data, 0))
     for at in written:
-        later = read_header(data, at) if at > tail else None
+        later = read_header(data, at) if at else None
         if later is not None:
             problem = (
                 "this batch is damaged, but was complete once, "
-                f"because batch {later.number} follows it at offset {at}"
+                f"because batch {later.number} follows it at offset {tail + at}"
             )
             raise _corruption(log, tail, problem)
     if header is not None:
@@ -363,11 +372,10 @@ def _batch_is_complete(log: ScannedLog, data: bytes, tail: int, header: Header) 
             f"found batch {header.number}, which doesn't continue the log; expected batch {log.next_number}"
         )
         raise _corruption(log, tail, problem)
-    end = tail + header.size
-    beyond = next(written_sectors(data, end), None)
+    beyond = next(written_sectors(data, header.size), None)
     if beyond is not None:
-        raise _corruption(log, beyond, _STRAY_DATA)
-    batch = data[tail:end].ljust(header.size, b"\0")
+        raise _corruption(log, tail + beyond, _STRAY_DATA)
+    batch = data[: header.size].ljust(header.size, b"\0")
     if batch[-1] == 0 and body_is_intact(batch, 0, header):
         return True
     if not has_unwritten_part(batch):
@@ -378,15 +386,15 @@ def _batch_is_complete(log: ScannedLog, data: bytes, tail: int, header: Header) 
 def _check_torn_header(log: ScannedLog, data: bytes, tail: int, written: list[int]) -> None:
     """Raise :class:`CorruptionError` unless a torn write explains the data after ``tail``.
 
-    There is no intact header at ``tail``.  ``written`` has the offsets of the sectors that aren't
-    empty.
+    There is no intact header at ``tail``.  ``written`` has the offsets in ``data`` of the sectors that
+    aren't empty.
     """
     for at in written:
-        if at > tail:
+        if at:
             if data[at : at + 1] != CONTINUATION:
-                raise _corruption(log, at, _STRAY_DATA)
+                raise _corruption(log, tail + at, _STRAY_DATA)
         elif data[at] != MAGIC[0] or not is_zero(data[at + HEADER_BYTES : at + SECTOR_BYTES]):
-            raise _corruption(log, at, "the header of this batch is damaged")
+            raise _corruption(log, tail, "the header of this batch is damaged")
 
 
 def _keep_last_batch(log: ScannedLog, file: DiskFile) -> None:

@@ -102,11 +102,15 @@ def open(  # noqa: A001 - as wal.open(), which is how it is used
     *,
     is_usable: Callable[[SnapshotMarker], bool] | None = None,
     segment_bytes: int = SEGMENT_BYTES,
+    with_entries: bool = True,
 ) -> tuple[Wal, Recovered]:
     """Open the log in ``directory``, and return it along with the recovered state.
 
     ``is_usable`` returns whether a marker's snapshot file exists and is intact.  It is called for the latest
     marker first, then for older ones if necessary.  By default, all snapshots are considered usable.
+
+    If ``with_entries`` is false, ``Recovered.entries`` is empty.  The caller can then use :meth:`Wal.stream`,
+    which doesn't need the memory for all entries.
 
     Raises :class:`OSError`, :class:`CorruptionError`, :class:`FormatError` or :class:`MissingSnapshotError`.
     The last three leave the files unchanged.
@@ -119,7 +123,7 @@ def open(  # noqa: A001 - as wal.open(), which is how it is used
     try:
         _make_durable(disk, file, log)
         wal = Wal(log, files)
-        entries = wal.entries(marker.index + 1 if marker else 1, wal.last_index + 1)
+        entries = wal.entries(marker.index + 1 if marker else 1, wal.last_index + 1) if with_entries else []
     except BaseException:
         files.close()
         raise
@@ -325,18 +329,21 @@ class Wal:
         """
         found: list[Entry] = []
         room = max_bytes
+        with contextlib.closing(self.stream(low, high)) as entries:
+            for entry in entries:
+                if room is not None:
+                    room -= len(entry.data) + ENTRY_OVERHEAD_BYTES
+                    if room < 0 and found:
+                        break
+                found.append(entry)
+        return found
+
+    def stream(self, low: int, high: int) -> Generator[Entry, None, None]:
+        """Like :meth:`entries`, but read one batch at a time.  Close the generator before the next write."""
         for span in self._positions.spans(low, high):
             with contextlib.closing(self._read_span(span)) as batches:
                 for entries in batches:
-                    if room is None:
-                        found += entries
-                        continue
-                    for entry in entries:
-                        room -= len(entry.data) + ENTRY_OVERHEAD_BYTES
-                        if room < 0 and found:
-                            return found
-                        found.append(entry)
-        return found
+                    yield from entries
 
     def _read_span(self, span: Span) -> Generator[list[Entry], None, None]:
         low = span.low

@@ -27,7 +27,8 @@ STEP_RECORDS = 256
 class Compactor:
     """Removes old revisions, ``batch`` records at a time, with a ``pause`` in seconds after each full batch.
 
-    ``reach`` is called with the name of each crash point.
+    There are no pauses while compactions pile up, because the quota doesn't limit the memory of compacted
+    records.  ``reach`` is called with the name of each crash point.
     """
 
     def __init__(
@@ -72,7 +73,8 @@ class Compactor:
                 job, ended = self._jobs[0]
                 start = self._clock.monotonic()
                 while not await self._step(job):
-                    await rest(self._clock, self._pause)
+                    if not job.is_overdue:
+                        await rest(self._clock, self._pause)
                 await self._pass("compactBeforeSetFinishedCompact")
                 took = self._clock.monotonic() - start
                 self.removed += job.removed

@@ -6,11 +6,12 @@ import contextlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from rusd.base.steps import ENDLESS, finish, is_steps
+from rusd.base.steps import ENDLESS, finish
 from rusd.environment import Disk, RealDisk
 from rusd.member.storage import DataDir, SnapshotMarker, SnapshotName
 from rusd.raft import Configuration, Entry, EntryType, HardState, decode_configuration
-from rusd.store.state import STATE_ERRORS, StateMachine, proposal
+from rusd.server.bootstrap.replaying import apply_steps
+from rusd.store.state import StateMachine
 from rusd.store.state import snapshot as state_snapshot
 
 if TYPE_CHECKING:
@@ -83,16 +84,8 @@ def replay(machine: StateMachine, entries: Iterable[Entry]) -> Configuration | N
     configuration = None
     for entry in entries:
         if entry.type == EntryType.CONFIGURATION:
-            configuration, change = decode_configuration(entry.data)
-            machine.apply_configuration(change)
-        elif entry.data:
-            decoded = proposal.decode(entry.data)
-            if decoded.term not in {0, entry.term}:
-                continue  # decided by an earlier leader, so no longer valid
-            with contextlib.suppress(*STATE_ERRORS):  # a request that was refused
-                result = machine.apply(decoded.kind, decoded.request, ENDLESS, decoded.identity)
-                if is_steps(result):
-                    finish(result)
+            configuration, _ = decode_configuration(entry.data)
+        finish(apply_steps(machine, entry, ENDLESS))
     while machine.store.compactions:
         machine.store.compactions[0].step()
     return configuration

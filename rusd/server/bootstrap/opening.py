@@ -2,8 +2,8 @@
 
 A new member determines its identity (:mod:`rusd.server.bootstrap.founding`) and persists it together with its
 first log entries.  It is then opened like any other member: the newest snapshot is loaded, and the log
-entries after it are passed to Raft.  An etcd data directory is converted first
-(:mod:`rusd.server.bootstrap.conversion`).
+entries after it are replayed (:mod:`rusd.server.bootstrap.replaying`).  An etcd data directory is converted
+first (:mod:`rusd.server.bootstrap.conversion`).
 """
 
 from __future__ import annotations
@@ -16,14 +16,17 @@ import attrs
 from google.protobuf.message import DecodeError
 
 from etcdpb import rusd_pb2
+from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
+from rusd.base.tasks.long_work import LongWork
 from rusd.base.tasks.timeouts import rest
 from rusd.base.values import frozen
 from rusd.member.storage import DataDirLockedError, StorageError
 from rusd.member.storage.datadir import KEPT_DIRECTORY, DataDir, conversion_mark
 from rusd.member.storage.recovery import is_own_log, segment_names
-from rusd.raft import Configuration, Log, Node
+from rusd.raft import Log, Node
 from rusd.server.bootstrap.force_new_cluster import sole_member_entries
 from rusd.server.bootstrap.founding import found
+from rusd.server.bootstrap.replaying import replay_steps
 from rusd.store.mvcc import SnapshotFormatError
 from rusd.store.state import StateMachine
 from rusd.store.state import snapshot as state_snapshot
@@ -34,7 +37,7 @@ if TYPE_CHECKING:
     from rusd.base.logs import Logger
     from rusd.config import Config
     from rusd.environment import Disk, Environment
-    from rusd.member.storage import Wal
+    from rusd.member.storage import Recovered, SnapshotName, Wal
     from rusd.member.storage.datadir import StoredMember
     from rusd.server.bootstrap.founding import NewMember
     from rusd.store.state import Member
@@ -59,6 +62,7 @@ class LocalMember:
     """This server's member, ready to run: its data directory, log, Raft node and state.
 
     If the member is still joining, ``fetched_members`` is the member list that it fetched from its peers.
+    ``snapshot_bytes`` is the size of the keys and their history at ``snapshot_index``.
     """
 
     member_id: int
@@ -70,6 +74,7 @@ class LocalMember:
     snapshot_index: int
     is_new: bool
     fetched_members: Sequence[Member] = ()
+    snapshot_bytes: int | None = None
 
     @property
     def was_interrupted_while_joining(self) -> bool:
@@ -96,16 +101,19 @@ async def open_when_unlocked(
     log: Logger,
     new_member: NewMember | None,
 ) -> LocalMember:
-    """Call :func:`open_member` as soon as no other process is using the data directory.
+    """Like :func:`open_member`, but let other tasks run, and wait until no other process uses the directory.
 
     For example, a server that is shutting down holds the directory until its clients' calls have finished.
     """
     clock = environment.clock
     start = clock.monotonic()
     reported = False
+    work, budget = LongWork(environment.after_slice, machine.sizes), TimeBudget(0, machine.sizes)
     while True:
         try:
-            return open_member(config, environment, machine, log, new_member)
+            return await work.run(
+                _open_steps(config, environment, machine, log, new_member, budget=budget), budget
+            )
         except DataDirLockedError as error:
             waited = clock.monotonic() - start
             if waited >= LOCK_REPORT_SECONDS and not reported:
@@ -126,6 +134,18 @@ def open_member(
     It is created from ``new_member``, or by default as an initial member of the cluster in ``config``.
     Raises :class:`~rusd.member.storage.StorageError`, :class:`~rusd.config.UsageError` and :class:`OSError`.
     """
+    return finish(_open_steps(config, environment, machine, log, new_member, budget=ENDLESS))
+
+
+def _open_steps(
+    config: Config,
+    environment: Environment,
+    machine: StateMachine,
+    log: Logger,
+    new_member: NewMember | None,
+    *,
+    budget: TimeBudget,
+) -> Steps[LocalMember]:
     disk = environment.disk
     if _has_etcd_files(config, disk):
         from rusd.server.bootstrap.conversion import Conversion
@@ -148,7 +168,7 @@ def open_member(
                 hard_state=new_member.hard_state,
                 entries=new_member.entries,
             ).close()
-        opened = data_dir.open_member()
+        opened = data_dir.open_member(with_entries=False)
     except BaseException:
         data_dir.close()
         raise
@@ -159,8 +179,10 @@ def open_member(
         for problem in opened.skipped:
             log.warn("skipped a snapshot that can't be used", error=problem)
         if not is_new:
-            opened = _restarted(config, opened, log)
-        member = _load(config, environment, data_dir, opened, machine, is_new=is_new)
+            _log_restart(config, opened.recovered, log)
+        member = yield from _load_steps(
+            config, environment, data_dir, opened, machine, is_new=is_new, budget=budget
+        )
         return attrs.evolve(member, fetched_members=new_member.members) if is_new and new_member else member
     except BaseException:
         opened.wal.close()
@@ -191,7 +213,7 @@ def _was_converted(config: Config, disk: Disk) -> bool:
     return any(name.startswith(KEPT_DIRECTORY) for name in names)
 
 
-def _load(
+def _load_steps(
     config: Config,
     environment: Environment,
     data_dir: DataDir,
@@ -199,35 +221,31 @@ def _load(
     machine: StateMachine,
     *,
     is_new: bool,
-) -> LocalMember:
-    recovered = opened.recovered
-    identity = rusd_pb2.Identity.FromString(recovered.identity)
-    index = term = 0
-    configuration = Configuration()
-    if opened.snapshot is not None and recovered.marker is not None:
-        index, term = recovered.marker.index, recovered.marker.term
-        configuration = recovered.marker.configuration
-        with contextlib.closing(data_dir.read_snapshot(opened.snapshot)) as reader:
-            try:
-                state_snapshot.load(machine, reader.header, reader.chunks())
-            except (SnapshotFormatError, DecodeError) as error:  # despite valid checksums
-                raise StorageError(f"{reader.path}: {error}") from error
+    budget: TimeBudget,
+) -> Steps[LocalMember]:
+    identity = rusd_pb2.Identity.FromString(opened.recovered.identity)
+    if opened.snapshot is not None:
+        _load_snapshot(data_dir, opened.snapshot, machine)
+    environment.after_load()  # before the first pause, in which the garbage collector may run
+    snapshot_bytes = machine.store.bytes_retained
+    max_entries = max(1, config.snapshot_catchup_entries)
+    recovered, applied = yield from replay_steps(
+        machine, opened.wal, opened.recovered, budget, max_entries=max_entries
+    )
+    if config.force_new_cluster and not is_new:
+        recovered = _remove_other_members(identity.member_id, opened.wal, recovered)
+    base = recovered.marker
+    assert base is not None
     node = environment.hooks.choose_node(Node)(
         identity.member_id,
-        Log(
-            recovered.entries,
-            base_index=index,
-            base_term=term,
-            max_entries=max(1, config.snapshot_catchup_entries),
-        ),
+        Log(recovered.entries, base_index=base.index, base_term=base.term, max_entries=max_entries),
         recovered.hard_state,
-        configuration,
-        applied=index,
+        base.configuration,
+        applied=applied,
         random=environment.random,
         election_ticks=config.election_ticks,
         pre_vote=config.pre_vote,
     )
-    environment.after_load()
     return LocalMember(
         member_id=identity.member_id,
         cluster_id=identity.cluster_id,
@@ -235,17 +253,22 @@ def _load(
         wal=opened.wal,
         node=node,
         machine=machine,
-        snapshot_index=index,
+        snapshot_index=opened.snapshot.index if opened.snapshot else 0,
+        snapshot_bytes=snapshot_bytes,
         is_new=is_new,
     )
 
 
-def _restarted(config: Config, opened: StoredMember, log: Logger) -> StoredMember:
-    """Log the restart and return ``opened``.
+def _load_snapshot(data_dir: DataDir, name: SnapshotName, machine: StateMachine) -> None:
+    with contextlib.closing(data_dir.read_snapshot(name)) as reader:
+        try:
+            state_snapshot.load(machine, reader.header, reader.chunks())
+        except (SnapshotFormatError, DecodeError) as error:  # despite valid checksums
+            raise StorageError(f"{reader.path}: {error}") from error
+    machine.database_size.grow_to(data_dir.database_size(name))
 
-    With ``--force-new-cluster``, durably remove all other members.
-    """
-    recovered = opened.recovered
+
+def _log_restart(config: Config, recovered: Recovered, log: Logger) -> None:
     identity = rusd_pb2.Identity.FromString(recovered.identity)
     log.info(
         "forcing restart member" if config.force_new_cluster else "restarting local member",
@@ -253,10 +276,11 @@ def _restarted(config: Config, opened: StoredMember, log: Logger) -> StoredMembe
         local_member_id=f"{identity.member_id:x}",
         commit_index=recovered.hard_state.commit,
     )
-    if not config.force_new_cluster:
-        return opened
-    hard_state, forged = sole_member_entries(identity.member_id, recovered)
-    opened.wal.write(hard_state, forged)
-    opened.wal.sync()
-    recovered = attrs.evolve(recovered, hard_state=hard_state, entries=[*recovered.entries, *forged])
-    return attrs.evolve(opened, recovered=recovered)
+
+
+def _remove_other_members(member_id: int, wal: Wal, recovered: Recovered) -> Recovered:
+    """Durably append the entries for ``--force-new-cluster``, and return the log that includes them."""
+    hard_state, forged = sole_member_entries(member_id, recovered)
+    wal.write(hard_state, forged)
+    wal.sync()
+    return attrs.evolve(recovered, hard_state=hard_state, entries=[*recovered.entries, *forged])

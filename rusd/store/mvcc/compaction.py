@@ -8,6 +8,9 @@ The job waits as long as a reader has pinned a record that it would remove.
 
 etcd remembers a hash for each compaction, which covers the records before the removal.  This job
 computes the same hash.  If the previous compaction is still running, there is no hash, as in etcd.
+
+A job without a hash leaves its work to the next one, if that is already waiting.  Otherwise frequent
+compactions of a large store would queue up forever, because each one examines all keys.
 """
 
 from __future__ import annotations
@@ -58,11 +61,29 @@ class Compaction:
         """Whether the next record to be removed is pinned.  Don't use this after ``done`` is true."""
         return self._store.is_pinned(self._store.compactions[0].revision)
 
+    @property
+    def is_overdue(self) -> bool:
+        """Whether a later compaction is already waiting, and their records take a lot of memory."""
+        return len(self._store.compactions) > 1 and self._store.has_much_garbage
+
+    def skip_hash(self) -> None:
+        """Don't compute this compaction's hash.  Call this before the first step."""
+        self._hasher = None
+
+    def _is_superseded(self) -> bool:
+        """Return whether the next compaction can start now, and do the work of this one too."""
+        jobs = self._store.compactions
+        if self._cursor is not None or self._hasher is not None:
+            return False
+        return len(jobs) > 1 and not self._store.is_pinned(jobs[1].revision)
+
     def _advance(self, budget: int) -> None:
         if self._garbage is not None:
             self._free(budget * CHEAP)
         elif self._rest_position is not None:
             self._copy_rest(budget * CHEAP)
+        elif self._is_superseded():
+            self._finish()
         else:
             self._select_kept(budget)
 
@@ -71,7 +92,8 @@ class Compaction:
         store = self._store
         if self._cursor is None:
             self._cursor = Cursor(store.history, self.revision, store.sizes)
-        records = self._cursor.take(budget)
+        # Only hashing takes longer for large values.
+        records = self._cursor.take_any_size(budget) if self._hasher is None else self._cursor.take(budget)
         if not records:
             self._rest_position = self._cursor.base_stop
             return
@@ -82,7 +104,9 @@ class Compaction:
         self._base += [record for record, kept in zip(records, keep, strict=True) if kept]
         dropped = [record for record, kept in zip(records, keep, strict=True) if not kept]
         self._lost.note_dropped(dropped)
-        store.bytes_in_use -= store.account(dropped)
+        freed = store.account(dropped)
+        store.bytes_in_use -= freed
+        store.bytes_compacted -= freed
         self.removed += len(dropped)
         self.examined += len(records)
 
@@ -118,7 +142,9 @@ class Compaction:
             budget -= 1
             if isinstance(slot, list):  # one transaction's changes, possibly a huge number
                 garbage.append(slot)  # type: ignore[arg-type]
-        if garbage:
-            return
+        if not garbage:
+            self._finish()
+
+    def _finish(self) -> None:
         self.done = True
         self._store.compactions.popleft()

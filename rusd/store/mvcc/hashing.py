@@ -15,8 +15,8 @@ So the hash doesn't depend on how many of the compacted changes have already bee
 
 The hashes from the most recent compactions are cached.  A request for one of their revisions gets the cached
 hash, which was computed with the previous compact revision.  So two hashes can be compared only if all three
-values of :class:`HashKv` are known.  Snapshots don't contain these hashes.  After a restart, they exist only
-for compactions that are replayed from the log.
+values of :class:`HashKv` are known.  Snapshots don't contain these hashes.  As in etcd, a restart can
+lose them.
 
 For a revision without keys, etcd and older releases of rusd remember a hash that differs from the one they
 returned before the compaction.  Here it stays the same.

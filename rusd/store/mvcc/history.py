@@ -193,12 +193,13 @@ class Cursor:
 
         A batch has at most ``budget`` records and ``slice_bytes`` bytes, unless it is a single larger record.
         """
-        records = self._held or self._walk(budget)
+        records = self._held or self.take_any_size(budget)
         stop = min(budget, _fitting(records, self._sizes.slice_bytes))
         self._held = records[stop:]
         return records[:stop] if self._held else records
 
-    def _walk(self, budget: int) -> list[Record]:
+    def take_any_size(self, budget: int) -> list[Record]:
+        """Like :meth:`take`, but without the limit on bytes.  Don't use both methods on one cursor."""
         if self._base_position < self.base_stop:
             start = self._base_position
             self._base_position = min(start + budget, self.base_stop)

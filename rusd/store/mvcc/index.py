@@ -168,8 +168,12 @@ class KeyIndex:
                 appearing.append(key)
         return cost
 
-    def load(self, records: list[Record]) -> None:
-        """Add changes from a snapshot.  :meth:`order_steps` must be called before the next read."""
+    def load(self, records: list[Record]) -> list[tuple[Record, Record]]:
+        """Add changes from a snapshot.  :meth:`order_steps` must be called before the next read.
+
+        Returns ``(previous change, change)`` for each change that is not the first one to its key.
+        """
+        successions: list[tuple[Record, Record]] = []
         histories = self.histories
         for record in records:
             key = record.key
@@ -178,12 +182,15 @@ class KeyIndex:
                 self._unordered.append(key)
             elif type(history) is list:
                 record.key = history[0].key  # one object for all versions
+                successions.append((history[-1], record))
                 history.append(record)
             else:
                 record.key = history.key
+                successions.append((history, record))
                 replace_value(histories, key, [history, record])
             if not record.version:
                 self._tombstones.append(record)
+        return successions
 
     def order_steps(self, budget: TimeBudget) -> Steps[None]:
         """Sort the keys of a new index after :meth:`load`.  O(n log n)."""

@@ -200,7 +200,7 @@ class Loader:
         store.bytes_in_use += store.account(records)
         self._note_leases(records)
         self._lost.note_loaded(records)
-        store.index.load(records)
+        store.reclaimable.add_loaded(records, store.index.load(records))
 
     def _note_leases(self, records: list[Record]) -> None:
         leased = self.leased

@@ -34,30 +34,12 @@ from rusd.store.mvcc.ranges import RangeResult, fetch_limit, read_steps
 from rusd.store.mvcc.record import Record, next_record
 from rusd.store.mvcc.requests import RangeRequest
 from rusd.store.mvcc.snapshot import Dump
+from rusd.store.mvcc.space import Reclaimable, space_of
 
 FIRST_REVISION: Final = 1
 """The current revision of an empty store."""
 
 NEVER_COMPACTED: Final = -1
-
-_PAGE_BYTES: Final = 4096
-_RECORD_OVERHEAD_BYTES: Final = 17 + 16
-"""The overhead per change in etcd's database: the revision key plus bbolt's leaf element."""
-
-
-def _space(field_bytes: int) -> int:
-    """Return the space that a change takes in etcd's database, given the length of its ``field``.
-
-    etcd fills pages to 90 %, with at least two changes per page.  Larger changes take several pages.
-    """
-    size = _RECORD_OVERHEAD_BYTES + field_bytes
-    changes = max(2, _PAGE_BYTES * 9 // 10 // size)
-    pages = -(-changes * size // _PAGE_BYTES)
-    return (pages * _PAGE_BYTES + _RECORD_OVERHEAD_BYTES) // changes  # plus the parent page's entry
-
-
-_SPACE: Final = [_space(size) for size in range(_PAGE_BYTES)]
-"""Precomputed results of :func:`_space` for small changes, because every write needs one."""
 
 
 class Pin:
@@ -76,7 +58,8 @@ class Store:
 
     ``current_revision`` is the revision of the last transaction, or 1 in an empty store.
     ``compact_revision`` is -1 until the first compaction.  ``bytes_in_use`` estimates the space that etcd's
-    database would need.
+    database would need for all records in memory.  It includes ``bytes_compacted``, the records that
+    unfinished compactions have yet to remove.
     """
 
     def __init__(self, sizes: Sizes = SIZES) -> None:
@@ -87,6 +70,8 @@ class Store:
         self.history = History([], FIRST_REVISION)
         self.page_counts = PageCounts()
         self.bytes_in_use = 0
+        self.bytes_compacted = 0
+        self.reclaimable = Reclaimable()
         # Metrics, counted since the server started:
         self.puts = 0
         self.put_bytes = 0  # the keys and values that were put
@@ -118,6 +103,11 @@ class Store:
     def key_count(self) -> int:
         """The number of keys that exist at the current revision."""
         return self.index.key_count
+
+    @property
+    def bytes_retained(self) -> int:
+        """The value that ``bytes_in_use`` will have when all compactions have finished."""
+        return self.bytes_in_use - self.bytes_compacted
 
     @property
     def view_revision(self) -> int:
@@ -274,11 +264,12 @@ class Store:
         revision = self.current_revision + 1
         previous = self.index.get_newest(key)
         record = next_record(previous, key, revision, 0, value, lease)
-        records = [record]
         self.index.add(record)
-        self.history.append(revision, records)
+        self.history.append(revision, [record])
         self.current_revision = revision
-        self.bytes_in_use += self.account(records)
+        self.bytes_in_use += space_of(record)
+        if previous is not None:
+            self.reclaimable.add(revision, space_of(previous))
         self.puts += 1
         self.put_bytes += len(key) + len(value)
         return record, previous
@@ -296,6 +287,7 @@ class Store:
             raise FutureRevisionError(revision, self.current_revision)
         job = Compaction(self, revision, self.compact_revision)
         self.compact_revision = revision
+        self.bytes_compacted += self.reclaimable.take(revision)
         self.compactions.append(job)
         return job
 
@@ -303,6 +295,14 @@ class Store:
     def last_compaction(self) -> Compaction | None:
         """The most recent unfinished compaction, or None."""
         return self.compactions[-1] if self.compactions else None
+
+    @property
+    def has_much_garbage(self) -> bool:
+        """Whether compacted records take so much memory that removing them should not wait.
+
+        The threshold grows with the store, because a compaction also examines the records that it keeps.
+        """
+        return self.bytes_compacted > max(self.sizes.garbage_bytes, self.bytes_retained // 4)
 
     # -- the whole state --------------------------------------------------------
 
@@ -356,8 +356,7 @@ class Store:
         """Return how much ``records`` add to ``bytes_in_use``."""
         size = 0
         for record in records:
-            length = len(record.field)
-            size += _SPACE[length] if length < _PAGE_BYTES else _space(length)
+            size += space_of(record)
         return size
 
     def check(self) -> None:
@@ -388,6 +387,7 @@ def _check(store: Store) -> None:
     kept = [record for record in records if store.retained(record, store.compact_revision)]
     indexed = {id(record) for record in per_key}
     assert all(id(record) in indexed for record in kept), "a retained change is not in the index"
+    assert store.bytes_retained == store.account(kept), "the size depends on the compactions' progress"
     if store.compactions or store.publishing:
         return
     assert len(kept) == len(records) == len(per_key), "history and index differ"

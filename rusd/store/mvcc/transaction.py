@@ -340,6 +340,7 @@ class WriteTransaction:
         for record in records:
             add(record)
         store.bytes_in_use += store.account(records)
+        store.reclaimable.add_changes(records, self._previous, self._overlay)
         self._end_publication(store)
         return Changes(self.revision + 1, records, self._previous)
 
@@ -371,8 +372,10 @@ class WriteTransaction:
         try:
             commit_index = yield from store.index.add_steps(records, self._overlay, turn)
             for start in range(0, len(records), turn.page):
-                size += store.account(records[start : start + turn.page])
-                turn.left -= turn.page / 8
+                page = records[start : start + turn.page]
+                size += store.account(page)
+                store.reclaimable.add_changes(page, self._previous[start : start + turn.page], self._overlay)
+                turn.left -= turn.page / 4
                 if turn.left <= 0:
                     yield
         except BaseException:

@@ -25,6 +25,7 @@ from rusd.store.mvcc.operations import PutResult, TxnResult, apply_short_branch,
 from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest, WideTxn, pieces
 from rusd.store.state.alarms import Alarms
 from rusd.store.state.authorization import Authorization
+from rusd.store.state.database_size import DatabaseSize
 from rusd.store.state.errors import CorruptError, MemberNotLearnerError, NoSpaceError
 from rusd.store.state.members import Member, Members, withdraws_vote
 from rusd.store.state.proposal import AnyRequest, RequestKind
@@ -154,6 +155,7 @@ class StateMachine:
         self.members = Members()
         self.auth = AuthStore()
         self.authorization = Authorization(self.auth, self.leases)
+        self.database_size = DatabaseSize(self.bytes_in_use)
         self.cluster_version = ""
         self.downgrade_target = ""
         """The target version of the current downgrade, such as "3.6.0", or "" if none is enabled."""
@@ -259,7 +261,7 @@ class StateMachine:
     def bytes_in_use(self) -> int:
         """Estimate the space that the keys, leases, users, roles and alarms would use in etcd's database."""
         return (
-            self.store.bytes_in_use
+            self.store.bytes_retained
             + self.leases.bytes_in_use
             + self.auth.bytes_in_use
             + self.alarms.bytes_in_use
@@ -403,6 +405,7 @@ class StateMachine:
                 yield
 
     def _compact(self, request: rpc_pb2.CompactionRequest, _budget: TimeBudget) -> Compaction:
+        self.database_size.measure()
         job = self.store.compact(request.revision)
         self.observer.history_compacted(job)
         return job
@@ -432,6 +435,7 @@ class StateMachine:
         yield from discard_steps([keys], budget)
 
     def _remove_lease(self, lease_id: int) -> Sequence[set[bytes]]:
+        self.database_size.measure()
         keys = self.leases.revoke(lease_id)
         self.observer.lease_revoked(lease_id)
         return keys
@@ -445,6 +449,7 @@ class StateMachine:
     # -- the cluster -----------------------------------------------------------------
 
     def _alarm(self, request: rpc_pb2.AlarmRequest, _budget: TimeBudget) -> AlarmResult:
+        self.database_size.measure()
         touched = ((request.memberID, request.alarm),)
         match request.action:
             case rpc_pb2.AlarmRequest.GET:
@@ -500,6 +505,7 @@ class StateMachine:
         self, kind: RequestKind, change: Callable[[Any], None], request: Message, _budget: TimeBudget
     ) -> None:
         """Handle a request that involves users, roles or permissions."""
+        self.database_size.measure()
         change(request)
         self.observer.access_changed(kind, request)
 

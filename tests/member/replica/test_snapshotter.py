@@ -20,6 +20,7 @@ from rusd.member.storage.snapshot import SnapshotWriter
 from rusd.rpc.grpc import StatusError
 from rusd.store.mvcc import Dump
 from rusd.testing import FaultDisk, ManualClock, MemoryDisk
+from tests.support.cluster import running_cluster
 from tests.support.inprocess import Etcd, running
 from tests.support.scale import Scaled
 
@@ -425,3 +426,29 @@ async def test_a_defragmentation_frees_the_entries_of_a_sole_member() -> None:
         expected = await picture(etcd)
     async with running(disk=disk.crash()) as etcd:
         assert await picture(etcd) == expected
+
+
+@pytest.mark.parametrize("count", [5000, 10_000])
+async def test_a_few_large_entries_cause_a_snapshot_once_most_of_them_are_compacted(count) -> None:
+    disk = MemoryDisk()
+    async with running(disk=disk, snapshot_count=count, hooks=Scaled(max_log_bytes=100_000)) as etcd:
+        for _ in range(20):
+            revision = await etcd.put(b"large", bytes(50_000))
+        await etcd.call("KV/Compact", CompactionRequest(revision=revision - 12))
+        assert not await settled_files(etcd, disk)
+        await etcd.call("KV/Compact", CompactionRequest(revision=revision))
+        assert len(await settled_files(etcd, disk)) == 1
+
+
+async def test_snapshots_from_the_leader_do_not_pile_up(autojump_clock) -> None:
+    async with running_cluster("a", "b", "c", snapshot_catchup_entries=5) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        for _ in range(3):
+            await follower.crash(0)
+            await trio.sleep(5)
+            for _ in range(20):
+                await leader.put(b"k")
+            await cluster.start(follower.name)
+            await cluster.agree()
+        assert len(follower.sink.events("applied snapshot")) == 3
+        assert len(snapshots(follower.disk)) == 1

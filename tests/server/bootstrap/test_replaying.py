@@ -1,0 +1,95 @@
+"""A restart with a long log: the memory that it needs, and what Raft starts with."""
+
+from __future__ import annotations
+
+import contextlib
+import tracemalloc
+
+import pytest
+
+from etcdpb import rpc_pb2
+from rusd.environment import RealDisk
+from rusd.member.storage import DataDir
+from rusd.member.storage.recovery import scan
+from rusd.raft import HardState
+from rusd.store.state import replacement
+from rusd.testing import MemoryDisk
+from tests.support import access
+from tests.support.cluster import running_cluster
+from tests.support.inprocess import running
+from tests.support.scale import Scaled
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize("kind", ["large values", "ignore_value", "torn write"])
+async def test_a_restart_does_not_hold_the_compacted_history(tmp_path, kind):
+    disk = RealDisk(fsync=False)
+    settings = {"disk": disk, "data_dir": str(tmp_path), "snapshot_catchup_entries": 4}
+    async with running(**settings) as etcd:
+        await etcd.put(b"k", bytes(MIB // 4))
+        put = {"ignore_value": True} if kind == "ignore_value" else {"value": bytes(MIB // 4)}
+        for _ in range(25):
+            for _ in range(4):
+                revision = await etcd.put(b"k", **put)
+            await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
+    if kind == "torn write":
+        log = scan(disk, f"{tmp_path}/member/wal")
+        with contextlib.closing(disk.open(log.path)) as file:
+            file.write_at(log.tail, log.last_batch[:2])
+    tracemalloc.start()
+    try:
+        async with running(**settings) as etcd:
+            assert (await etcd.get(b"k")).kvs[0].version == 101
+            assert tracemalloc.get_traced_memory()[1] < 12 * MIB  # of 25 MiB that were written
+    finally:
+        tracemalloc.stop()
+
+
+async def test_a_restarted_leader_still_has_the_entries_that_a_follower_missed(autojump_clock):
+    async with running_cluster("a", "b", "c", snapshot_catchup_entries=20) as cluster:
+        for _ in range(40):
+            await cluster["a"].put(b"k", bytes(40_000))
+        await cluster.agree()
+        await cluster.stop("c")
+        await (await cluster.leader()).put(b"k", b"missed")
+        await cluster.stop("a")
+        await cluster.stop("b")
+        await cluster.launch("a")
+        late = await cluster.start("c")
+        assert await late.value(b"k") == b"missed"
+        assert not late.sink.events("applied snapshot")
+        await cluster.agree()
+
+
+async def test_a_new_cluster_can_be_forced_from_a_long_log(autojump_clock):
+    async with running_cluster("a", "b", snapshot_catchup_entries=2) as cluster:
+        for _ in range(40):
+            await cluster["a"].put(b"k", bytes(40_000))
+        await cluster.stop("a")
+        await cluster.stop("b")
+        survivor = await cluster.start("a", force_new_cluster=True)
+        assert [member.name for member in await survivor.members()] == ["a"]
+        assert (await survivor.get(b"k")).kvs[0].version == 40
+
+
+async def test_the_replay_does_not_stop_between_the_halves_of_a_permission_change():
+    disk, applied = MemoryDisk(), []
+
+    class Noting(Scaled):
+        def observe(self, replica):
+            applied.append(replica.applied_index)
+
+    async with running(disk=disk) as etcd:
+        await access.add_role(
+            etcd, "r", *((access.READ, b"a", end) for end in (b"b", b"c")), (access.WRITE, b"a", b"c")
+        )
+    with contextlib.closing(DataDir(disk, "/data")) as directory:
+        stored = directory.open_member()
+        with contextlib.closing(stored.wal) as wal:
+            half = stored.recovered.entries[-2]
+            assert replacement.is_first_half(half.data)
+            wal.write(HardState(wal.hard_state.term, wal.hard_state.vote, half.index), ())
+            wal.sync()
+    async with running(disk=disk, hooks=Noting(short_log_bytes=0)):
+        assert applied == [half.index - 1]
