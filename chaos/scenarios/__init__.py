@@ -7,14 +7,14 @@ assertions only for state that they don't cover, such as users and alarms.
 """
 
 from ..model import Answer, Compare, Delete, KeepAlive, KeyValue, Lock, Put, Range, Revoke, Txn, Unlock
-from . import disks, leases, logs, membership, promises, reads, snapshots, state, votes, watches
+from . import disks, leases, logs, membership, promises, quota, reads, snapshots, state, votes, watches
 from .base import NotReached, Scenario, scenario
 from .scene import Scene
 from .wires import Wires, between
 
 SCENARIOS: dict[str, Scenario] = {
     one.name: one
-    for topic in (votes, logs, reads, leases, state, disks, snapshots, membership, promises, watches)
+    for topic in (votes, logs, reads, leases, state, disks, snapshots, membership, promises, watches, quota)
     for one in topic.SCENARIOS
 }
 """The built-in scenarios, as a dict that maps each name to its :class:`Scenario`."""
