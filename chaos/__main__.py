@@ -424,7 +424,8 @@ class _Test:
             self._progress.begin("checking")
             happened = interrupted_history(folder)
             verdict = judge(happened)
-            if not (self.results or verdict.violations or verdict.outcomes or happened.of(history.Load)):
+            has_begun = any(happened.each(history.Load)) or bool(verdict.outcomes)
+            if not (has_begun or self.results or verdict.violations):
                 raise
         _tidy(verdict, folder)
         return happened, verdict

@@ -575,6 +575,8 @@ class Recorder:
         self.history.records.append(record)
         if self._file is not None:
             self._file.write(to_line(record))
+            if not isinstance(record, FREQUENT):  # a killed run must not lose its settings or a fault
+                self._file.flush()
 
     def note_version(self, number: str) -> None:
         """Record the etcd version that a member reported, unless it is empty or already known."""

@@ -262,7 +262,8 @@ def _without_starved_end(history: History) -> History | None:
 def _was_killed(history: History) -> bool:
     """Return whether the history just stops, as it does after SIGKILL or a second Ctrl-C."""
     has_given_up = any(trouble.fatal and not trouble.etcd_bug for trouble in history.of(Trouble))
-    return not (history.of(End) or history.of(Unfinished) or has_given_up or proof.is_summary(history))
+    has_ended = any(isinstance(one, End | Unfinished) for one in history.records)
+    return not (has_ended or has_given_up or proof.is_summary(history))
 
 
 def _proven_despite_kill(history: History, violations: list[Violation]) -> list[Violation]:

@@ -71,4 +71,5 @@ def test_a_second_signal_ends_a_run_that_hangs(tmp_path: Path) -> None:
         wait_for(lambda: process.terminate() or process.poll() is not None)
     assert process.returncode == NOTHING
     assert "interrupted twice" in (tmp_path / "junit.xml").read_text()
+    assert '"it hangs"' in (tmp_path / "out/scenarios/hangs-1/history.jsonl").read_text()
     wait_for(lambda: has_exited(member))
