@@ -22,7 +22,9 @@ from .outages import ASK_SECONDS
 from .remote import Remote
 
 FACTOR = 5
-"""A slow member takes at least this many times as long as everything that it is compared with."""
+"""A slow member takes at least this many times as long as a busy machine could explain."""
+RISE_FACTOR = 3
+"""It also takes this many times as long as before the fault, when the machine may have been busier."""
 MIN_RISE_SECONDS = 0.02
 MIN_PERIOD_SECONDS = 1.0
 WAITS_PER_WRITE = 4
@@ -149,7 +151,7 @@ class Latencies:
                 samples = self._requests[position, probe]
                 usual, latency = samples.at_most(before), samples.at_least(during)
                 noise = self._noise(position, probe, during, is_bottleneck=position == bottleneck)
-                if latency >= max(usual + MIN_RISE_SECONDS, FACTOR * usual, FACTOR * noise):
+                if latency >= max(usual + MIN_RISE_SECONDS, RISE_FACTOR * usual, FACTOR * noise):
                     return Slowdown(position, probe, usual, latency)
         return None
 

@@ -32,6 +32,10 @@ def test_a_throttled_member_stands_out_even_if_it_delays_all_writes() -> None:
     assert slow_member((1, THROTTLED, 1), (200, 200, 200)) == (1, Probe.READ)
 
 
+def test_a_busy_moment_before_the_fault_does_not_hide_a_slow_member() -> None:
+    assert slow_member((11, 232, 11), before=(61, 60), own_delay=6) == (1, Probe.READ)
+
+
 def test_a_slow_disk_or_link_shows_in_the_writes() -> None:
     assert slow_member(writes=(5, 5, 100)) == (2, Probe.WRITE)
     assert slow_member(writes=(100, 100, 100), bottleneck=1) == (1, Probe.WRITE)
