@@ -185,7 +185,7 @@ class Replica:
 
     @property
     def is_sole_leader(self) -> bool:
-        """Whether this member is the leader and the only voter, and has committed an entry of its own term."""
+        """Whether this member is the leader and the only voter, and has committed an entry in its term."""
         return self.core.node.is_sole_leader
 
     @property
