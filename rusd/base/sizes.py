@@ -49,6 +49,8 @@ class Sizes:
     """How many records a compaction removes per time slice when a defragmentation is waiting for it."""
     garbage_bytes: int = 2 << 20
     """Compacted records up to this size may wait for their removal, however small the store is."""
+    max_garbage_bytes: int = 32 << 20
+    """If compacted records exceed both this and the store's size, a new compaction first removes them."""
     hash_records: int = 1000
     """How many records are hashed per time slice."""
 

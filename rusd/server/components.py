@@ -40,6 +40,7 @@ from rusd.api.metrics.histograms import call_histograms
 from rusd.api.services import Context, HeaderWriter, Limits, Quota, Services
 from rusd.api.services import errors as api_errors
 from rusd.api.services.access import Access
+from rusd.api.services.kv import finish_compaction
 from rusd.api.services.remote import Leader
 from rusd.api.services.snapshot_files import SnapshotFiles
 from rusd.api.task_tree import TaskTree
@@ -329,6 +330,8 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         log_bytes=member.wal.bytes_after(member.snapshot_index),
         last_state_bytes=member.snapshot_bytes,
         database_size=machine.database_size,
+        has_much_garbage=lambda: machine.store.has_much_garbage,
+        finish_compactions=lambda: finish_compaction(machine.store.last_compaction, work),
         threads=environment.threads,
         reach=environment.reach,
         release_memory=environment.release_memory,

@@ -84,10 +84,29 @@ async def test_a_blocked_compactor_raises_no_alarm_and_catches_up_without_pauses
         assert store.bytes_in_use > 2 * QUOTA_BYTES
         jobs = list(store.compactions)
         pin.release()
-        await etcd.until(
-            lambda: len(store.compactions) == 1
-        )  # the clock is frozen, so a pause would never end
+        await etcd.until(lambda: jobs[1].done)  # the clock is frozen, so a pause would never end
+        assert store.bytes_compacted == 0
         assert not any(job.examined for job in jobs[1:-1])
+
+
+async def test_writes_do_not_outrun_a_slow_compactor():
+    async with running(hooks=Scaled(max_garbage_bytes=100_000), compaction_batch_limit=1) as etcd:
+        store = etcd.server.components.context.machine.store
+        for _ in range(40):
+            await etcd.put(b"k", VALUE)
+            await compact(etcd)
+            assert store.bytes_compacted < 130_000
+        store.check()
+
+
+async def test_a_snapshot_lets_a_large_compaction_finish_first():
+    hooks = Scaled(garbage_bytes=100_000, max_log_bytes=100_000)
+    async with running(hooks=hooks, compaction_batch_limit=1, log_level="info") as etcd:
+        for _ in range(20):
+            await etcd.put(b"k", VALUE)
+        await compact(etcd)
+        await etcd.until_logged("saved snapshot")
+        assert etcd.server.components.context.machine.store.bytes_compacted == 0
 
 
 def test_the_memory_of_compacted_records_has_a_limit():

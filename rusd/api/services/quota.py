@@ -77,7 +77,7 @@ class Quota:
         return self.admits(request_bytes * _MAX_COST_PER_BYTE)
 
     def about_to_shrink(self) -> None:
-        """Record the current size, because the state is about to shrink and etcd's file would not."""
+        """Record the current size.  Kept for compatibility; the state machine does this by itself."""
         self._database_size.measure()
 
     def limit_garbage(self, size: int) -> None:

@@ -126,6 +126,9 @@ class Snapshotter:
     size of the entries after this snapshot.  If some of them are already applied, ``last_state_bytes`` is the
     size that the state had before them.
 
+    Compactions free no memory while a snapshot is written.  So if ``has_much_garbage()`` is true, a snapshot
+    first awaits ``finish_compactions()``, and is written without pauses.
+
     ``database_size`` is stored with each snapshot, and reset by a defragmentation.  ``reach`` is called with
     the name of each crash point.  ``release_memory`` is called in a thread at the end of a defragmentation.
     """
@@ -147,10 +150,14 @@ class Snapshotter:
         log_bytes: int,
         last_state_bytes: int | None = None,
         database_size: DatabaseSize | None = None,
+        has_much_garbage: Callable[[], bool] = lambda: False,
+        finish_compactions: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         threads: Threads | None = None,
         reach: Reach = lambda _point: None,
         release_memory: Callable[[], None] | None = None,
     ) -> None:
+        self._has_much_garbage = has_much_garbage
+        self._finish_compactions = finish_compactions
         self._release_memory = release_memory
         self._reach = reach
         self._pass = partial(pass_point, reach, clock)
@@ -208,6 +215,8 @@ class Snapshotter:
                 await self._shrink()
             if not self._is_due():
                 continue
+            if self._has_much_garbage():
+                await self._finish_compactions()
             try:
                 await self.take()
             except (OSError, StorageError) as error:
@@ -377,8 +386,8 @@ class Snapshotter:
     async def _write(self, writer: SnapshotWriter, dump: Dump, *, is_urgent: bool) -> None:
         """Write the key history, pausing after each chunk for twice as long as the chunk took.
 
-        Without the pauses, requests would be much slower.  They are skipped if a client is waiting, or if
-        another snapshot is waiting to be written or received.
+        Without the pauses, requests would be much slower.  They are skipped if a client or a large compaction
+        is waiting, or if another snapshot is waiting to be written or received.
         """
         synced = 0
         unwritten: list[bytes] = []  # collected, because each switch to a thread takes time
@@ -397,7 +406,7 @@ class Snapshotter:
             if chunk is None:
                 break
             await self._pass("snapshotAfterChunk")
-            is_urgent = is_urgent or self._next_shrinking.wanted.is_set()
+            is_urgent = is_urgent or self._next_shrinking.wanted.is_set() or self._has_much_garbage()
             if not is_urgent and not self.writing.statistics().tasks_waiting:
                 await self._clock.sleep_until(ended + min(2 * (ended - began), MAX_REST_SECONDS))
             if writer.bytes_written - synced >= SYNC_BYTES:

@@ -226,7 +226,7 @@ class SnapshotTransfers:
     async def _wait_for_compactions(self, term: int) -> None:
         """Wait, up to a time limit, for compactions that were delayed by a failed transfer.
 
-        Otherwise a follower that keeps failing could block them until the leader exhausts its quota.
+        Otherwise a follower that keeps failing could block them until the leader runs out of memory.
         """
         deadline = self._clock.monotonic() + STALL_TIMEOUT_SECONDS
         while self._machine.store.compactions and self._leads_in(term):

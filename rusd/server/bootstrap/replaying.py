@@ -101,7 +101,7 @@ def apply_steps(machine: StateMachine, entry: Entry, budget: TimeBudget) -> Step
         result = machine.apply(decoded.kind, decoded.request, budget, decoded.identity)
         if is_steps(result):
             yield
-            yield from result
+            result = yield from result
     except STATE_ERRORS:  # a request that was refused
         return
     if isinstance(result, Compaction):

@@ -43,6 +43,7 @@ class Compaction:
         self._lost = LostChanges(revision)
         self._rest_position: int | None = None
         self._garbage: list[list[Slot]] | None = None
+        self._superseded: list[Compaction] = []  # the older jobs that are done when this one is
         self._hasher = None if store.compactions else KvHasher(previous_revision, revision)
 
     def step(self, budget: int = 1000) -> bool:
@@ -53,7 +54,12 @@ class Compaction:
         """
         if self.done or self.waits:
             return self.done
-        self._store.compactions[0]._advance(budget)
+        jobs = self._store.compactions
+        while jobs[0]._is_superseded():
+            older = jobs.popleft()
+            jobs[0]._superseded, older._superseded = older._superseded, []
+            jobs[0]._superseded.append(older)
+        jobs[0]._advance(budget)
         return self.done
 
     @property
@@ -73,7 +79,7 @@ class Compaction:
     def _is_superseded(self) -> bool:
         """Return whether the next compaction can start now, and do the work of this one too."""
         jobs = self._store.compactions
-        if self._cursor is not None or self._hasher is not None:
+        if self._cursor is not None or self._garbage is not None or self._hasher is not None:
             return False
         return len(jobs) > 1 and not self._store.is_pinned(jobs[1].revision)
 
@@ -82,8 +88,6 @@ class Compaction:
             self._free(budget * CHEAP)
         elif self._rest_position is not None:
             self._copy_rest(budget * CHEAP)
-        elif self._is_superseded():
-            self._finish()
         else:
             self._select_kept(budget)
 
@@ -142,9 +146,9 @@ class Compaction:
             budget -= 1
             if isinstance(slot, list):  # one transaction's changes, possibly a huge number
                 garbage.append(slot)  # type: ignore[arg-type]
-        if not garbage:
-            self._finish()
-
-    def _finish(self) -> None:
+        if garbage:
+            return
+        for older in self._superseded:
+            older.done = True
         self.done = True
         self._store.compactions.popleft()

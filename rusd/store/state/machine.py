@@ -404,9 +404,21 @@ class StateMachine:
             if budget.left <= 0:
                 yield
 
-    def _compact(self, request: rpc_pb2.CompactionRequest, _budget: TimeBudget) -> Compaction:
+    def _compact(
+        self, request: rpc_pb2.CompactionRequest, budget: TimeBudget
+    ) -> Compaction | Steps[Compaction]:
+        return start(self._compact_steps(request.revision, budget))
+
+    def _compact_steps(self, revision: int, budget: TimeBudget) -> Steps[Compaction]:
+        # Backpressure: the quota doesn't count compacted records, so writes must not outrun their removal.
+        store, earlier = self.store, self.store.last_compaction
+        if store.bytes_compacted > max(self.sizes.max_garbage_bytes, store.bytes_retained):
+            while earlier is not None and not earlier.done and not earlier.waits:
+                earlier.step(self.sizes.compaction_records)
+                if budget.spend(2 * self.sizes.compaction_records):
+                    yield
         self.database_size.measure()
-        job = self.store.compact(request.revision)
+        job = store.compact(revision)
         self.observer.history_compacted(job)
         return job
 
