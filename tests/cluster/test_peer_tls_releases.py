@@ -14,7 +14,7 @@ from tests.support.release import released_program
 from tests.support.scripts import call, status
 
 
-@pytest.mark.long
+@pytest.mark.full
 def test_tls_is_switched_if_the_older_member_is_the_first_with_tls_and_the_last(tmp_path: Path) -> None:
     """While it listens without TLS, that release doesn't respond over an https peer's connection."""
     authority = Authority(tmp_path)

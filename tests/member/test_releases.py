@@ -35,13 +35,7 @@ def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], str]
     return functools.cache(lambda release: released_program(release, tmp_path_factory.mktemp("release")))
 
 
-IN_EACH_RUN = ("f5bf907", "4e9f0d8", RELEASES[-1])
-"""The first release of each format, and the latest one.  The others are tested under the mark ``long``."""
-
-
-@pytest.fixture(
-    params=[pytest.param(one, marks=[] if one in IN_EACH_RUN else pytest.mark.long) for one in RELEASES]
-)
+@pytest.fixture(params=RELEASES)
 def old(request: pytest.FixtureRequest, program_of: Callable[[str], str]) -> str:
     return program_of(request.param)
 
@@ -184,7 +178,7 @@ def test_a_member_that_waits_for_its_vote_gets_it_after_a_change_of_the_release(
         assert {(kv.key, kv.mod_revision) for kv in stored} >= {*itertools.chain(*acknowledged.values())}
 
 
-@pytest.mark.long
+@pytest.mark.full
 def test_an_upgraded_leader_grants_the_vote_that_an_older_one_withheld(
     tmp_path: Path, program_of: Callable[[str], str]
 ) -> None:
@@ -200,7 +194,7 @@ def test_an_upgraded_leader_grants_the_vote_that_an_older_one_withheld(
         write(members["b"], 1)
 
 
-@pytest.mark.long
+@pytest.mark.full
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_older_release_takes_over_a_member_that_waits_for_the_second_time(
     tmp_path: Path, program_of: Callable[[str], str], release: str
