@@ -47,10 +47,10 @@ class Compaction:
         self._hasher = None if store.compactions else KvHasher(previous_revision, revision)
 
     def step(self, budget: int = 1000) -> bool:
-        """Process about ``budget`` records, and return whether this compaction is done.
+        """Process about ``budget`` records, but at least one, and return whether this compaction is done.
 
         Compactions run in order.  If an older one is unfinished, this advances that one instead.  It does
-        nothing while :attr:`waits` is true.
+        nothing while :attr:`waits` is true.  Several tasks may take turns at one job.
         """
         if self.done or self.waits:
             return self.done
@@ -59,7 +59,7 @@ class Compaction:
             older = jobs.popleft()
             jobs[0]._superseded, older._superseded = older._superseded, []
             jobs[0]._superseded.append(older)
-        jobs[0]._advance(budget)
+        jobs[0]._advance(max(1, budget))
         return self.done
 
     @property

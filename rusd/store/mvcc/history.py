@@ -200,6 +200,7 @@ class Cursor:
 
     def take_any_size(self, budget: int) -> list[Record]:
         """Like :meth:`take`, but without the limit on bytes.  Don't use both methods on one cursor."""
+        assert budget > 0, "an empty batch would be mistaken for the end of the history"
         if self._base_position < self.base_stop:
             start = self._base_position
             self._base_position = min(start + budget, self.base_stop)

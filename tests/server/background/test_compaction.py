@@ -1,0 +1,46 @@
+"""The compactor shares its jobs with defragmentations, snapshots and later compactions."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from etcdpb import rpc_pb2
+from rusd.store.mvcc import Store
+from rusd.testing import MemoryDisk
+from tests.support.inprocess import running
+from tests.support.scale import Scaled
+
+KEYS = 4000
+
+
+@pytest.mark.parametrize("batch", [2100, 2356])  # either task can reach the end of the batch
+@pytest.mark.parametrize("other", ["defragmentation", "snapshot", "compaction"])
+async def test_no_key_is_lost_if_another_task_advances_a_compaction(other, batch):
+    disk = MemoryDisk()
+    sizes = {"snapshot": {"garbage_bytes": 0, "max_log_bytes": 0}, "compaction": {"max_garbage_bytes": 0}}
+    async with running(disk=disk, hooks=Scaled(**sizes.get(other, {})), compaction_batch_limit=batch) as etcd:
+        for first in range(0, KEYS, 100):
+            puts = [{"request_put": {"key": b"%d" % number}} for number in range(first, first + 100)]
+            await etcd.call("KV/Txn", rpc_pb2.TxnRequest(success=puts))
+        for size in (1_000_000, 0, 0):
+            revision = await etcd.put(b"0", bytes(size))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(etcd.call, "KV/Compact", rpc_pb2.CompactionRequest(revision=revision - 1))
+            store = etcd.server.components.context.machine.store
+            await etcd.until(lambda: store.compact_revision > 0)
+            if other == "compaction":
+                await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+            await etcd.call("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+    async with running(disk=disk.crash()) as etcd:
+        assert (await etcd.get(b"\0", b"\0", count_only=True)).count == KEYS
+
+
+@pytest.mark.parametrize("budget", [0, -3])
+def test_an_exhausted_budget_is_not_mistaken_for_the_end_of_the_history(budget):
+    store = Store()
+    for number in range(10):
+        store.put(b"%d" % number, b"", 0)
+    job = store.compact(store.current_revision)
+    assert any(job.step(budget) for _ in range(100))
+    store.check()
