@@ -41,6 +41,7 @@ from .reports.junit import write_junit
 from .reports.results import (
     REPORT,
     as_played,
+    conclude,
     how_to_check,
     indented,
     print_findings,
@@ -56,7 +57,6 @@ from .runs.run import (
     Settings,
     head,
     interrupted_history,
-    mark_interrupted,
     run,
 )
 from .runs.scenario_runner import ScenarioRunner
@@ -170,7 +170,7 @@ def _start(
             verdict = test.play(folder, interruption)
             if options.junit is not None:
                 write_junit(options.junit, test.results, folder, verdict.untested)
-            return _status(verdict)
+            return NOTHING if interruption.overrides(verdict) else _status(verdict)
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # This includes bugs in this tool.  They must not cause exit status 1, which means that the cluster
         # violated a guarantee.
@@ -186,15 +186,21 @@ def _abandon(
     """Say what a second signal leaves undone, and return the exit status."""
     reason = "\n".join(["interrupted twice", *test.left_undone(folder)])
     with suppress(RuntimeError):  # the signal arrived during another write to the same stream
-        _end_early(reason, junit, progress, test.results, folder)
+        _end_early(reason, junit, progress, test.results, folder, word="NOT TESTED")
     return BROKEN if _has_failed(test.results) else NOTHING
 
 
 def _end_early(
-    reason: str, junit: Path | None, progress: Progress, results: Sequence[history.Played], folder: Path
+    reason: str,
+    junit: Path | None,
+    progress: Progress,
+    results: Sequence[history.Played],
+    folder: Path,
+    *,
+    word: str = "NOT RUN",
 ) -> int:
     if not _has_failed(results):
-        return _give_up(reason, junit, progress, results, folder)
+        return _give_up(reason, junit, progress, results, folder, word=word)
     if junit is not None:
         with suppress(OSError):
             write_junit(junit, results, folder, reason)
@@ -212,8 +218,10 @@ def _give_up(
     progress: Progress,
     results: Sequence[history.Played] = (),
     folder: Path = Path(),
+    *,
+    word: str = "NOT RUN",
 ) -> int:
-    progress.say(f"NOT RUN: {indented(reason)}", is_error=True)
+    progress.say(f"{word}: {indented(reason)}", is_error=True)
     if junit is not None:
         with suppress(OSError):  # a write error may be why the run ended
             write_junit(junit, results, folder, reason)
@@ -382,7 +390,7 @@ class _Test:
         if settings.duration and not (scenarios and interruption.is_requested):
             happened, verdict = self._play_random_faults(interruption)
             self.results.append(as_played(verdict))
-            write_pages(happened, verdict, settings.folder)
+            verdict = conclude(happened, verdict, settings.folder, interruption.overrides)
             if scenarios:
                 print_played(attrs.evolve(self.results[-1], report=""), settings.folder, progress)
             print_findings(happened, verdict, progress)
@@ -399,13 +407,18 @@ class _Test:
             with (settings.folder / HISTORY).open("a") as file:
                 file.writelines(map(history.to_line, later))
             verdict = judge(happened)
-            write_pages(happened, verdict, settings.folder)
+            verdict = conclude(happened, verdict, settings.folder, interruption.overrides)
         print_result(happened, verdict, settings.folder, progress)
         return verdict
 
     def left_undone(self, folder: Path) -> list[str]:
         """Return advice for the user, in case the process exits now."""
-        return [how_to_check(folder)]
+        runs = [folder, *folder.glob("*/"), *folder.glob("*/*/")]  # trials and scenarios have subfolders
+        left = sorted(one / MEMBERS for one in runs if any(one.glob(f"{MEMBERS}/*/data")))
+        return [
+            how_to_check(folder),
+            *(f"to free disk space, delete the members' data: {one}" for one in left),
+        ]
 
     def _play_scenarios(self, interruption: Interruption) -> list[history.Played]:
         if not self._scenarios:
@@ -471,9 +484,6 @@ def _play(
     """Run the test and check it.  Raises :class:`KeyboardInterrupt` if a signal cancels the test."""
     happened = interruption.run(run, settings, progress)
     verdict = judge(happened)
-    if interruption.is_requested and verdict.passed:  # a script must not continue after Ctrl-C
-        happened.records.append(mark_interrupted(settings.folder))
-        verdict = attrs.evolve(verdict, untested=history.INTERRUPTED, is_unfinished=True)
     _tidy(verdict, settings.folder)
     return happened, verdict
 

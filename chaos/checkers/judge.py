@@ -89,6 +89,8 @@ class Verdict:
     """The name and version of the tested server, if they are known."""
     is_unfinished: bool = False
     """Whether the run ended early, so that only a part of it was checked."""
+    was_killed: bool = False
+    """Whether the history just stops, so that it lacks any fault that was in progress."""
 
     @property
     def passed(self) -> bool:
@@ -137,7 +139,7 @@ class Verdict:
     @property
     def unplayed(self) -> list[str]:
         """The kinds of random fault that were enabled, but were never scheduled or had no effect."""
-        if self.run is None or self.run.scenario:
+        if self.run is None or self.run.scenario or self.was_killed:
             return []
         return [name for name in self.run.faults if name not in self.faults]
 
@@ -160,7 +162,9 @@ class Verdict:
     @property
     def partial_result(self) -> str:
         """What the checks found in a run that ended early without a violation, or an empty string."""
-        if self.is_unfinished and self.untested and (self.outcomes or self.usage or self.scenarios):
+        has_requests = bool(self.usage.outcomes or self.usage.hidden) if self.usage else bool(self.outcomes)
+        has_scenarios = any(one.outcome in (HELD, ACCEPTED) for one in self.scenarios)
+        if self.is_unfinished and self.untested and (has_requests or has_scenarios):
             return f"no {self.violation_phrase} in what was recorded: {self.work}"
         return ""
 
@@ -184,7 +188,7 @@ class Verdict:
         if self.run is not None and self.is_summary:
             about = f" {self.run.server} seed={self.run.seed}{' tls' * self.run.tls}"
         elif self.run is not None:
-            faults = ",".join(self.faults) or "none"
+            faults = ",".join(self.faults) or ("unknown" if self.was_killed and self.run.faults else "none")
             seconds = round(self.seconds, 1 if self.seconds < 10 else 0)
             nodes = f" nodes={self.run.nodes}" if self.run.nodes else ""  # a proxy can hide them
             about = (
@@ -332,6 +336,7 @@ def judge(history: History) -> Verdict:
         reached="".join(aim.reached for aim in history.of(Aim)),
         version=_version(history),
         is_unfinished=bool(unfinished),
+        was_killed=was_killed,
     )
 
 
@@ -353,4 +358,4 @@ def _seconds(history: History) -> float:
     if loads := history.of(Load):
         return loads[0].ended - loads[0].begun
     latest = max((getattr(record, "at", 0.0) for record in history.records), default=0.0)
-    return min([latest, *(run.duration for run in history.of(Run))])
+    return min([latest, *(run.duration for run in history.of(Run) if run.duration)])  # 0 is no limit

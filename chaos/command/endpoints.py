@@ -28,11 +28,11 @@ from ..external.run import run
 from ..external.scripts import Scripts
 from ..external.settings import Settings, without_password
 from ..history import Fault, History, Played
-from ..reports.results import as_played, how_to_check, print_findings, print_result, write_pages
+from ..reports.results import as_played, conclude, how_to_check, print_findings, print_result
 from ..runs.progress import Progress
 from ..workloads import WORKLOADS
 from .flags import EXTERNAL_FLAGS, choose, make_parser, named, replay_command, without
-from .signals import Interruption
+from .signals import Interruption, interruptions
 
 WATCH_SECONDS = 60.0
 _COMMON_FLAGS = (
@@ -61,8 +61,11 @@ class ExternalTest:
         self._progress = progress
         self._has_cleaned_up = False
 
-    def play(self, folder: Path, interruption: Interruption) -> Verdict:
+    def play(self, folder: Path, interruption: Interruption | None = None) -> Verdict:
         """Run the test and print its result.  Raises :class:`NotStartedError`."""
+        if interruption is None:
+            with interruptions((own := Interruption()).handle):
+                return self.play(folder, own)
         happened = trio.run(self._run, folder, interruption)
         self._has_cleaned_up = True
         verdict = judge(happened)
@@ -70,7 +73,7 @@ class ExternalTest:
         faults = [f"{one.name}: {one.detail}" for one in happened.of(Fault) if one.number]
         detail = "\n".join([played.detail, *faults, *verdict.notes])
         self.results.append(attrs.evolve(played, name="your-cluster", detail=detail))
-        write_pages(happened, verdict, folder)
+        verdict = conclude(happened, verdict, folder, interruption.overrides)
         print_findings(happened, verdict, self._progress)
         print_result(happened, verdict, folder, self._progress)
         return verdict

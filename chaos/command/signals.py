@@ -7,9 +7,12 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TypeVar
 
 import trio
+
+from ..checkers.judge import Verdict
 
 ECHO_SECONDS = 0.1
 """A signal this soon after the first is a copy.  For example, ``timeout`` also signals its process group."""
@@ -18,8 +21,8 @@ _T = TypeVar("_T")
 
 
 @contextmanager
-def interruptions(handler: Callable[..., object]) -> Iterator[None]:
-    """Handle SIGINT, SIGTERM and SIGHUP with ``handler``."""
+def interruptions(handler: Callable[..., object] = signal.default_int_handler) -> Iterator[None]:
+    """Handle SIGINT, SIGTERM and SIGHUP with ``handler``.  The default raises :class:`KeyboardInterrupt`."""
     # nohup ignores SIGHUP, and a shell ignores SIGINT for a job in the background.
     heeded = [one for one in (signal.SIGINT, signal.SIGHUP) if signal.getsignal(one) != signal.SIG_IGN]
     before = {number: signal.signal(number, handler) for number in (signal.SIGTERM, *heeded)}
@@ -37,10 +40,13 @@ class Interruption:
     raises no exception, because the checks and the report must not be cut short.
 
     The second signal calls ``on_second``, and exits with its result without unwinding.  That is safe, because
-    watchdogs end the members and the user's command, and a supervisor runs ``--heal``.
+    watchdogs end the members and the user's command, and a supervisor runs ``--heal``.  Without
+    ``on_second``, further signals are ignored.
     """
 
-    def __init__(self, on_first: Callable[[], None], on_second: Callable[[], int]) -> None:
+    def __init__(
+        self, on_first: Callable[[], object] = lambda: None, on_second: Callable[[], int] | None = None
+    ) -> None:
         self._on_first = on_first
         self._on_second = on_second
         self._requested_at: float | None = None
@@ -50,6 +56,10 @@ class Interruption:
     def is_requested(self) -> bool:
         return self._requested_at is not None
 
+    def overrides(self, verdict: Verdict) -> bool:
+        """Return whether ``verdict`` is a PASS despite a signal.  A script must not continue after Ctrl-C."""
+        return self.is_requested and verdict.passed
+
     def handle(self, *_: object) -> None:
         """Handle a signal.  Pass this method to :func:`interruptions`."""
         if self._requested_at is None:
@@ -58,7 +68,7 @@ class Interruption:
                 self._cancel()
             with suppress(RuntimeError):  # the signal arrived during another write to the same stream
                 self._on_first()
-        elif time.monotonic() - self._requested_at > ECHO_SECONDS:
+        elif self._on_second and time.monotonic() - self._requested_at > ECHO_SECONDS:
             os._exit(self._on_second())
 
     @contextmanager
@@ -82,3 +92,12 @@ class Interruption:
             raise KeyboardInterrupt
 
         return trio.run(until_cancelled)
+
+
+async def until_interrupted(work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
+    """Run ``work`` and return its result.  On a signal, cancel it and raise :class:`KeyboardInterrupt`."""
+    # A second Ctrl-C goes to Trio's handler, which also interrupts code that never awaits.
+    interruption = Interruption(partial(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT)))
+    with trio.CancelScope() as scope, interruptions(interruption.handle), interruption.cancelling(scope):
+        return await work(*arguments)
+    raise KeyboardInterrupt

@@ -82,6 +82,9 @@ class FaultRunner:
         self._healed = 0.0  # when the latest --heal ended
         self._has_script_failed = False
         self._warnings: set[str] = set()
+        # Both hold the name of a fault and the index of its target.
+        self._clear_effects: set[tuple[str, int]] = set()
+        self._ambiguous_effects: set[tuple[str, int]] = set()
 
     def close(self) -> None:
         """Record the scripts' remaining output."""
@@ -137,7 +140,22 @@ class FaultRunner:
                 )
                 self._note(f"left out: further faults, because this one had no visible effect{hint}")
                 break
+        self._check_ambiguous_effects()
         return bool(await self._require(self._wait, why_not_healthy))
+
+    def _check_ambiguous_effects(self) -> None:
+        """Deny a verdict unless each script with an ambiguous effect had a clear one on another member.
+
+        This runs after the last fault, because the leader may be the first target.
+        """
+        for name, position in sorted(self._ambiguous_effects):
+            if not any(one == name and other != position for one, other in self._clear_effects):
+                self._on_problem(
+                    f"a script had no clear effect: writes were slow during {name} for {_target(position)},"
+                    " but a busy disk could explain that; the script must also affect a follower in a"
+                    " cluster of three or more"
+                )
+                return
 
     def _order(self) -> Iterator[tuple[int | None, ExternalFault]]:
         """Yield each fault with the index of its member, or with None for the leader."""
@@ -201,6 +219,10 @@ class FaultRunner:
             )
             self._recorder.add(played)
             self._progress.say(f"  {fault.name} for {detail}")
+        if slowdown and slowdown.is_ambiguous and not health.outages.prove_effect(begun):
+            self._ambiguous_effects.add((fault.name, position))
+        elif played.happened:
+            self._clear_effects.add((fault.name, position))
         return played
 
     def _find_slowdown(

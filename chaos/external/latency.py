@@ -58,6 +58,8 @@ class Slowdown:
     probe: Probe
     before: float
     during: float
+    is_ambiguous: bool = False
+    """Whether a busy disk would look the same, because there were no unaffected writes to compare with."""
 
     def __str__(self) -> str:
         return (
@@ -150,19 +152,20 @@ class Latencies:
             for position in self._positions:
                 samples = self._requests[position, probe]
                 usual, latency = samples.at_most(before), samples.at_least(during)
-                noise = self._noise(position, probe, during, is_bottleneck=position == bottleneck)
+                delays_all = probe is Probe.WRITE and position == bottleneck
+                noise = self._noise(position, probe, during, delays_all=delays_all)
                 if latency >= max(usual + MIN_RISE_SECONDS, RISE_FACTOR * usual, FACTOR * noise):
-                    return Slowdown(position, probe, usual, latency)
+                    return Slowdown(position, probe, usual, latency, is_ambiguous=delays_all)
         return None
 
-    def _noise(self, position: int, probe: Probe, period: Period, *, is_bottleneck: bool) -> float:
+    def _noise(self, position: int, probe: Probe, period: Period, *, delays_all: bool) -> float:
         """Return how much of a member's latency in ``period`` a busy machine could explain."""
 
         def elsewhere(kind: Probe) -> float:
             others = [self._requests[one, kind].at_most(period) for one in self._positions if one != position]
             return max(median_high(others or [0.0]), self._own_delays.at_most(period))
 
-        if probe is Probe.WRITE and is_bottleneck:  # the fault itself delays the others' writes
+        if delays_all:  # the fault itself delays the others' writes
             return WAITS_PER_WRITE * elsewhere(Probe.READ)
         return elsewhere(probe)
 

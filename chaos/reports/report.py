@@ -23,6 +23,7 @@ from ..history import (
     COMMAND,
     FAILED,
     HELD,
+    INTERRUPTED,
     LEFT_OUT,
     MARKS,
     NOT_REACHED,
@@ -175,6 +176,8 @@ class _Page:
         self._window = history.around(verdict.shown_at)
         """The window of the history whose requests are shown."""
         self._verdict = verdict
+        self._is_interrupted = verdict.untested == INTERRUPTED
+        """If so, the headline gives the whole reason, and the rest of the header doesn't repeat it."""
         self._recording = recording
         self._violations = verdict.to_show
         self._requests = requests_of(self._window)
@@ -191,6 +194,7 @@ class _Page:
         ends = [1.0, *(one.ended for one in spans), *(one.at or 0.0 for one in self._violations)]
         edges = self._window.edges
         end = edges.begun + 1.01 * (min(max(ends), edges.ended) - edges.begun)
+        about = verdict.line().removesuffix(f": {INTERRUPTED}") if self._is_interrupted else verdict.line()
         parts = [
             '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">',
             '<meta name="viewport" content="width=device-width, initial-scale=1">',
@@ -199,7 +203,7 @@ class _Page:
             f" {escape(headline(history, verdict))}</h1>",
             *self._first_screen(),
             self._links(),
-            f'<p class="about">{escape(verdict.line())}</p></header>',
+            f'<p class="about">{escape(about)}</p></header>',
             _section("Your cluster", self._external()),
             _section("Scenarios", _scenario_table(verdict.scenarios)),
             *(() if verdict.is_summary else self._run(end)),
@@ -247,11 +251,12 @@ class _Page:
         if verdict.run is not None and verdict.run.scenario:
             reached = f" ({escape(verdict.reached)})" if verdict.reached else ""
             yield f"<p>Scenario: <b>{escape(verdict.run.scenario)}</b>{reached}</p>"
+        because = "" if self._is_interrupted else f", because {escape(verdict.untested)}"
         if verdict.partial_result:
-            yield f"<p>This run has no verdict, because {escape(verdict.untested)}.</p>"
+            yield f"<p>This run has no verdict{because}.</p>"
             yield f"<p>The checks found {escape(verdict.partial_result)}.</p>"
         elif verdict.untested:
-            yield f"<p>This run proves nothing, because {escape(verdict.untested)}.</p>"
+            yield f"<p>This run proves nothing{because}.</p>"
         if not self._history.is_external:  # otherwise the notes get their own section
             yield from (f"<p>{escape(_capital(note))}.</p>" for note in verdict.notes)
         if not self._violations:

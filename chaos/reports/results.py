@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import textwrap
+from collections.abc import Callable
 from pathlib import Path
+
+import attrs
 
 from rusd.base.quoting import shell_line
 from rusd.teaching import viewer
@@ -14,7 +17,7 @@ from ..checkers.judge import Verdict
 from ..checkers.repeats import find_unanswered_writes
 from ..history import HELD, LEFT_OUT, MARKS, Played
 from ..runs.progress import Progress
-from ..runs.run import HISTORY
+from ..runs.run import HISTORY, mark_interrupted
 from ..runs.shrink import describe
 from ..words import alike, counted
 from . import recording, report
@@ -36,6 +39,19 @@ def write_pages(happened: history.History, verdict: Verdict, folder: Path) -> No
         pages[RECORDING] = viewer.page(recording.record(happened, verdict, back=REPORT))
     for name, page in pages.items():
         (folder / name).write_text(page, encoding="utf-8", errors="replace")
+
+
+def conclude(
+    happened: history.History, verdict: Verdict, folder: Path, is_overridden: Callable[[Verdict], bool]
+) -> Verdict:
+    """Write the pages, and return the final verdict.  It is NOT TESTED if a signal has overridden a PASS."""
+    if not is_overridden(verdict):
+        write_pages(happened, verdict, folder)
+    if is_overridden(verdict):  # the signal may have arrived meanwhile
+        happened.records.append(mark_interrupted(folder))
+        verdict = attrs.evolve(verdict, untested=history.INTERRUPTED, is_unfinished=True)
+        write_pages(happened, verdict, folder)
+    return verdict
 
 
 def print_findings(happened: history.History, verdict: Verdict, progress: Progress) -> None:

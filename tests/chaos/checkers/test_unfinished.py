@@ -2,17 +2,39 @@
 
 from __future__ import annotations
 
+import pkgutil
 import signal
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
+import attrs
 import pytest
 import trio
 
 from chaos.__main__ import BROKEN, NOTHING, main
 from chaos.checkers.judge import judge
-from chaos.history import STALL, VIOLATED, Delivery, End, Fault, History, Played, Trouble, Unfinished, to_line
+from chaos.checkers.usage import Usage
+from chaos.command.endpoints import ExternalTest
+from chaos.command.signals import interruptions, until_interrupted
+from chaos.history import (
+    LEFT_OUT,
+    NOT_REACHED,
+    STALL,
+    STOPPED,
+    VIOLATED,
+    Delivery,
+    End,
+    Fault,
+    History,
+    Life,
+    Played,
+    Run,
+    Trouble,
+    Unfinished,
+    to_line,
+)
 from chaos.model import Put, Range
+from chaos.runs.progress import Silent
 from tests.chaos.histories import ModelServer, with_answer
 
 
@@ -46,7 +68,8 @@ def test_an_interrupted_run_with_random_faults_is_checked(
 
     monkeypatch.setattr("chaos.__main__.run", run)
     assert main(["--faults=none", f"--report={tmp_path}"]) == status
-    assert "the run was interrupted" in (tmp_path / "report.html").read_text()
+    header = (tmp_path / "report.html").read_text().partition("</header>")[0]
+    assert header.lower().count("the run was interrupted") == 1
 
 
 def test_a_signal_and_its_copy_do_not_cut_the_checks_short(tmp_path: Path, monkeypatch) -> None:
@@ -62,7 +85,7 @@ def test_a_signal_and_its_copy_do_not_cut_the_checks_short(tmp_path: Path, monke
     monkeypatch.setattr("chaos.__main__.judge", interrupted_judge)
     monkeypatch.setattr("chaos.command.signals.time", Mock(monotonic=float))
     assert main(["--faults=none", f"--report={tmp_path}"]) == NOTHING
-    assert "the run was interrupted" in (tmp_path / "report.html").read_text()
+    assert "The run was interrupted" in (tmp_path / "report.html").read_text()
 
 
 def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monkeypatch, capsys) -> None:
@@ -128,3 +151,60 @@ def test_a_killed_run_lacks_the_requests_that_were_in_flight(is_wrong, word) -> 
 def test_a_violation_does_not_hide_why_the_run_ended() -> None:
     history = History([*cut_off(is_wrong=True).records, Unfinished("--heal has failed")])
     assert judge(history).troubles == ("--heal has failed",)
+
+
+@pytest.mark.parametrize(
+    ("flag", "step"),
+    [
+        ("--faults=none", "reports.results.write_pages"),
+        ("--endpoints=127.0.0.1:1", "reports.results.write_pages"),
+        ("--endpoints=127.0.0.1:1", "command.endpoints.judge"),
+    ],
+)
+def test_a_late_signal_prevents_a_pass(flag, step, tmp_path: Path, monkeypatch, capsys) -> None:
+    original = pkgutil.resolve_name(f"chaos.{step}")
+
+    def interrupted(*arguments):
+        monkeypatch.setattr(f"chaos.{step}", original)
+        signal.raise_signal(signal.SIGTERM)
+        return original(*arguments)
+
+    for module in ("__main__", "command.endpoints"):
+        monkeypatch.setattr(f"chaos.{module}.run", AsyncMock(return_value=ModelServer().history()))
+    monkeypatch.setattr(f"chaos.{step}", interrupted)
+    assert main([flag, f"--report={tmp_path}"]) == NOTHING
+    assert "PASS" not in capsys.readouterr().out
+    assert "The run was interrupted" in (tmp_path / "report.html").read_text()
+
+
+def test_callers_without_an_interruption_still_handle_signals(tmp_path: Path, monkeypatch) -> None:
+    async def wait() -> None:
+        signal.raise_signal(signal.SIGTERM)
+        await trio.sleep_forever()
+
+    async def run(_settings, _folder, _progress, playing) -> History:
+        with playing:
+            await wait()
+        return ModelServer().history()
+
+    with pytest.raises(KeyboardInterrupt), interruptions():
+        signal.raise_signal(signal.SIGTERM)
+    with pytest.raises(KeyboardInterrupt):
+        trio.run(until_interrupted, wait)
+    monkeypatch.setattr("chaos.command.endpoints.run", run)
+    assert ExternalTest(Mock(urls=[]), Silent()).play(tmp_path).word == "NOT TESTED"
+
+
+def test_a_killed_run_does_not_deny_the_fault_that_was_in_progress() -> None:
+    head = Run(1, 3, 0.0, ("script",), (), "cluster", endpoints=("a", "b", "c"))
+    verdict = judge(History([head, Life(member=1, at=4.0, state=STOPPED)]))
+    assert not verdict.unplayed
+    assert "duration=4s faults=unknown" in verdict.line()
+
+
+def test_there_is_no_partial_result_if_nothing_finished() -> None:
+    verdict = judge(cut_off(is_wrong=False))
+    assert verdict.partial_result
+    assert not attrs.evolve(verdict, usage=Usage.of(History())).partial_result
+    scenarios = [Played("a", "a", outcome, "") for outcome in (NOT_REACHED, LEFT_OUT)]
+    assert not judge(History([*scenarios, Unfinished("it ended")])).partial_result

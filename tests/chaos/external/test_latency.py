@@ -8,7 +8,7 @@ import trio
 
 from chaos.clients.client import Client
 from chaos.external.latency import Latencies, Period, Probe
-from tests.chaos.external.test_runs import one_fault, played, running_slowly
+from tests.chaos.external.test_runs import one_fault, played, running_slowly, settings_for
 
 BEFORE, DURING = Period(0, 3), Period(3, 6)
 THROTTLED = [400, 1, 1]
@@ -102,3 +102,36 @@ async def test_a_run_passes_if_a_member_is_slow_and_then_fast_again(
     assert verdict.word == ("NOT TESTED" if untested else "PASS")
     assert verdict.untested.startswith(untested)
     assert all("n1 was slow: its reads took 100 ms" in one.detail for one in history.faults)
+
+
+@pytest.mark.parametrize(
+    ("names", "word"), [("a", "NOT TESTED"), pytest.param("abc", "PASS", marks=pytest.mark.full)]
+)
+async def test_slow_writes_at_the_leader_count_only_if_the_script_also_slows_a_follower(
+    names, word, tmp_path, autojump_clock, monkeypatch
+) -> None:
+    call, slow, was_leader = Client.call, set(), []
+
+    class SlowDisk:
+        name, needs = "disk", frozenset()
+
+        async def play(self, invocation) -> None:
+            member = invocation.variables["MEMBER"]
+            was_leader.append(member == invocation.variables["LEADER"])
+            slow.update(range(3) if was_leader[-1] else [int(member) - 1])
+            await invocation.hold()
+            slow.clear()
+
+    async def delayed(client, path, *arguments, **keywords):
+        await trio.sleep(0.04 if "Put" in str(path) and client.member in slow else 0)
+        return await call(client, path, *arguments, **keywords)
+
+    monkeypatch.setattr(Client, "call", delayed)
+    async with running_slowly(*names) as cluster:
+        leader = await cluster.leader()
+        leader_first = sorted(names, key=lambda name: cluster[name] is not leader)
+        settings = settings_for(cluster, SlowDisk(), names=leader_first, duration=14)
+        _, verdict = await played(attrs.evolve(settings, workloads=[], rate=1), tmp_path)
+    assert was_leader[0]
+    assert verdict.word == word
+    assert verdict.passed or "a busy disk could explain" in verdict.untested

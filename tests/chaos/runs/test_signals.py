@@ -48,7 +48,8 @@ def test_a_signal_during_a_fault_ends_the_run_with_a_report(name, tmp_path: Path
     assert time.monotonic() - sent[0] < ROOM_SECONDS
     assert status == NOTHING
     assert [fault.name for fault in happened.of(Fault) if fault.number] == [name]
-    assert "no violation in what was recorded" in (tmp_path / "report.html").read_text()
+    found = "proves nothing" if name in APPLICATION_FAULTS else "no violation in what was recorded"
+    assert found in (tmp_path / "report.html").read_text()
     assert main(["check", str(tmp_path / "history.jsonl")]) == NOTHING
 
 
@@ -58,7 +59,7 @@ def has_exited(pid: int) -> bool:
     return True
 
 
-def test_a_second_signal_ends_a_run_that_hangs(tmp_path: Path) -> None:
+def test_a_second_signal_ends_a_run_that_hangs(tmp_path: Path, capfd) -> None:
     (tmp_path / "mine.py").write_text(
         "import threading\nfrom rusd.chaos.scenarios import scenario\n"
         "@scenario('it hangs', members=1)\n"
@@ -70,6 +71,9 @@ def test_a_second_signal_ends_a_run_that_hangs(tmp_path: Path) -> None:
         (member,) = members(process.pid)
         wait_for(lambda: process.terminate() or process.poll() is not None)
     assert process.returncode == NOTHING
+    said = capfd.readouterr().err
+    assert "NOT TESTED: interrupted twice" in said
+    assert f"{tmp_path}/out/scenarios/hangs-1/members\n" in said
     assert "interrupted twice" in (tmp_path / "junit.xml").read_text()
     assert '"it hangs"' in (tmp_path / "out/scenarios/hangs-1/history.jsonl").read_text()
     wait_for(lambda: has_exited(member))
