@@ -120,17 +120,19 @@ choose() {
     esac
 }
 
-# A member that is down or paused has no role, so use the role by which it was last signalled.
+# A member that is down or paused has no role, so use the role by which it was last signalled.  Failing
+# that, any such member counts as a follower.
 was_hit_as() { grep -qsxF -e "$1" "$dir/n$3/hit-as" && "$2" "$3"; }
 choose_victim() {
     member=$(where was_hit_as "$1" "$2" | sed -n 1p)
+    if [ -z "$member" ] && [ "$1" = follower ]; then member=$(where "$2" | sed -n 1p); fi
     [ -n "$member" ] || choose "$1"
 }
 
 # -- Starting
 
-# Set $server, unless CHAOS_SERVER did.
-server=${CHAOS_SERVER:-}
+# Set $server, unless CHAOS_SERVER did, now or at the start.  rusd must not take over etcd's data by accident.
+server=${CHAOS_SERVER:-$(cat "$dir/server" 2>/dev/null || :)}
 find_server() {
     [ -z "$server" ] || return 0
     server='python3 -m rusd'
@@ -206,6 +208,7 @@ status() {
     where paused | sed 's/^/paused: n/'
 }
 
+case $wait_seconds in *[!0-9]* | 0?*) fail "CHAOS_WAIT must be a whole number of seconds, not $wait_seconds" ;; esac
 case ${1:-} in
 start)
     case ${2:-3} in *[!0-9]* | 0*) fail "the number of members must be 1 or more, not $2" ;; esac
@@ -231,6 +234,7 @@ start)
     within "$wait_seconds" cluster_ready ||
         warn "warning: some members report no leader after $wait_seconds s; see $dir/n*/log"
     each check_alive
+    [ -z "${CHAOS_SERVER:-}" ] || printf '%s\n' "$CHAOS_SERVER" >"$dir/server"
     status
     ;;
 kill) end KILL "${2:-}"; show "$member" ;;
@@ -242,7 +246,7 @@ restart)
     else
         check_ports "$member"
         launch "$member"
-        within $((wait_seconds / 4)) member_ready "$member" || check_alive "$member"
+        within $((wait_seconds < 4 ? wait_seconds : wait_seconds / 4 + 2)) member_ready "$member" || check_alive "$member"
     fi
     show "$member"
     ;;

@@ -144,6 +144,15 @@ def test_each_member_gets_its_own_flags(shell: Shell) -> None:
     assert shell.run("cluster.sh", "endpoints", CHAOS_PORT="") == f"{urls[0]},{urls[2]}\n"
 
 
+def test_a_member_comes_back_with_the_server_that_it_was_started_with(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "2")
+    shell.run("cluster.sh", "kill", "1")
+    (shell.folder / "n1" / "log").unlink()
+    assert "whole number" in shell.run("cluster.sh", "restart", "1", status=2, CHAOS_WAIT="2.5")
+    shell.run("cluster.sh", "restart", "follower", CHAOS_SERVER="")
+    assert shell.command_of("n1").startswith(shell.variables["CHAOS_SERVER"])
+
+
 def test_the_server_is_found_after_each_kind_of_install(shell: Shell) -> None:
     del shell.variables["CHAOS_SERVER"]
     write_program(shell.home / "bin/python3", "exit 1")
