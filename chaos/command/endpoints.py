@@ -28,6 +28,7 @@ from ..external.run import run
 from ..external.scripts import Scripts
 from ..external.settings import Settings, without_password
 from ..history import Fault, History, Played
+from ..long_history import LongHistory
 from ..reports.results import as_played, conclude, how_to_check, print_findings, print_result
 from ..runs.progress import Progress
 from ..workloads import WORKLOADS
@@ -68,6 +69,7 @@ class ExternalTest:
                 return self.play(folder, own)
         happened = trio.run(self._run, folder, interruption)
         self._has_cleaned_up = True
+        interruption.denies_pass = isinstance(happened, LongHistory)  # a short run is as good as finished
         verdict = judge(happened)
         played = as_played(verdict)
         faults = [f"{one.name}: {one.detail}" for one in happened.of(Fault) if one.number]
