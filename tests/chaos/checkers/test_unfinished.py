@@ -186,7 +186,7 @@ def test_callers_without_an_interruption_still_handle_signals(tmp_path: Path, mo
     async def run(_settings, _folder, _progress, playing) -> History:
         with playing:
             await wait()
-        return ModelServer().history()
+        return History([*ModelServer().history().records, Unfinished("the run was interrupted")])
 
     with pytest.raises(KeyboardInterrupt), interruptions():
         signal.raise_signal(signal.SIGTERM)
