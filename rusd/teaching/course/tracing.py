@@ -50,10 +50,6 @@ _LEGEND = (
 )
 
 
-class _Output(Event):
-    """A line that the learner's code has printed."""
-
-
 @attrs.define
 class Scene:
     """One numbered item of a trace: a step, part of a step, or a summary of several steps."""
@@ -85,9 +81,9 @@ class Scene:
         ):
             values = [value for _, _, value in group]
             if what != "sends":
-                kind = _Output if what == "prints" else Event
                 events += [
-                    kind(name(server) if server else "", text) for text in _happened(what, values, self.step)
+                    Event(name(server) if server else "", text, is_output=what == "prints")
+                    for text in _happened(what, values, self.step)
                 ]
             elif arrives is not None:
                 events += _sent(values, arrives)
@@ -706,7 +702,7 @@ def _steps(trace: Trace, painter: Painter) -> Iterator[str]:
 
 def _abridged(events: Sequence[Event]) -> Sequence[Event]:
     """Leave out the middle of a very busy step, except for what the learner has printed."""
-    own = [at for at, event in enumerate(events) if not isinstance(event, _Output)]
+    own = [at for at, event in enumerate(events) if not event.is_output]
     if len(own) <= 2 * _MAX_LINES:
         return events
     hidden = set(own[2:-2])

@@ -15,6 +15,8 @@ class Event:
     subject: str
     text: str
     is_violation: bool = False
+    is_output: bool = False
+    """Whether a learner's code has printed this line."""
 
 
 class Addressed(Protocol):
