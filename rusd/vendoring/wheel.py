@@ -49,7 +49,7 @@ def _package_files() -> Iterator[tuple[str, Path]]:
     """
     folders = [("etcdpb", ROOT / "etcdpb", "*"), ("rusd", ROOT / "rusd", "*")]
     if not (ROOT / "rusd" / "chaos").exists():
-        folders.append(("rusd/chaos", ROOT / "chaos", "*.py"))
+        folders += [("rusd/chaos", ROOT / "chaos", pattern) for pattern in ("*.py", "*.sh")]
     for package, folder, pattern in folders:
         for path in folder.rglob(pattern):
             inside = path.relative_to(folder)
