@@ -327,6 +327,8 @@ def test_the_plugin_imports_nothing_before_it_is_used() -> None:
     )
     assert set(done.stdout.split()) == {
         "rusd",
+        "rusd.base",
+        "rusd.base.own_command",
         "rusd.old_paths",
         "rusd.testing",
         "rusd.testing.patched_python",
