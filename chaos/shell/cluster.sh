@@ -132,7 +132,7 @@ choose_victim() {
 # -- Starting
 
 # Set $server, unless CHAOS_SERVER did, now or at the start.  rusd must not take over etcd's data by accident.
-server=${CHAOS_SERVER:-$(cat "$dir/server" 2>/dev/null || :)}
+server=${CHAOS_SERVER:-$(cat "$dir/.started-with" 2>/dev/null || :)}
 find_server() {
     [ -z "$server" ] || return 0
     server='python3 -m rusd'
@@ -234,7 +234,7 @@ start)
     within "$wait_seconds" cluster_ready ||
         warn "warning: some members report no leader after $wait_seconds s; see $dir/n*/log"
     each check_alive
-    [ -z "${CHAOS_SERVER:-}" ] || printf '%s\n' "$CHAOS_SERVER" >"$dir/server"
+    [ -z "${CHAOS_SERVER:-}" ] || printf '%s\n' "$CHAOS_SERVER" >"$dir/.started-with"
     status
     ;;
 kill) end KILL "${2:-}"; show "$member" ;;
