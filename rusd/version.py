@@ -13,7 +13,7 @@ from importlib.util import find_spec
 
 RUSD_VERSION = "0.8.0"
 
-ETCD_VERSION = "3.7.4"
+ETCD_VERSION = "3.7.5"
 """The release of etcd that rusd implements."""
 
 CLUSTER_VERSION = "3.7.0"

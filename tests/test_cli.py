@@ -144,7 +144,7 @@ def test_the_version_is_four_lines_and_the_first_is_what_tools_look_for() -> Non
         done = run(flag)
         assert (done.returncode, done.stderr) == (0, "")
         lines = done.stdout.splitlines()
-        assert lines[0] == "etcd Version: 3.7.4"
+        assert lines[0] == "etcd Version: 3.7.5"
         assert [line.partition(":")[0] for line in lines] == [
             "etcd Version",
             "Git SHA",

@@ -20,7 +20,7 @@ from ..words import listed
 from .log import Log
 from .verdict import Violation
 
-ETCD = "etcd 3.7.4"
+ETCD = "etcd 3.7.5"
 LOST_PLACE = "LOST_PLACE"
 STALE_COMPARISON = "STALE_COMPARISON"
 SHARED_KEY = "SHARED_KEY"

@@ -1,4 +1,4 @@
-"""Guarantees of etcd's API that are easy to break.  etcd 3.7.4 breaks most of them."""
+"""Guarantees of etcd's API that are easy to break.  etcd 3.7.5 breaks most of them."""
 
 from __future__ import annotations
 

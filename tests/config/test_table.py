@@ -1,4 +1,4 @@
-"""The flags and their defaults match etcd 3.7.4's, as listed in ``flags.txt``."""
+"""The flags and their defaults match etcd 3.7.5's, as listed in ``flags.txt``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The intended differences between rusd and etcd 3.7.4.
+"""The intended differences between rusd and etcd 3.7.5.
 
 Each row has a reason, and a function that checks whether two responses differ in exactly this way.  The long
 test fails if a row never applies, because then the difference no longer exists.
@@ -55,13 +55,13 @@ def _sorted_stream(what: str, request: Message | None, etcd: Answer, rusd: Answe
 ROWS = (
     KnownDifference(
         "the leases of a range with keys_only",
-        "etcd 3.7.4 returns 0 for every lease unless the keys are sorted by value.  That is a regression "
+        "etcd 3.7.5 returns 0 for every lease unless the keys are sorted by value.  That is a regression "
         "(github.com/etcd-io/etcd/issues/22209), because 3.6 returned the leases.",
         _leases_of_keys_only,
     ),
     KnownDifference(
         "a streamed range sorted by anything but the key, with a limit or more than one chunk",
-        "etcd 3.7.4 sorts each chunk separately and continues after the last key of the sorted chunk.  So it "
+        "etcd 3.7.5 sorts each chunk separately and continues after the last key of the sorted chunk.  So it "
         "leaves some keys out, sends others twice and counts wrongly.  rusd sends what Range returns.",
         _sorted_stream,
     ),

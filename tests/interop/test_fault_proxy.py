@@ -119,7 +119,7 @@ def test_watches_break(api: Api, etcdctl: Etcdctl, error: str) -> None:
 def test_http_requests_are_forwarded(proxy: Running, etcdctl: Etcdctl) -> None:
     url = proxy.ready["client_urls"][0]
     with urllib.request.urlopen(f"{url}/version", timeout=60) as response:
-        assert json.load(response)["etcdserver"] == "3.7.4"
+        assert json.load(response)["etcdserver"] == "3.7.5"
     key = {"key": base64.b64encode(b"k").decode()}
     with urllib.request.urlopen(f"{url}/v3/watch", json.dumps({"create_request": key}).encode(), 60) as watch:
         assert json.loads(watch.readline())["result"]["created"]

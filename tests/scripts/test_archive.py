@@ -42,7 +42,7 @@ def output(*command: str | Path, folder: Path) -> str:
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
-        ("etcd --version", "etcd Version: 3.7.4"),
+        ("etcd --version", "etcd Version: 3.7.5"),
         ("etcdutl --help", "snapshot"),
         ("rusdutl --help", "snapshot"),
         ("rusd learn figure-8", "leader"),

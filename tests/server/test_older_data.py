@@ -46,7 +46,7 @@ async def test_data_from_a_3_6_server_is_served_and_its_cluster_upgrades_to_3_7(
         held = await etcd.call("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest(ID=lease.ID, keys=True))
         assert (held.grantedTTL, list(held.keys)) == (3600, [b"leased"])
         status = await etcd.call("Maintenance/Status", StatusRequest())
-        assert (status.version, status.storageVersion) == ("3.7.4", "3.7.0")
+        assert (status.version, status.storageVersion) == ("3.7.5", "3.7.0")
 
 
 def unpack(archive: zipfile.ZipFile, member: str, disk: Disk) -> None:

@@ -1,4 +1,4 @@
-"""The bugs in etcd 3.7.4 that rusd does not have, and the warning for each.
+"""The bugs in etcd 3.7.5 that rusd does not have, and the warning for each.
 
 A program that is tested only on rusd could rely on a promise that etcd breaks.  So the server warns the first
 time that a request could have triggered such a bug.  ``docs/reference/compatibility.md`` lists the bugs by
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
 
-WARNING = "etcd 3.7.4 has a bug here that rusd does not have"
+WARNING = "etcd 3.7.5 has a bug here that rusd does not have"
 
 
 class EtcdBug(Enum):

@@ -250,7 +250,7 @@ class KVService:
     async def _stream_sorted(self, request: RangeRequest, responses: Responses) -> None:
         """Stream the same result as :meth:`range`.  Sorting requires reading the whole range first.
 
-        etcd 3.7.4 sorts each chunk separately, and starts the next chunk at the last key of the sorted one.
+        etcd 3.7.5 sorts each chunk separately, and starts the next chunk at the last key of the sorted one.
         So if the range has more than ten keys, it skips some and sends others twice.
         """
         work = self._context.work

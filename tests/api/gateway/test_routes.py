@@ -156,7 +156,7 @@ async def test_the_version_is_reported_in_etcds_format() -> None:
         response = await ask(etcd, "/version")
         assert response.status == 200
         assert response.headers["content-type"] == "application/json"
-        assert response.body == '{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}'
+        assert response.body == '{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}'
 
 
 @pytest.mark.parametrize(
@@ -203,7 +203,7 @@ async def test_the_peer_port_lists_the_members_and_the_version() -> None:
                 "clientURLs": etcd.server.advertised_client_urls,
             }
         ]
-        assert json.loads((await ask(etcd, "/version", url=url)).body)["etcdserver"] == "3.7.4"
+        assert json.loads((await ask(etcd, "/version", url=url)).body)["etcdserver"] == "3.7.5"
         for target in ("/health", "/raft", "/"):
             assert (await ask(etcd, target, url=url)).status == 404
 

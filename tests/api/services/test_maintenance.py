@@ -169,7 +169,7 @@ async def test_status_reports_the_members_identity_and_position() -> None:
     async with running() as etcd:
         await etcd.put(b"k", b"v")
         response = await status(etcd)
-        assert response.version == "3.7.4"
+        assert response.version == "3.7.5"
         assert response.storageVersion == "3.7.0"
         assert response.leader == response.header.member_id == etcd.server.member_id
         assert response.header.revision == 2

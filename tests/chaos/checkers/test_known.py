@@ -68,7 +68,7 @@ def test_a_known_bug_passes_only_on_etcd_and_if_it_is_allowed(bug, history):
 @pytest.mark.parametrize("history", [stale(Range("a")), second_holder(loses_key=False), early_end("kill")])
 def test_a_similar_failure_is_not_known(history):
     outcome, detail, _ = judged(history, allowed=BUGS).outcome("")
-    assert (outcome, detail.splitlines()[-1]) == (VIOLATED, "not a known bug in etcd 3.7.4")
+    assert (outcome, detail.splitlines()[-1]) == (VIOLATED, "not a known bug in etcd 3.7.5")
 
 
 def test_a_new_fault_that_stalls_a_member_explains_old_timers(monkeypatch):
@@ -94,7 +94,7 @@ def test_on_the_users_cluster_only_the_clients_reveal_a_pause(scripts, reads, wo
 @pytest.mark.parametrize("allowed", [(), BUGS])
 def test_a_known_bug_does_not_hide_a_later_failure(allowed):
     verdict = judged(stale(), Trouble(9.0, "n0 exited", True, "exit"), allowed=allowed)
-    assert verdict.outcome("") == (VIOLATED, "n0 exited\nnot a known bug in etcd 3.7.4", "exit")
+    assert verdict.outcome("") == (VIOLATED, "n0 exited\nnot a known bug in etcd 3.7.5", "exit")
 
 
 @pytest.mark.parametrize(("calls", "word"), [(1, "FAIL"), (2, "PASS")])

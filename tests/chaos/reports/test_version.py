@@ -42,7 +42,7 @@ def test_every_report_has_the_version(tmp_path: Path, capsys) -> None:
     print_result(history, verdict, tmp_path, Progress())
     assert ["etcd 3.5.1" in path.read_text() for path in tmp_path.iterdir()] == [True] * 3
     assert "server:  etcd 3.5.1" in capsys.readouterr().out
-    assert as_played(verdict).detail.endswith("not a known bug in etcd 3.7.4; this run tested etcd 3.5.1")
+    assert as_played(verdict).detail.endswith("not a known bug in etcd 3.7.5; this run tested etcd 3.5.1")
 
 
 def test_a_rolling_upgrade_has_both_versions() -> None:
