@@ -61,7 +61,8 @@ class Sizes:
     kills: int = 7  # "failover"
     slow_puts: int = 6  # "slow-links": puts of each size
     pods: int = 100  # "kubernetes"
-    go_tests: int = 200  # tests in a row; etcd with its slow defaults gets a tenth of them
+    go_tests: int = 200  # tests in a row; a tenth of them with pauses, or with etcd's slow defaults
+    test_keys: int = 1_000  # "kit"
     settle_seconds: float = 2.0
 
 
@@ -88,6 +89,7 @@ QUICK = Sizes(
     deleted=1_000,
     pods=5,
     go_tests=10,
+    test_keys=20,
     settle_seconds=0.5,
 )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 import json
 import os
 import shlex
@@ -27,6 +28,7 @@ from benchmarks.servers import BenchmarkError, Subject
 SUITE = Path(__file__).parent / "go_suite"
 TABLE = "Go tests that start a server, put a key and stop it"
 MEAN, CPU, FIRST, MEDIAN = "time per test", "CPU time per test", "first test", "median test"
+ORDINARY = "after a pause"
 ROWS = {
     "1 member, tuned etcd": (1, "tuned"),
     "1 member, default etcd": (1, "default"),
@@ -35,6 +37,7 @@ ROWS = {
 }
 """For each row, the number of members and the configuration of the embedded etcd."""
 
+_PAUSE = "300ms"  # rusdtest prestarts servers only while tests take less than 250 ms
 _PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -55,16 +58,23 @@ class Run:
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
     """rusd has only one configuration, so both of etcd's are compared with the same rusd run."""
-    runs: dict[tuple[str, int], Run] = {}
+    tests = bench.sizes.go_tests
+
+    @functools.cache
+    def run(server: str, members: int, count: int, pause: str) -> Run:
+        flags = [f"-server={server}", f"-members={members}", f"-tests={count}", f"-pause={pause}"]
+        return run_suite(bench, subject, "TestInARow", flags)
+
     for row, (members, form) in ROWS.items():
         server = form if subject.label == "etcd" else "rusd"
-        if (server, members) not in runs:
-            runs[server, members] = _run(bench, subject, server, members)
-        yield from runs[server, members].readings(row)
+        yield from run(server, members, tests // 10 if server == "default" else tests, "0").readings(row)
+        # An etcd with its defaults is idle for most of each test, so it needs no pause.
+        ordinary = run(server, members, tests // 10, "0" if server == "default" else _PAUSE)
+        yield milliseconds(TABLE, row, ORDINARY, statistics.median(ordinary.seconds) * 1e3)
 
 
-def _run(bench: Bench, subject: Subject, server: str, members: int) -> Run:
-    tests = bench.sizes.go_tests // 10 if server == "default" else bench.sizes.go_tests
+def run_suite(bench: Bench, subject: Subject, test: str, flags: Sequence[str]) -> Run:
+    """Run one ``test`` of ``go_suite/``.  The first call builds the suite."""
     program = bench.folder.resolve() / "go-suite"
     if not program.exists():
         # With these settings, Go reuses the libraries that it has compiled for the reference etcd.
@@ -74,7 +84,7 @@ def _run(bench: Bench, subject: Subject, server: str, members: int) -> Run:
         rusd, results = Path(folder, "rusd"), Path(folder, "results.json")
         rusd.write_text(f'#!/bin/sh\nexec {shlex.join(subject.command)} "$@"\n')
         rusd.chmod(0o755)
-        flags = [f"-server={server}", f"-members={members}", f"-tests={tests}", f"-results={results}"]
+        flags = [f"-test.run={test}", f"-results={results}", *flags]
         variables = {**subject.environment, "RUSD_BIN": str(rusd), "TMPDIR": folder}
         cpu_seconds = run_to_the_end([str(program), "-test.timeout=10m", *flags], variables)
         return Run(json.loads(results.read_text()), cpu_seconds)

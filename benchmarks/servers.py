@@ -159,13 +159,18 @@ class Server(ServerProcess):
 
     def cpu_seconds(self) -> float:
         """Return the CPU time that all its threads have used so far, in user space and in the kernel."""
-        # This is the id that clock_getcpuclockid(3) returns on Linux. /proc/PID/stat counts only in steps of
-        # 10 ms, and /proc/PID/task forgets the threads that have exited.
-        return time.clock_gettime(~self.pid << 3 | 2)
+        return cpu_seconds(self.pid)
 
     def disk_bytes(self) -> int:
         """Return the disk space of all its files."""
         return disk_bytes(self.folder)
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time that a process has used so far."""
+    # This is the id that clock_getcpuclockid(3) returns on Linux. /proc/PID/stat counts only in steps of
+    # 10 ms, and /proc/PID/task forgets the threads that have exited.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def memory_bytes(pid: int) -> int:

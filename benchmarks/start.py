@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import http.client
 import statistics
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import partial
 
 from benchmarks.bench import ONLY, Bench, Part, milliseconds
 from benchmarks.generator import READY_SECONDS
@@ -26,12 +27,19 @@ def measure_start(bench: Bench, subject: Subject) -> Iterator[Reading]:
 
 def _cpu_until_healthy(server: Server) -> float:
     with server:
-        server.launch()
-        try:
-            server.wait_until(lambda: _is_healthy(server), READY_SECONDS)
-        except StartError as error:
-            raise BenchmarkError(str(error)) from None
+        launch_until_healthy([server])
         return server.cpu_seconds()
+
+
+def launch_until_healthy(servers: Sequence[Server]) -> None:
+    """Launch the members of one cluster, and wait until each of them is healthy."""
+    for server in servers:
+        server.launch()
+    try:
+        for server in servers:
+            server.wait_until(partial(_is_healthy, server), READY_SECONDS)
+    except StartError as error:
+        raise BenchmarkError(str(error)) from None
 
 
 def _is_healthy(server: Server) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import attrs
 
-from benchmarks import go_tests
+from benchmarks import go_tests, kit
 from benchmarks.bench import ONLY, Sizes
 from benchmarks.calls import CPU as CPU_PER_CALL
 from benchmarks.calls import RATE, REAL_CLIENTS
@@ -14,9 +14,10 @@ from benchmarks.kubernetes import CPU, MEMORY, SCALE, START, TIME, UPDATE
 from benchmarks.readings import Series
 
 PARTS = (
+    *("kit", "go_tests"),
     *("put", "txn", "get", "lease", "fan-out", "slow-disk", "start", "memory", "one-key"),
     *("tls", "tls-grpc", "access", "growth", "cluster", "failover", "catch-up-idle", "slow-links"),
-    *("gateway", "old-pages", "batching", "backup", "follower-returns", "kubernetes", "go_tests"),
+    *("gateway", "old-pages", "batching", "backup", "follower-returns", "kubernetes"),
 )
 
 OPTIONS = {"only": ",".join(PARTS), "clients": "1x1,64x1", "alternations": "4"}
@@ -27,6 +28,23 @@ SIZES = Sizes(calls=0.5, minimal_calls=False, remembered=(100_000,), kills=5, sl
 BURST = "100 watchers, a burst of 200 puts"
 
 TABLES = {
+    "The test kit's servers": {
+        **{row: (row, kit.TIME) for row in kit.ONE_CLIENT.values()},
+        **{
+            f"{row}: CPU time": (row, kit.CPU)
+            for row in (*kit.ONE_CLIENT.values(), *kit.START.values(), kit.IDLE)
+        },
+    },
+    "A new server for each Go test": {
+        f"{row}: {name}": (row, measure)
+        for row in go_tests.ROWS
+        for name, measure in {
+            "an ordinary test": go_tests.ORDINARY,
+            "the first test": go_tests.FIRST,
+            "short tests in a row": go_tests.MEAN,
+            "their CPU time": go_tests.CPU,
+        }.items()
+    },
     "One server": {
         "Put, 1 client": ("PUT 1x1", RATE),
         "Put, 64 clients": ("PUT 64x1", RATE),
@@ -98,11 +116,6 @@ TABLES = {
         "rolling update": (UPDATE, TIME),
         "rolling update: CPU time": (UPDATE, CPU),
         "rolling update: memory": (UPDATE, MEMORY),
-    },
-    "A new server for each Go test": {
-        f"{row}: {measure}": (row, measure)
-        for row in go_tests.ROWS
-        for measure in (go_tests.MEAN, go_tests.CPU, go_tests.FIRST)
     },
 }
 """For each row of each table, the row and the measure in the full results that it comes from."""

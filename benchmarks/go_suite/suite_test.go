@@ -1,5 +1,4 @@
-// Package suite has the tests that the part "go_tests" of the benchmarks measures.
-// Each one starts a server, puts one key, and stops the server.
+// Package suite has the tests that the parts "go_tests" and "kit" of the benchmarks measure.
 package suite
 
 import (
@@ -24,19 +23,25 @@ var (
 	server  = flag.String("server", "rusd", "rusd, or an embedded etcd: default or tuned")
 	members = flag.Int("members", 1, "the number of members")
 	tests   = flag.Int("tests", 200, "the number of tests")
+	pause   = flag.Duration("pause", 0, "the time between tests, which is not measured")
 	results = flag.String("results", os.DevNull, "a file for the seconds of each test, as JSON")
 )
 
+// TestInARow runs tests that each start a server, put one key, and stop the server.
 func TestInARow(t *testing.T) {
 	var seconds []float64
-	began := time.Now()
 	for range *tests {
+		time.Sleep(*pause)
+		began := time.Now()
 		if !t.Run("put", func(t *testing.T) { put(t, start(t)) }) {
 			return
 		}
-		ended := time.Now() // after the test's cleanups
-		seconds, began = append(seconds, ended.Sub(began).Seconds()), ended
+		seconds = append(seconds, time.Since(began).Seconds()) // includes the test's cleanups
 	}
+	report(t, seconds)
+}
+
+func report(t *testing.T, seconds []float64) {
 	text, err := json.Marshal(seconds)
 	if err == nil {
 		err = os.WriteFile(*results, text, 0o644)
