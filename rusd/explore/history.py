@@ -114,6 +114,8 @@ class FaultBegan(Record):
     fault: str
     victims: tuple[str, ...]
     hits_idle_service: bool = False
+    call: SeenCall | None = None
+    """The call that was held when the fault began, if the fault targets one."""
 
     @property
     def kind(self) -> FaultKind:

@@ -77,8 +77,8 @@ def test_faults_hit_a_watch_that_starts_late_and_the_token_says_how_long_to_obse
 
     options = {"depth": 1, "services": [serve], "faults": "break-watch"}
     (finding,) = result_of(**options).failures
-    assert finding.headline == "a never watches k again"
-    with pytest.raises(Finding, match="a never watches k again"):
+    assert finding.headline.partition(" within")[0] == "a does not watch k again"
+    with pytest.raises(Finding, match="a does not watch k again"):
         run_test(lambda etcd: etcd.explore(**options), replay=finding.replay)
 
 
@@ -104,7 +104,7 @@ def test_an_unconfirmed_failure_that_no_control_run_resolves_is_not_a_pass():
                 raise (OSError if number % 2 else AssertionError)
         wait_forever(address)
 
-    with pytest.raises(ExploreError, match="it is not clear whether a never watches k again"):
+    with pytest.raises(ExploreError, match="it is not clear whether a does not watch k again"):
         result_of(services=[serve], faults="break-watch", runs=2)
 
 
@@ -212,5 +212,5 @@ def test_a_search_that_ends_before_the_verdict_on_its_first_fault_has_judged_not
 
 def test_an_old_token_with_two_faults_in_a_service_still_replays():
     token = "a.idle.1=break-watch,a.after1.range.3d2.1=lost"
-    with pytest.raises(Finding, match="a never watches k again"):
+    with pytest.raises(Finding, match="a does not watch k again"):
         run_test(lambda etcd: etcd.explore(services=[fragile]), replay=token)

@@ -126,7 +126,7 @@ def test_a_run_also_waits_for_the_renewal_of_a_second_lease(ttl, period):
         poller(period, "stop")(address)
 
     result = result_of(services=[serve], faults="expire", first=True, time=400)
-    assert [each.headline for each in result.failures] == ["a never reads k again"]
+    assert [each.headline.partition(" within")[0] for each in result.failures] == ["a does not read k again"]
 
 
 def with_slow_session(is_alive):
@@ -156,7 +156,9 @@ def renew_if_listed(address, lease):
 def test_a_slow_session_does_not_pass_before_its_loss_is_noticed(is_alive, seconds):
     result = result_of(services=[with_slow_session(is_alive)], faults="expire", first=True, time=seconds)
     assert signs(result) in ("✗", "?")
-    assert seconds < 100 or [each.headline for each in result.failures] == ["a never reads jobs again"]
+    assert seconds < 100 or [each.headline.partition(" within")[0] for each in result.failures] == [
+        "a does not read jobs again"
+    ]
 
 
 def test_listing_leases_does_not_oblige_a_service_to_notice_a_lost_one():

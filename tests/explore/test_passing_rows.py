@@ -87,7 +87,7 @@ def test_each_kind_of_outage_hits_the_first_read(retried, variant):
         retry(wait_forever, address)
 
     result = result_of(services=[serve], faults="outage", time=1000)
-    assert headlines(result) == ["a never retries its failed read of k"]
+    assert headlines(result) == ["a does not retry its failed read of k"]
     states = {each: cells(result, each)["get k"] for each in ("outage", "outage.refused", "outage.silent")}
     assert states == dict.fromkeys(states, Cell.PASSED) | {variant: Cell.WARNED}
 
@@ -203,7 +203,7 @@ def test_a_failed_call_must_be_retried_although_the_watch_stays_open(handle, ver
 
     result = result_of(services=[serve], faults="lost", runs=2, time=1000)
     if handle is give_up:
-        assert (signs(result), headlines(result)) == ("!", [f"a never retries its failed {verb} of k"])
+        assert (signs(result), headlines(result)) == ("!", [f"a does not retry its failed {verb} of k"])
     else:
         assert (signs(result), result.findings) == ("✓", [])
         assert (recovery_seconds(result) >= 30) == (handle is retry_slowly)
@@ -293,7 +293,7 @@ def test_a_bug_is_reported_with_the_run_that_shows_the_harm():
     result = result_of(services=[candidate], faults="lost,applied", runs=6, time=1000)
     (bug,) = result.failures
     assert bug.replay.endswith("=lost")
-    assert re.match(r"a never .*writes? me, and never reads leader, me again", bug.headline)
+    assert re.match(r"a does not .*write me, and does not read leader, me again", bug.headline)
     assert bug.headline.removeprefix("a ") in next(result.rows()).text
 
 
@@ -317,7 +317,7 @@ def test_a_service_that_closes_its_watch_after_a_lost_lease_has_a_bug(copies):
             keep_alive(address, grant(address, 30), 10)
 
     result = result_of(services=[serve] * copies, faults="expire", first=True, time=1000)
-    assert (verdicts(result), headlines(result)) == ([("no-recovery", False)], ["a never watches k again"])
+    assert (verdicts(result), headlines(result)) == ([("no-recovery", False)], ["a does not watch k again"])
 
 
 def test_the_time_to_recover_includes_the_wait_for_the_old_key():
@@ -365,9 +365,9 @@ def test_fetching_the_version_counts_as_connecting():
 
 def test_a_longer_control_run_is_announced_too():
     claims = (Claim("watch", KeyRange(b"k")),)
-    failure = Failure.of("no-recovery", "a", "never watches", claims=claims, age=200)
+    failure = Failure.of("no-recovery", "a", "does not watch", claims=claims, age=200)
     world = World(lambda run: run.faults and {"failure": failure, "is_unconfirmed": True})
-    assert ("no-recovery: a never watches", 240) in world.confirmations
+    assert ("no-recovery: a does not watch", 240) in world.confirmations
 
 
 def test_a_search_in_overtime_says_what_it_confirms_and_for_how_long(monkeypatch):
@@ -377,11 +377,11 @@ def test_a_search_in_overtime_says_what_it_confirms_and_for_how_long(monkeypatch
     progress = Progress(stream, writes_lines=True)
     progress.estimate(first, 300, 180)
     world.sleep(170)
-    progress.confirming("no-recovery: a never watches k again", 50)
+    progress.confirming("no-recovery: a does not watch k again", 50)
     assert "time is up" not in stream.getvalue().lower()
     world.sleep(20)
     progress.show("waiting")
-    assert stream.getvalue().endswith("\n  no-recovery: a never watches k again (about 30 s)\n")
+    assert stream.getvalue().endswith("\n  no-recovery: a does not watch k again (about 30 s)\n")
     world.sleep(31)
     progress.confirming("no-timeout: a waits", 45)
     assert re.search(r"about 45 s more.*\n  no-timeout: a waits \(about 45 s\)\n$", stream.getvalue())

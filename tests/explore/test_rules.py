@@ -217,7 +217,7 @@ def test_the_steady_state_is_what_a_running_service_holds_at_the_end():
 
 @pytest.mark.parametrize(
     ("fault", "expected"),
-    [("compact", ("never watches jobs/* again", False)), ("lost", ("never starts watching jobs/*", True))],
+    [("compact", ("does not watch jobs/* again", False)), ("lost", ("does not start watching jobs/*", True))],
 )
 def test_a_watch_must_be_reopened_after_a_fault_that_ended_it(fault, expected):
     builder = HistoryBuilder("a")
@@ -253,7 +253,7 @@ def test_a_similar_key_deleted_by_an_earlier_fault_does_not_excuse_a_missing_wat
     assert not missing_activities(builder, a=waiter)
     builder.history.window = len(builder.history.records)
     builder.inject("a", "compact")
-    assert missing_activities(builder, a=waiter) == [("never watches queue/ID again", False)]
+    assert missing_activities(builder, a=waiter) == [("does not watch queue/ID again", False)]
 
 
 @pytest.mark.parametrize(("fault", "waits"), [("token", 1), ("bad-member", 1), ("outage", 0)])
@@ -280,8 +280,8 @@ def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_le
     builder.add(Incident, "a", "", "expire", builder.change("a", "leader", is_deletion=True, lease=7), [7, 8])
     builder.add(Incident, "a", "", "", builder.change("a", "node", is_deletion=True, lease=8))
     assert missing_activities(builder, a=steady_states["a"]) == [
-        ("never writes node again", False),
-        ("never writes leader again, and never renews its lease", True),
+        ("does not write node again", False),
+        ("does not write leader again or renew its lease", True),
     ]
 
 
@@ -291,7 +291,7 @@ def test_another_keys_long_lease_does_not_postpone_the_verdict():
     builder.grant("a", 8, ttl=3600)
     builder.inject("a", "expire")
     builder.add(Incident, "a", "", "expire", builder.change("a", "leader", is_deletion=True, lease=7), [7, 8])
-    assert missing_activities(builder, a=LEADER) == [("never writes leader again", False)]
+    assert missing_activities(builder, a=LEADER) == [("does not write leader again", False)]
 
 
 @pytest.mark.parametrize(
@@ -345,7 +345,7 @@ def leader_without_lease(ttl=10, renews=True):
 
 def test_a_leased_key_must_be_restored_unless_a_standby_takes_over():
     builder = leader_without_lease()
-    assert missing_activities(builder, a=LEADER, b=STANDBY) == [("never writes leader again", False)]
+    assert missing_activities(builder, a=LEADER, b=STANDBY) == [("does not write leader again", False)]
     builder.put("b", "leader", lease=8)
     builder.hold("b", leader=8)
     assert not missing_activities(builder, a=LEADER, b=STANDBY)
@@ -446,7 +446,7 @@ def gap(**watch):
 
 def test_a_change_between_a_read_and_a_watch_is_missed_until_the_key_is_read_again():
     builder = gap()
-    assert unseen(builder) == ["never learns of a change to jobs/x between what it last saw and its watch"]
+    assert unseen(builder) == ["misses a change to jobs/x between what it last saw and its watch"]
     builder.watch("a", "jobs/*")
     assert unseen(builder)
     builder.get("a", "jobs/x")

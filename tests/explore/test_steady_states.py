@@ -126,7 +126,7 @@ def test_a_periodic_call_must_succeed_again_but_a_rare_one_only_if_it_failed(per
         "a", "break-watch"
     )
     unconfirmed_failures = list(missing_steady_states(builder.history, steady_states))
-    assert [each.failure.brief for each in unconfirmed_failures] == ["never reads k again"] * expected
+    assert [each.failure.brief for each in unconfirmed_failures] == ["does not read k again"] * expected
     assert all(each.since >= 2 * period for each in unconfirmed_failures)
     builder.get("a", "k")
     assert not suspected(builder, steady_states)
@@ -155,7 +155,7 @@ def test_a_service_may_hand_its_work_to_another():
     steady_states, builder = control(12, work, "ab"), HistoryBuilder("ab")
     builder.put("a", "work/a")
     builder.inject("a", "outage")
-    assert [each.brief for each in suspected(builder, steady_states)] == ["never writes work/a again"]
+    assert [each.brief for each in suspected(builder, steady_states)] == ["does not write work/a again"]
     builder.put("b", "work/b")
     assert not suspected(builder, steady_states)
 
@@ -216,7 +216,7 @@ def test_a_pending_wait_does_not_hide_an_unconfirmed_failure():
     builder.hold("b", "leader")
     builder.expire("a", 7, "leader")
     assert judge.review(builder.now, is_idle=True)
-    assert judge.suspected.brief == "never writes leader again"
+    assert judge.suspected.brief == "does not write leader again"
 
 
 # -- warnings

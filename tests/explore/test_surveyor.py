@@ -128,7 +128,7 @@ def test_after_a_signal_an_unconfirmed_failure_is_printed_with_its_replay_comman
             raise KeyboardInterrupt
 
     text = describe_result(Search(follower("sleep"), faults="break-watch", before=interrupt).result)
-    assert "a never watches k again\nCheck it:  replay a.idle.1=break-watch\n" in text
+    assert "a does not watch k again\nCheck it:  replay a.idle.1=break-watch\n" in text
     assert "? its watch breaks" in text and "No verdict, with 1 unconfirmed failure" in text
 
 

@@ -348,6 +348,7 @@ class Result:
         first, *later = _kinds(plan)
         title, signature = KINDS[first].title, self.copies.signature(failure)
         brief = failure.brief if failure.brief and len(self.steady_states) == 1 else failure.headline
+        brief += failure.wait_suffix
         shown = self.shown_instead_of(finding)
         note = _trace_note(shown or finding, title) or ("; probably the same bug" if shown else "")
         mark = self._mark(failure, finding, f"{failure.kind}: {_condition(execution)}{brief}{note}")
@@ -371,14 +372,16 @@ class Result:
             shows_harm=failure.shows_harm,
             brief=failure.brief or failure.headline,
             rule=failure.kind,
+            waited=failure.waited,
         )
 
     def _marks_of(self, kinds: Sequence[str]) -> list[Mark]:
         """Return a row's distinct findings, bugs first."""
         items = (item for kind in kinds for item in self._tallies[kind].marks.items())
-        # If a bug has two marks, the one that shows the harm comes last and wins.
+        # If a bug has two marks, the one that shows the harm or waited longer comes last and wins.
         marks = {
-            (key, mark.is_warning): mark for key, mark in sorted(items, key=lambda item: item[1].shows_harm)
+            (key, mark.is_warning): mark
+            for key, mark in sorted(items, key=lambda item: (item[1].shows_harm, item[1].waited))
         }
         distinct: dict[tuple[Finding, str], Mark] = {}
         for mark in sorted(marks.values(), key=lambda mark: (mark.is_warning, mark.text)):

@@ -54,6 +54,7 @@ class Mark(NamedTuple):
     shows_harm: bool = False
     brief: str = ""
     rule: str = ""
+    waited: float = 0.0
 
 
 @attrs.define

@@ -100,7 +100,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         """
         self.is_warning = failure.is_warning
         """Whether this finding is only a warning, which does not make the search fail."""
-        self.headline = printable(failure.headline)
+        self.headline = printable(failure.headline + failure.wait_suffix)
         self.details = tuple(printable(line.expandtabs(4)) for line in failure.details)
         self.actors = sorted(actors)
         self.commands = {name: printable(text) for name, text in (commands or {}).items()}

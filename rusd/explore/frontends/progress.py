@@ -177,9 +177,9 @@ class Progress:
 
     def found(self, finding: Finding, unconfirmed: PendingConfirmation | None = None) -> None:
         """Print a finding without waiting for the search to end."""
-        self._confirming.pop(
-            unconfirmed.title if unconfirmed else f"{finding.kind}: {finding.headline}", None
-        )
+        title = unconfirmed.title if unconfirmed else f"{finding.kind}: {finding.headline}"
+        # A finding's headline may end with the length of the wait.
+        self._confirming = {each: end for each, end in self._confirming.items() if not title.startswith(each)}
         what = f"{'Warning, ' * finding.is_warning}{finding.kind}: {finding.headline}"
         what += f" (suspected after {unconfirmed.since - self._began:.0f} s)" if unconfirmed else ""
         self._say(f"found after {time.monotonic() - self._began:.0f} s: {what}")

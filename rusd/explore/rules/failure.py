@@ -272,6 +272,8 @@ class Failure:
     """
     shows_harm: bool = False
     """Whether the failure also shows its consequence: the service was left without its key or its watch."""
+    waited: float = 0.0
+    """How many seconds the program had to recover after the last fault ended."""
 
     @classmethod
     def of(cls, kind: str, actor: str, brief: str, *details: str, location: str = "", **more: Any) -> Failure:
@@ -293,6 +295,16 @@ class Failure:
         Confirming such a failure always takes the full wait.
         """
         return self.rule.evidence is Evidence.STEADY_STATE
+
+    @property
+    def wait_suffix(self) -> str:
+        """The end of a confirmed failure's headline.  It names the wait, as a service may recover later."""
+        if not round(self.waited) or self.keeps_exiting:
+            return ""
+        within = f" within {self.waited:.0f} s"
+        if self.rule.evidence is Evidence.GAP:
+            return f", and does not catch up{within}"
+        return within if self.is_missing_activity else ""
 
     @property
     def signature(self) -> tuple[str, str]:

@@ -74,7 +74,7 @@ def missed_events(
     for mistake in mistakes:
         if mistake.unseen:
             name, key = mistake.actor, without_ids(show(mistake.unseen[0].key))
-            brief = f"never learns of a change to {key} between what it last saw and its watch"
+            brief = f"misses a change to {key} between what it last saw and its watch"
             location, keys = f"{name} {mistake.location}", KeyRange(mistake.unseen[0].key)
             failure = Failure.of(mistake.rule, name, brief, location=location, advice=mistake.advice)
             if name not in steady_states:

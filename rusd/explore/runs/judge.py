@@ -20,7 +20,7 @@ from rusd.explore.rules.mistakes import Mistake, MistakeReader, missed_events, u
 from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.recovery import keeps_exiting, missing_steady_states
 from rusd.explore.rules.recovery.duration import recovery_seconds
-from rusd.explore.rules.recovery.state import changes_since
+from rusd.explore.rules.recovery.state import changes_since, disturbed_at
 from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff, missing_timeouts
 from rusd.explore.rules.steady_states import (
     Activity,
@@ -370,9 +370,9 @@ class Judge:
     def _with_wait(self, failure: Failure, now: float) -> Failure:
         history = self._history
         began = history.records[0].at
-        last = history.faults[-1].at if history.faults else began
-        wait = f"The explorer waited {now - last:.0f} s; --patience lengthens that wait."
-        return attrs.evolve(failure, details=(*failure.details, wait), age=now - began)
+        waited = now - (disturbed_at(history) if history.faults else began)
+        wait = f"The explorer waited {waited:.0f} s; --patience lengthens that wait."
+        return attrs.evolve(failure, details=(*failure.details, wait), age=now - began, waited=waited)
 
     def _note_all(self, failures: Iterable[Failure]) -> None:
         for failure in failures:

@@ -448,7 +448,8 @@ class RunLoop:
             self._begin_window()
         self._lasting.append(step)
         victims = tuple(self._clients) if FORMS[step.fault].hits_all else (step.client.name,)
-        self._steps.history.add(FaultBegan(step.client.name, step.at, step.fault, victims, is_idle))
+        call = step.offer.held.call if step.offer else None
+        self._steps.history.add(FaultBegan(step.client.name, step.at, step.fault, victims, is_idle, call))
         await faults.CLASSES[step.fault].begin(step, self._steps, self._script)
         self._quiet.note_progress()
 

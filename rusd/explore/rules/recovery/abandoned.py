@@ -29,7 +29,7 @@ def abandoned_calls(service: RecoveryState) -> Iterator[UnconfirmedFailure]:
         if not missing or _may_be_for_request(service, call) or service.has_other_work:
             continue
         what = listed(missing)
-        brief = f"never retries its failed {verb} of {what}"
+        brief = f"does not retry its failed {verb} of {what}"
         failure = service.failure(brief, f"{verb}s {what}", (), Advice.RETRY, is_warning=True)
         claims = tuple(Claim("trust" if verb == "read" else "write once", keys) for keys in missing)
         yield UnconfirmedFailure(attrs.evolve(failure, claims=claims), max(service.over_at, call.at))

@@ -59,7 +59,7 @@ def _lost_to_previous_process(service: RecoveryState, lost: Sequence[Activity]) 
     knows nothing about the old lease.
     """
     what = listed(each.keys for each in lost)
-    brief = f"loses {what} to a late put from its previous process, and never writes it again"
+    brief = f"loses {what} to a late put from its previous process, and does not write it again"
     failure = service.failure(brief, f"keeps {what}", lost, Advice.OWN_KEY, is_warning=True)
     return UnconfirmedFailure(failure, service.due(lost, service.over_at))
 
@@ -84,7 +84,7 @@ def _never_written(service: RecoveryState, missing: Sequence[Activity]) -> Itera
     if service.peers or not (service.steady_state.renews or service.renewals):
         return
     what, advice = listed(each.keys for each in missing), advice_for(service, missing[0])
-    failure = service.failure(f"never writes {what}", f"keeps {what}", missing, advice, is_warning=True)
+    failure = service.failure(f"does not write {what}", f"keeps {what}", missing, advice, is_warning=True)
     yield UnconfirmedFailure(failure, service.due(missing, service.over_at))
 
 
@@ -97,7 +97,7 @@ def _never_written_again(service: RecoveryState, lost: Sequence[Activity]) -> Co
             f"{service.name} would notice losing {what} only at its next renewal; give it a shorter lease"
         )
         return Unprovable(service.over_at, reason)
-    brief = f"never writes {what} again" + (", and never renews its lease" if may_expire else "")
+    brief = f"does not write {what} again" + (" or renew its lease" if may_expire else "")
     is_warning = may_expire or _is_standby(service, lost)
     failure = service.failure(
         brief, f"keeps {what}", lost, advice_for(service, lost[0]), is_warning=is_warning
