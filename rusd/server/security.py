@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -190,7 +191,7 @@ class _CertificateGenerator:
             return settings
         if self._years == 0:
             raise StartError("--self-signed-cert-validity must be greater than 0")
-        hosts = dict.fromkeys(url.host for url in urls if not url.is_unix) or ["localhost"]
+        hosts = _certificate_hosts(urls)
         now = self._environment.clock.time()
         cert_file = os.path.join(folder, CERTIFICATE_FILE)
         try:
@@ -220,6 +221,18 @@ class _CertificateGenerator:
             max_version=settings.max_version,
             self_signed=True,
         )
+
+
+def _certificate_hosts(urls: Sequence[Url]) -> list[str]:
+    """Return the names and addresses that a generated certificate for ``urls`` is valid for.
+
+    As in etcd, ``unixs://etcd.sock`` adds the name ``etcd.sock``, because Go's client verifies that name.
+    """
+    hosts = [url.host for url in urls if not url.is_unix] or ["localhost"]
+    for url in urls:
+        if url.is_unix and (name := re.match(r"([\w-]+(?:\.[\w-]+)*)(?:[:/]|$)", url.host, re.ASCII)):
+            hosts.append(name[1])
+    return list(dict.fromkeys(hosts))
 
 
 def _expiry_time(path: str) -> float | None:

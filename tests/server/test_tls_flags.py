@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cryptography import x509
 
 import rusd
 from chaos.certificates import Authority
@@ -145,6 +146,22 @@ async def test_a_generated_certificate_that_has_expired_is_kept_with_a_warning(
     expired = [line["cert"] for line in lines if "expired" in line["msg"]]
     assert expired == [str(kept / "cert.pem")] * (days_old > 365)
     assert (kept / "cert.pem").read_bytes() == before
+
+
+@pytest.mark.parametrize(
+    ("path", "added"), [("a.sock", ["a.sock"]), ("localhost:1", []), ("./a", []), ("a..b", []), ("é", [])]
+)
+async def test_a_generated_certificate_has_the_name_of_a_socket_if_that_is_a_host_name(
+    path: str, added: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    urls = dict.fromkeys(HTTPS, f"unixs://{path}")
+
+    await warnings_of_start(data_dir="data", auto_tls=True, **urls)
+
+    certificate = x509.load_pem_x509_certificate((tmp_path / "data/fixtures/client/cert.pem").read_bytes())
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [name.value for name in names] == ["localhost", *added]
 
 
 async def test_a_damaged_generated_certificate_is_named_in_the_error(tmp_path: Path) -> None:
