@@ -156,6 +156,16 @@ async def test_a_leader_that_was_replaced_during_a_pause_finds_out(autojump_cloc
         assert not await leader.replica.leadership.confirm()
 
 
+async def test_a_deposed_leader_does_not_wait_for_a_confirmation(autojump_clock: MockClock) -> None:
+    async with running_cluster("a", "b", "c") as cluster:
+        leader = await cluster.leader()
+        cluster.isolate(leader)
+        await cluster.until(lambda: not leader.replica.is_leader)
+        leader.pause(10.0)
+        with trio.testing.assert_no_checkpoints():
+            assert not await leader.replica.leadership.confirm()
+
+
 async def test_the_only_member_is_always_certain(autojump_clock: MockClock) -> None:
     async with running_cluster("a") as cluster:
         cluster["a"].pause(100.0)

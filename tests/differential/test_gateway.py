@@ -54,6 +54,8 @@ REQUESTS: list[tuple[str, Any]] = [
     ("kv/range", {"key": KEY, "sort_order": "NOSUCH"}),
     ("kv/range", {"key": KEY, "sort_order": 17}),
     ("kv/range", {"key": OTHER}),
+    ("kv/range", {"key": VALUE, "range_end": ""}),
+    ("kv/deleterange", {"key": VALUE, "range_end": ""}),
     ("kv/deleterange", {"key": KEY, "prev_kv": True}),
     ("kv/txn", {}),
     (
