@@ -96,6 +96,10 @@ class FaultKind:
     """The explanation for a coverage cell where the fault was injected but changed nothing."""
     needs_watched_key: bool = attrs.field(default=False, kw_only=True)
     """Whether the fault has an effect only if the service watches an existing key."""
+    awaits_deadline: bool = attrs.field(default=False, kw_only=True)
+    """Whether the call fails only seconds later, usually at its client's deadline."""
+    lasts_minutes: bool = attrs.field(default=False, kw_only=True)
+    """Whether the fault takes so long that it gets one run only.  See :mod:`.findings.long_outage`."""
 
     # -- when the fault is tried
     by_default: When = When.ALWAYS
@@ -153,7 +157,7 @@ class FaultKind:
     @property
     def takes_longest(self) -> bool:
         """Whether this fault takes so long that a survey tries it after all others of the same rank."""
-        return False
+        return self.awaits_deadline
 
     def is_promising_at(self, method: str) -> bool:
         """Return whether this fault should be tried early on calls to ``method``."""
@@ -219,7 +223,10 @@ _ROWS = (
               CallEffect.LOST, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               family="error", disrupts_recovery=True,
               other_errors=("leader-changed", "no-leader", "overloaded", "deadline", "stopped"),
-              scope="calls with a single response"),
+              scope="calls with a single response",
+              variants={"unanswered": {"awaits_deadline": True, "disrupts_recovery": False,
+                                       "scope": "a service's calls with a single response, except logins, "
+                                                "waits for a lock, and Go's calls without a deadline"}}),
     FaultKind("applied", _TIMES_OUT, "it writes nothing",
               CallEffect.APPLIED, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               family="error", promising=("txn",),
@@ -257,7 +264,10 @@ _ROWS = (
               variants={"refused": {"scope": _SERVICE_OUTAGE_SCOPE},
                         "silent": {"scope": _SERVICE_OUTAGE_SCOPE},
                         "long": {"symptoms": ("stream", "error", "expire"),
-                                 "scope": "an idle service that holds a lease"}}),
+                                 "scope": "an idle service that holds a lease"},
+                        "prolonged": {"lasts_minutes": True, "symptoms": ("many errors",),
+                                      "advice": Advice.PERSIST,
+                                      "scope": "idle services, in a search without actors or a check"}}),
     FaultKind("break-renewals", "its renewals fail", "it renews no lease",
               CallEffect.USUAL, Leases.UNRENEWED, ends_watches=False, is_slow=True, hits_all=False,
               symptoms=("stream", "error"),

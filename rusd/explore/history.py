@@ -44,6 +44,7 @@ class Obstacle(Enum):
     """
     STUCK_MEMBER = auto()
     BROKEN_RENEWAL = auto()
+    NO_RESPONSE = auto()
 
     @property
     def is_member(self) -> bool:

@@ -47,6 +47,17 @@ GRACE_SECONDS = 3.0
 """A service that has not recovered after this long counts as an unconfirmed failure."""
 OUTAGE = 0.25
 """The length of an outage."""
+PROLONGED_OUTAGE = 7.5
+"""The length of a survey's one long outage.
+
+This is 90 s by default, because a service may notice it only after 30 s, and then retry for a minute.
+"""
+LAST_START_SECONDS = 30.0
+"""If runs can't overlap, the long outage begins this long before the default time budget ends."""
+REST_SECONDS = 0.05
+"""A service that repeats a call after a pause of this length is in its work loop."""
+STARTUP_REST_SECONDS = 6.5
+"""After a pause of this length, all of a service's calls count as part of its work loop."""
 SILENCE = 0.5
 """How long etcd stays unresponsive.  This is 6 s by default, because many clients time out after 5 s."""
 LATE_WRITE = 0.55

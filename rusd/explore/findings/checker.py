@@ -194,6 +194,8 @@ class FailureChecker:
         suspected = self.to_confirm(case)
         if suspected is None:
             return (yield from self._examine_duplicate(case, None))
+        if case.plan.lasts_minutes and outcome.fails:  # it has had the full wait
+            return (yield from self._report_confirmed(case, case, suspected, origin))
         if outcome.is_unconfirmed and confirmation.is_too_late:
             doubt = f"{TIME_IS_UP} before it was clear whether {suspected.headline}"
             return _Verdict(outcome, doubt=doubt, is_too_late=True)

@@ -201,6 +201,10 @@ class Control:
             outcome = yield RunRequest(Plan(), Mode(observes=seconds, masks=self.masks), purpose)
         except ExploreError:  # the program can't start while another copy is running
             return
+        self.take_from_background(outcome, seconds)
+
+    def take_from_background(self, outcome: Outcome, seconds: float) -> None:
+        """Use a control run of ``seconds`` that overlapped with other runs, unless they disturbed it."""
         self.must_repeat_alone = outcome.failure is not None and not _has_lasted(outcome)
         if not _has_lasted(outcome):
             return

@@ -79,6 +79,7 @@ class Purpose(Enum):
     CONFIRMATION = auto()
     FIRST_CONTROL_RUN = auto()
     LONG_CONTROL_RUN = auto()
+    LONG_OUTAGE = auto()
 
 
 class WaitFor(Enum):
@@ -217,6 +218,7 @@ class Driver:
             self._paused.remove(each)
             if each.running is not None:
                 each.running.cancel()
+            each.work.close()
 
     def _advance(self, work: Work[object], ended: Running | None) -> RunRequest | WaitFor:
         """Execute the runs for ``work`` until it pauses.  Raises :class:`StopIteration` if it ends."""

@@ -144,7 +144,9 @@ class Exploration:
         result.coverage.warnings = [*result.warnings]
         result.coverage.failed_tests = result.failed_tests.names
         if self._replay is None and result.failures:
-            self._memory.keep(Plan.from_token(result.failures[0].replay))
+            plan = Plan.from_token(result.failures[0].replay)
+            if not plan.lasts_minutes:  # trying it first would use up the next search's time
+                self._memory.keep(plan)
 
     def _finish_replay(self, case: Case, checker: FailureChecker) -> Work[None]:
         plan, outcome = yield from checker.complete(case)

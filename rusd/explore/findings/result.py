@@ -343,7 +343,7 @@ class Result:
         if not plan.faults:
             return
         for step in [step for step in execution.steps if step.fault][-1:]:
-            last = Deviation(step.move.name, step.fault, call=step.move.text)
+            last = Deviation.of_fault(step.move, step.fault)
             self.targets.note(last, Cell.WARNED if finding.is_warning else Cell.FAILED)
         first, *later = _kinds(plan)
         title, signature = KINDS[first].title, self.copies.signature(failure)

@@ -15,6 +15,7 @@ from rusd.explore.fault_kinds import traits_of
 from rusd.explore.findings.checker import FailureChecker
 from rusd.explore.findings.confirmation import may_overlap
 from rusd.explore.findings.driver import Case, Purpose, RunRequest, WaitFor, Work
+from rusd.explore.findings.long_outage import LongOutageRun
 from rusd.explore.options import ExploreError
 from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.failure import Evidence, Failure
@@ -62,15 +63,19 @@ class Surveyor:
         self._confirming: dict[_Key, Case] = {}  # the failures that hold a confirmation slot
         self._has_settled_one = False  # since the schedules that wait for that were resumed
         self._shown_runs = 0  # the number of finished runs when the rows were last shown
+        self._has_begun_long_outage = False
 
     def run(self, first: Outcome) -> None:
         """Run the rest of the search after the ``first`` run.  Raises :class:`RestartSurveyError`."""
         driver, checker = self._driver, self._checker
+        long_outage = LongOutageRun(self._survey, checker, first.options)
         try:
             driver.finish(checker.examine(Case(Plan(), first), self._survey))
-            while self._step() or self._observe_longer(first):
+            while (
+                self._step(long_outage) or self._observe_longer(first) or self._end_long_outage(long_outage)
+            ):
                 self._show_rows()
-                checker.reporter.listener.show(self._note())
+                checker.reporter.listener.show(self._note(long_outage))
         except RestartSurveyError:
             for case in driver.cases():
                 checker.reporter.settle(
@@ -80,6 +85,7 @@ class Surveyor:
             checker.confirmation.start_over()
             raise
         finally:
+            driver.cancel(Purpose.LONG_OUTAGE)
             for case in driver.cases():
                 checker.abandon(case)
 
@@ -212,17 +218,62 @@ class Surveyor:
         ]
         return alike[0] if alike and (len(faults) > 1 or is_new_loop) else _Key(signature, faults)
 
+    # -- the long outage
+
+    def _try_long_outage(self, long_outage: LongOutageRun, plan: Plan) -> Work[None]:
+        """Make the run with the long outage, and evaluate it.  An unusable run stays to be repeated."""
+        version, is_parallel = self._control.version, self._driver.is_parallel
+        self._has_begun_long_outage = True
+        try:
+            case = yield from long_outage.play(plan)
+        except ExploreError:
+            if not is_parallel:
+                raise
+            self._stop_overlapping()
+        else:
+            if case.outcome.failure and not may_overlap(case.outcome.failure):
+                yield WaitFor.ALONE
+            if not self._is_outdated(case, version):
+                yield from self._checker.examine(case, self._survey)
+        self._has_begun_long_outage = False
+
+    def _begin_long_outage(self, long_outage: LongOutageRun) -> bool:
+        """Start the run with the long outage if that is needed and possible.  Return whether it started."""
+        survey, driver = self._survey, self._driver
+        if survey.long_outage is None or self._has_begun_long_outage or survey.used_share >= 1:
+            return False
+        if not long_outage.has_time or (not driver.is_parallel and driver.count(*Purpose)):
+            return False
+        driver.start(self._try_long_outage(long_outage, survey.long_outage))
+        return True
+
+    def _end_long_outage(self, long_outage: LongOutageRun) -> bool:
+        """Start or await the long outage, because nothing else is left.  Return whether work remains."""
+        if self._driver.count(Purpose.LONG_OUTAGE, *WaitFor):
+            self._driver.sleep()
+            return True
+        if self._survey.needs_long_outage and not long_outage.has_time:
+            self._survey.coverage.stopped_by = Stop.TIME
+        return self._begin_long_outage(long_outage)
+
     # -- what comes next
 
-    def _step(self) -> bool:
+    def _step(self, long_outage: LongOutageRun) -> bool:
         """Do any work that is ready, in priority order.  Return whether work remains."""
         driver = self._driver
         self._take_control_runs()
         self._resume(Purpose.SEARCH)
         self._resume(Purpose.CONFIRMATION)
+        self._resume(Purpose.LONG_OUTAGE)
         for wait in WaitFor:
             if driver.count(wait) and self._is_over(wait):
                 self._resume(wait)
+        if not self._survey.needs_long_outage:
+            self._has_begun_long_outage &= not driver.count(Purpose.LONG_OUTAGE)
+            driver.cancel(Purpose.LONG_OUTAGE)
+            self._survey.close_long_outage()
+        elif long_outage.is_due and not driver.count(WaitFor.ALONE) and self._begin_long_outage(long_outage):
+            return True
         if not self._are_new_runs_on_hold and self._begin_run():
             return True
         if not driver.cases() and not driver.count(Purpose.SEARCH, Purpose.FIRST_CONTROL_RUN):
@@ -256,10 +307,10 @@ class Surveyor:
     def _are_new_runs_on_hold(self) -> bool:
         """Whether new runs are on hold, so that a failure can be retried with nothing else running.
 
-        New runs are held only if no confirmation run or control run is in progress, since the retry would
-        have to wait for those anyway.
+        New runs are held only if no confirmation run, control run or long outage is in progress, since the
+        retry would have to wait for those anyway.
         """
-        others = Purpose.CONFIRMATION, Purpose.FIRST_CONTROL_RUN, Purpose.LONG_CONTROL_RUN
+        others = set(Purpose) - {Purpose.SEARCH}
         return self._driver.count(WaitFor.ALONE) > 0 and not self._driver.count(*others)
 
     def _resume(self, awaited: Purpose | WaitFor) -> None:
@@ -344,16 +395,18 @@ class Surveyor:
         This is worthwhile only if there are runs and time left to act on what the control run finds.
         """
         control, driver, left = self._control, self._driver, self._driver.seconds_left
-        if driver.sleep():  # only the long control run can still be under way
+        if driver.sleep():  # only the long control run and the long outage can still be under way
             return has_runs_left and left > 0
         if control.must_repeat_alone or (has_runs_left and left > control.long_seconds):
             return driver.finish(control.observe(control.long_seconds)) or control.unreviewed is not None
         return False
 
-    def _note(self) -> str:
+    def _note(self, long_outage: LongOutageRun) -> str:
         control, cases = self._control, self._driver.cases()
         if control.is_first_under_way:
             return "trying the first faults, in parallel with a run without faults"
+        if self._driver.count(Purpose.LONG_OUTAGE) and not (cases or self._driver.count(Purpose.SEARCH)):
+            return str(long_outage)
         if self._driver.count(Purpose.SEARCH) or not (cases or control.is_long_under_way):
             return f"schedule {self._survey.coverage.runs + 1} of at most {self._survey.budget}"
         if cases:

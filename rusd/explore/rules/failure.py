@@ -197,6 +197,7 @@ class Advice(StrEnum):
     WATCH = "When a watch ends or can't be opened, read the keys and watch again, or exit and be restarted."
     WORK = "Keep the periodic work going after an error, or exit and be restarted."
     RETRY = "Retry the call until it succeeds, or exit and be restarted."
+    PERSIST = "Retry for as long as etcd is down, or exit after the last attempt and be restarted."
     REGISTER = "Retry the grant and the write until both succeed, or exit and be restarted."
     RESTART = "At startup, expect to find keys that an earlier process left behind."
     SORT = "Sort a list that comes from a map, because Go ranges over a map in a random order."

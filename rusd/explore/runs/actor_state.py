@@ -36,7 +36,7 @@ class Reaction:
     cause: Hashable = None
     """What the actor is reacting to, as a value that is the same in every run.  None during startup."""
     awaits_timeout: bool = False
-    """Whether one of the actor's requests is waiting at a member that has no leader."""
+    """Whether one of the actor's requests is left without a response until it times out."""
     expects_retry: bool = False
     """Whether the last move failed, in which case the actor may sleep before it retries."""
     has_repeated: bool = False

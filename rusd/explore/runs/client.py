@@ -24,8 +24,9 @@ from rusd.explore.runs.facts import ClientFacts
 from rusd.explore.runs.lasting import LastingFaults, Refusal
 from rusd.explore.runs.lasting import needs_log as needs_log  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.naming import MoveNames, Repetitions
+from rusd.explore.runs.phases import Phases
 from rusd.explore.schedules import keys
-from rusd.explore.schedules.names import EVENT_LABEL, IDLE_LABEL, LEASES_LABEL, RENEWAL_LABEL, MoveName
+from rusd.explore.schedules.names import EVENT_LABEL, IDLE_LABEL, LEASES_LABEL, RENEWAL_LABEL, Label, MoveName
 from rusd.explore.schedules.schedule import Kind, Move
 from rusd.explore.waits import HELD_RENEWAL_SECONDS
 from rusd.rpc.grpc import StatusError
@@ -56,12 +57,16 @@ class Offer:
     text: str = ""
     kind: Kind = Kind.CALL
     is_first: bool = False
-    """Whether this is the actor's first call with this method and similar keys in the fault window."""
+    """Whether this is the actor's first call with this method and similar keys in the fault window.
+
+    The first such call in a service's work loop counts too.
+    """
     is_first_of_kind: bool = False
     """Whether this is the actor's first call of its category in the fault window.
 
     The categories are reads, writes, and all other calls.
     """
+    is_in_loop: bool = False
 
     @property
     def signature(self) -> Hashable:
@@ -72,7 +77,7 @@ class Offer:
     def move(self, faults: tuple[str, ...] = ()) -> Move:
         """Return the move that executes this call."""
         assert self.name is not None
-        return Move(self.name, self.kind, faults, self.text)
+        return Move(self.name, self.kind, faults, self.text, is_in_loop=self.is_in_loop)
 
     def as_late(self) -> Offer:
         """Return an offer to apply this write later, after its client has received an error."""
@@ -87,7 +92,7 @@ class UnheldCall(NamedTuple):
     fault: str = ""
     """The name of an earlier fault, if failing this call was its first effect.  Otherwise ""."""
     is_explored: bool = False
-    """Whether the call would have been a move if it had not arrived during an outage."""
+    """Whether the call would have been served as a move, but for an outage or a missing response."""
     pause: float = math.inf
     """How long the actor paused before this call, in seconds, if known."""
 
@@ -127,6 +132,9 @@ class Client:
         self.lasting = LastingFaults(faults)
         self.usage = Usage(has_endpoints="," in address.env["ETCDCTL_ENDPOINTS"])
         self.repetitions = Repetitions()
+        self.phases = Phases()
+        self.loop_calls: set[Label] = set()
+        """The calls from the service's work loop that have been served."""
         self.offers: list[Offer] = []
         self.late: list[Offer] = []
         self.unanswered: list[Entry] = []
@@ -140,7 +148,7 @@ class Client:
         self._observed: list[KeyRange] = []
         self._names = MoveNames(self.name)
         self._kinds_of_access: set[str] = set()  # seen in this fault window
-        self._kinds_of_calls: set[bytes] = set()
+        self._kinds_of_calls: set[tuple[bytes, bool]] = set()
 
     # -- what the actor does
 
@@ -224,7 +232,8 @@ class Client:
         known = {offer.held for offer in (*self.offers, *self.late)}
         new, passed = [], []
         had_waited, self.reaction.awaits_timeout = self.reaction.awaits_timeout, False
-        for held in self._hold.calls:
+        # An abandoned stream has already left the hold.
+        for held in dict.fromkeys((*self.lasting.abandoned, *self._hold.calls)):
             if held in known:
                 continue
             self.usage.note(held)
@@ -240,6 +249,8 @@ class Client:
                 self.release(held)
         if had_waited and not self.reaction.awaits_timeout:
             self.react_to(Obstacle.LEADERLESS_MEMBER, expects_retry=True)
+        if new and self.reaction.cause is not None and not self.reaction.expects_retry:
+            self.phases.note_pause(new[0].pause)
         self.offers += new
         self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
@@ -271,7 +282,9 @@ class Client:
     def refuse(self, held: HeldCall, refusal: Refusal) -> None:
         """Fail a held call because of an ongoing fault."""
         self.release(held, refusal.error)
-        self.background[held.entry] = UnheldCall(refusal.obstacle, refusal.fault)
+        self.background[held.entry] = UnheldCall(
+            refusal.obstacle, refusal.fault, is_explored=refusal.obstacle is Obstacle.NO_RESPONSE
+        )
 
     def stop_observing(self) -> None:
         """Record that the actor's ``Election/Observe`` streams have ended."""
@@ -343,6 +356,7 @@ class Client:
         self._kinds_of_access.clear()
         self._kinds_of_calls.clear()
         self.repetitions.begin_window()
+        self.phases.end_startup()
         for offer in self.offers:
             offer.name, offer.kind = None, Kind.CALL
 
@@ -364,6 +378,10 @@ class Client:
             offer.kind = Kind.CALL  # a paused renewal waits like any other call
             return
         self.repetitions.note_move(offer.signature)
+        if not fault:
+            self.phases.note_call(keys.generalize(offer.text))
+        if offer.is_in_loop:
+            self.loop_calls.add(move.name.label)
         if move.kind is not Kind.LATE:  # the actor gets no response to a late write
             self._react_to_move(move, fault)
 
@@ -373,6 +391,8 @@ class Client:
             self.note_progress()
         if traits_of(fault).call_effect is CallEffect.HELD:  # the actor notices nothing
             return
+        if move.kind is Kind.EVENT:
+            self.phases.note_rest()
         if move.kind is not Kind.IDLE:
             self._names.take(move.name.label)
         if fault or move.kind is Kind.EVENT:
@@ -428,8 +448,13 @@ class Client:
     def _name(self, offer: Offer) -> None:
         call = offer.held.call
         offer.name, offer.text = self._names.take(keys.label(call)), keys.describe_kind(call)
-        offer.is_first = offer.name.number == 1 or keys.generalize(offer.text) not in self._kinds_of_calls
-        self._kinds_of_calls.add(keys.generalize(offer.text))
+        general = keys.generalize(offer.text)
+        # Renewals and logins come from the same code of the client library at any time.
+        offer.is_in_loop = (
+            self.is_service and call not in (RENEWAL, LOGIN) and self.phases.is_in_loop(general)
+        )
+        offer.is_first = offer.name.number == 1 or (general, offer.is_in_loop) not in self._kinds_of_calls
+        self._kinds_of_calls.add((general, offer.is_in_loop))
         if call not in (WATCH, RENEWAL, LOGIN):
             offer.is_first_of_kind = call.access.kind not in self._kinds_of_access
             self._kinds_of_access.add(call.access.kind)

@@ -29,8 +29,18 @@ from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
-from rusd.explore.waits import OUTAGE, SAMPLE_SECONDS, SILENCE, TIMER_SECONDS
+from rusd.explore.waits import (
+    CONFIRMATION,
+    LAZY_SAMPLE_SECONDS,
+    LINGER_SECONDS,
+    OUTAGE,
+    PROLONGED_OUTAGE,
+    SAMPLE_SECONDS,
+    SILENCE,
+    TIMER_SECONDS,
+)
 from rusd.rpc.grpc import StatusError
+from rusd.rpc.grpc.metadata import decode_timeout
 
 _WRITES_AFTER_BACKUP = 10
 """The number of unrelated writes after the backup.  They ensure that a restore always lowers the revision."""
@@ -64,6 +74,10 @@ class Site:
     is_service: bool = False
     has_check: bool = False
     """Whether the user supplied a check.  This is set only for idle services."""
+    is_survey: bool = False
+    """Whether there is no check, and only services call etcd.  This is set only for idle services."""
+    may_give_up: bool = True
+    """False if the call's client is known to wait indefinitely for a response."""
 
     @classmethod
     def of_client(cls, client: Client, kind: Kind, steps: Steps) -> Site:
@@ -89,6 +103,7 @@ class Site:
             requires_leader=leaderless.requires_leader(offer.held.entry.source),
             is_first_of_kind=offer.is_first_of_kind,
             last_read=steps.last_read(client),
+            may_give_up=_may_give_up(offer.held.entry),
         )
 
     @classmethod
@@ -102,6 +117,8 @@ class Site:
             is_first=is_first,
             has_watches=has_watches,
             has_check=has_check,
+            is_survey=not has_check
+            and all(each.is_service or not each.usage.has_called for each in steps.clients),
         )
 
     @property
@@ -177,6 +194,40 @@ class Lost(Failing):
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.client.release(steps.take_call(step).held, self._client_error(step))
+
+
+class NoResponse(Fault):
+    """A call is not applied, and gets no response until its client's deadline.
+
+    Client libraries silently retry many calls that fail at once, so the program never sees that error.  This
+    fault takes seconds, so it is tried only on services.  Their other calls are served in the meantime.
+    """
+
+    def applies(self, site: Site) -> bool:
+        has_timeout = site.is_request and site.may_give_up and site.call not in (*QUEUEING, OBSERVE)
+        return site.is_service and site.is_live and site.is_first and has_timeout
+
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
+        assert step.offer is not None
+        held, longest = step.offer.held, CONFIRMATION * script.limits.fault
+        deadline = _deadline_of(held.entry)
+        is_in_reach = deadline is not None and deadline <= longest
+        seconds = longest + LINGER_SECONDS if is_in_reach else min(leaderless.TIMEOUT_SECONDS, longest)
+        step.client.offers.remove(step.offer)
+        step.client.lasting.leave_unanswered(held, seconds, step.fault)
+        step.label = ""  # the trace marks the call when it fails
+
+
+def _deadline_of(entry: Entry) -> float | None:
+    """Return how many seconds a call's client said that it would wait.  HTTP clients don't say."""
+    header = entry.source and entry.source.header(b"grpc-timeout")
+    return decode_timeout(header) if header else None
+
+
+def _may_give_up(entry: Entry) -> bool:
+    """Return False for a Go call without a deadline.  Other clients can have one that they don't send."""
+    agent = (entry.source and entry.source.header(b"user-agent")) or b""
+    return b"grpc-go" not in agent or _deadline_of(entry) is not None
 
 
 class Applied(Failing):
@@ -350,13 +401,7 @@ class Outage(Fault):
             with trio.CancelScope(shield=True):
                 for outage in begun.values():
                     await steps.server.faults.end_outage(outage)
-        steps.record_incident(step, "etcd is back", is_outside=True)
-        for client in steps.clients:
-            client.take_withdrawn()
-            client.note_progress()
-            client.react_to((step.fault, step.move.kind), expects_retry=not client.is_service)
-            for offer in client.offers:
-                offer.since = trio.current_time()
+        _note_return(step, steps)
 
     def _seconds_when_idle(self, seconds: float, script: Script) -> float:
         """Return how long the outage lasts if it hits an idle service.
@@ -402,9 +447,7 @@ class Outage(Fault):
         await trio.lowlevel.checkpoint()
         with trio.move_on_after(SAMPLE_SECONDS):
             await steps.server.faults.timeline.changed()
-        for client in steps.clients:
-            steps.record_completed_calls(client)
-        steps.flush()
+        _record_calls(steps)
 
     async def _go_down(self, step: CurrentStep, steps: Steps) -> None:
         for client in steps.clients:
@@ -467,6 +510,37 @@ class LongOutage(Outage):
     async def _go_down(self, step: CurrentStep, steps: Steps) -> None:
         await super()._go_down(step, steps)
         await steps.end_leases(step, steps.leases(step.client), "its leases expire in the meantime")
+
+
+class ProlongedOutage(Fault):
+    """etcd is out of reach for so long that a service with a limited number of retries gives up.
+
+    The connections are closed, and then every call fails, as behind a proxy that has lost its backend.
+    Refusing new connections would hide the attempts, which show whether a service is still backing off.
+    """
+
+    def applies(self, site: Site) -> bool:
+        return site.is_idle and site.is_first and site.is_survey
+
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
+        step.writes.add(EVERYTHING)
+        faults, seconds = steps.server.faults, PROLONGED_OUTAGE * script.limits.fault
+        steps.record_incident(step, f"etcd is unavailable for {seconds:g} s", is_outside=True)
+        for client in steps.clients:
+            await faults.end_outage(faults.begin_outage(outages.REFUSED, client.name))
+            client.stop_observing()
+        with trio.move_on_after(seconds):
+            while True:
+                for client in steps.clients:
+                    client.apply_outage(lambda _held: errors.STOPPED())
+                await trio.sleep(LAZY_SAMPLE_SECONDS)  # this also slows down retries that have no pause
+                _record_calls(steps)
+        _record_calls(steps)
+        for client in steps.clients:
+            if leases := steps.lease_timers.due(steps.leases(client), within=seconds):
+                own = attrs.evolve(step, client=client)
+                await steps.end_leases(own, leases, "its leases expire in the meantime")
+        _note_return(step, steps)
 
 
 class BreakRenewals(Fault):
@@ -638,6 +712,7 @@ CLASSES: dict[str, Fault] = {
     # program would get the same finding.
     "lost.deadline": Lost(errors.TIMEOUT_LEADERLESS, _is_proposed),
     "lost.stopped": Lost(errors.STOPPED, _asks_leader),
+    "lost.unanswered": NoResponse(),
     "applied": Applied(),
     "applied.leader-failed": Applied(errors.TIMEOUT_LEADER_FAILED, _is_proposed),
     "applied.connection-lost": Applied(errors.TIMEOUT_CONNECTION_LOST, _is_proposed),
@@ -653,6 +728,7 @@ CLASSES: dict[str, Fault] = {
     "outage.refused": RefusedOutage(),
     "outage.silent": SilentOutage(),
     "outage.long": LongOutage(),
+    "outage.prolonged": ProlongedOutage(),
     "break-renewals": BreakRenewals(),
     "token": Token(),
     "bad-member": BadMember(),
@@ -666,13 +742,30 @@ CLASSES: dict[str, Fault] = {
 
 def faults_for(site: Site, allowed: Collection[str]) -> tuple[str, ...]:
     """Return the forms of the ``allowed`` faults that can be injected at ``site``."""
-    if site.kind is Kind.SPIN:  # faults were already tried on the earlier repetitions
+    if site.kind is Kind.SPIN and not site.is_first:  # faults were already tried on the earlier repetitions
         return ()
     if site.call == LOGIN:  # the other faults are tried on the call that follows
         return ("lost",) if "lost" in allowed else ()
     return tuple(
         name for name, fault in CLASSES.items() if FORMS[name].name in allowed and fault.applies(site)
     )
+
+
+def _record_calls(steps: Steps) -> None:
+    for client in steps.clients:
+        steps.record_completed_calls(client)
+    steps.flush()
+
+
+def _note_return(step: CurrentStep, steps: Steps) -> None:
+    """Record the end of an outage."""
+    steps.record_incident(step, "etcd is back", is_outside=True)
+    for client in steps.clients:
+        client.take_withdrawn()
+        client.note_progress()
+        client.react_to((step.fault, step.move.kind), expects_retry=not client.is_service)
+        for offer in client.offers:
+            offer.since = trio.current_time()
 
 
 def _stream_error(client: Client) -> StatusError:

@@ -19,6 +19,7 @@ from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
 from rusd.explore.rules.mistakes import Mistake, MistakeReader, missed_events, unproven_mistakes
 from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.recovery import keeps_exiting, missing_steady_states
+from rusd.explore.rules.recovery.backoff import backs_off_until
 from rusd.explore.rules.recovery.duration import recovery_seconds
 from rusd.explore.rules.recovery.state import changes_since, disturbed_at
 from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff, missing_timeouts
@@ -239,7 +240,8 @@ class Judge:
         all_unconfirmed_failures = [each for each in concerns if isinstance(each, UnconfirmedFailure)]
         unconfirmed_failures = self._worth_waiting_for(all_unconfirmed_failures)
         for unconfirmed in unconfirmed_failures:
-            if min(now, unconfirmed.last) >= unconfirmed.since + self._seconds_for(unconfirmed):
+            since = max(unconfirmed.since, backs_off_until(self._history, unconfirmed.failure.actor))
+            if min(now, unconfirmed.last) >= since + self._seconds_for(unconfirmed):
                 failure = _with_other_missing_activities(
                     _cause_of(unconfirmed.failure, unconfirmed_failures), unconfirmed_failures, now
                 )
@@ -372,7 +374,10 @@ class Judge:
         began = history.records[0].at
         waited = now - (disturbed_at(history) if history.faults else began)
         wait = f"The explorer waited {waited:.0f} s; --patience lengthens that wait."
-        return attrs.evolve(failure, details=(*failure.details, wait), age=now - began, waited=waited)
+        # A service gives up during a long outage, so the control run need not cover the wait after it.
+        is_long = any(fault.kind.lasts_minutes for fault in history.faults)
+        age = now - began - (waited if is_long else 0.0)
+        return attrs.evolve(failure, details=(*failure.details, wait), age=age, waited=waited)
 
     def _note_all(self, failures: Iterable[Failure]) -> None:
         for failure in failures:

@@ -15,6 +15,7 @@ from rusd.control.methods import RENEWAL
 from rusd.control.outages import Outage
 from rusd.explore.history import Obstacle
 from rusd.rpc.grpc import StatusError
+from rusd.rpc.grpc.status import deadline_exceeded
 
 
 class Refusal(NamedTuple):
@@ -51,18 +52,30 @@ class LastingFaults:
         self._faults = faults
         self._timeout_seconds = 0.0
         self._times_out_at: float | None = None
+        self._unanswered: dict[HeldCall, tuple[float, str]] = {}
+
+    def leave_unanswered(self, held: HeldCall, seconds: float, fault: str) -> None:
+        """Hold a call until its client gives up.  If that takes over ``seconds``, the call times out."""
+        self._unanswered[held] = trio.current_time() + seconds, fault
+
+    @property
+    def abandoned(self) -> list[HeldCall]:
+        """The calls from :meth:`leave_unanswered` whose client has given up."""
+        return [held for held in self._unanswered if held.entry.gave_up]
 
     def begin_bad_member(self, outage: Outage, timeout_seconds: float) -> None:
         """Track an outage at one address.  The first request there times out after ``timeout_seconds``."""
         self.bad_member, self._timeout_seconds, self._times_out_at = outage, timeout_seconds, None
 
     def keeps_waiting(self, held: HeldCall) -> bool:
-        """Return whether a request to the leaderless member should stay held, because it has yet to time out.
+        """Return whether a request should stay held, because it has yet to time out.
 
-        The first request takes about as long to time out as on etcd, because a client may switch members
-        after a shorter timeout of its own.  Concurrent requests time out together with the first, and later
-        ones fail immediately to save time.
+        At a leaderless member, the first request takes about as long to time out as on etcd, because a client
+        may switch members after a shorter timeout of its own.  Concurrent requests time out together with the
+        first, and later ones fail immediately to save time.
         """
+        if held in self._unanswered:
+            return not held.entry.gave_up and trio.current_time() < self._unanswered[held][0]
         if self.bad_member is None or not self.bad_member.refusal(held.entry) or held.entry.gave_up:
             return False
         if not needs_log(held.call) or requires_leader(held.entry.source):
@@ -73,6 +86,10 @@ class LastingFaults:
 
     def take_refusal(self, held: HeldCall) -> Refusal | None:
         """Return why a new call must fail, or None if it may proceed."""
+        if held in self._unanswered:
+            _, fault = self._unanswered.pop(held)
+            error = deadline_exceeded() if held.entry.gave_up else as_told(held.call, errors.TIMEOUT())
+            return Refusal(error, Obstacle.NO_RESPONSE, fault)
         if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
             return Refusal(refusal[0], Obstacle.LEADERLESS_MEMBER)
         if held.entry.endpoint == self.stuck_endpoint and needs_log(held.call):

@@ -57,6 +57,6 @@ class LeaseTimers:
         """Reset every lease to its full TTL, as a new leader does."""
         self._left |= self._ttls
 
-    def due(self, leases: Iterable[int]) -> list[int]:
-        """Return the leases in ``leases`` whose timers have run out."""
-        return [lease for lease in leases if self._left.get(lease, 1.0) <= 0]
+    def due(self, leases: Iterable[int], within: float = 0.0) -> list[int]:
+        """Return the leases in ``leases`` whose timers have run out, or will ``within`` that many seconds."""
+        return [lease for lease in leases if self._left.get(lease, math.inf) <= within]

@@ -10,6 +10,7 @@ from rusd.explore.history import End, Start
 from rusd.explore.programs.functions import Ending
 from rusd.explore.runs.arrivals import Arrivals
 from rusd.explore.runs.client import Client
+from rusd.explore.runs.phases import Phases
 from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import Steps
 from rusd.explore.runs.supervisor import Supervisor
@@ -47,6 +48,7 @@ class Lifecycle:
 
         client.incarnation.is_live, client.incarnation.was_crashed = True, False
         client.react_to(None)
+        client.phases = Phases()
         # A sender never calls etcd, so don't wait for it.
         client.reaction.is_blocked = client.name in self._script.timings.senders
         client.stop_observing()

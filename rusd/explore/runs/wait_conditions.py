@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import attrs
 import trio
 
+from rusd.explore.rules.steady_states import SteadyState
 from rusd.explore.runs.arrivals import Arrivals, describe_absence
 from rusd.explore.runs.client import Client
 from rusd.explore.runs.injection_points import InjectionPointTracker
@@ -18,8 +19,9 @@ from rusd.explore.runs.lifecycle import Lifecycle
 from rusd.explore.runs.quiet import Quiet
 from rusd.explore.runs.script import Observations, Script
 from rusd.explore.runs.steps import Steps
+from rusd.explore.schedules.keys import label_of
 from rusd.explore.schedules.schedule import Deviation
-from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
+from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, START_SECONDS
 
 
 @attrs.define
@@ -68,7 +70,7 @@ class WaitConditions:
 
     @property
     def _awaits_timeout(self) -> bool:
-        """Whether a client is quiet only because its request is stuck at a leaderless member."""
+        """Whether a client is quiet only because a fault leaves its request without a response."""
         return any(client.reaction.awaits_timeout for client in self._steps.clients)
 
     # -- services that have yet to start
@@ -156,7 +158,22 @@ class WaitConditions:
         needs_idle_service = bool(left) and left[0].hits_idle_service
         if self._judge.is_warming_up(trio.current_time(), needs_rare=not needs_idle_service):
             return True
+        if not left:
+            return any(map(self._awaits_work_loop, self._lifecycle.services))
         return needs_idle_service and self._is_slow_to_start()
+
+    def _awaits_work_loop(self, service: Client) -> bool:
+        """Return whether a service has so far made one of its periodic calls only during startup.
+
+        The search can inject faults only into calls that it has seen.
+        """
+        steady_state = self._script.steady_states.get(service.name, SteadyState())
+        seconds = trio.current_time() - (self._first_idle_at or self._began)
+        return any(
+            seconds < 1.5 * each.begin + 2.5 * each.pause + START_SECONDS
+            and service.loop_calls.isdisjoint(label_of(*call) for call in each.calls)
+            for each in steady_state.of("read", "write")
+        )
 
     def _is_slow_to_start(self) -> bool:
         """Return whether services that are still starting only look idle because the machine is busy.

@@ -68,6 +68,8 @@ class Move:
     text: str = attrs.field(default="", eq=False)
     needs_deviation: bool = False
     """Whether only a deviation can select this move.  By default, it waits for the other moves."""
+    is_in_loop: bool = attrs.field(default=False, eq=False)
+    """Whether this is a call from a service's work loop.  See :mod:`rusd.explore.runs.phases`."""
 
     @property
     def actor(self) -> str:
@@ -95,6 +97,13 @@ class Deviation:
     """
     call: str = attrs.field(default="", eq=False)
     """A description of the move ``at``, or "" if the deviation was parsed from a replay token."""
+    is_in_loop: bool = attrs.field(default=False, eq=False)
+    """The :attr:`Move.is_in_loop` of the move that ``fault`` hits, if that is known."""
+
+    @classmethod
+    def of_fault(cls, move: Move, fault: str, visit: int = 1) -> Deviation:
+        """Return the deviation that injects ``fault`` into ``move``."""
+        return cls(move.name, fault, visit=visit, call=move.text, is_in_loop=move.is_in_loop)
 
     @classmethod
     def parse(cls, text: str) -> Deviation:
@@ -125,8 +134,8 @@ class Deviation:
 
     @property
     def is_costly(self) -> bool:
-        """Whether this is a slow fault, or one of the many forms that only vary the error."""
-        return self.is_slow or self.fault in OTHER_ERRORS
+        """Whether this fault takes seconds, or is one of the many forms that only vary the error."""
+        return self.is_slow or traits_of(self.fault).awaits_deadline or self.fault in OTHER_ERRORS
 
     def may_follow(self, before: Sequence[Deviation]) -> bool:
         """Return whether the search may append this deviation to those in ``before``.
@@ -179,6 +188,11 @@ class Plan:
             each.at.late() for each in self.deviations if traits_of(each.fault).call_effect is CallEffect.LATE
         ]
         return not dict(self.injection_points).keys() >= set(late)
+
+    @property
+    def lasts_minutes(self) -> bool:
+        """Whether the plan contains a long outage."""
+        return any(traits_of(fault).lasts_minutes for fault in self.faults)
 
     @property
     def faults(self) -> list[str]:
@@ -311,9 +325,7 @@ class Scheduler:
     def _choose_fault(self, move: Move) -> str:
         self._chosen[move.name] += 1
         visit = self._chosen[move.name]
-        taken = self._deviate(
-            [Deviation(move.name, fault, visit=visit, call=move.text) for fault in move.faults]
-        )
+        taken = self._deviate([Deviation.of_fault(move, fault, visit) for fault in move.faults])
         return "" if taken is None else taken.fault
 
     def _pass_turn(self, move: Move, fault: str) -> None:

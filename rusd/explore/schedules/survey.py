@@ -25,7 +25,7 @@ from rusd.explore.schedules.targets import Cell, Target, Targets
 
 _FEW_WINDOWS = 6
 _SLOW_WINDOW = 3
-"""In a joined plan, a fault window that waits for an outage or a renewal counts as this many windows."""
+"""In a joined plan, a fault window that waits for an outage, renewal or deadline counts as this many."""
 
 _MAX_MISSES = 2
 """How many more schedules may try the same fault on the same kind of call after an inconclusive run."""
@@ -88,7 +88,8 @@ class _Schedule:
     @property
     def length(self) -> int:
         """How many fault windows this schedule counts as in a joined plan."""
-        is_slow = any(traits_of(fault).leases is not Leases.KEPT for fault in self.plan.faults)
+        rows = map(traits_of, self.plan.faults)
+        is_slow = any(row.leases is not Leases.KEPT or row.awaits_deadline for row in rows)
         return _SLOW_WINDOW if is_slow else 1
 
 
@@ -116,6 +117,8 @@ class Survey:
         self.coverage = Coverage(depth)
         self.targets = Targets()
         self.budget = runs
+        self.long_outage: Plan | None = None
+        """The schedule with a long outage, until it has a verdict.  :meth:`next_plan` never returns it."""
         self._recorder = Recorder(self.coverage)
         self._max_windows = max_windows
         self._max_waiting = max_waiting
@@ -138,9 +141,25 @@ class Survey:
         return (self.coverage.runs + len(self._out)) / self.budget
 
     @property
+    def needs_long_outage(self) -> bool:
+        """Whether :attr:`long_outage` is worth its time.  It isn't if a short outage already shows a bug."""
+        if self.long_outage is None:
+            return False
+        fault, call = Target.of(self.long_outage.deviations[0])
+        return all(each.call != call for each in self.targets.find([traits_of(fault).name], Cell.FAILED))
+
+    def close_long_outage(self) -> None:
+        """Mark :attr:`long_outage` as done."""
+        if self.long_outage is not None:
+            self._done.add(self.long_outage)
+            self._sizes[1] -= 1
+            self.long_outage = None
+            self._note_depth()
+
+    @property
     def next_rank(self) -> Rank | None:
         """The rank of the next plan, or None if no plan is currently available."""
-        if self.used_share >= 1:
+        if self.coverage.runs + len(self._out) + (self.long_outage is not None) >= self.budget:
             return None
         if self._needs_first_run:
             return Rank.IDLE_SERVICE
@@ -257,6 +276,8 @@ class Survey:
             self.targets.note_verdict(scheduler.taken, Cell.FAILED if has_failed else cell)
         if (queued := self._out.pop(plan, None)) is not None:
             self._close(queued.schedule, has_deviated=has_deviated, has_failed=has_failed)
+        elif plan.lasts_minutes:
+            self.close_long_outage()
         self._note_depth()
         return has_deviated
 
@@ -278,7 +299,7 @@ class Survey:
     def extend(self, plan: Plan, execution: Execution) -> None:
         """Queue the schedules that add one deviation to ``plan``.  This may be called before its verdict."""
         execution, before = self.alone(plan, execution), plan.deviations
-        if len(before) >= self.coverage.depth:
+        if len(before) >= self.coverage.depth or plan.lasts_minutes:
             return
         scheduler = execution.follow(before)
         if scheduler.left:
@@ -301,9 +322,12 @@ class Survey:
         assert len(deviations) <= self.coverage.depth
         first, last = deviations[0], deviations[-1]
         plan = Plan(deviations, () if first.hits_idle_service else expected)
-        if plan in self._open or plan in self._done:
+        if plan in self._open or plan in self._done or (plan.lasts_minutes and self.long_outage):
             return
         self._sizes[len(deviations)] += 1
+        if plan.lasts_minutes:
+            self.long_outage = plan
+            return
         if len(self._queue) >= self._max_waiting:
             return
         self._open.add(plan)
@@ -428,7 +452,7 @@ def _with_novelties(plan: Plan, target: Target) -> _Schedule:
         return _Schedule(plan, target, ((Rank.NEW_CALL, target),), Rank.RARE)
     if fault in OTHER_ERRORS:
         return _Schedule(plan, target, ((Rank.NEW_ERROR, (actor, fault)),), Rank.RARE)
-    rank = Rank.RARE if last.is_slow else Rank.REPETITION
+    rank = Rank.RARE if last.is_costly else Rank.REPETITION
     return _Schedule(plan, target, _novelties_at_call(target, "" if first is last else first.fault), rank)
 
 
@@ -446,13 +470,14 @@ def _novelties_at_call(target: Target, earlier_fault: str) -> tuple[_Novelty, ..
     """Return what is new about injecting a fault into a call during startup, or during recovery from
     ``earlier_fault``.
     """
-    fault, (actor, method, _) = target
+    fault, (actor, method, *_) = target
     row, earlier = traits_of(fault), traits_of(earlier_fault)
     novelties: list[_Novelty] = [
         (Rank.NEW_FAULT, (actor, fault)),
         (Rank.NEW_CALL, target),
-        (Rank.NEW_RECOVERY, (target, earlier.name)),
     ]
+    if not row.awaits_deadline:  # too slow to repeat in each recovery
+        novelties.append((Rank.NEW_RECOVERY, (target, earlier.name)))
     if row.disrupts_recovery and earlier.has_fragile_recovery:
         novelties.append((Rank.PROMISING, (actor, fault, method, earlier.name)))
     elif row.is_promising_at(method):

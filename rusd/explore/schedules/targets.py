@@ -20,12 +20,14 @@ class CallKind(NamedTuple):
     """A group of calls from one program that use the same method, with keys differing only in numbers and
     ids.
 
-    A program's watch events count as one more kind, and so does its idle time.
+    A service's calls at startup and in its work loop are of different kinds.  A program's watch events count
+    as one more kind, and so does its idle time.
     """
 
     actor: str
     method: str
     keys: bytes
+    is_in_loop: bool = False
 
     @property
     def is_lease_call(self) -> bool:
@@ -44,7 +46,7 @@ class Target(NamedTuple):
         """Return the cell that a deviation tests."""
         actor, label = deviation.at.actor, deviation.at.label
         keys = generalize(deviation.call) or label.key_hash.encode()
-        return cls(deviation.fault, CallKind(actor, label.method, keys))
+        return cls(deviation.fault, CallKind(actor, label.method, keys, deviation.is_in_loop))
 
 
 class Cell(IntEnum):
@@ -98,7 +100,8 @@ class Targets:
         if target.fault in OTHER_ERRORS and state > Cell.PASSED:
             target = target._replace(fault=FORMS[target.fault].name)
         if target.fault and target.fault not in OTHER_ERRORS:
-            self.calls.setdefault(target.call, deviation.call or target.call.method)
+            text = deviation.call or target.call.method
+            self.calls.setdefault(target.call, f"{text} after startup" if deviation.is_in_loop else text)
             self._cells[target] = max(self[target], state)
 
     def reopen(self) -> None:

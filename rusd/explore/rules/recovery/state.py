@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from rusd.control.calls import KeyRange
 from rusd.control.methods import RENEWAL, TIME_TO_LIVE, WATCH
+from rusd.explore.fault_kinds import traits_of
 from rusd.explore.history import Call, Change, End, FaultBegan, History, Holding, Incident, Obstacle, Start
 from rusd.explore.rules.failure import Advice, Claim, Failure
 from rusd.explore.rules.retries import is_hopeless
@@ -235,7 +236,7 @@ def disturbed_at(history: History) -> float:
                 at, has_expired = record.at, False
             case Call() if _is_request_without_leader(record) and not has_timed_out:
                 at, has_timed_out = record.at, True  # the first request takes seconds to fail
-            case Call() if record.is_late and record.changes:
+            case Call() if (record.is_late and record.changes) or traits_of(record.fault).awaits_deadline:
                 at = record.at
             case Incident() if not record.leases or record.fault:
                 at = record.at
