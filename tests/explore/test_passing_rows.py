@@ -47,7 +47,7 @@ def cells(result, variant):
 
 
 def headlines(result):
-    return [finding.headline for finding in result.findings]
+    return [finding.headline.partition(" within")[0] for finding in result.findings]
 
 
 def recovery_seconds(result):

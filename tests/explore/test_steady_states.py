@@ -172,9 +172,7 @@ def test_a_standby_that_still_waits_in_its_queue_only_warns():
     builder.hold("b", first)
     assert [each.is_warning for each in suspected(builder, steady_states)] == [True]
     builder.hold("a")
-    assert [each.is_warning for each in suspected(builder, steady_states) if "writes" in each.brief] == [
-        False
-    ]
+    assert [each.is_warning for each in suspected(builder, steady_states) if "write" in each.brief] == [False]
 
 
 @pytest.mark.parametrize(("later", "holds"), [(poller(2), True), (poller(2, 20), False), (poller(25), False)])

@@ -65,9 +65,9 @@ def test_the_table_shows_each_faults_result_and_the_token_reproduces_a_finding()
         "",
         "  ✓ a call times out (lost)          injected at 1 point, recovers within X s, is restarted",
         "  - its lease expires (expire)       not tried, because it has no lease",
-        "  ✗ its watch breaks (break-watch)   no-recovery: does not watch k again",
+        "  ✗ its watch breaks (break-watch)   no-recovery: does not watch k again within X s",
     ]
-    with pytest.raises(Finding, match="a does not watch k again \\(replayed"):
+    with pytest.raises(Finding, match="a does not watch k again within 45 s \\(replayed"):
         run_test(
             lambda etcd: etcd.explore(services=[service], faults=faults),
             replay=result.failures[0].replay,
