@@ -37,6 +37,8 @@ OWN = Origin()
 
 def origin_of(call: Call) -> Origin:
     """Return the address that ``call`` arrived on."""
+    if "@" not in call.peer:
+        return OWN
     client, _, number = call.peer.rpartition("@")[0].partition("#")
     return Origin(unquote(client), int(number) if number.isdecimal() else 0)
 

@@ -146,6 +146,12 @@ class Interceptor:
         seen.number = entry.number
         for log in self.logs:
             log.add(seen, size)
+        has_faults = self.outages.any_active
+        for plans in self.plans:
+            has_faults = has_faults or plans.has_faults
+        return entry, self._effect_on(entry, seen, origin) if has_faults else None
+
+    def _effect_on(self, entry: Entry, seen: SeenCall, origin: Origin) -> Effect | None:
         hits: dict[Kind, Fault] = {}
         levels = self.outages.by_level(origin)
         for plans, outages in zip(self.plans, levels, strict=True):
@@ -159,7 +165,7 @@ class Interceptor:
             )
             plans.take(seen, hits, next(silences, None))
         entry.is_hindered = "hold" in hits or "delay" in hits or any(levels)
-        return entry, effect_of(entry, hits) if hits or any(levels) else None
+        return effect_of(entry, hits) if hits or any(levels) else None
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
         """Inject the delay and the error from ``effect``.

@@ -139,9 +139,14 @@ class Outages:
         """Whether a "down" outage is active for the server or its cluster."""
         return any(outage.kind == DOWN for outage in self.at(Origin()))
 
+    @property
+    def any_active(self) -> bool:
+        """Whether the server or its cluster has an outage, on any address."""
+        return bool(self.current or (self._cluster is not None and self._cluster.current))
+
     def at(self, origin: Origin) -> list[Outage]:
         """Return the outages that affect an address, with the cluster's first."""
-        return [outage for level in self.by_level(origin) for outage in level]
+        return [outage for level in self.by_level(origin) for outage in level] if self.any_active else []
 
     def by_level(self, origin: Origin) -> list[list[Outage]]:
         """Like :meth:`at`, but return separate lists for the cluster (if any) and for this server."""

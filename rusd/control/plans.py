@@ -131,6 +131,11 @@ class PlannedFaults:
         self._faults.clear()
         return [entry for hold in holds if isinstance(hold, Hold) for entry in hold.released]
 
+    @property
+    def has_faults(self) -> bool:
+        """Whether any fault is planned for calls."""
+        return bool(self._faults)
+
     def take(self, call: SeenCall, hits: dict[Kind, Fault], silence: Fault | None = None) -> None:
         """Add the faults that hit ``call`` to ``hits``, and update their counters.
 

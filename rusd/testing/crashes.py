@@ -33,6 +33,7 @@ class Crashes:
         self._set_paused: Callable[[bool], None] = lambda _paused: None
         self._awake_at: float | None = None
         self._is_held = False
+        self._is_used = False  # whether a crash or a sleep was ever planned
         self.planned: dict[str, bool] = {}
         """Maps each point where a crash is planned to whether that crash includes a power loss."""
         self.died_at = ""
@@ -41,6 +42,7 @@ class Crashes:
 
     def crash_at(self, point: str, skip: int, *, power_loss: bool) -> None:
         """Plan a crash at ``point``.  Raises :class:`ValueError` for invalid arguments."""
+        self._is_used = True
         self._points.crash_at(point, skip)
         self.planned[point] = power_loss
 
@@ -51,6 +53,7 @@ class Crashes:
 
         Raises :class:`ValueError` for invalid arguments.
         """
+        self._is_used = True
         self._points.sleep_at(point, seconds, skip, times)
         self._set_paused = set_paused
         self.planned.pop(point, None)
@@ -72,6 +75,8 @@ class Crashes:
 
     def reach(self, point: str) -> None:
         """The environment's ``crash_point`` hook.  Raises :class:`CrashedError` once the member crashed."""
+        if not self._is_used:  # a write passes about 50 points in a cluster
+            return
         if not self.died_at:
             self._points.reach(point)
         if self.died_at:
