@@ -260,6 +260,11 @@ class Environment:
         # Code that runs for each request calls crash_point directly instead.
         return None if self.crash_point is None else self.crash_point(point)
 
+    shares_process: bool = False
+    """Whether other members or clients run in the server's process, as with the test kit.  If so, the server
+    never busy-polls its sockets or blocks on them, because that would keep the others from running.
+    """
+
 
 def real_environment(*, fsync: bool = True, log_sink: LogSink | None = None) -> Environment:
     """Return an environment backed by the system's clock, files, sockets and randomness.

@@ -58,12 +58,22 @@ class _Pipe:
         self.reader_closed = False
         self.broken = False
         self.changed = trio.lowlevel.ParkingLot()
+        self.is_delayed = latency is not None or bandwidth is not None
+        self.on_readable: Callable[[], None] | None = None
+
+    def _notify(self) -> None:
+        if self.changed:  # usually empty, and unpark_all() costs more than a write
+            self.changed.unpark_all()
+        if self.on_readable is not None and (self.reader_closed or self.readable):
+            self.on_readable()
 
     @property
     def readable(self) -> bool:
-        return self.broken or (
-            not self.held and (self._arrived() > 0 or (self.writer_closed and not self._data))
-        )
+        if self.broken or self.held:
+            return self.broken
+        if self._data:
+            return not self.is_delayed or self._arrived() > 0
+        return self.writer_closed
 
     @property
     def next_arrival(self) -> float:
@@ -77,10 +87,10 @@ class _Pipe:
     def read(self, limit: int) -> bytes | None:
         if self.held:
             return None
-        if arrived := self._arrived():
+        if arrived := self._arrived() if self.is_delayed else len(self._data):
             data = bytes(self._data[: min(limit, arrived)])
             del self._data[: len(data)]
-            self.changed.unpark_all()
+            self._notify()
             return data
         return b"" if self.writer_closed and not self._data else None
 
@@ -89,9 +99,9 @@ class _Pipe:
         taken = data[:room]
         if taken:
             self._data += taken
-            if self._latency is not None or self._bandwidth is not None:
+            if self.is_delayed:
                 self._plan_arrivals(len(taken))
-            self.changed.unpark_all()
+            self._notify()
         return len(taken)
 
     def _plan_arrivals(self, size: int) -> None:
@@ -121,21 +131,21 @@ class _Pipe:
     def hold(self, *, held: bool) -> None:
         """Cut or restore the link.  Bytes written to a cut link are held until it is restored."""
         self.held = held
-        self.changed.unpark_all()
+        self._notify()
 
     def close_reader(self) -> None:
         self.reader_closed = True
         self._drop()
-        self.changed.unpark_all()
+        self._notify()
 
     def close_writer(self) -> None:
         self.writer_closed = True
-        self.changed.unpark_all()
+        self._notify()
 
     def break_off(self) -> None:
         self.broken = True
         self._drop()
-        self.changed.unpark_all()
+        self._notify()
 
 
 class MemoryChannel:
@@ -167,6 +177,20 @@ class MemoryChannel:
         if self._outgoing.reader_closed:
             raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
         return self._outgoing.write(data)
+
+    def report_readable(self, callback: Callable[[], None] | None) -> bool:
+        """Call ``callback`` whenever the channel changes and is readable, and now if it is readable.
+
+        This takes the place of a descriptor for the server's poller.  None ends the reports.  Returns False,
+        and does nothing, if delivery is delayed, because then a task has to wait for the right time.
+        """
+        pipe = self._incoming
+        if pipe.is_delayed or (self._closed and callback is not None):
+            return False
+        pipe.on_readable = callback
+        if callback is not None and pipe.readable:
+            callback()
+        return True
 
     async def wait_readable(self) -> None:
         await trio.lowlevel.checkpoint()

@@ -285,7 +285,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
     )
     # A single poller reads from all connections, so that the replica can handle simultaneous messages from
     # clients and peers as one batch.
-    poller = Poller(replica.group_commit, monotonic)
+    poller = Poller(replica.group_commit, monotonic, busy_polls=not environment.shares_process)
     lost_data = trio.Event()
     timing = peer_timing(config)
     network = PeerTransport(

@@ -15,8 +15,8 @@ from tests.support.http import ask
 from tests.test_cli import running
 
 PAGE = Path(__file__).parents[2] / "docs" / "internals" / "architecture.md"
-ONLY_FOR_TESTS = re.compile(r"crash points|SerialQueue\.run|accept at")
-"""The tasks for crash points and named addresses, which a plain server doesn't have."""
+ONLY_FOR_TESTS = re.compile(r"crash points|SerialQueue\.run|accept at|read from memory")
+"""The tasks for crash points, named addresses and links in memory, which a plain server doesn't have."""
 LEADER_WITH_A_WATCH = """\
 server
 ├─ abandoned lock keys

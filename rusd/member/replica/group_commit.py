@@ -24,6 +24,7 @@ class GroupCommit:
     client gets its response, because tests often read from a follower right afterwards.
 
     ``start_pass`` runs a pass immediately, and must not raise.  ``start_pass_soon`` schedules one in a task.
+    Without ``waits_for_peers``, the commit index is never delayed.
     """
 
     def __init__(
@@ -34,12 +35,14 @@ class GroupCommit:
         *,
         start_pass: Callable[[], None],
         start_pass_soon: Callable[[], None],
+        waits_for_peers: bool = True,
     ) -> None:
         self._node = node
         self._writer = writer
         self._outbox = outbox
         self._start_pass = start_pass
         self._start_pass_soon = start_pass_soon
+        self._waits_for_peers = waits_for_peers
         self._is_collecting = False  # between begin_turns() and end_turns()
         self._has_collected = False  # whether wake() was called in that time
         self._holds_commit_index = False
@@ -73,7 +76,7 @@ class GroupCommit:
 
         This is true if there are peers, writes arrive in a steady stream, and no batch is being written.
         """
-        return self._outbox.has_peers and self._writer.expects_batch()
+        return self._outbox.has_peers and self._waits_for_peers and self._writer.expects_batch()
 
     def end_polling(self) -> None:
         """Send the commit index that :meth:`end_turns` held back, because no further write arrived."""

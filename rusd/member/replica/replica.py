@@ -119,6 +119,7 @@ class Replica:
             self._outbox,
             start_pass=self._start_pass_here,
             start_pass_soon=self._work.set,
+            waits_for_peers=not environment.shares_process,
         )
         self.delays = Delays(
             core, environment.clock, log, tick_interval=tick_interval, request_timeout=request_timeout

@@ -154,7 +154,8 @@ class Link:
         except OSError:
             data = b""
         if data is None:
-            return True
+            self._more = False
+            return self._channel.fileno() >= 0  # a paused test server withdraws its descriptors
         if not data:
             self.close()
             return False

@@ -23,7 +23,11 @@ evicts most of the server's code and data from the CPU caches, and consecutive s
 
 With 16 and with 64 single-stream clients, the shared task gives a fifth to a third more requests per second,
 and batched sends add 50 % for reads.  Busy-polling gives a lone client 50 % more requests.  All of this
-requires epoll and a channel with a file descriptor.  Other connections wait in their own tasks.
+requires epoll and a channel with a file descriptor.
+
+The members of a test cluster talk through channels in memory, which report by themselves when they are
+readable.  Their callbacks run in the same kind of batch (:mod:`~rusd.rpc.net.memory_batches`).  All other
+connections wait in their own tasks.
 """
 
 from __future__ import annotations
@@ -39,9 +43,11 @@ from typing import Final, Protocol
 import trio
 
 from rusd.base.tasks.runnable import RunnableTasks
+from rusd.base.tasks.signal import Signal
 from rusd.environment import Channel
 from rusd.rpc.http2.floods import no_time
 from rusd.rpc.net.flusher import Flushable
+from rusd.rpc.net.memory_batches import MemoryBatches, current_batches
 
 ReadCallback = Callable[[], bool]
 """Reads and handles requests without blocking.  Returns False if the connection's own task must take over."""
@@ -162,7 +168,7 @@ class Poller:
     """Watches channels, and runs their read callbacks while :meth:`run` is running.
 
     ``pace``, if given, returns how many callbacks may run in the current event loop iteration.  It also
-    disables busy-polling.
+    disables busy-polling, as ``busy_polls=False`` does.
     """
 
     def __init__(
@@ -171,14 +177,21 @@ class Poller:
         now: Callable[[], float] = no_time,
         *,
         pace: Callable[[], int] | None = None,
+        busy_polls: bool = True,
     ) -> None:
         self._observer = observer or _NoObserver()
         # Observers written for earlier releases use a different name for this method.
         self._end_polling = getattr(self._observer, "end_pass", None) or self._observer.end_polling
         self._pace = pace
+        self._busy_polls = busy_polls and pace is None
         self._now = now
-        self._ready: deque[tuple[int, int]] = deque()  # epoll events that have not been handled yet
-        self._monitored: dict[int, _Monitored] = {}
+        self._ready: deque[tuple[int, int]] = deque()  # events that have not been handled yet
+        self._monitored: dict[int, _Monitored] = {}  # by descriptor, negative for a channel in memory
+        self._descriptors: dict[int, int] = {}  # by id(channel), because a paused channel hides its own
+        self._reported: set[int] = set()  # the channels in memory that are in _ready
+        self._has_reports = Signal()
+        self._nursery: trio.Nursery | None = None  # set while run() runs
+        self._memory: MemoryBatches | None = None  # set by the first channel in memory
         self._parsed: deque[Servable] = deque()  # connections with parsed requests to serve
         self._written: list[Flushable] = []  # connections that need flushing
         self._failures = 0  # failed busy-polls, minus the successful ones since
@@ -196,27 +209,63 @@ class Poller:
     async def run(self) -> None:
         """Run the read callbacks of readable channels.  Never returns."""
         epoll = self._open()
-        if epoll is None:
-            await trio.sleep_forever()
         try:
-            while True:
-                if self._parsed:  # the epoll won't report these requests again
-                    await trio.lowlevel.checkpoint()
-                else:
-                    await trio.lowlevel.wait_readable(epoll.fileno())
-                polled, since = 0, self._begin_round()
-                while self._run_batch(epoll) and ((waits := self._may_wait()) or self._may_poll()):
-                    polled += 1
-                    # Yield before polling, so that other tasks run while the client reads its response.
-                    if polled > _MAX_POLLED_BATCHES or self._now() - since > _WAITING_SECONDS:
-                        self._end_polling()
-                        await trio.lowlevel.checkpoint()
-                        polled, since = 0, self._begin_round()
-                    if not (self._wait(epoll) if waits and self._may_wait() else self._poll(epoll)):
-                        break
-                self._end_polling()
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                try:
+                    if epoll is None:
+                        await trio.sleep_forever()
+                    await self._read_sockets(epoll)
+                finally:
+                    self._nursery = None
         finally:
             self._close(epoll)
+
+    async def _read_sockets(self, epoll: _Epoll) -> None:
+        while True:
+            if self._parsed:  # the epoll won't report these requests again
+                await trio.lowlevel.checkpoint()
+            else:
+                await trio.lowlevel.wait_readable(epoll.fileno())
+            if self._memory is not None:  # busy-polling would keep the other members from running
+                self._memory.run(self._now, first=partial(self._run_only_batch, epoll))
+                continue
+            polled, since = 0, self._begin_round()
+            while self._run_batch(epoll) and ((waits := self._may_wait()) or self._may_poll()):
+                polled += 1
+                # Yield before polling, so that other tasks run while the client reads its response.
+                if polled > _MAX_POLLED_BATCHES or self._now() - since > _WAITING_SECONDS:
+                    self._end_polling()
+                    await trio.lowlevel.checkpoint()
+                    polled, since = 0, self._begin_round()
+                if not (self._wait(epoll) if waits and self._may_wait() else self._poll(epoll)):
+                    break
+            self._end_polling()
+
+    def _run_only_batch(self, epoll: _Epoll | None) -> None:
+        self._run_batch(epoll)
+        self._end_polling()
+
+    async def _run_memory_batches(self, batches: MemoryBatches) -> None:
+        while True:
+            await self._has_reports.wait()
+            batches.run(self._now)
+
+    def read_memory(self) -> None:
+        """Run one batch for the channels in memory."""
+        self._run_only_batch(None)
+        if self._memory is not None and (self._ready or self._parsed):
+            self._memory.add(self)
+
+    def wake(self) -> None:
+        """Wake the task that runs the batches for channels in memory."""
+        self._has_reports.set()
+
+    def _report(self, batches: MemoryBatches, descriptor: int) -> None:
+        if descriptor not in self._reported:
+            self._reported.add(descriptor)
+            self._ready.append((descriptor, 0))
+        batches.add(self)
 
     def _begin_round(self) -> float:
         """Record that this task has been resumed, and return the current time."""
@@ -242,7 +291,7 @@ class Poller:
         if self._batches_to_skip:
             self._batches_to_skip -= 1
             return False
-        return self._pace is None
+        return self._busy_polls
 
     def _poll(self, epoll: _Epoll) -> bool:
         """Busy-poll briefly.  Return whether a channel became readable."""
@@ -273,7 +322,7 @@ class Poller:
         if seconds > _LONG_YIELD_SECONDS:
             self._next_yield = now + _YIELD_PENALTY * seconds
 
-    def _run_batch(self, epoll: _Epoll) -> bool:
+    def _run_batch(self, epoll: _Epoll | None) -> bool:
         """Run one batch of read callbacks.  Return whether it was small enough to busy-poll afterwards."""
         monitored, ready, now = self._monitored, self._ready, self._now
         limit = _MAX_CALLBACKS if self._pace is None else self._pace()
@@ -290,11 +339,14 @@ class Poller:
                 # Keep polling for new arrivals, because the whole batch shares the cost of one sync.
                 # Leftover connections go first in the next batch, whereas epoll would start with the same
                 # ones again.
-                ready.extend(epoll.poll(0, limit))
+                if epoll is not None:
+                    ready.extend(epoll.poll(0, limit))
                 if not ready:
                     break
             callbacks += 1
             descriptor, _ = ready.popleft()
+            if descriptor < 0:
+                self._reported.remove(descriptor)
             # The entry is missing if the channel was closed after the poll.  A new channel may have reused
             # the descriptor, but running its callback is harmless.
             entry = monitored.get(descriptor)
@@ -349,12 +401,30 @@ class Poller:
         then wait for it directly.  Call :meth:`forget` before closing the channel.
         """
         descriptor = channel.fileno()
-        epoll = self._open()
-        if epoll is None or epoll.closed or descriptor < 0:
-            return False
-        epoll.register(descriptor, select.POLLIN)  # the same as EPOLLIN, which only Linux has
-        self._monitored[descriptor] = _Monitored(callback, trio.lowlevel.current_task())
+        if descriptor >= 0:
+            epoll = self._open()
+            if epoll is None or epoll.closed:
+                return False
+            epoll.register(descriptor, select.POLLIN)  # the same as EPOLLIN, which only Linux has
+        else:
+            descriptor = -id(channel)
+            if not self._subscribe(channel, descriptor):
+                return False
+        self._descriptors[id(channel)] = descriptor
+        self._monitored[descriptor] = _Monitored(channel, callback, trio.lowlevel.current_task())
         await trio.lowlevel.wait_task_rescheduled(partial(self._abort, descriptor))
+        return True
+
+    def _subscribe(self, channel: Channel, descriptor: int) -> bool:
+        """Ask a channel in memory to report when it is readable.  Return whether it will."""
+        if self._nursery is None or self._pace is not None:
+            return False
+        batches = current_batches()
+        if not _report_readable(channel, partial(self._report, batches, descriptor)):
+            return False
+        if self._memory is None:
+            self._memory = batches
+            self._nursery.start_soon(self._run_memory_batches, batches, name="read from memory")
         return True
 
     def _abort(self, descriptor: int, _: object) -> trio.lowlevel.Abort:
@@ -366,34 +436,48 @@ class Poller:
 
         Does nothing if the channel is not being watched.
         """
-        if channel.fileno() in self._monitored:
-            self._dismiss(channel.fileno())
+        if (descriptor := self._descriptors.get(id(channel))) is not None:
+            self._dismiss(descriptor)
 
     def _dismiss(self, descriptor: int) -> None:
         trio.lowlevel.reschedule(self._remove(descriptor).task)
 
     def _remove(self, descriptor: int) -> _Monitored:
-        if self._epoll is not None:
+        entry = self._monitored.pop(descriptor)
+        del self._descriptors[id(entry.channel)]
+        if descriptor < 0:
+            _report_readable(entry.channel, None)
+        elif self._epoll is not None:
             self._epoll.unregister(descriptor)
-        return self._monitored.pop(descriptor)
+        return entry
 
-    def _close(self, epoll: _Epoll) -> None:
+    def _close(self, epoll: _Epoll | None) -> None:
         """Close the epoll, and hand every channel back to its own task."""
         self._serve(float("inf"))  # because those tasks wait only for new bytes
         self._flush()
         for descriptor in list(self._monitored):
             self._dismiss(descriptor)
+        if self._memory is not None:
+            self._memory.discard(self)
         if self._other_tasks is not None:
             self._other_tasks.close()
-        trio.lowlevel.notify_closing(epoll.fileno())
-        epoll.close()
+        if epoll is not None:
+            trio.lowlevel.notify_closing(epoll.fileno())
+            epoll.close()
+
+
+def _report_readable(channel: Channel, callback: Callable[[], None] | None) -> bool:
+    """Call ``MemoryChannel.report_readable``.  Return False for any other kind of channel."""
+    report = getattr(channel, "report_readable", None)
+    return report is not None and bool(report(callback))
 
 
 class _Monitored:
-    """A watched channel's read callback and its sleeping task."""
+    """A watched channel, its read callback and its sleeping task."""
 
-    __slots__ = ("callback", "task")
+    __slots__ = ("callback", "channel", "task")
 
-    def __init__(self, callback: ReadCallback, task: trio.lowlevel.Task) -> None:
+    def __init__(self, channel: Channel, callback: ReadCallback, task: trio.lowlevel.Task) -> None:
+        self.channel = channel
         self.callback = callback
         self.task = task

@@ -112,7 +112,7 @@ async def test_a_cancelled_task_gets_no_more_callbacks(nursery: trio.Nursery, pa
 async def test_without_a_descriptor_the_caller_waits_by_itself(nursery: trio.Nursery) -> None:
     poller = Poller()
     nursery.start_soon(poller.run)
-    transport = MemoryTransport()
+    transport = MemoryTransport(latency=lambda: 1.0)
     listener = await transport.listen("127.0.0.1", 0)
     channel = await transport.connect(*listener.address)
     assert not await poller.monitor(channel, lambda: pytest.fail("called"))
