@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import attrs
 import trio
 
+from rusd.base.values import frozen
 from rusd.control.arguments import checked_count
 from rusd.control.connections import OWN, Listeners, Origin, origin_of
 from rusd.environment import Listener, Transport, join_address
@@ -37,7 +37,7 @@ def client_of(call: Call) -> str:
     return origin_of(call).client
 
 
-@attrs.frozen
+@frozen
 class _ListenAddress:
     """The listening address of the most recently started server.
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Literal
 
-import attrs
 from google.protobuf.message import DecodeError, Message
 
+from rusd.base.values import frozen
 from rusd.control.methods import RANGES, request_type
 from rusd.store.mvcc.nesting import parse
 
@@ -31,7 +31,7 @@ def show(data: bytes, max_bytes: int = SHOWN_BYTES) -> str:
     return text if len(data) <= max_bytes else f"{text}… ({len(data)} bytes)"
 
 
-@attrs.frozen
+@frozen
 class KeyRange:
     """A single key, or the range from ``key`` (inclusive) to ``end`` (exclusive, etcd's ``range_end``)."""
 
@@ -66,7 +66,7 @@ class KeyRange:
         return f"{show(self.key)}..{show(self.end)}"
 
 
-@attrs.frozen
+@frozen
 class Access:
     """The keys and leases that a request refers to.
 

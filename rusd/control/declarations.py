@@ -6,6 +6,8 @@ import enum
 
 import attrs
 
+from rusd.base.values import frozen
+
 
 class Target(enum.Flag):
     """What a command can be sent to: a server, a cluster member, a cluster or the proxy."""
@@ -55,7 +57,7 @@ class _Required(enum.Enum):
 REQUIRED = _Required.REQUIRED
 
 
-@attrs.frozen
+@frozen
 class Argument:
     """A command's argument.  In Node and Java, arguments with defaults are passed as options."""
 
@@ -78,7 +80,7 @@ class Argument:
         return self.allows_null or self.default is None
 
 
-@attrs.frozen
+@frozen
 class Command:
     """The declaration of a control command.
 

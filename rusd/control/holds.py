@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
-import attrs
 import trio
 
+from rusd.base.values import frozen
 from rusd.control.arguments import check_seconds, checked_count
 from rusd.control.calls import SeenCall
 from rusd.control.methods import QUEUEING, has_one_response, is_stream
@@ -31,7 +31,7 @@ The proxy can't tell whether such a call is queued behind another client, so aft
 _SHOWN_CALLS = 5
 
 
-@attrs.frozen
+@frozen
 class Effect:
     """The faults to inject into one call, in order: a hold, a delay, then an error or a dropped response.
 

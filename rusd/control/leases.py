@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-import attrs
-
+from rusd.base.values import frozen
 from rusd.control.arguments import WrongTypeError
 from rusd.control.backend import Backend
 from rusd.control.calls import show
@@ -15,7 +14,7 @@ _SHOWN_LEASES = 5
 _SHOWN_KEYS = 3
 
 
-@attrs.frozen
+@frozen
 class Lease:
     """A snapshot of a lease, as returned by :meth:`Member.leases`."""
 
@@ -33,7 +32,7 @@ class Lease:
     """
 
 
-@attrs.frozen
+@frozen
 class LeaseSelection:
     """Selects leases by the client and key filters in ``calls``, and optionally by the id ``lease``."""
 

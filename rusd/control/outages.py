@@ -8,6 +8,7 @@ import attrs
 import trio
 
 from rusd.api.services import errors
+from rusd.base.values import frozen
 from rusd.control import leaderless
 from rusd.control.addresses import AddressBook, Addresses
 from rusd.control.calls import show
@@ -40,7 +41,7 @@ If output, such as a ping acknowledgement, is blocked for 30 s, the server close
 KINDS = (REFUSED, DOWN, NO_LEADER, SILENT, CUT_OFF)
 
 
-@attrs.frozen
+@frozen
 class Power:
     """Callbacks that kill a server or cluster, and restart it with the same data and ports."""
 

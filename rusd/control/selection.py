@@ -8,6 +8,7 @@ from fnmatch import fnmatchcase
 
 import attrs
 
+from rusd.base.values import frozen
 from rusd.control.arguments import Text, WrongTypeError, checked_count, encoded
 from rusd.control.calls import KeyRange, SeenCall, show
 from rusd.control.methods import METHODS, RANGES, has_one_response
@@ -22,7 +23,7 @@ _KINDS = {
 _WITH_KEYS = (_KINDS["read"] | _KINDS["write"] | {"Watch/Watch", "Election/Observe"}) - {"Lease/LeaseRevoke"}
 
 
-@attrs.frozen
+@frozen
 class Selection:
     """A filter for calls to ``methods`` that touch ``keys`` and come from ``client``.
 

@@ -19,6 +19,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.base.tasks.signal import Signal
+from rusd.base.values import frozen
 from rusd.control.calls import KeyRange
 from rusd.control.connections import origin_of
 from rusd.control.handlers import Injector, detached
@@ -247,7 +248,7 @@ class _Watch:
     events: int = 0  # the number of events sent
 
 
-@attrs.frozen
+@frozen
 class _Waiting:
     """A held watch response.  If ``watch`` is None, it is a progress notification for the whole stream."""
 

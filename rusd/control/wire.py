@@ -15,7 +15,6 @@ import attrs
 import trio
 from google.protobuf.message import Message
 
-from rusd.api.gateway.protojson import encode
 from rusd.api.responses import json_response
 from rusd.control.calls import SeenCall
 from rusd.control.declarations import Argument, Command, Kind
@@ -162,6 +161,8 @@ def encode_calls(calls: list[SeenCall], head: str = "", tail: str = "") -> Async
 
 
 def _encode_call(call: SeenCall) -> str:
+    from rusd.api.gateway.protojson import encode  # imported lazily, because few tests list their calls
+
     request = "".join(encode(_without_passwords(call.request)))
     client = f',"client":{json.dumps(call.client)}' if call.client else ""
     return f'{{"method":"{call}","request":{request}{client}}}'

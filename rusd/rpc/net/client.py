@@ -17,11 +17,11 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
-import attrs
 import trio
 
 from rusd.base.logs import Logger
 from rusd.base.tasks.signal import Signal
+from rusd.base.values import frozen
 from rusd.environment import Channel, Clock, Environment, join_address
 from rusd.rpc.grpc.client import ClientCall, ClientConnection
 from rusd.rpc.grpc.deadlines import Deadlines
@@ -44,7 +44,7 @@ DEFAULT_LIMITS = ConnectionLimits(
 )
 
 
-@attrs.frozen
+@frozen
 class Answer:
     """The response to a unary call, with its metadata.
 
