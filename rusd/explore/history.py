@@ -171,6 +171,8 @@ class Printed(Record):
     """Lines of output from an actor."""
 
     lines: Sequence[str]
+    errors: str = ""
+    """The part of the output that is known to come from stderr."""
 
 
 @attrs.frozen

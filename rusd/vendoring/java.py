@@ -16,6 +16,7 @@ from pathlib import Path
 import attrs
 
 from rusd.control.declarations import Argument, Kind
+from rusd.control.snippets import JAVA_NAMES
 from rusd.vendoring.files import header
 from rusd.vendoring.java_target import KEPT_FLAGS, Target, choose_target
 from rusd.vendoring.methods import BINARY_ARGUMENTS, Method, by_owner, camel_case, comment, describe, methods
@@ -38,9 +39,6 @@ _KEYWORDS = """
     null package private protected public return short static strictfp super switch synchronized this throw
     throws transient true try void volatile while
 """.split()  # noqa: SIM905 - as a list, the words would take a line each
-
-_RENAMED = {"wait": "await", "notify": "notifyClients"}
-"""Replacements for names that clash with methods of Java's ``Object``."""
 
 _CODE = "{{@code {}}}"
 _PARAMETERS = {
@@ -227,7 +225,7 @@ def _options() -> str:
 
 
 def _name(name: str) -> str:
-    return _RENAMED.get(name, camel_case(name))
+    return JAVA_NAMES.get(name, camel_case(name))
 
 
 def _variable(argument: Argument) -> str:

@@ -11,6 +11,7 @@ import attrs
 
 from rusd.control.commands import COMMANDS
 from rusd.control.declarations import Argument, Command, Kind, Target
+from rusd.control.snippets import camel_case as camel_case  # noqa: PLC0414 - its earlier path
 
 BINARY_ARGUMENTS = ", ".join(
     json.dumps(name)
@@ -72,11 +73,6 @@ def by_owner(render: Callable[[Method], str]) -> dict[str, str]:
     for method in methods():
         codes.setdefault(method.owner, []).append(render(method))
     return {owner: "\n\n".join(texts) for owner, texts in codes.items()}
-
-
-def camel_case(name: str) -> str:
-    """Convert snake case to camel case, for example "hold_events" to "holdEvents"."""
-    return re.sub(r"_(\w)", lambda found: found[1].upper(), name)
 
 
 def describe(argument: Argument) -> str:

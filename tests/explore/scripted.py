@@ -84,6 +84,7 @@ class World:
         remembered=None,
         has_etcd=False,
         accepts_all=False,
+        has_only_services=False,
         **options,
     ):
         self.log, self.now, self.count, self.error = [], 0.0, workers, ""
@@ -101,6 +102,7 @@ class World:
             seconds=self._options.time,
             baseline=Baseline("known", accepts_all=True) if accepts_all else None,
             host=self,
+            has_only_services=has_only_services,
         )
         self.result = exploration.result
         try:

@@ -11,7 +11,7 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.control.calls import SeenCall
-from rusd.environment.system.sharing import is_self_contained
+from rusd.environment.system.sharing import shared_resources
 from rusd.explore.fault_kinds import FORMS, KINDS
 from rusd.explore.findings.result import Result
 from rusd.explore.runs.faults import CLASSES, Site, faults_for
@@ -131,6 +131,17 @@ def test_a_call_gets_only_the_errors_that_etcd_can_return_for_it(call, requires_
         ("x = socket.socket(socket.AF_UNIX); x.connect(chr(0) + 'rusd-test-' + sys.argv[1])", False),
         ("x = socket.create_server(('127.0.0.1', 0))", False),
         ("x = socket.socket(socket.AF_UNIX); x.bind('admin')", False),
+        ("x = socket.socket(socket.AF_UNIX); x.bind('own/a b'); x.listen()", True),
+        (
+            "x = socket.socket(socket.AF_UNIX); x.bind('own/s'); x.listen(); "
+            "y = socket.socket(socket.AF_UNIX); y.connect('own/s'); z = x.accept()",
+            True,
+        ),
+        (
+            "x = socket.socket(socket.AF_UNIX); x.bind('own/s'); x.listen(); "
+            "y = socket.socket(socket.AF_UNIX); y.connect(chr(0) + 'rusd-test-' + sys.argv[1])",
+            False,
+        ),
     ],
 )
 def test_two_copies_may_run_in_parallel_only_if_they_share_no_port_or_file(tmp_path, code, expected):
@@ -147,7 +158,7 @@ def test_two_copies_may_run_in_parallel_only_if_they_share_no_port_or_file(tmp_p
         ]
         with subprocess.Popen(command, cwd=tmp_path, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
             assert select.select([process.stdout], [], [], 30)[0]
-            assert is_self_contained([process.pid], [port], str(tmp_path / "own")) == expected
+            assert (not shared_resources([process.pid], [port], str(tmp_path / "own"))) == expected
 
 
 @pytest.mark.parametrize(

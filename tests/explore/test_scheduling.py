@@ -95,6 +95,8 @@ def a_correct_program(run):
 @scenario("no-recovery ✗", has_etcd=True)
 @scenario("no-recovery ✗", time=10, workers=2)
 @scenario("no-recovery", replay=TOKEN)
+@scenario("no-recovery", replay=TOKEN, has_only_services=True)
+@scenario("no-recovery", replay=TOKEN, has_only_services=True, workers=2)
 @scenario("no-recovery ✗", remembered=TOKEN)
 @scenario("no-recovery! !", allow=("no-recovery",))
 def a_bug(run):
@@ -598,6 +600,11 @@ def a_second_start_that_shows_nothing(run):
 
 
 # -- replays
+
+
+@scenario("", replay=TOKEN, has_only_services=True, workers=2)
+def a_replay_that_fails_only_beside_its_control_run(run):
+    return {"failure": Failure.of("bad-error-path", "a", "exits")} if run.concurrent_runs else None
 
 
 @scenario("stops", remembered=TOKEN, time=2.5)

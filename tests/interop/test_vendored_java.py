@@ -98,13 +98,19 @@ def test_the_example_and_the_helper(tmp_path: Path) -> None:
     wait_until_no_process_has("RUSD_CACHE_DIR", str(tmp_path / "cache"))
 
 
-def compile_for_java_8(folder: Path, junit: str, test: str) -> list[str]:
-    """Compile a test with the helper, and return the command that runs it without the JDK's HTTP module."""
+def console_jar(folder: Path) -> Path:
+    """Return the jar with JUnit and its console launcher."""
     jar = prepare.CACHE / f"{'-'.join(CONSOLE.split(':')[1:])}.jar"
     with prepare.installing("java"):
         if not jar.exists():
             download = ["dependency:copy", f"-Dartifact={CONSOLE}", f"-DoutputDirectory={jar.parent}"]
             run([program("mvn"), "--batch-mode", *download], folder, must_pass=True)
+    return jar
+
+
+def compile_for_java_8(folder: Path, junit: str, test: str) -> list[str]:
+    """Compile a test with the helper, and return the command that runs it without the JDK's HTTP module."""
+    jar = console_jar(folder)
     helper = folder / "src/test/java/example/rusd"
     files = java.Helper.for_project(helper, 8, junit).helper_files(helper, [])
     for name, code in files.items():

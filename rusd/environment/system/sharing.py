@@ -1,6 +1,7 @@
 """Checks whether two copies of a program can run concurrently, judging by its open files and sockets.
 
-This is considered safe if the program has nothing open except its connections to etcd.
+This is considered safe if the program has nothing open except its connections to etcd, what is in its own
+folder, and listeners whose address differs in each run.
 """
 
 from __future__ import annotations
@@ -12,32 +13,43 @@ import socket
 import stat
 from collections.abc import Collection, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 _PRIVATE_FILES = ("/dev/null", "/dev/urandom", "/memfd:")
 _AUTOMATIC_NAME = re.compile(r"@[0-9a-f]{5}")
 _UNCONNECTED = 1
+_NO_PORT = 0
 _REFERENCES_WITHOUT_PEER = 2
 
 
-def is_self_contained(processes: Collection[int], ports: Collection[int], folder: str) -> bool:
-    """Return whether ``processes`` have no open socket or file that a second copy of the program would share.
+class Resource(NamedTuple):
+    """Something that copies of a program may share.  ``use`` is a phrase such as "listens on port 80"."""
 
-    Connections to ``ports`` and writes to files in ``folder`` are allowed.  So is a file that is named after
-    the pid, such as a JVM's statistics file.  Returns False if Linux's ``/proc`` is missing or unreadable.
+    use: str
+    is_listener: bool = False
+
+
+UNKNOWN = Resource("can't be checked for shared ports and files")
+
+
+def shared_resources(processes: Collection[int], ports: Collection[int], folder: str) -> frozenset[Resource]:
+    """Return the open sockets and files of ``processes`` that a second copy of the program might share.
+
+    Connections to ``ports`` or among the processes don't count, nor does anything in ``folder``, or a file
+    that is named after the pid, such as a JVM's statistics.  Without ``/proc``, this finds :data:`UNKNOWN`.
     """
     private = (*_PRIVATE_FILES, os.path.realpath(folder) + "/")
     try:
         files = [(process, *file) for process in processes for file in _open_files(process)]
-        names = {name for _, name, _ in files}
-        if names & set(_shared_sockets(ports, names)):
-            return False
+        owners = {name: process for process, name, _ in files}
+        found = {*_network_sockets(ports, owners), *_unix_sockets(private, owners)}
     except OSError:
-        return False
-    return bool(processes) and not any(
-        is_claimed and name.startswith("/") and not name.startswith(private)
-        for process, name, is_claimed in files
-        if os.path.basename(name) != str(process)
-    )
+        return frozenset([UNKNOWN])
+    for process, name, is_claimed in files:
+        is_private = name.startswith(private) or os.path.basename(name) == str(process)
+        if is_claimed and name.startswith("/") and not is_private:
+            found.add(Resource(f"writes or locks {name}"))
+    return frozenset(found if processes else [UNKNOWN])
 
 
 def _open_files(process: int) -> Iterator[tuple[str, bool]]:
@@ -48,18 +60,32 @@ def _open_files(process: int) -> Iterator[tuple[str, bool]]:
             yield os.readlink(link), is_locked or bool(link.lstat().st_mode & stat.S_IWUSR)
 
 
-def _shared_sockets(ports: Collection[int], own: Collection[str]) -> Iterator[str]:
-    """Yield this machine's sockets, excluding connections to ``ports`` and socket pairs within ``own``."""
-    for name in ("tcp", "tcp6", "udp", "udp6"):
-        for row in _rows(name):
-            if int(row[2].rpartition(":")[2], 16) not in ports:
-                yield f"socket:[{row[9]}]"
-    for row in _rows("unix"):
-        if _leads_nowhere(row):
-            continue
-        # The table doesn't name the other end, but the two ends of a pair get consecutive numbers.
-        if row[7:] or not any(f"socket:[{int(row[6]) + step}]" in own for step in (-1, 1)):
-            yield f"socket:[{row[6]}]"
+def _network_sockets(ports: Collection[int], own: Collection[str]) -> Iterator[Resource]:
+    for protocol in ("tcp", "udp"):
+        rows = [row for row in _rows(protocol) + _rows(f"{protocol}6") if f"socket:[{row[9]}]" in own]
+        ends = [[int(address.rpartition(":")[2], 16) for address in row[1:3]] for row in rows]
+        listening = {local for local, remote in ends if remote == _NO_PORT}
+        yield from (Resource(f"listens on port {port}", is_listener=True) for port in listening)
+        for local, remote in ends:
+            if remote not in ports and listening.isdisjoint((local, remote)):
+                yield Resource(f"connects to port {remote}")
+
+
+def _unix_sockets(private: tuple[str, ...], owners: dict[str, int]) -> Iterator[Resource]:
+    rows = [row for row in _rows("unix") if f"socket:[{row[6]}]" in owners and not _leads_nowhere(row)]
+    unnamed, outgoing = {int(row[6]) for row in rows if not row[7:]}, 0
+    for row in rows:
+        if name := " ".join(row[7:]):
+            is_accepted = int(row[5], 16) != _UNCONNECTED and int(row[4], 16) != socket.SOCK_DGRAM
+            outgoing -= is_accepted
+            owner = owners[f"socket:[{row[6]}]"]
+            path = name if name.startswith("@") else os.path.realpath(Path(f"/proc/{owner}/cwd", name))
+            if not path.startswith(private):
+                yield Resource(f"listens on {path}", is_listener=True)
+        else:  # the table doesn't name the other end, but the two ends of a pair get consecutive numbers
+            outgoing += unnamed.isdisjoint((int(row[6]) - 1, int(row[6]) + 1))
+    if outgoing > 0:  # more connections than the processes have accepted themselves
+        yield Resource("connects to a Unix socket")
 
 
 def _leads_nowhere(row: list[str]) -> bool:

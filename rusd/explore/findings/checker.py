@@ -5,6 +5,8 @@ Start with :meth:`FailureChecker._examine_failure`, which follows a failure from
 
 from __future__ import annotations
 
+import contextlib
+
 import attrs
 
 from rusd.base.printable import printable
@@ -16,6 +18,8 @@ from rusd.explore.findings.driver import Case, Driver, Purpose, RunRequest, Work
 from rusd.explore.findings.listener import Listener as Listener  # noqa: PLC0414 - its earlier path
 from rusd.explore.findings.reporter import Origin, Reporter, StopSearchError
 from rusd.explore.findings.result import Result
+from rusd.explore.options import ExploreError
+from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.failure import Evidence, Failure
 from rusd.explore.runs.outcome import TIME_IS_UP, Cutoff, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
@@ -425,6 +429,25 @@ class FailureChecker:
         if has_new_names or outcome.has_services or (plan.deviations and outcome.failure):
             return Case(plan, (yield from self.confirmation.run_with_trace(plan)))
         return case
+
+    def replay_beside_control(self, case: Case) -> Work[Case]:
+        """Replay the plan of ``case``, whose outcome is still that of a run without faults.
+
+        If copies of the services can overlap, the long control run takes place at the same time.
+        """
+        plan, base = case
+        yield from self._learn_usual_behaviour(case, base)
+        if self.driver.is_parallel:
+            self.control.start_for_replay(plan)
+            try:
+                with contextlib.suppress(ExploreError):
+                    outcome = yield from self.confirmation.run_with_trace(plan)
+                    if may_overlap(outcome.failure) if outcome.failure else not outcome.doubt:
+                        return Case(plan, outcome)
+            finally:
+                self.driver.cancel(Purpose.LONG_CONTROL_RUN)
+            remark("Trying again alone, in case the run without faults interfered.")
+        return Case(plan, (yield from self.confirmation.run_with_trace(plan)))
 
     def _learn_usual_behaviour(self, case: Case, base: Outcome) -> Work[None]:
         self._take_base(base)

@@ -20,7 +20,7 @@ from rusd.explore.runs.outcome import Mode, Outcome
 from rusd.explore.schedules.keys import Masks, pattern, use_masks
 from rusd.explore.schedules.masks import learn_masks
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import OBSERVATION, SAMPLE_SECONDS
+from rusd.explore.waits import CONFIRMATION, OBSERVATION, PROLONGED_OUTAGE, SAMPLE_SECONDS
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
@@ -120,6 +120,18 @@ class Control:
             self._driver.start(self._observe_in_background(self.long_seconds, Purpose.LONG_CONTROL_RUN))
             self._long_began = self._driver.clock()
 
+    def start_for_replay(self, plan: Plan) -> None:
+        """Start a control run in the background that is likely to outlast a failing replay of ``plan``."""
+        steady_states = self.reference.steady_states.values() if self.reference else ()
+        pauses = [each.pause for state in steady_states for each in state.activities if each.is_frequent]
+        wait = PROLONGED_OUTAGE if plan.lasts_minutes else CONFIRMATION
+        slow_faults = sum(each.is_slow for each in plan.deviations)
+        seconds = max(
+            self.long_seconds, (wait + 1 + slow_faults) * self._patience + 3 * max(pauses, default=0)
+        )
+        if self.seconds < seconds and not self._ends_early:
+            self._driver.start(self._observe_in_background(seconds, Purpose.LONG_CONTROL_RUN))
+
     def succeeds_beside_copy(self, head_start: float) -> bool:
         """Perform the first control run alongside a second copy of the program.  Return whether both work.
 
@@ -140,6 +152,8 @@ class Control:
     def observe(self, seconds: float) -> Work[bool]:
         """Try to ensure that there is a control run lasting at least ``seconds``.  Return True on success."""
         if self.seconds < seconds:
+            if self.is_long_under_way:
+                self._note("waiting for the end of the run without faults")
             self._driver.resume(Purpose.LONG_CONTROL_RUN, blocks=True)
         if self.seconds >= seconds or self._ends_early:
             return self.seconds >= seconds

@@ -147,6 +147,8 @@ class Driver:
     """The time, according to ``clock``, when the search stops starting new schedules."""
     have_copies_clashed: bool = False
     """Whether copies of the program interfered with each other, so new runs must not overlap."""
+    max_parallel: int = 1
+    """The highest number of search runs that were in progress together."""
     _paused: list[_Paused] = attrs.Factory(list)
 
     @property
@@ -191,6 +193,7 @@ class Driver:
             assert request.purpose is not None
             running = self.workers.start(request.plan, request.mode)
             self._paused.append(_Paused(work, case, request.purpose, running))
+            self.max_parallel = max(self.max_parallel, self.count(Purpose.SEARCH))
 
     def resume(self, awaited: Purpose | WaitFor, *, blocks: bool = False) -> None:
         """Resume the tasks that are waiting for the given condition or kind of background run.

@@ -41,6 +41,10 @@ from rusd.explore.waits import SURVEY_SECONDS
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 _OTHER_ORDER = "the calls arrived in a different order than in the trace"
+_CLASH = (
+    "because the program failed while another copy was running. For parallel runs, let it listen on port 0 "
+    "and keep its files in $RUSD_RUN_DIR"
+)
 
 
 @attrs.define
@@ -61,6 +65,9 @@ class Exploration:
     ``command`` turns a replay token into a command line.  If ``replay`` is given, only that schedule is run.
     If ``has_etcd`` is true, findings are also replayed on a real etcd.  ``seconds`` is a time limit that
     includes the first run.  Bugs listed in ``baseline`` are accepted.
+
+    ``has_only_services`` promises that there is no actor and no check, which saves a replay one run.
+    ``live`` is called with the rows of a service's trace as they happen.
     """
 
     def __init__(
@@ -74,6 +81,8 @@ class Exploration:
         seconds: float | None = None,
         baseline: Baseline | None = None,
         host: Host | None = None,
+        has_only_services: bool = False,
+        live: Callable[[str], None] | None = None,
     ) -> None:
         self.result = Result(baseline)
         """The findings so far.  They remain valid if the search is interrupted."""
@@ -83,6 +92,8 @@ class Exploration:
         self._command = command
         self._listener = listener
         self._replay = replay
+        self._observes_before_replay = has_only_services and replay is not None and bool(replay.faults)
+        self._live = live
         self._has_etcd = has_etcd
         self._timings = LearnedTimings()
         self._remembered = None if replay else memory.recall()
@@ -92,6 +103,8 @@ class Exploration:
     @property
     def beginning(self) -> tuple[Plan, Mode]:
         """The plan and mode for the first run, which reveals whether and how the test calls ``explore``."""
+        if self._replay is not None and self._observes_before_replay:
+            return Plan(timers=self._replay.timers), Mode()
         if self._replay is not None:
             return self._replay, FULL_WAIT_MODE
         mode = Mode() if self._remembered is None else FULL_WAIT_MODE
@@ -101,7 +114,13 @@ class Exploration:
         """Create the :class:`Trial` that executes one run of ``plan``."""
         needs_rusd = self._has_etcd and not mode.on_etcd
         return Trial(
-            plan, mode, self._timings, host=self.host, needs_rusd=needs_rusd, note=self._listener.show
+            plan,
+            mode,
+            self._timings,
+            host=self.host,
+            needs_rusd=needs_rusd,
+            note=self._listener.show,
+            live=self._live,
         )
 
     def finish(self, first: Outcome, play: Play, workers: Workers | None = None) -> Result:
@@ -120,7 +139,7 @@ class Exploration:
         except StopSearchError:
             self.result.coverage.stopped_by = Stop.FIRST_FAILURE
         finally:
-            self._close_result()
+            self._close_result(checker.driver)
         return self.result
 
     def _make_checker(self, driver: Driver, options: Options) -> FailureChecker:
@@ -134,8 +153,11 @@ class Exploration:
             driver, control, confirmation, result, reporter, DataHarm(confirmation, reporter, result)
         )
 
-    def _close_result(self) -> None:
+    def _close_result(self, driver: Driver) -> None:
         result = self.result
+        result.parallel_runs = 1 if driver.have_copies_clashed else driver.max_parallel
+        if driver.have_copies_clashed:
+            result.parallel_limit = _CLASH
         for unconfirmed in result.pending_confirmations:
             for plan in unconfirmed.commands:
                 result.note_unfinished(plan, unconfirmed.failure)
@@ -149,7 +171,8 @@ class Exploration:
                 self._memory.keep(plan)
 
     def _finish_replay(self, case: Case, checker: FailureChecker) -> Work[None]:
-        plan, outcome = yield from checker.complete(case)
+        complete = checker.replay_beside_control if self._observes_before_replay else checker.complete
+        plan, outcome = yield from complete(case)
         if not outcome.fails and plan.has_unordered_late_write:
             plan, outcome = yield from self._try_earlier_order(Case(plan, outcome), checker)
         for _ in range(TRIES - 1):
@@ -165,6 +188,7 @@ class Exploration:
         runs = TRIES if is_in_other_order else 1
         self.result.coverage = Replayed(len(plan.deviations), runs=runs, is_in_other_order=is_in_other_order)
         self.result.replayed = outcome.lines if outcome.options.verbose else ()
+        self.result.resumed = outcome.appendix.resumed
         yield from checker.report_known(Case(plan, outcome), Origin.REPLAY, REPEATS)
 
     def _try_earlier_order(self, case: Case, checker: FailureChecker) -> Work[Case]:
@@ -323,6 +347,7 @@ class Exploration:
                 return
             plans = [attrs.evolve(plan, timers=tuple(timers.items())) for plan in plans]
             self._listener.show(f"schedule {coverage.runs + 1} of at most {first.options.runs}")
+            checker.driver.max_parallel = max(checker.driver.max_parallel, min(jobs, len(plans)))
             outcomes = workers.play_many(plans, mode) if workers and plans[1:] else [play(plans[0], mode)]
             for plan, outcome in zip(plans, outcomes, strict=True):
                 if outcome.cutoff is Cutoff.TIME_UP:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 
 import attrs
 
@@ -15,11 +15,12 @@ from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.control.values import show_value
 from rusd.explore.fault_kinds import CallEffect, traits_of
 from rusd.explore.findings.trace import Line
-from rusd.explore.history import Call, End, Event, History, Incident, Printed, Record, Wait
+from rusd.explore.history import Call, End, Event, FaultBegan, History, Incident, Printed, Record, Wait
 from rusd.explore.rules.mistakes import Mistake, find_mistakes
 from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.retries import is_hopeless
 from rusd.explore.rules.steady_states import SteadyState
+from rusd.explore.schedules.keys import describe, generalize
 
 _OUTPUT_CHARACTERS = 300
 _VALUE_CHARACTERS = 48
@@ -36,30 +37,77 @@ def narrate(history: History, steady_states: Mapping[str, SteadyState] = {}) -> 
         hints[index].append(
             Mistake(race.kind, race.actor, race.headline, (), index, history.records[index].at)
         )
-    leases = _lease_names(history)
-    spellings = "|".join(sorted(leases, key=len, reverse=True)) or "(?!)"
-    ids = re.compile(rf"(?<!\d)(?:{spellings})(?!\d)")  # not as a part of a longer number
-
-    def clean(text: str) -> str:
-        return printable(ids.sub(lambda found: leases[found[0]], text.expandtabs(4)))
-
-    def short_value(value: bytes) -> str:
-        text = clean(show_value(value))
-        return text if len(text) <= _VALUE_CHARACTERS else f"{text[: _VALUE_CHARACTERS - 8]}…"
-
-    lines = []
+    wording, lines = _Wording(history), []
     for index, record in enumerate(history.records):
-        hint = "; ".join(mistake.text for mistake in hints[index])
+        hint = wording.clean("; ".join(mistake.text for mistake in hints[index]))
         rule, advice = (hints[index][-1].rule, hints[index][-1].advice) if hint else ("", None)
-        for line in _lines(record, history, Style(show_value=short_value, client=record.actor)):
-            text, outcome = clean(line.text), clean(line.outcome)
-            fault = traits_of(line.fault).name
-            lines.append(
-                attrs.evolve(
-                    line, text=text, outcome=outcome, fault=fault, hint=clean(hint), rule=rule, advice=advice
-                )
-            )
+        lines += [attrs.evolve(line, hint=hint, rule=rule, advice=advice) for line in wording.lines(record)]
     return lines
+
+
+def resumed_calls(history: History) -> list[Line]:
+    """Return a line for each kind of call that a service made successfully after the last fault."""
+    if not history.faults:
+        return []
+    last = history.faults[-1]
+    later = history.records[history.records.index(last) :]
+    ended = max(each.at for each in later if each is last or (isinstance(each, Incident) and not each.actor))
+    firsts: dict[Hashable, Call] = {}
+    for call in (each for each in later if isinstance(each, Call) and each.actor in history.services):
+        if call.at >= ended and call.is_answered and not is_hopeless(call):
+            firsts.setdefault((call.actor, generalize(describe(call.call))), call)
+    return [
+        Line(each.actor, printable(describe(each.call)), f"after {each.at - ended:.1f} s")
+        for each in firsts.values()
+    ]
+
+
+class LiveTrace:
+    """The trace of a run in progress.  It leaves out the programs' output, and steps that only repeat."""
+
+    def __init__(self, history: History) -> None:
+        self._history = history
+        self._read = 0
+        self._shown: set[Hashable] = set()  # since the last fault or incident
+
+    def new_rows(self) -> Iterator[str]:
+        """Yield the rows for the records since the previous call, each with its time."""
+        records, wording = self._history.records, _Wording(self._history)
+        new, self._read = records[self._read :], len(records)
+        for record in (each for each in new if not isinstance(each, Printed)):
+            if isinstance(record, FaultBegan | Incident):
+                self._shown.clear()
+            for line in wording.lines(record):
+                shape = line.actor, generalize(line.text), generalize(line.outcome)
+                if shape not in self._shown:
+                    self._shown.add(shape)
+                    outcome, fault = (
+                        line.outcome and f"  → {line.outcome}",
+                        line.fault and f"  [{line.fault}]",
+                    )
+                    yield f"{record.at - records[0].at:6.1f} s  {line.actor:1}  {line.text}{outcome}{fault}"
+
+
+class _Wording:
+    """Words the records of a history, with short values and short names for its leases."""
+
+    def __init__(self, history: History) -> None:
+        self._history = history
+        self._leases = _lease_names(history)
+        spellings = "|".join(sorted(self._leases, key=len, reverse=True)) or "(?!)"
+        self._ids = re.compile(rf"(?<!\d)(?:{spellings})(?!\d)")  # not as a part of a longer number
+
+    def clean(self, text: str) -> str:
+        return printable(self._ids.sub(lambda found: self._leases[found[0]], text.expandtabs(4)))
+
+    def lines(self, record: Record) -> Iterator[Line]:
+        for line in _lines(record, self._history, Style(show_value=self._short_value, client=record.actor)):
+            text, outcome = self.clean(line.text), self.clean(line.outcome)
+            yield attrs.evolve(line, text=text, outcome=outcome, fault=traits_of(line.fault).name)
+
+    def _short_value(self, value: bytes) -> str:
+        text = self.clean(show_value(value))
+        return text if len(text) <= _VALUE_CHARACTERS else f"{text[: _VALUE_CHARACTERS - 8]}…"
 
 
 def _lines(record: Record, history: History, style: Style) -> Iterator[Line]:

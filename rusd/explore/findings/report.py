@@ -126,7 +126,7 @@ def _overview(result: Result) -> str:
             f"<h1>{badge} {headline}</h1>",
             *(f"<p>{escape(line)}</p>" for line in steady_state_lines(result)),
             f'<table class="rows">{rows}</table>' if rows else titles and f"<ol>{titles}</ol>",
-            *(f"<p>{escape(line)}</p>" for line in baseline_lines(result)),
+            *(f"<p>{escape(line)}</p>" for line in (*result.parallelism_lines(), *baseline_lines(result))),
             f'<p class="about">Covered: {escape(str(result.coverage))}</p>',
             _undecided(result),
         )
@@ -163,9 +163,22 @@ def _finding(finding: Finding, *, is_accepted: bool = False) -> str:
             if trace == whole
             else f"<details><summary>All steps and output</summary>{_trace_table(whole, finding)}</details>",
             details and f"<h2>What failed</h2><pre>{escape(details)}</pre>",
+            *(
+                f"<h2>What {name} printed after the fault</h2>{_pre(it)}"
+                for name, it in finding.errors.items()
+            ),
+            "<h2>Cause it in a test</h2>" if finding.kit_calls else "",
+            *(
+                f"<details{' open' * (name == 'Python')}><summary>{name}</summary>{_pre(lines)}</details>"
+                for name, lines in finding.kit_calls.items()
+            ),
             f'<h2>Repeat it</h2><pre class="command">{escape(finding.command)}</pre>',
         )
     )
+
+
+def _pre(lines: Sequence[str]) -> str:
+    return "<pre>" + escape("\n".join(lines)) + "</pre>"
 
 
 def _gist(finding: Finding) -> str:

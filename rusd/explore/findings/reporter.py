@@ -175,6 +175,7 @@ class Reporter:
             on_etcd=on_etcd,
             commands=outcome.commands,
             verbose=self._options.verbose,
+            appendix=outcome.appendix,
         )
 
     def _is_bug(self, failure: Failure) -> bool:

@@ -49,6 +49,12 @@ class Result:
         self.failed_tests = FailedTests()
         self.replayed: Sequence[Line] = ()
         """The trace of a replayed run, if it should be shown even without a finding."""
+        self.resumed: Sequence[Line] = ()
+        """The calls that the services of a replayed run made after its last fault."""
+        self.parallel_runs = 1
+        """The highest number of schedules that ran at the same time."""
+        self.parallel_limit = ""
+        """What limited :attr:`parallel_runs`, and how to change it.  Empty if the user has no choice."""
         self.coverage = Coverage(0)
         self.targets = Targets()
         self.copies = Copies({})
@@ -136,11 +142,30 @@ class Result:
 
     @property
     def has_judged_no_fault(self) -> bool:
-        """Whether faults were injected, but every run with a fault was inconclusive."""
-        is_cut = bool(self.steady_states and self.offered_faults) and self.coverage.stopped_by == Stop.TIME
-        return (self._has_caused_faults or is_cut) and not any(
+        """Whether no row of the table has a verdict, or without a table, no run with a fault has one."""
+        if self.steady_states:
+            signs = {row.sign for row in self.rows()}
+            return bool(signs) and signs <= {Sign.UNDECIDED, Sign.UNTRIED}
+        return self._has_caused_faults and not any(
             each.passed or each.failed for each in self._tallies.values()
         )
+
+    def parallelism_lines(self) -> list[str]:
+        """Return a line about the parallel runs, if a row that could have a verdict has none."""
+        if (
+            not self.steady_states
+            or not self.parallel_limit
+            or self.coverage.stopped_by == Stop.FIRST_FAILURE
+        ):
+            return []
+        unfinished = [kind for kind in self.allowed_faults if self.targets.left([kind])]
+        has_untried_row = unfinished and any(row.sign is Sign.UNTRIED for row in self.rows(unfinished))
+        if not has_untried_row and all(row.sign is not Sign.UNDECIDED for row in self.rows()):
+            return []
+        runs = (
+            f"up to {self.parallel_runs} runs in parallel" if self.parallel_runs > 1 else "one run at a time"
+        )
+        return [printable(f"Some rows have no verdict. The search did {runs}, {self.parallel_limit}.")]
 
     @property
     def left_out(self) -> str:

@@ -24,12 +24,18 @@ def describe_result(result: Result, *, has_table: bool = True, printed: Collecti
         *(str(each) for each in traces if each not in printed),
         *unconfirmed_blocks(result),
         "" if traces else "\n".join(trace_rows(result.replayed, verbose=True)),
+        "" if traces else _recovery(result),
         *failed_test_blocks(result),
         "\n".join(baseline_lines(result)),
         "\n".join(undecided_lines(result.coverage)),
         "\n".join(result.how_to_continue()),
     ]
     return "\n\n".join([*filter(None, blocks), last_line(result, has_reasons=False)]) + "\n"
+
+
+def _recovery(result: Result) -> str:
+    rows = "\n".join(trace_rows(result.resumed, verbose=True))
+    return rows and f"The services recovered. Their first successful calls after the fault:\n{rows}"
 
 
 def unconfirmed_blocks(result: Result) -> Iterator[str]:
@@ -149,6 +155,7 @@ def _table(result: Result, printed: Collection[Finding]) -> Iterator[str]:
         width = max((len(row.title) for row in rows), default=0)
         yield "\n".join(steady_state_lines(result))
         yield "\n".join(row_line(row, width) for row in rows)
+        yield from result.parallelism_lines()
         if not result.failures:
             yield "The rules see only the calls to etcd. To find a wrong cache or sum, add a check."
         if result.findings:

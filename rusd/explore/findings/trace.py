@@ -10,6 +10,7 @@ from collections.abc import Hashable, Iterator, Mapping, Sequence
 import attrs
 
 from rusd.base.printable import printable
+from rusd.control.snippets import LANGUAGES, Statement
 from rusd.explore.rules.failure import RULES, Advice, Evidence
 from rusd.explore.rules.failure import Failure as Failure  # noqa: PLC0414 - its earlier path
 from rusd.explore.schedules.coverage import count
@@ -60,6 +61,18 @@ class Line:
     shape: tuple[str, str] | None = attrs.field(default=None, eq=False, repr=False)
 
 
+@attrs.frozen
+class Appendix:
+    """What is shown after a trace."""
+
+    errors: Mapping[str, Sequence[str]] = attrs.Factory(dict)
+    """The end of each program's error output after the first fault."""
+    kit_calls: Sequence[Statement] = ()
+    """The statements that cause the same faults in a test."""
+    resumed: Sequence[Line] = ()
+    """The services' calls that succeeded after the last fault, with the time of each as its outcome."""
+
+
 class Finding(AssertionError):  # noqa: N818 - it is what the search is for
     """A schedule that makes the program fail.
 
@@ -93,6 +106,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         on_etcd: bool | None = None,
         commands: Mapping[str, str] | None = None,
         verbose: bool = False,
+        appendix: Appendix | None = None,
     ) -> None:
         self.kind: str = failure.kind
         """The kind of bug, as the name of one of the explorer's rules (docs/explore/rules.md).  For example,
@@ -133,6 +147,20 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         """
         self.verbose = verbose
         self._advice = failure.advice or failure.rule.advice
+        appendix = appendix or Appendix()
+        self.errors = {
+            name: [printable(line.expandtabs(4)) for line in errors]
+            for name, errors in appendix.errors.items()
+        }
+        """The last lines that each program wrote to stderr after the first fault, by program name."""
+        self.kit_calls = {
+            name: language.write(appendix.kit_calls)
+            for name, language in LANGUAGES.items()
+            if appendix.kit_calls
+        }
+        """The lines that cause the same faults in a test, for each of "Python", "Go", "Node" and "Java".  The
+        dict is empty if there is no fault, or if the test kit can't cause it.
+        """
         super().__init__("\n".join(self._text()))
 
     @property
@@ -159,14 +187,22 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         is_one_less = len(self.lines) - len(shown) == 1
         if self.verbose or (is_one_less and _size(self.lines) - _size(shown) <= _SHORT_LINE):
             shown = self.lines
-        yield from trace_rows(shown, verbose=self.verbose)
+        yield from (rows := list(trace_rows(shown, verbose=self.verbose)))
         if RULES[self.kind].evidence is Evidence.STEADY_STATE:
             yield f"  {self.headline.replace(' ', '  ', 1)}"
         yield from (f"  {detail}" for detail in self.details)
         if folded := len(self.lines) - len(shown):
             yield f"  ({count(folded, 'line')} of output folded; the verbose option shows everything)"
+        visible = "\n".join((*rows, *self.details))
+        for name, errors in self.errors.items():
+            if not all(line in visible for line in errors):
+                yield f"After the fault, {name} printed:"
+                yield from (f"  | {line}" for line in errors)
         yield from self.notes
         yield self.advice
+        if self.kit_calls:
+            yield "To cause this in a test (the HTML report also has Go, Node and Java):"
+            yield from (f"    {line}" for line in self.kit_calls["Python"])
         yield f"Repeat it:  {self.command}"
 
 

@@ -1,6 +1,6 @@
 """The ``rusd explore`` command.
 
-The exit status is 0 if nothing was found, 1 for a bug, and 2 if nothing could be explored.
+The exit status is 0 if nothing was found, 1 for a bug, and 2 if there is no verdict.
 """
 
 from __future__ import annotations
@@ -57,7 +57,9 @@ def main(arguments: Sequence[str]) -> int:
     status, problem = _run_search(search, result, progress)
     is_shown = not problem or _has_something_to_show(result, status)
     if status == 2 and not problem:
-        problem = "no run with a fault gave a verdict"
+        problem = (
+            "no fault was fully tested" if result.steady_states else "no run with a fault gave a verdict"
+        )
         if result.coverage.stopped_by == Stop.TIME:
             problem += " before time ran out; give the search a longer --duration"
         sys.stderr.write(f"There is no verdict: {problem}.\n")
@@ -93,7 +95,8 @@ def _run_search(search: Callable[[], None], result: Result, progress: Progress) 
         return 128 + int(next(iter(interruption.args), signal.SIGINT)), "interrupted"
     if result.failures:
         return 1, ""
-    return 2 if result.has_judged_no_fault else 0, ""
+    writes_baseline = result.accepted and result.baseline and result.baseline.accepts_all
+    return 2 if result.has_judged_no_fault and not writes_baseline else 0, ""
 
 
 def _explain(error: Exception, result: Result, progress: Progress) -> None:
@@ -126,6 +129,8 @@ def _prepare_programs(
         has_etcd=bool(flags.etcd_binary),
         seconds=flags.time,
         baseline=flags.baseline,
+        has_only_services=not (flags.actor or flags.check),
+        live=progress.say if flags.replay else None,
     )
 
     def search() -> None:

@@ -255,7 +255,7 @@ def make_parser() -> Parser:
         metavar="N",
         help="do N runs in parallel; use `--jobs auto` to let the explorer add runs while the programs "
         "mostly sleep; without this flag, it runs up to 6 at a time for services that have no "
-        "--check, use no port and write no files, and up to 12 with --envtest (default: usually 1)",
+        "--check, use no fixed port and share no files, and up to 12 with --envtest (default: usually 1)",
     )
     add(
         "--prefix",

@@ -24,6 +24,7 @@ from rusd.environment.system.usage import ready_threads, usable_cores
 from rusd.explore.findings.driver import Play, Running
 from rusd.explore.options import ExploreError
 from rusd.explore.runs.trial import Mode, Outcome
+from rusd.explore.schedules.coverage import count
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.waits import REMINDER_SECONDS, SPARE_CAPACITY_SECONDS, WORKER_END_SECONDS
 
@@ -110,6 +111,14 @@ class Jobs:
             idle = max(0.0, cores * _LOAD - os.getloadavg()[0])
             return min(1 + int(idle / max(share, 0.01)), _MAX_DEFAULT_JOBS)
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MAX_PER_CORE * cores, _MAX_JOBS)
+
+    @property
+    def limit(self) -> str:
+        """What limits the parallel runs, and how to change it."""
+        if self._count:
+            return f"with --jobs {self._count} as the limit. Raise it for more"
+        cap = "" if self._count == 0 else f" (at most {_MAX_DEFAULT_JOBS})"
+        return f"as the load on {count(usable_cores(), 'core')} allowed{cap}. For more, use --jobs N"
 
     @property
     def is_overloaded(self) -> bool:

@@ -85,7 +85,7 @@ class Progress:
         if self._is_terminal:
             self._replace_note(f" exploring: {printable(text)}")
         elif time.monotonic() - self._written_at >= self._interval:
-            self._say(f"exploring: {text} (after {time.monotonic() - self._began:.0f} s)")
+            self.say(f"exploring: {text} (after {time.monotonic() - self._began:.0f} s)")
 
     def confirming(self, title: str, seconds: float) -> None:
         """Record that a failure is being confirmed, and tell the user if that will exceed the time limit."""
@@ -96,7 +96,7 @@ class Progress:
         if now > self._deadline:
             self._explain_overtime()
         else:  # a control run shows no notes, so this may be the last line before the deadline
-            self._say(f"confirming, for about {duration(seconds)} and past the time limit: {title}")
+            self.say(f"confirming, for about {duration(seconds)} and past the time limit: {title}")
 
     def _explain_overtime(self) -> None:
         now = time.monotonic()
@@ -104,11 +104,11 @@ class Progress:
         self._promised_end = max(self._confirming.values(), default=now + self._recovery_seconds)
         more = duration(self._promised_end - now)
         if not self._confirming:
-            self._say(f"Time is up. Finishing the last runs can take about {more} more.")
+            self.say(f"Time is up. Finishing the last runs can take about {more} more.")
             return
-        self._say(f"Time is up. Confirming these failures can take about {more} more; {_CTRL_C}:")
+        self.say(f"Time is up. Confirming these failures can take about {more} more; {_CTRL_C}:")
         for title, end in self._confirming.items():
-            self._say(f"  {title} (about {duration(end - now)})")
+            self.say(f"  {title} (about {duration(end - now)})")
 
     def estimate(self, first: Outcome, runs: int, budget: float | None) -> None:
         """Print how long the search will take, and how to shorten it."""
@@ -130,7 +130,7 @@ class Progress:
         is_long = seconds > _LONG_SECONDS or first.has_services
         if is_long and (ways := list(self._ways_to_shorten(first, budget))):
             text += f" To shorten it: {', '.join(ways)}."
-        self._say(text)
+        self.say(text)
 
     def _ways_to_shorten(self, first: Outcome, budget: float | None) -> Iterator[str]:
         if self._could_use_jobs(first):
@@ -167,13 +167,13 @@ class Progress:
         """Print an unconfirmed failure, and how long it will take to confirm."""
         self._settled_by = max(self._settled_by, unconfirmed.since + unconfirmed.seconds)
         beyond = ", even past the time limit" * (self._settled_by > self._promised_end)
-        self._say(f"suspected after {unconfirmed.since - self._began:.0f} s: {unconfirmed.title}")
-        self._say(f"  Waiting for {unconfirmed.awaited}: about {duration(unconfirmed.seconds)}{beyond}.")
+        self.say(f"suspected after {unconfirmed.since - self._began:.0f} s: {unconfirmed.title}")
+        self.say(f"  Waiting for {unconfirmed.awaited}: about {duration(unconfirmed.seconds)}{beyond}.")
 
     def withdrawn(self, unconfirmed: PendingConfirmation, reason: str) -> None:
         """Report that an unconfirmed failure was dismissed, and why."""
         self._confirming.pop(unconfirmed.title, None)
-        self._say(f"withdrawn after {time.monotonic() - self._began:.0f} s: {unconfirmed.title} ({reason})")
+        self.say(f"withdrawn after {time.monotonic() - self._began:.0f} s: {unconfirmed.title} ({reason})")
 
     def found(self, finding: Finding, unconfirmed: PendingConfirmation | None = None) -> None:
         """Print a finding without waiting for the search to end."""
@@ -182,7 +182,7 @@ class Progress:
         self._confirming = {each: end for each, end in self._confirming.items() if not title.startswith(each)}
         what = f"{'Warning, ' * finding.is_warning}{finding.kind}: {finding.headline}"
         what += f" (suspected after {unconfirmed.since - self._began:.0f} s)" if unconfirmed else ""
-        self._say(f"found after {time.monotonic() - self._began:.0f} s: {what}")
+        self.say(f"found after {time.monotonic() - self._began:.0f} s: {what}")
         if self._prints_traces and self._writes_lines:
             self._write(f"\n{finding}\n\n")
             self.printed.append(finding)
@@ -196,21 +196,22 @@ class Progress:
             return
         if error.headline in self._shown:
             if start:
-                self._say(f"{start}see the error above.")
+                self.say(f"{start}see the error above.")
             return
         if (output := "\n".join(error.output)) not in self._shown:
             for line in error.output:
-                self._say(line)
+                self.say(line)
         self._shown |= {output, error.headline}
-        self._say(f"{start}{error.headline}. {error.advice}".rstrip())
+        self.say(f"{start}{error.headline}. {error.advice}".rstrip())
 
     def _say_once(self, key: Hashable, text: str) -> None:
         if key not in self._shown:
             self._shown.add(key)
-            self._say(text)
+            self.say(text)
 
-    def _say(self, text: str) -> None:
-        if self._writes_lines:
+    def say(self, text: str) -> None:
+        """Print a permanent line, unless this is a ``--jobs`` worker."""
+        if self._writes_lines and os.getpid() == self._process:
             self._replace_note("")
             self._written_at = time.monotonic()
             self._write(f"{printable(text)}\n")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import os
 import sys
@@ -28,6 +29,8 @@ from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Coverage
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
+
+_SHOWN_USES = 3
 
 
 def run_test(
@@ -134,13 +137,39 @@ def run_exploration(
     are parallelized only for services whose copies can't interfere with each other.
     """
     first = play(*exploration.beginning)
-    with Jobs(play, 1 if jobs is None and not first.is_survey else jobs) as workers:
+    with Jobs(play, jobs) as workers:
         workers.measure(first)
-        is_alone = not first.is_self_contained if jobs is None else jobs == 1
-        result = exploration.finish(first, play, None if is_alone else workers)
+        obstacle = _why_serial(first, play, jobs, exploration.beginning[1].deadline)
+        exploration.result.parallel_limit = obstacle or workers.limit
+        result = exploration.finish(first, play, None if obstacle else workers)
     if report:
         write_report(report, result)
     return result
+
+
+def _why_serial(first: Outcome, play: Play, jobs: int | None, deadline: float) -> str:
+    """Return why runs must not overlap and how to change that, or "" if they may."""
+    if first.options.port:
+        return "because of --port. For parallel runs, let the program read $RUSD_ENDPOINT"
+    if jobs is not None:
+        return "because of --jobs 1. Raise it if copies of the program share nothing" if jobs == 1 else ""
+    if not first.is_survey:
+        return "because it has actors. Use --jobs auto if copies of the programs share nothing"
+    # A remembered schedule has faults, which may have made the program close its sockets.
+    shared = (first if first.reference else play(Plan(), Mode(deadline=deadline))).shared
+    if shared and all(each.is_listener for each in shared) and not first.is_out_of_time:
+        # Only a second start can tell a fixed port from a random one.
+        with contextlib.suppress(ExploreError):
+            again = play(Plan(), Mode(deadline=deadline)).shared
+            if len(again) == len(shared):
+                shared = frozenset(each for each in again if each in shared or not each.is_listener)
+    if not shared:
+        return ""
+    uses = [each.use for each in shared if not each.is_listener] or [each.use for each in shared]
+    return (
+        f"because the program {' and '.join(sorted(uses)[:_SHOWN_USES])}. For parallel runs, let it listen "
+        "on port 0 and keep its files in $RUSD_RUN_DIR, or use --jobs auto if its copies can't interfere"
+    )
 
 
 def _call(test: Callable[[Any], Any], server: object) -> None:

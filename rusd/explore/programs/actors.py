@@ -7,6 +7,7 @@ import contextlib
 import os
 import pickle
 import re
+import select
 import shlex
 import signal
 import socket
@@ -24,7 +25,7 @@ import attrs
 import trio
 
 from rusd.environment import system
-from rusd.environment.system import sharing, sleep
+from rusd.environment.system import sleep
 from rusd.environment.system.processes import settle_after_fork
 from rusd.explore.programs.functions import Ending, Function
 from rusd.explore.programs.leftovers import interrupt
@@ -71,11 +72,14 @@ class Output:
         self.text = ""
         self._max_characters = max_characters
         self._unread = 0
+        self._errors = ""
         self._printed_since_start = 0  # how much the actor has printed since its last start
         self._lock = threading.Lock()
 
-    def write(self, text: str) -> int:
+    def write(self, text: str, *, is_error: bool = False) -> int:
         with self._lock:
+            if is_error:
+                self._errors = (self._errors + text)[-self._max_characters :]
             self.text = (self.text + text)[-self._max_characters :]
             self._unread += len(text)
             self._printed_since_start += len(text)
@@ -96,6 +100,12 @@ class Output:
             unread, self._unread = self._unread, 0
             return self.text[-unread:].splitlines() if unread else []
 
+    def take_errors(self) -> str:
+        """Return the text written to stderr since the previous call."""
+        with self._lock:
+            errors, self._errors = self._errors, ""
+            return errors
+
 
 class Actor:
     """A program that runs in the background.  It can be restarted after it exits."""
@@ -107,6 +117,8 @@ class Actor:
         self.text = text
         """The command line or function name."""
         self.output = Output()
+        self.separates_errors = False
+        """Whether a process's stderr gets its own pipe.  That loses the exact order of the two streams."""
         self.ending: Ending | None = None
         self._thread: threading.Thread | None = None
 
@@ -160,9 +172,9 @@ class Actor:
         """Return whether any process that the program started is still running."""
         return False
 
-    def is_self_contained(self, ports: Collection[int]) -> bool:
-        """Return whether the program is running and uses only the server at ``ports`` and its own files."""
-        return False
+    def processes(self) -> Collection[int]:
+        """Return the ids of a command's running processes."""
+        return ()
 
     def stop(self) -> None:
         """Stop the program permanently, on a best-effort basis."""
@@ -242,30 +254,39 @@ class _ProcessActor(Actor):
         self.wait(10)
         self._join_reader()
 
-    def _launch(self, spawn: Callable[[int], int]) -> bool:
+    def _launch(self, spawn: Callable[[int, int], int]) -> bool:
         """Start the process, and return False if the actor has already been stopped.
 
-        ``spawn`` is called with the file descriptor for the process's output, and returns the process id.
+        ``spawn`` is called with the file descriptors for stdout and stderr, and returns the process id.
         """
         self.kill()  # the previous incarnation's daemons would keep their ports
         with self._starting, _forking:
             if self._is_stopped:
                 return False
             self._process_tree.guard()
-            source, sink = os.pipe()
-            self._reader = threading.Thread(target=self._read, args=(source,), name="output", daemon=True)
+            sources, sinks = zip(*(os.pipe() for _ in range(1 + self.separates_errors)), strict=True)
+            self._reader = threading.Thread(target=self._read, args=sources, name="output", daemon=True)
             try:
-                self._process_tree.adopt(spawn(sink))
+                self._process_tree.adopt(spawn(sinks[0], sinks[-1]))
             finally:
-                os.close(sink)
+                for sink in sinks:
+                    os.close(sink)
                 self._reader.start()
         return True
 
-    def _read(self, source: int) -> None:
-        decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
-        while data := os.read(source, 65536):
-            self.output.write(decoder.decode(data))
-        os.close(source)
+    def _read(self, *sources: int) -> None:
+        decoders = {source: codecs.getincrementaldecoder("utf-8")(errors="replace") for source in sources}
+        poller = select.poll()
+        for source in sources:
+            poller.register(source, select.POLLIN)
+        while decoders:
+            for source, _ in poller.poll():
+                if data := os.read(source, 65536):
+                    self.output.write(decoders[source].decode(data), is_error=source != sources[0])
+                else:
+                    poller.unregister(source)
+                    del decoders[source]
+                    os.close(source)
 
     def _join_reader(self) -> None:
         if (reader := self._reader) is not None:
@@ -314,21 +335,20 @@ class CommandActor(_ProcessActor):
         self._variables = variables
         self._keeps_children = keeps_children
 
-    def is_self_contained(self, ports: Collection[int]) -> bool:
-        folder = self._variables.get("RUSD_RUN_DIR")
-        return folder is not None and sharing.is_self_contained(self._process_tree.send(0), ports, folder)
+    def processes(self) -> Collection[int]:
+        return self._process_tree.send(0)
 
     def _run(self, address: Address) -> Ending:
         started = []
         if not sleep.HAS_EXACT_EVIDENCE:
             remark(_INEXACT)
 
-        def spawn(output: int) -> int:
+        def spawn(output: int, errors: int) -> int:
             process = subprocess.Popen(  # noqa: S603 - the user's own command
                 self._arguments,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
-                stderr=output,
+                stderr=errors,
                 **self._process_tree.options({**address.env, **self._variables}),
             )
             started.append(process)
@@ -374,11 +394,11 @@ class ForkedActor(_ProcessActor):
         questions.settimeout(1)
         children = []
 
-        def spawn(output: int) -> int:
+        def spawn(output: int, errors: int) -> int:
             with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # about the threads
                 children.append(os.fork())
             if not children[0]:
-                self._run_child(address, output, answers, result)
+                self._run_child(address, output, errors, answers, result)
             return children[0]
 
         with questions, answers, tempfile.TemporaryFile() as result:
@@ -400,15 +420,17 @@ class ForkedActor(_ProcessActor):
             return ending
 
     def _run_child(
-        self, address: Address, output: int, answers: socket.socket, result: IO[bytes]
+        self, address: Address, output: int, errors: int, answers: socket.socket, result: IO[bytes]
     ) -> NoReturn:
         status = 1
         try:
             os.setsid()
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             os.dup2(output, 1)
-            os.dup2(output, 2)
+            os.dup2(errors, 2)
             sys.stdout = sys.stderr = open(output, "w", buffering=1, errors="replace")  # noqa: SIM115
+            if errors != output:
+                sys.stderr = open(errors, "w", buffering=1, errors="replace")  # noqa: SIM115
             _drop_sockets(self._ports)
             settle_after_fork()
             os.environ.update(address.env | self._process_tree.variables)
@@ -460,11 +482,13 @@ def print_to(output: Output) -> None:
 class _SharedStream:
     """A proxy for ``stream`` that redirects writes from an actor's thread to that actor's output."""
 
-    def __init__(self, stream: IO[str]) -> None:
+    def __init__(self, stream: IO[str], *, is_error: bool) -> None:
         self.stream = stream
+        self._is_error = is_error
 
     def write(self, text: str) -> int:
-        return getattr(_this_thread, "output", self.stream).write(text)
+        output: Output | None = getattr(_this_thread, "output", None)
+        return output.write(text, is_error=self._is_error) if output else self.stream.write(text)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.stream, name)
@@ -478,5 +502,5 @@ def capture_threads(stack: contextlib.ExitStack) -> None:
             setattr(sys, name, shared.stream)
 
     for name in ("stdout", "stderr"):
-        setattr(sys, name, shared := _SharedStream(getattr(sys, name)))
+        setattr(sys, name, shared := _SharedStream(getattr(sys, name), is_error=name == "stderr"))
         stack.callback(restore, name, shared)

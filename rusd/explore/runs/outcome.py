@@ -8,7 +8,8 @@ from enum import Enum, auto
 
 import attrs
 
-from rusd.explore.findings.trace import Line
+from rusd.environment.system.sharing import UNKNOWN, Resource
+from rusd.explore.findings.trace import Appendix, Line
 from rusd.explore.options import Options
 from rusd.explore.rules.failure import RULES, Evidence, Failure
 from rusd.explore.rules.harm import Data, Dependents
@@ -184,11 +185,9 @@ class Outcome:
     """How long a control run was asked to observe the services, in seconds."""
     has_leases: bool = False
     """Whether a program was granted a lease."""
-    is_self_contained: bool = False
-    """Whether the services avoided any ports or files that a second copy would share.
-
-    This is only checked in first runs.
-    """
+    shared: frozenset[Resource] = frozenset([UNKNOWN])
+    """The ports and files that a second copy of the programs might share.  Only first runs check this."""
+    appendix: Appendix = attrs.Factory(Appendix)
     failed_tests: Mapping[str, Sequence[FailedTest]] = attrs.Factory(dict)
     """The failed tests of each actor that is a test suite."""
     seconds: float = 0.0

@@ -289,7 +289,9 @@ class Steps:
             if isinstance(each, Record):
                 self.history.add(each)
             elif self._keeps_output and (lines := each.actor.output.take_lines()):
-                self.history.add(Printed(each.name, trio.current_time(), lines))
+                self.history.add(
+                    Printed(each.name, trio.current_time(), lines, each.actor.output.take_errors())
+                )
         self._later.clear()
 
     def _record_events(self, step: CurrentStep | None) -> None:

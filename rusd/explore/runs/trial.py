@@ -16,8 +16,12 @@ import trio
 
 from rusd.control.data import Backend
 from rusd.control.faults import Faults
+from rusd.environment.system import sharing
 from rusd.explore import running
-from rusd.explore.findings.narrator import narrate
+from rusd.explore.findings.error_output import errors_after_fault
+from rusd.explore.findings.kit_calls import kit_calls
+from rusd.explore.findings.narrator import LiveTrace, narrate, resumed_calls
+from rusd.explore.findings.trace import Appendix
 from rusd.explore.history import Call, End, History
 from rusd.explore.options import ExploreError, Options
 from rusd.explore.programs.actors import Actor, capture_threads
@@ -39,7 +43,7 @@ from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import Server, Steps
 from rusd.explore.schedules.keys import use_masks
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import KEEP_ALIVE_SECONDS, LAZY_SAMPLE_SECONDS, THREAD_END_SECONDS
+from rusd.explore.waits import KEEP_ALIVE_SECONDS, LAZY_SAMPLE_SECONDS, LINGER_SECONDS, THREAD_END_SECONDS
 from rusd.testing.event_loop import EventLoop
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
@@ -135,7 +139,7 @@ class Trial:
 
     If ``needs_rusd`` is true and the server turns out to be a real etcd, the run stops immediately.
     ``variables`` is added to each command's environment.  ``note`` is called with a progress message while
-    the run is waiting for something.
+    the run is waiting for something.  ``live`` is called with the rows of a service's trace as they happen.
     """
 
     def __init__(
@@ -147,6 +151,7 @@ class Trial:
         host: Host | None = None,
         needs_rusd: bool = False,
         note: Callable[[str], None] = lambda text: None,
+        live: Callable[[str], None] | None = None,
     ) -> None:
         self.variables: dict[str, str] = {}
         self.surroundings = Surroundings()
@@ -161,6 +166,7 @@ class Trial:
         """Whether the run was stopped because of ``needs_rusd``."""
         self._host = host or Host()
         self._note = note
+        self._live = live
         self._plan = plan
         self._mode = mode
         self._timings = timings
@@ -240,6 +246,7 @@ class Trial:
         ports = {urlsplit(url).port or 0 for address in addresses for url in address.urls}
         for name, program in zip(cast.names, (*cast.actors, *cast.services), strict=True):
             self._actors.append(actor := self._actor(name, program, cast, ports))
+            actor.separates_errors = self._mode.has_trace and name in cast.names[len(cast.actors) :]
             self._cleanup.callback(actor.stop)
         capture_threads(self._cleanup)
         scope = trio.CancelScope()
@@ -247,7 +254,7 @@ class Trial:
         outcome, run = context.loop.run(self._execute, context, addresses, cast, options, scope)
         self.outcome = attrs.evolve(
             outcome,
-            is_self_contained=self._is_self_contained(run, ports),
+            shared=self._shared_resources(run, ports),
             cpu_seconds=sum(actor.processor_seconds() for actor in self._actors),
         )
         if not outcome.lets_check_run:
@@ -268,11 +275,14 @@ class Trial:
             self.was_refused = True
             raise _Stopped
 
-    def _is_self_contained(self, run: Run, ports: set[int]) -> bool:
-        """Return whether copies of the programs can run in parallel.  Only the first run checks this."""
-        if self._mode.reference is not None or run.faults or self._mode.observes:
-            return False
-        return all(actor.is_self_contained(ports) for actor in self._actors)
+    def _shared_resources(self, run: Run, ports: set[int]) -> frozenset[sharing.Resource]:
+        """Return what copies of the programs might share.  Only a first run without faults checks this."""
+        folder = self.variables.get("RUSD_RUN_DIR")
+        if folder and self._mode.reference is None and not run.faults and not self._mode.observes:
+            trees = [actor.processes() for actor in self._actors]
+            if all(trees):
+                return sharing.shared_resources([each for tree in trees for each in tree], ports, folder)
+        return frozenset([sharing.UNKNOWN])
 
     def _actor(self, name: str, program: Program, cast: Cast, ports: set[int]) -> Actor:
         if not callable(program):
@@ -321,6 +331,8 @@ class Trial:
                 )
                 if not mode.real_time_leases:
                     _stop_lease_clock(context, steps.ledger, nursery)
+                if self._live and history.services:
+                    nursery.start_soon(self._show_live, history, self._live, name="show the trace")
                 await run_loop.run()
                 nursery.cancel_scope.cancel()
         for client in steps.clients:
@@ -334,6 +346,26 @@ class Trial:
         if budget.cancelled_caught:
             outcome = outcome.cut_off(judge.suspected)
         return outcome, _run_of(steps.clients, [fault.kind.name for fault in history.faults])
+
+    async def _show_live(self, history: History, say: Callable[[str], None]) -> None:
+        mode, trace = self._mode, LiveTrace(history)
+        what = "replaying" if mode.has_trace else "starting the services without faults"
+        what = f"observing the services for {mode.observes:.0f} s without faults" if mode.observes else what
+        say(f"{what.capitalize()}.")
+        while True:
+            try:
+                await trio.sleep(LINGER_SECONDS)
+            finally:
+                for row in trace.new_rows() if mode.has_trace else ():
+                    say(row)
+            self._note(what)
+
+    def _appendix(self, steps: Steps) -> Appendix:
+        history = steps.history
+        needs_order = not all(each.fault for each in self._plan.deviations)  # the kit doesn't schedule calls
+        requiring_leader = [client.name for client in steps.clients if client.usage.requires_leader]
+        calls = () if needs_order else kit_calls(history, requiring_leader)
+        return Appendix(errors_after_fault(history), calls, resumed_calls(history))
 
     async def _make_steps(
         self, context: ServerContext, addresses: Sequence[Any], cast: Cast, options: Options
@@ -405,6 +437,7 @@ class Trial:
             data=data_of(steps.ledger.changed) if have_succeeded else None,
             reference=None if history.faults else Reference.of(history, trio.current_time(), patience),
             observed=mode.observes,
+            appendix=self._appendix(steps) if mode.has_trace else Appendix(),
             has_leases=any(call.call == "Lease/LeaseGrant" for call in history.of(Call)),
             is_waiting=judge.is_waiting or bool(judge.doubt),
             failed_tests={actor.name: actor.ending.failed_tests for actor in self._actors if actor.ending},

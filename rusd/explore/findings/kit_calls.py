@@ -1,0 +1,212 @@
+"""Translates a run's faults into the test kit's calls, as the start of a regression test.  Sans-IO."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from rusd.api.services import errors
+from rusd.control import leaderless, outages
+from rusd.control.calls import KeyRange, SeenCall
+from rusd.control.errors import known_errors, short_text
+from rusd.control.holds import WAIT_SECONDS
+from rusd.control.methods import RENEWAL, WATCH
+from rusd.control.selection import select
+from rusd.control.snippets import Invocation, Statement
+from rusd.explore.history import Call, End, Event, FaultBegan, History, Incident, Record
+from rusd.explore.runs import faults
+from rusd.explore.schedules.keys import label, pattern
+
+START = "Start your program here."
+
+
+class _InexpressibleError(Exception):
+    """The kit can't cause this fault, or not at the same point."""
+
+
+def kit_calls(history: History, requiring_leader: Collection[str]) -> list[Statement]:
+    """Return the statements that cause the faults in ``history``, or [] if the kit can't cause them all.
+
+    ``requiring_leader`` names the programs whose streams end when their member has no leader.
+    """
+    test = _Test(history, requiring_leader)
+    try:
+        for index, record in enumerate(history.records):
+            if isinstance(record, FaultBegan):
+                test.add(record, history.records[:index], history.records[index + 1 :])
+    except _InexpressibleError:
+        return []
+    return test.statements if history.faults else []
+
+
+def _do(command: str, **arguments: Any) -> Invocation:
+    return Invocation(command, arguments)
+
+
+class _Test:
+    """The statements so far.  A fault at a call is planned before the step that leads to that call."""
+
+    def __init__(self, history: History, requiring_leader: Collection[str]) -> None:
+        self._requiring_leader = requiring_leader
+        self._calls = {each.call.number: each.call for each in history.of(Call)}
+        callers = sorted({each.client for each in self._calls.values()})
+        self._names = callers if callers[1:] else []
+        self.statements: list[Statement] = [_do("address_for", name=name) for name in self._names]
+        self._plan_at = len(self.statements)
+        self._planned_after = 0  # the number of the last call that a fault planned there doesn't count
+        self._is_holding = False  # whether that position is inside a hold
+        self.statements.append(
+            "Start each program here, with its address from above." if self._names else START
+        )
+
+    def add(self, fault: FaultBegan, before: Sequence[Record], after: Sequence[Record]) -> None:
+        """Add the statements for ``fault``, which lies between the records ``before`` and ``after``."""
+        if any(isinstance(each, End) and each.is_restarted for each in before):
+            raise _InexpressibleError  # the kit restarts no program
+        injector = faults.CLASSES[fault.fault]
+        hit = next((it for it in after if isinstance(it, Call | Incident) and it.fault == fault.fault), None)
+        fails_call = faults.Failing | faults.NoResponse | faults.BreakWatch | faults.BreakRenewals
+        if isinstance(hit, Call) and isinstance(injector, fails_call):
+            self._fail(fault, hit)
+            return
+        if fault.hits_idle_service:
+            self._await_idle(fault, before)
+        else:
+            self._hold(fault, before)
+        self._plan_at, self._is_holding = len(self.statements), not fault.hits_idle_service
+        seen = [each.call.number for each in before if isinstance(each, Call)]
+        self._planned_after = max([fault.call.number if fault.call else 0, *seen])
+        self.statements += self._effect(fault, after)
+        if self._is_holding:
+            if fault.kind.pauses and self._names:
+                self.statements.append("Let the other programs do their work here.")
+            self.statements.append(_do("release"))
+
+    def _client(self, name: str) -> str | None:
+        return name if self._names else None
+
+    def _filter(self, call: SeenCall) -> dict[str, Any]:
+        """Return arguments that select ``call`` in any run, although its key may contain a random id."""
+        chosen: dict[str, Any] = {"method": str(call), "client": self._client(call.client)}
+        for keys in (*call.access.writes, *call.access.reads)[:1]:
+            stem = os.path.commonprefix([keys.key, pattern(keys.key)])  # noqa: RUF071 - keys, not paths
+            is_prefix = stem != keys.key or keys == KeyRange.of_prefix(stem)
+            chosen["prefix" if is_prefix else "key"] = stem or None
+        return chosen
+
+    def _earlier(self, call: SeenCall, after: int) -> list[SeenCall]:
+        calls = (each for number, each in self._calls.items() if after < number < call.number)
+        return select(**self._filter(call), clients=self._names).among(calls)
+
+    def _plan(self, command: str, call: SeenCall, **arguments: Any) -> None:
+        if call.number <= self._planned_after:
+            raise _InexpressibleError
+        skip = len(self._earlier(call, self._planned_after))
+        self.statements.insert(self._plan_at, _do(command, **self._filter(call), skip=skip, **arguments))
+        self._plan_at += 1
+
+    def _fail(self, fault: FaultBegan, hit: Call) -> None:
+        if fault.kind.awaits_deadline:
+            seconds = math.ceil(hit.at - fault.at)
+            self._plan("delay", hit.call, seconds=2 * seconds if hit.entry.gave_up else seconds, times=1)
+            if hit.entry.gave_up:
+                return
+        if hit.entry.error is None or hit.entry.error.message not in known_errors():
+            raise _InexpressibleError
+        self._plan("fail", hit.call, error=short_text(hit.entry.error.message), applied=hit.entry.applied)
+
+    def _hold(self, fault: FaultBegan, before: Sequence[Record]) -> None:
+        """Stop the program at the call or event at which the fault began."""
+        if self._is_holding:
+            raise _InexpressibleError
+        if fault.call is not None:
+            self._plan("hold", fault.call)
+        elif any(isinstance(each, Event) and each.actor == fault.actor for each in before):
+            raise _InexpressibleError  # a hold can't skip events
+        else:
+            self.statements.insert(self._plan_at, _do("hold_events", client=self._client(fault.actor)))
+        self.statements.append(_do("wait", timeout=_timeout(fault, before)))
+
+    def _await_idle(self, fault: FaultBegan, before: Sequence[Record]) -> None:
+        """Wait for each program's last watch, and for the last kind of call that it began to make."""
+        firsts: dict[object, Call] = {}
+        for each in before:
+            if isinstance(each, Call) and each.is_answered and each.call.number > self._planned_after:
+                firsts.setdefault((each.actor, label(each.call)), each)
+        lasts = {(each.actor, each.call == WATCH, each.call == RENEWAL): each for each in firsts.values()}
+        for each in sorted(lasts.values(), key=lambda each: each.at):
+            count = 1 + sum(call != WATCH or call.has_watch for call in self._earlier(each.call, 0))
+            which = self._filter(each.call)
+            self.statements.append(_do("wait_for_call", **which, count=count, timeout=_timeout(each, before)))
+
+    def _effect(self, fault: FaultBegan, after: Sequence[Record]) -> list[Statement]:
+        client = self._client(fault.actor)
+        # A compaction keeps the newest change, so the explorer makes an unrelated one first.
+        unrelated = [_do("put", key="~unrelated", value=""), _do("delete", key="~unrelated")]
+        compacted = _do("break_watches", error=short_text(errors.COMPACTED.text), client=client)
+        statements: Sequence[Statement]
+        match faults.CLASSES[fault.fault]:
+            case faults.Expire():
+                statements = [_do("expire_leases", client=client)]
+            case faults.Token():
+                statements = [_do("expire_logins", client=client)]
+            case faults.BreakRenewals():
+                statements = [_do("break_renewals", client=client)]
+            case faults.BreakWatch():
+                error = errors.NO_LEADER if fault.actor in self._requiring_leader else errors.STOPPED
+                statements = [_do("break_watches", error=short_text(error.text), client=client)]
+            case faults.CompactMissedChange():
+                hold = _do("hold_events", client=client)
+                statements = [hold, *_changes(after), *unrelated, compacted, _do("release")]
+            case faults.Compact():
+                statements = [*unrelated, _do("compact") if fault.call else compacted]
+            case faults.Bystander():
+                statements = unrelated
+            case faults.Rewrite() | faults.Delete():
+                statements = _changes(after)
+            case faults.Outage() | faults.ProlongedOutage():
+                statements = _outage(fault, after, client)
+            case _:
+                raise _InexpressibleError
+        return list(statements)
+
+
+def _timeout(awaited: Record, before: Sequence[Record]) -> float:
+    return max(WAIT_SECONDS, math.ceil(2 * (awaited.at - before[0].at)))
+
+
+def _changes(after: Sequence[Record]) -> list[Statement]:
+    """Return the writes of the other client that the first records in ``after`` describe."""
+    statements: list[Statement] = []
+    for record in after:
+        if not isinstance(record, Incident):
+            break
+        for change in record.changes:
+            if change.lease:  # its id differs in each run
+                raise _InexpressibleError
+            if change.is_deletion:
+                statements.append(_do("delete", key=change.key))
+            else:
+                statements.append(_do("put", key=change.key, value="YOUR NEW VALUE"))
+    return statements
+
+
+def _outage(fault: FaultBegan, after: Sequence[Record], client: str | None) -> list[Statement]:
+    injector = faults.CLASSES[fault.fault]
+    begin_and_end = [each.at for each in after if isinstance(each, Incident) and not each.actor][:2]
+    end = max(begin_and_end, default=fault.at)
+    seconds = max(1, round(end - fault.at))
+    if not isinstance(injector, faults.Outage):
+        failure = _do("fail", method="*", error=short_text(errors.STOPPED.text), times=None)
+        return [failure, _do("outage"), _do("end_outage"), seconds, _do("clear_faults")]
+    # The kit applies a held call after the outage, whereas the explorer has failed it.
+    is_harmless = injector.kind == outages.REFUSED and fault.call and not fault.call.access.writes
+    if fault.call and injector.kind != outages.SILENT and not is_harmless:
+        raise _InexpressibleError
+    has_failed_calls = any(isinstance(each, Call) and each.obstacle and each.at <= end for each in after)
+    if injector.kind == outages.CUT_OFF and has_failed_calls:  # the explorer doesn't wait for etcd's timeout
+        seconds += math.ceil(leaderless.TIMEOUT_SECONDS)
+    expiry = [_do("expire_leases", client=client)] if isinstance(injector, faults.LongOutage) else []
+    return [_do("outage", kind=injector.kind), *expiry, seconds, _do("end_outage")]

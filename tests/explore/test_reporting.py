@@ -1,0 +1,109 @@
+"""What a search says about its gaps, and what a trace or a replay shows besides the calls."""
+
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from rusd.environment.system.sharing import UNKNOWN, Resource
+from rusd.explore.findings.error_output import errors_after_fault
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.frontends.script import run_exploration
+from rusd.explore.history import FaultBegan, History, Printed
+from rusd.explore.programs.actors import CommandActor
+from rusd.explore.schedules.schedule import Plan
+from tests.explore.programs import follower, put, wait_forever
+from tests.explore.scripted import World
+from tests.explore.simulated import explore, result_of, signs
+
+PYTHON = 'Traceback (most recent call last):\n  File "a.py", line 9\nKeyError\n'
+JAVA = "java.lang.IllegalStateException\n" + "".join(f"\tat A.f(A.java:{line})\n" for line in range(99))
+TICKS = "".join(f"tick {number}\n" for number in range(99))
+CHATTER = "".join(f"job {'x' * length}\n" for length in range(99))
+
+
+@pytest.mark.parametrize(("faults", "runs", "rows"), [("lost", 2, "?"), ("expire", 9, "-"), ("none", 9, "")])
+def test_a_table_needs_a_row_with_a_verdict(faults, runs, rows):
+    def serve(address):
+        put(address, "one", 1)
+        put(address, "other", 1)
+        wait_forever(address)
+
+    result = result_of(services=[serve], faults=faults, runs=runs, patience=1)
+    assert (signs(result), result.has_judged_no_fault) == (rows, bool(rows))
+    assert ("one run at a time, because" in describe_result(result)) == (rows == "?")
+
+
+def port(number):
+    return Resource(f"listens on port {number}", is_listener=True)
+
+
+@pytest.mark.parametrize("remembered", [None, Plan.from_token("a.idle.1=break-watch")])
+@pytest.mark.parametrize(
+    ("starts", "limit"),
+    [
+        ([[]], "as the load on"),
+        ([[port(40001)], [port(40002)]], "as the load on"),
+        ([[port(50051), port(1)], [port(50051), port(2)]], "the program listens on port 50051. For"),
+        ([[port(80)], []], "listens on port 80"),
+        ([[port(80)], [UNKNOWN]], "can't be checked"),
+        ([[port(1), Resource("writes or locks /log")]], "the program writes or locks /log. For"),
+    ],
+)
+def test_only_what_two_starts_share_prevents_parallel_runs(monkeypatch, remembered, starts, limit):
+    left, pools = [], []
+    world = World(lambda run: {"shared": frozenset(left.pop(0))} if left and not run.plan.faults else None)
+    left += starts
+    monkeypatch.setattr(Memory, "recall", lambda _: remembered)
+    exploration = Exploration(Memory(None, ""), str, Progress(None), host=world)
+    monkeypatch.setattr(exploration, "finish", lambda first, play, workers: pools.append(workers))
+    run_exploration(exploration, world.play, None, None)
+    assert limit in exploration.result.parallel_limit
+    assert (pools != [None]) == (limit == "as the load on")
+
+
+@pytest.mark.parametrize(
+    ("errors", "output", "first", "last"),
+    [
+        ("tick 5\ngiving up\n" + TICKS, CHATTER, "giving up", "giving up"),
+        (CHATTER + "giving up\n", "", "job x", "giving up"),
+        (PYTHON + CHATTER, "", "Traceback", "job x"),
+        (JAVA, "", "java.lang", "\tat A.f(A.java:98)"),
+        ("", PYTHON + TICKS, "Traceback", "KeyError"),
+    ],
+    ids=["periodic lines", "many lines", "early exception", "deep stack", "exception on stdout"],
+)
+def test_other_output_does_not_hide_the_error(errors, output, first, last):
+    history = History("a")
+    history.add(Printed("a", 0, ["starting", "tick 0"], "starting\ntick 0\n"))
+    history.add(FaultBegan("a", 1, "lost", ("a",)))
+    history.add(Printed("a", 2, (errors + output).splitlines(), errors))
+    lines = errors_after_fault(history)["a"]
+    assert lines[0].startswith(first)
+    assert lines[-1].startswith(last)
+    assert len(lines) < 30
+
+
+def test_the_stderr_of_a_command_can_be_told_from_its_stdout():
+    actor = CommandActor("a", "echo out; echo error >&2", {})
+    actor.separates_errors = True
+    actor.start(SimpleNamespace(env={}))
+    actor.wait(60)
+    actor.stop()
+    assert (sorted(actor.output.take_lines()), actor.output.take_errors()) == (["error", "out"], "error\n")
+
+
+def test_a_replay_shows_its_steps_during_the_run_and_says_what_recovered():
+    rows = []
+
+    def test(etcd):
+        etcd.explore(services=[follower("pause")], patience=2)
+        rows.append("the run ends")
+
+    result = explore(test, replay="a.idle.1=break-watch", has_only_services=True, live=rows.append)
+    assert rows.count("Replaying.") == 1
+    assert re.search(r"\[break-watch\]\n.* s  a  watch k .*\nthe run ends$", "\n".join(rows))
+    assert re.search(r"The services recovered.*\n  a  watch k +→ after 0\.\d s", describe_result(result))
