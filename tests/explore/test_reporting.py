@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rusd.control.calls import KeyRange
 from rusd.environment.system.sharing import UNKNOWN, Resource
 from rusd.explore.findings.error_output import errors_after_fault
 from rusd.explore.findings.exploration import Exploration
@@ -14,6 +15,7 @@ from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import run_exploration
 from rusd.explore.history import FaultBegan, History, Printed
 from rusd.explore.programs.actors import CommandActor
+from rusd.explore.rules.failure import Claim, Failure
 from rusd.explore.schedules.schedule import Plan
 from tests.explore.programs import follower, put, wait_forever
 from tests.explore.scripted import World
@@ -85,6 +87,26 @@ def test_other_output_does_not_hide_the_error(errors, output, first, last):
     assert lines[0].startswith(first)
     assert lines[-1].startswith(last)
     assert len(lines) < 30
+
+
+def test_a_long_stack_loses_the_frames_of_the_standard_library_first():
+    frames = '\n  File "/usr/lib/python3.12/http/client.py", line 1\n    send()' * 9
+    history = History("a")
+    history.add(FaultBegan("a", 1, "lost", ("a",)))
+    history.add(Printed("a", 2, (), f'Traceback{frames}\n  File "a.py"{frames}\nOSError'))
+    assert errors_after_fault(history) == {"a": ["Traceback", "  …", '  File "a.py"', "  …", "OSError"]}
+
+
+def test_a_replay_needs_no_further_control_run_if_the_parallel_one_outlasts_it():
+    failure = Failure.of("no-recovery", "a", "fails", claims=(Claim("watch", KeyRange(b"k")),), age=65)
+    world = World(
+        lambda run: {"failure": failure} if run.faults else None,
+        replay="a.idle.1=break-watch",
+        has_only_services=True,
+        workers=2,
+    )
+    assert world.result.failures
+    assert sum("control run" in line for line in world.log) == 2
 
 
 def test_the_stderr_of_a_command_can_be_told_from_its_stdout():

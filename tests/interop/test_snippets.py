@@ -65,7 +65,7 @@ const etcd = await launchCluster(1);
 LINES
 for (const key of Object.keys(await etcd.items('', { encoding: 'hex' }))) console.log('KEY', key);
 console.log(await etcd.timeline());
-await etcd.stop();"""
+await etcd.close();"""
 JAVA = """import java.time.Duration; import rusd.*;
 class Lines { public static void main(String[] arguments) throws Exception {
 EtcdCluster etcd = EtcdCluster.of(1).start();
@@ -112,5 +112,6 @@ def test_the_lines_run_with_any_bytes_in_keys(language: str, tmp_path: Path) -> 
     lines = "\n".join(LANGUAGES[language].write(STATEMENTS))
     output = run_python(lines) if language == "Python" else run_other(language, lines, tmp_path)
     assert {bytes.fromhex(line[4:]) for line in output.splitlines() if line.startswith("KEY ")} == {*KEYS}
-    assert r"KV/Txn of b'\xffa0'* (skipping 1), always: appl" in output
+    assert r"KV/Txn of b'\xffa0'* (skipping 1), always: fail" in output
+    assert '"request timed out", applied' in output
     assert "by wörker: delay by 1.5 s" in output

@@ -125,7 +125,7 @@ class Control:
         steady_states = self.reference.steady_states.values() if self.reference else ()
         pauses = [each.pause for state in steady_states for each in state.activities if each.is_frequent]
         wait = PROLONGED_OUTAGE if plan.lasts_minutes else CONFIRMATION
-        slow_faults = sum(each.is_slow for each in plan.deviations)
+        slow_faults = sum(each.is_costly for each in plan.deviations)
         seconds = max(
             self.long_seconds, (wait + 1 + slow_faults) * self._patience + 3 * max(pauses, default=0)
         )
@@ -152,8 +152,6 @@ class Control:
     def observe(self, seconds: float) -> Work[bool]:
         """Try to ensure that there is a control run lasting at least ``seconds``.  Return True on success."""
         if self.seconds < seconds:
-            if self.is_long_under_way:
-                self._note("waiting for the end of the run without faults")
             self._driver.resume(Purpose.LONG_CONTROL_RUN, blocks=True)
         if self.seconds >= seconds or self._ends_early:
             return self.seconds >= seconds
@@ -180,6 +178,9 @@ class Control:
         possible.
         """
         for failure in failures:
+            if self.is_long_under_way and self.length_needed_for(failure):  # that run needs no margin
+                self._note("waiting for the end of the run without faults")
+                self._driver.resume(Purpose.LONG_CONTROL_RUN, blocks=True)
             if (seconds := self.length_needed_for(failure)) and not (yield from self.observe(seconds)):
                 return None
         return all(map(self.agrees_with, failures))

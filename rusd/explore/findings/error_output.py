@@ -12,6 +12,7 @@ _LINES_AT_EACH_END = 9
 _MAX_CHARACTERS = 300
 _CRASH = re.compile(r"Exception in thread |Traceback \(most recent|panic: |thread '.*panicked|.*\n\s+at \S")
 _MESSAGE = re.compile(r"^.*\S.*(?:\n[ \t].*)*", re.MULTILINE)  # a line, and the indented ones after it
+_STANDARD_FRAMES = re.compile(r'(?:\n  File ".*/lib/python3[.\d]*/(?!\w+-packages/).*(?:\n    .*)*)+')
 _NUMBER = re.compile(r"[\da-f-]{8,}|\d+")
 
 
@@ -46,15 +47,17 @@ def _has_crash(messages: list[str]) -> bool:
 
 
 def _end_of(messages: list[str]) -> list[str]:
-    """Return the last lines, or those from the last stack trace if it would not be among them."""
+    """Return the last lines, or if there are too many, those from the last stack trace."""
     lines: list[str] = []
     crashes = []
     for message in messages:
-        own = [line[:_MAX_CHARACTERS] for line in message.splitlines() if line.strip(" ^~")]
+        is_long = message.count("\n") > 2 * _LINES_AT_EACH_END
+        text = _STANDARD_FRAMES.sub("\n  …", message) if is_long else message
+        own = [line[:_MAX_CHARACTERS] for line in text.splitlines() if line.strip(" ^~")]
         if len(own) > 2 * _LINES_AT_EACH_END + 1:
             own[_LINES_AT_EACH_END:-_LINES_AT_EACH_END] = ["  …"]
         if _CRASH.match(message):
             crashes.append(len(lines))
         lines += own
-    start = min([max(0, len(lines) - _MAX_LINES), *crashes[-1:]])
+    start = max(crashes, default=len(lines) - _MAX_LINES) if len(lines) > _MAX_LINES else 0
     return lines[start : start + _MAX_LINES]
