@@ -12,17 +12,20 @@ from typing import Final
 
 from rusd.store.mvcc.record import Record
 
-_MAX_LISTS: Final = 64
-_MAX_READERS: Final = 64  # of one list
 _MAX_KEY_BYTES: Final = 4096
 
 
 class PageCounts:
-    """The positions and remaining key counts of the most recent paginated listings."""
+    """The positions and remaining key counts of the most recent paginated listings.
 
-    def __init__(self) -> None:
-        # (range end, revision) → for each reader, two adjacent keys and the count from the second one on.
-        self._lists: dict[tuple[bytes, int], list[tuple[bytes, bytes, int]]] = {}
+    It keeps ``max_positions`` in total, whether or not the readers list the same revision.
+    """
+
+    def __init__(self, max_positions: int = 1024) -> None:
+        self._room = max_positions
+        # (range end, revision) → position → the number of readers there.  A position is two adjacent keys,
+        # and the count from the second one on.
+        self._lists: dict[tuple[bytes, int], dict[tuple[bytes, bytes, int], int]] = {}
 
     def remember(self, range_end: bytes, revision: int, records: Sequence[Record], total: int) -> None:
         """Cache the number of keys that remain after one page of a listing.
@@ -36,20 +39,34 @@ class PageCounts:
         if max(len(range_end), len(before), len(first)) > _MAX_KEY_BYTES:
             return
         lists = self._lists
-        positions = lists[range_end, revision] = lists.pop((range_end, revision), [])
+        positions = lists[range_end, revision] = lists.pop((range_end, revision), {})
+        start = records[0].key
         for position in positions:
-            if position[1] == records[0].key:  # a fast reader's old positions must not displace a slow one's
-                positions.remove(position)
+            # A fast reader's old positions must not displace a slow one's.
+            if position[0] <= start <= position[1]:
+                positions[position] -= 1
+                if not positions[position]:
+                    del positions[position]
+                    self._room += 1
                 break
-        positions.append((before, first, total - len(records) + 1))
-        if len(positions) > _MAX_READERS:
-            del positions[0]
-        if len(lists) > _MAX_LISTS:
-            del lists[next(iter(lists))]
+        new = (before, first, total - len(records) + 1)
+        if new not in positions:
+            self._room -= 1
+        positions[new] = positions.pop(new, 0) + 1
+        if self._room < 0:
+            self._forget_oldest()
+
+    def _forget_oldest(self) -> None:
+        lists = self._lists
+        self._room += 1
+        oldest = next(iter(lists))
+        del lists[oldest][next(iter(lists[oldest]))]
+        if not lists[oldest]:
+            del lists[oldest]
 
     def count(self, key: bytes, range_end: bytes, revision: int) -> int | None:
         """Return the range's key count at ``revision`` if it continues a cached listing, else None."""
-        for before, first, remaining in self._lists.get((range_end, revision), []):
-            if before < key <= first:
-                return remaining
+        for before, first, remaining in self._lists.get((range_end, revision), {}):
+            if before <= key <= first:
+                return remaining + 1 if key == before else remaining  # some clients repeat the last key
         return None

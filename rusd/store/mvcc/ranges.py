@@ -194,7 +194,9 @@ def _shape_steps(result: RangeResult, request: RangeRequest, budget: TimeBudget)
             if budget.left <= 0:
                 yield
         yield from discard_steps([everything], budget)
-    if request.sort_target != SORT_BY_KEY or request.sort_order == ORDER_DESCEND:
+    if request.sort_target == SORT_BY_KEY and request.sort_order == ORDER_DESCEND:
+        records.reverse()  # less than 1 ms for a million records
+    elif request.sort_target != SORT_BY_KEY:
         key = _SORT_KEYS.get(request.sort_target, _SORT_KEYS[SORT_BY_KEY])
         ordered = yield from sort_by_steps(records, budget, key, reverse=request.sort_order == ORDER_DESCEND)
         yield from discard_steps([records], budget)

@@ -5,6 +5,7 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.base.steps import TimeBudget, finish
 from rusd.store.mvcc import Store
+from rusd.store.mvcc.page_counts import PageCounts
 from rusd.store.mvcc.ranges import evaluate_steps
 
 BUDGET = 1e9
@@ -75,3 +76,26 @@ def test_readers_of_one_revision_keep_their_own_positions(store):
     first_cost = min(reader.cost_of_next_page() for reader in readers)
     for reader, pages in list(zip(readers, [1, 1, 3, 70], strict=True)) * 2:
         assert max(reader.cost_of_next_page() for _ in range(pages)) <= first_cost / 4
+
+
+def test_a_page_may_begin_with_the_last_key_of_the_previous_one(store):
+    result, first_cost = page(store, b"k")
+    while result.more:
+        result, cost = page(store, result.records[99].key)
+        assert cost <= first_cost / 4
+
+
+@pytest.mark.parametrize("revisions", [1, 300])
+def test_hundreds_of_readers_keep_their_positions(store, revisions):
+    counts, records = PageCounts(), store.range(b"k", b"l", revision=2001).records
+    for reader in range(300):
+        counts.remember(b"l", reader % revisions, records[: reader + 3], 2000)
+    for reader in range(300):
+        assert counts.count(records[reader + 2].key, b"l", reader % revisions) == 1998 - reader
+
+
+def test_only_a_new_position_displaces_the_oldest(store):
+    counts, records = PageCounts(max_positions=2), store.range(b"k", b"l", limit=3).records
+    for revision in (1, 2, 3, 3, 3):
+        counts.remember(b"l", revision, records, 10)
+    assert [counts.count(records[2].key, b"l", revision) for revision in (1, 2, 3)] == [None, 8, 8]
