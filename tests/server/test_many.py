@@ -166,9 +166,7 @@ async def longest_round(make, event, count):
 )
 async def test_ten_times_as_many_make_no_round_longer(make, event):
     usual, many = await longest_round(make, event, USUAL), await longest_round(make, event, 10 * USUAL)
-    # Unary calls are cancelled at once, because a Lock must not succeed after its client has gone.
-    at_once = 10 * (10 * USUAL) if (make, event) == (lock_waiters, the_client_leaves) else 0
-    assert many < 2 * usual + 15_000 + at_once
+    assert many < 2 * usual + 15_000
 
 
 JSON_WATCH = b'{"create_request":{"key":"aw=="}}'

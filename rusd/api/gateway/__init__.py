@@ -2,8 +2,8 @@
 
 * :mod:`~rusd.api.gateway.routes`: the client port's routes
 * :mod:`~rusd.api.gateway.json_gateway`: the JSON gateway under ``/v3/``, with :mod:`~rusd.api.gateway.paths`,
-  :mod:`~rusd.api.gateway.json_requests`, :mod:`~rusd.api.gateway.protojson` and
-  :mod:`~rusd.api.gateway.internal_calls`
+  :mod:`~rusd.api.gateway.json_requests`, :mod:`~rusd.api.gateway.json_lines`,
+  :mod:`~rusd.api.gateway.protojson` and :mod:`~rusd.api.gateway.internal_calls`
 * :mod:`~rusd.api.gateway.debug`: ``/debug/vars``
 * :mod:`~rusd.api.metrics.health`: ``/health``, ``/livez`` and ``/readyz``, also on ``--listen-metrics-urls``
 * :mod:`~rusd.api.metrics.page`: ``/metrics`` for Prometheus, also on ``--listen-metrics-urls``

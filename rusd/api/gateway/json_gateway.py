@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -21,10 +21,10 @@ from urllib.parse import unquote
 
 import trio
 
-from etcdpb import rpc_pb2
+from rusd.api.gateway.json_lines import LARGE_BYTES, LineConverter, Lines
 from rusd.api.gateway.json_requests import OpenBody, RequestReader, StreamedRequests
 from rusd.api.gateway.paths import METHODS, Method
-from rusd.api.gateway.protojson import encode, encode_elements
+from rusd.api.gateway.protojson import encode
 from rusd.api.gateway.routes import MAX_VALUES
 from rusd.rpc.grpc import Code, StatusError
 from rusd.rpc.grpc.metadata import decode_binary, decode_timeout, to_headers
@@ -32,21 +32,19 @@ from rusd.rpc.http2.hpack import FIELD_OVERHEAD
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.rpc.net.http import WebSocket, WebSocketResponse
 from rusd.store.mvcc.nesting import parse
-from rusd.store.watch.encoding import message_size
 
 if TYPE_CHECKING:
     from rusd.api.gateway.internal_calls import InternalCalls
     from rusd.base.tasks.long_work import LongWork
     from rusd.environment import Threads
-    from rusd.rpc.grpc.framing import Payload
     from rusd.rpc.net.http import Header
     from rusd.rpc.net.local_call import LocalCall
 
 Texts = AsyncGenerator[tuple[str, bool], None]
 """Chunks of JSON text, each paired with a flag that is true if the chunk ends a message."""
 
-LARGE_BYTES = 16 * 1024
-"""Converting a message of this size takes about a millisecond.  Larger ones are converted in slices."""
+_WAITING_CALL_BYTES = 8 * 1024
+"""The additional memory that a waiting Lock, Campaign or Observe call needs if it is made in JSON."""
 
 _SLICE_PIECES = 1024
 _SLICE_CHARACTERS = 256 * 1024
@@ -88,6 +86,7 @@ class JsonGateway:
         self._calls = calls.calls
         self._max_body_bytes = calls.server.limits.max_body_bytes
         self._work = work
+        self._converter = LineConverter()
         self._reader = RequestReader(threads, most_values)
 
     async def __call__(self, request: HttpRequest) -> HttpResponse | WebSocketResponse:
@@ -106,30 +105,30 @@ class JsonGateway:
             options = _call_options(request.headers)
             if method.is_stream:
                 return await self._begin_stream(method, options, request)
-            payload = await self._unary(method, options, request.peer, request.body, request.wait_closed)
+            payload = await self._unary(method, options, request)
         except StatusError as error:
             return _error_response(error)
         if len(payload) <= LARGE_BYTES:
             return HttpResponse(200, _HEADERS, _small_text(method, payload).encode())
-        texts = self._text(method, payload)
-        return HttpResponse(200, _HEADERS, _Body(await anext(texts), texts), held_bytes=len(payload))
+        return HttpResponse(200, _HEADERS, self._large_body(method, payload), held_bytes=len(payload))
 
-    async def _unary(
-        self,
-        method: Method,
-        options: _CallOptions,
-        peer: str,
-        body: bytes,
-        wait_closed: Callable[[], Awaitable[None]] | None = None,
-    ) -> bytes:
-        """Call a unary method and return its response.  The call is aborted if ``wait_closed`` returns."""
-        requests, error = await self._reader.read(body, method)
+    def _begin(self, method: Method, options: _CallOptions, request: HttpRequest) -> LocalCall:
+        """Create the call for ``request``.  Raises :class:`StatusError`."""
+        call = self._calls.begin(method.path, options.headers, request.peer, options.timeout)
+        if call.method.open_ended and not method.takes_stream:
+            call.is_client_gone, call.charge_connection = request.is_abandoned, request.hold
+            call.hold(_WAITING_CALL_BYTES + len(request.body))
+        return call
+
+    async def _unary(self, method: Method, options: _CallOptions, request: HttpRequest) -> bytes:
+        """Call a unary method and return its response.  The call is aborted if the client disconnects."""
+        requests, error = await self._reader.read(request.body, method)
         if error is not None:
             raise error.again()
-        call = self._calls.begin(method.path, options.headers, peer, options.timeout)
+        call = self._begin(method, options, request)
         try:
             call.start_unary(requests.pop() if requests else b"")
-            payload = await call.next_response(wait_closed)
+            payload = await call.next_response(request.wait_closed)
         finally:
             call.close()
         assert isinstance(payload, bytes)
@@ -145,57 +144,38 @@ class JsonGateway:
         if not requests and not method.takes_stream:
             requests = [b""]
         try:
-            call = self._calls.begin(method.path, options.headers, request.peer, options.timeout)
+            call = self._begin(method, options, request)
         except StatusError as refusal:
             return _error_response(refusal, in_stream=True)
         next_text = None
         if request.receive_body is not None:
             next_text = OpenBody(request.receive_body, call.hold, self._max_body_bytes).next_text
         call.start_stream(StreamedRequests(self._reader, method, requests, next_text).receive)
-        lines = self._lines(method, call, request.wait_closed)
-        first = None
+        has_response = False
         try:
-            first = await anext(lines, None)
+            # After the first response, the connection detects a disconnect by itself.
+            has_response = await call.wait_for_response(request.wait_closed)
         except StatusError as failure:
             return _error_response(failure, in_stream=True)
         finally:
-            if first is None:
+            if not has_response:
                 call.close()
-        if first is None:
+        if not has_response:
             return HttpResponse(200)
-        return HttpResponse(200, _HEADERS, _Body(first, lines, "\n", call.close), whole_lines=True)
+        body = _StreamBody(call, Lines(self._converter, method, call))
+        return HttpResponse(200, _HEADERS, body, whole_lines=True)
 
-    async def _lines(
-        self, method: Method, call: LocalCall, wait_closed: Callable[[], Awaitable[None]] | None = None
-    ) -> Texts:
-        """Yield a line for each response from ``call``.  Raises :class:`StatusError`.
+    async def _large_body(self, method: Method, payload: bytes) -> AsyncGenerator[bytes, None]:
+        async with aclosing(self._text(method, payload)) as texts:
+            async for text, _ in texts:
+                yield text.encode()
 
-        ``wait_closed`` detects a client disconnect while waiting for the first response.  After that, the
-        connection detects a disconnect by itself.
-        """
-        payload = await call.next_response(wait_closed)
-        while payload is not None:
-            if isinstance(payload, bytes) and len(payload) <= LARGE_BYTES:
-                yield f'{{"result":{_small_text(method, payload)}}}', True
-            else:
-                before, size = '{"result":', message_size(payload)
-                call.hold(size)
-                async with aclosing(self._text(method, payload)) as texts:
-                    async for text, last in texts:
-                        yield f"{before}{text}{'}' if last else ''}", last
-                        before = ""
-                call.hold(-size)
-            del payload  # a watch may wait for days
-            if call.has_response:
-                await trio.lowlevel.checkpoint()
-            payload = await call.next_response()
-
-    async def _text(self, method: Method, payload: Payload) -> Texts:
-        """Convert a response from ``method`` to JSON, in slices if it is large."""
-        if isinstance(payload, bytes) and len(payload) <= LARGE_BYTES:
+    async def _text(self, method: Method, payload: bytes) -> Texts:
+        """Convert the response of a unary ``method`` to JSON, in slices if it is large."""
+        if len(payload) <= LARGE_BYTES:
             yield _small_text(method, payload), True
             return
-        pieces = encode(parse(method.response, payload)) if isinstance(payload, bytes) else _backlog(payload)
+        pieces = encode(parse(method.response, payload))
         while True:
             async with self._work.turn():
                 text = _next_slice(pieces)
@@ -222,7 +202,9 @@ class JsonGateway:
                 else:
                     message = await messages.receive()
                     messages.close()
-                    payload = await self._unary(method, options, request.peer, message)
+                    # This request has no callbacks that would read the WebSocket's bytes.
+                    posted = HttpRequest("POST", request.target, (), message, request.peer)
+                    payload = await self._unary(method, options, posted)
                     websocket.hold(len(payload))
                     await _send_all(websocket, self._text(method, payload))
             except StatusError as error:
@@ -248,54 +230,38 @@ class JsonGateway:
             requests = StreamedRequests(self._reader, method, found or [b""])
         with closing(self._calls.begin(method.path, options.headers, peer, options.timeout)) as call:
             call.start_stream(requests.receive)
-            await _send_all(websocket, self._lines(method, call))
+            lines = Lines(self._converter, method, call)
+            while text := await lines.next_text():
+                await websocket.send_lines(text)
+                del text  # a watch may wait for days
 
 
-class _Body:
-    """A streaming response body made from chunks of JSON text.
+class _StreamBody:
+    """The response body of a streaming call.  If the call fails, the error is the last line."""
 
-    ``first`` is the first chunk, and ``texts`` yields the rest.  ``end`` is appended to each message.
-    :meth:`aclose` also calls the ``close`` callback.
-    """
+    def __init__(self, call: LocalCall, lines: Lines) -> None:
+        self._call = call
+        self._lines = lines
+        self._has_failed = False
 
-    def __init__(
-        self, first: tuple[str, bool], texts: Texts, end: str = "", close: Callable[[], None] = lambda: None
-    ) -> None:
-        self._first: tuple[str, bool] | None = first
-        self._texts = texts
-        self._end = end
-        self._close = close
-
-    def __aiter__(self) -> _Body:
+    def __aiter__(self) -> _StreamBody:
         return self
 
     async def __anext__(self) -> bytes:
-        if self._first is not None:
-            (text, last), self._first = self._first, None
-        else:
-            try:
-                text, last = await anext(self._texts)
-            except StatusError as error:  # the error also ends the generator
-                text, last = _error_text(error, in_stream=True), True
-        return f"{text}{self._end if last else ''}".encode()
+        try:
+            text = "" if self._has_failed else await self._lines.next_text()
+        except StatusError as error:
+            text, self._has_failed = _error_text(error, in_stream=True) + "\n", True
+        if not text:
+            raise StopAsyncIteration
+        return text.encode()
 
     async def aclose(self) -> None:
-        self._close()
-        await self._texts.aclose()
+        self._call.close()
 
 
 def _small_text(method: Method, payload: bytes) -> str:
     return "".join(encode(parse(method.response, payload)))
-
-
-def _backlog(pieces: list[bytes]) -> Iterator[str]:
-    """Yield the JSON for a watch response.  The first piece is its head, and the rest are whole events."""
-    yield "".join(encode(rpc_pb2.WatchResponse.FromString(pieces[0]))).removesuffix("}")
-    before = ',"events":['
-    for piece in pieces[1:]:
-        yield from encode_elements(rpc_pb2.WatchResponse.FromString(piece).events, before)
-        before = ","
-    yield "]}"
 
 
 def _next_slice(pieces: Iterator[str]) -> str:

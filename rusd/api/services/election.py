@@ -7,9 +7,12 @@ import contextlib
 from etcdpb import kv_pb2, rpc_pb2, v3election_pb2
 from rusd.api.services.lock import as_unknown
 from rusd.api.services.recipes import (
+    Followed,
     QueueEntry,
     Recipes,
     delete_op,
+    detached,
+    hold_while_waiting,
     if_create_revision,
     prefix_end,
     put_op,
@@ -52,6 +55,7 @@ class ElectionService:
 
     async def campaign(self, call: Call, request: v3election_pb2.CampaignRequest) -> bytes:
         """Wait until the caller is elected.  It stays leader as long as the returned key exists."""
+        hold_while_waiting(call, request.name)
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
             async with self._recipes.queue_entry(call, request.name, lease) as entry:
@@ -97,6 +101,7 @@ class ElectionService:
         keys.
         """
         request = await requests.receive()
+        hold_while_waiting(call, request.name)
         prefix = request.name + b"/"
         with contextlib.suppress(StatusError):
             while True:
@@ -108,14 +113,14 @@ class ElectionService:
         self, call: Call, request: v3election_pb2.CampaignRequest, entry: QueueEntry
     ) -> tuple[rpc_pb2.ResponseHeader, v3election_pb2.LeaderKey]:
         recipes = self._recipes
-        queued = await recipes.enter(call, entry, value=request.value)
+        header = detached((await recipes.enter(call, entry, value=request.value)).header)
         if await recipes.wait_for_grant(call, entry) is None:
             recipes.note_lost_place()
             raise StatusError(Code.UNKNOWN, "election: session is expired")
         own = v3election_pb2.LeaderKey(
             name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease
         )
-        return queued.header, own
+        return header, own
 
     async def _proclaim(
         self, call: Call, leader: v3election_pb2.LeaderKey, value: bytes
@@ -141,19 +146,40 @@ class ElectionService:
 
     async def _observe_one_leader(self, call: Call, prefix: bytes, responses: Responses) -> None:
         """Send one leader's values until its key is deleted.  If there is no leader, wait for one."""
-        recipes = self._recipes
-        oldest = await recipes.first(call, prefix)
-        header = oldest.header
+        header, key = await self._send_leader(call, prefix, responses)
+        async with self._recipes.follow(call, key, b"", header.revision + 1) as events:
+            while await self._send_next_value(events, header, responses):
+                pass
+
+    # These two steps are methods, so that a waiting call has no variable that holds the last value.
+
+    async def _send_leader(
+        self, call: Call, prefix: bytes, responses: Responses
+    ) -> tuple[rpc_pb2.ResponseHeader, bytes]:
+        """Send the first value of the current or next leader.  Return its header, and the leader's key."""
+        oldest = await self._recipes.first(call, prefix)
+        header = detached(oldest.header)
         if oldest.kvs:
             leader = oldest.kvs[0]
         else:
             leader = await self._next_put(call, prefix, header.revision)
             header.revision = leader.mod_revision
-        await self._send(responses, header, leader)
-        async with recipes.follow(call, leader.key, b"", header.revision + 1) as events:
-            while (event := await events.next()).type != kv_pb2.Event.DELETE:
-                header.revision = event.kv.mod_revision
-                await self._send(responses, header, event.kv)
+        await responses.send(_leader_response(header, leader))
+        return header, leader.key
+
+    async def _send_next_value(
+        self, events: Followed, header: rpc_pb2.ResponseHeader, responses: Responses
+    ) -> bool:
+        """Send the leader's next value.  Return False if its key was deleted instead."""
+        event = await events.next()
+        if event.type == kv_pb2.Event.DELETE:
+            return False
+        header.revision = event.kv.mod_revision
+        if responses.writable:  # with a checkpoint for each value, the call would fall behind the writers
+            responses.send_nowait(_leader_response(header, event.kv))
+        else:
+            await responses.send(_leader_response(header, event.kv))
+        return True
 
     async def _next_put(self, call: Call, prefix: bytes, start_revision: int) -> kv_pb2.KeyValue:
         async with self._recipes.follow(call, prefix, prefix_end(prefix), start_revision) as events:
@@ -161,5 +187,6 @@ class ElectionService:
                 pass
             return event.kv
 
-    async def _send(self, responses: Responses, header: rpc_pb2.ResponseHeader, kv: kv_pb2.KeyValue) -> None:
-        await responses.send(v3election_pb2.LeaderResponse(header=header, kv=kv).SerializeToString())
+
+def _leader_response(header: rpc_pb2.ResponseHeader, kv: kv_pb2.KeyValue) -> bytes:
+    return v3election_pb2.LeaderResponse(header=header, kv=kv).SerializeToString()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.api.services.recipes import QueueEntry, Recipes, count_request
+from rusd.api.services.recipes import QueueEntry, Recipes, count_request, hold_while_waiting
 from rusd.rpc.grpc import Call, Code, Registry, StatusError
 
 
@@ -20,6 +20,7 @@ class LockService:
 
     async def lock(self, call: Call, request: v3lock_pb2.LockRequest) -> bytes:
         """Wait until the caller acquires the lock, which is held as long as the returned key exists."""
+        hold_while_waiting(call, request.name)
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
             async with self._recipes.queue_entry(call, request.name, lease) as entry:
@@ -44,6 +45,7 @@ class LockService:
         queued = await recipes.enter(call, entry, count)
         if not queued.responses[0].response_range.count:
             return queued.header
+        del count, queued  # they can contain a large name and value
         header = await recipes.wait_for_grant(call, entry)
         if header is None:
             raise StatusError(Code.UNKNOWN, "mutex: session is expired")

@@ -34,7 +34,7 @@ from rusd.api.services.long_message import collect
 from rusd.base.steps import Steps, TimeBudget
 from rusd.base.tasks.paced_cancellation import Pacer, Sleeper
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
-from rusd.rpc.grpc.status import deadline_exceeded
+from rusd.rpc.grpc.status import CANCELLED_TEXT, deadline_exceeded
 from rusd.store.mvcc import Record, Store, evaluate_steps
 from rusd.store.mvcc.requests import decode_delete_range, decode_range, decode_txn
 
@@ -55,7 +55,13 @@ It is called with True when the wait starts, and with False when the call is wok
 ON_GRANT: ContextVar[Callable[[int], None] | None] = ContextVar("on_grant", default=None)
 """Test hook, called with the id of any lease that the server grants for this task's call."""
 
-_PULL_BYTES = 1 << 20
+_WAITING_BYTES = 12 * 1024
+"""The memory of a waiting call's task, watcher and protobuf messages."""
+
+_NAME_COPIES = 6
+"""How many copies of its name a waiting call keeps, for example in its own key and in its watcher."""
+
+_PULL_BYTES = 16 * 1024
 _REMEMBERED_GRANTS = 1024
 _ACCESS_ERRORS = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED, Code.INVALID_ARGUMENT)  # the last: no login
 
@@ -183,6 +189,7 @@ class Recipes:
             yield entry
             # Even a call that won must leave the queue if its response can no longer be sent.
             await trio.lowlevel.checkpoint_if_cancelled()
+            _require_client(call)
             if call.deadline is not None and context.clock.monotonic() >= call.deadline:
                 raise deadline_exceeded()
             self._granted.append(entry.revision)
@@ -202,13 +209,14 @@ class Recipes:
         Returns the response of the Txn that created or found the key.  ``before`` holds operations for that
         Txn to run first.  If ``value`` is None, an existing key keeps its value.
         """
-        request = rpc_pb2.TxnRequest(
-            compare=[if_create_revision(entry.key, 0)],
-            success=[*before, put_op(entry.key, value or b"", entry.lease)],
-            failure=[*before, get_op(entry.key)],
-        )
         async with self._entry_slot():
+            request = rpc_pb2.TxnRequest(
+                compare=[if_create_revision(entry.key, 0)],
+                success=[*before, put_op(entry.key, value or b"", entry.lease)],
+                failure=[*before, get_op(entry.key)],
+            )
             while True:
+                _require_client(call)
                 response = await self._claim(call, entry, request)
                 if response.succeeded:
                     entry.revision = response.header.revision
@@ -255,6 +263,7 @@ class Recipes:
                 return own.header
             self.note_lost_place()  # another call has recreated the key at the back
             await self._share(call, entry, own.kvs[0], None)
+            del own  # it contains the value
 
     def note_lost_place(self) -> None:
         """Warn that etcd would have let this call succeed even though its key was deleted."""
@@ -294,6 +303,7 @@ class Recipes:
             current = context.machine.store.get(older)
             if current is None or current.create_revision >= create_revision:
                 continue
+            del current  # its value may be overwritten and compacted during the wait
             # Wait for the newest of the older keys.  Others may still be there when it is deleted.
             async with self.follow(call, older, b"", 0) as events:
                 while (await events.next()).type != kv_pb2.Event.DELETE:
@@ -333,22 +343,42 @@ class Followed:
 
     async def next(self) -> kv_pb2.Event:
         """Wait for the next event.  Raises :class:`~rusd.rpc.grpc.StatusError` if it was compacted."""
-        await trio.lowlevel.checkpoint()
-        while not self._events:
-            payloads = self._stream.pull(_PULL_BYTES)
-            if not payloads and not self._stream.has_output:
-                if self._on_wait is not None:
-                    self._on_wait(True)
-                await self._sleeper.sleep()
-                continue
+        if not self._events and self._stream.has_output:
             await trio.lowlevel.checkpoint()
-            for payload in payloads:
-                whole = payload if isinstance(payload, bytes) else b"".join(payload)
-                response = rpc_pb2.WatchResponse.FromString(whole)
-                if response.canceled:
-                    raise StatusError(Code.UNKNOWN, "etcdserver: mvcc: required revision has been compacted")
-                self._events.extend(response.events)
+        while not self._events:
+            self._pull()
+            if self._events:
+                break
+            if self._stream.has_output:
+                await trio.lowlevel.checkpoint()
+                continue
+            if self._on_wait is not None:
+                self._on_wait(True)
+            await self._sleeper.sleep()
         return self._events.pop(0)
+
+    def _pull(self) -> None:
+        for payload in self._stream.pull(_PULL_BYTES):
+            whole = payload if isinstance(payload, bytes) else b"".join(payload)
+            response = rpc_pb2.WatchResponse.FromString(whole)
+            if response.canceled:
+                raise StatusError(Code.UNKNOWN, "etcdserver: mvcc: required revision has been compacted")
+            self._events.extend(response.events)
+
+
+def hold_while_waiting(call: Call, name: bytes) -> None:
+    """Charge the memory that ``call`` needs to wait for the lock or election ``name``."""
+    call.hold(_WAITING_BYTES + _NAME_COPIES * len(name))
+
+
+def detached(header: rpc_pb2.ResponseHeader) -> rpc_pb2.ResponseHeader:
+    """Return a copy of ``header``, because any part of a protobuf message keeps all of it in memory."""
+    return rpc_pb2.ResponseHeader.FromString(header.SerializeToString())
+
+
+def _require_client(call: Call) -> None:
+    if call.is_abandoned():
+        raise StatusError(Code.CANCELLED, CANCELLED_TEXT)
 
 
 def own_key(prefix: bytes, lease: int) -> bytes:

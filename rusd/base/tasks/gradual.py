@@ -1,6 +1,6 @@
 """Apply an action to thousands of items, a few per event loop iteration.
 
-For example, ending a stream takes about 0.1 ms, most of it in the stream's cancelled task.  A server that
+For example, ending a stream takes 0.1 to 0.3 ms, most of it in the stream's cancelled task.  A server that
 ended 100,000 streams at once would answer nothing else for ten seconds.
 """
 
@@ -18,7 +18,7 @@ T = TypeVar("T")
 class Gradual:
     """Runs at most ``per_round`` actions per event loop iteration, serving its jobs round-robin."""
 
-    def __init__(self, per_round: int = 32) -> None:
+    def __init__(self, per_round: int = 16) -> None:
         self._per_round = per_round
         self._jobs: deque[tuple[list[Any], Callable[[Any], None], Callable[[], None] | None]] = deque()
         self._wake = Signal()

@@ -1,7 +1,7 @@
-"""Spreads the cancellation of thousands of tasks over several event loop iterations.
+"""Spreads the wakeup or cancellation of thousands of tasks over several event loop iterations.
 
-Trio runs all cancelled tasks in the same iteration.  If a connection with 3,000 waiting Lock calls is closed,
-that iteration takes 190 ms.
+Trio runs all runnable tasks in the same iteration.  If 3,000 waiting Lock calls are cancelled together, that
+iteration takes 190 ms.  The same happens if a new leader wakes thousands of Observe calls.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import trio
 
 
 class Pacer:
-    """Delivers cancellation to at most ``max_at_once`` sleeping tasks per event loop iteration."""
+    """Wakes at most ``max_at_once`` sleeping tasks per event loop iteration."""
 
     def __init__(self, max_at_once: int = 16) -> None:
         self._room = max_at_once
@@ -28,8 +28,13 @@ class Pacer:
         self._delayed.append(task)
         return trio.lowlevel.Abort.FAILED
 
+    def wake(self, task: trio.lowlevel.Task) -> None:
+        """Wake ``task``, now or later.  The task must call :meth:`woke` when it resumes."""
+        if self.cancelled(task) is trio.lowlevel.Abort.SUCCEEDED:
+            trio.lowlevel.reschedule(task)
+
     def woke(self) -> None:
-        """Record that a cancelled task has resumed, and wake the next one that is waiting, if any."""
+        """Record that a task has resumed, and wake the next one that is waiting, if any."""
         if self._delayed:
             trio.lowlevel.reschedule(self._delayed.popleft())
         else:
@@ -37,7 +42,7 @@ class Pacer:
 
 
 class Sleeper:
-    """Lets one task sleep until it is woken, or until ``pacer`` delivers its cancellation."""
+    """Lets one task sleep until ``pacer`` delivers its wakeup or its cancellation."""
 
     def __init__(self, pacer: Pacer) -> None:
         self._pacer = pacer
@@ -48,7 +53,7 @@ class Sleeper:
         """Wake the task.  Does nothing if it isn't sleeping."""
         task, self._task = self._task, None
         if task is not None:
-            trio.lowlevel.reschedule(task)
+            self._pacer.wake(task)
 
     async def sleep(self) -> None:
         """Wait for :meth:`wake`.  This is a checkpoint."""
@@ -58,11 +63,11 @@ class Sleeper:
             if self._raise_cancelled is not None:
                 self._raise_cancelled()
         finally:
-            if self._raise_cancelled is not None:
-                self._raise_cancelled = None
-                self._pacer.woke()
+            self._raise_cancelled = None
+            self._pacer.woke()
 
     def _abort(self, raise_cancelled: Callable[[], NoReturn]) -> trio.lowlevel.Abort:
         task, self._task, self._raise_cancelled = self._task, None, raise_cancelled
-        assert task is not None
+        if task is None:  # it was woken, and is already in the pacer's queue
+            return trio.lowlevel.Abort.FAILED
         return self._pacer.cancelled(task)

@@ -22,8 +22,11 @@ class Bounds:
 
     Smaller amounts aren't counted.
     """
-    dropped_at_once: int = 16
-    """If a lost connection has more streams than this, they may be cleaned up gradually."""
+    dropped_at_once: int = 1
+    """If a lost connection has more streams than this, they may be cleaned up gradually.
+
+    The number is small, because hundreds of connections can be lost in one event loop iteration.
+    """
     lingering_streams: int = 128
     """The maximum number of streams per connection that may keep receiving data after the response."""
     lingering_bytes: int = 64 << 10

@@ -95,6 +95,13 @@ class Call:
         """Whether the caller is an in-process task that converts each response, such as the JSON gateway."""
         return False
 
+    def is_abandoned(self) -> bool:
+        """Return whether the call is cancelled, or is about to be because its client has disconnected.
+
+        Thousands of calls are cancelled gradually.  A handler checks this if it must not succeed meanwhile.
+        """
+        return self.cancelled
+
     def hold(self, size: int) -> None:
         """Charge ``size`` bytes to the memory budget until the call ends.  A negative size releases bytes.
 

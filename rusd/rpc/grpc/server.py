@@ -86,6 +86,9 @@ _DECOMPRESSED_BYTES_PER_CALLBACK: Final = 64 * 1024
 Without this limit, gzip could multiply the work per callback by 1,000.
 """
 
+_RESET_TASKS_PER_CALLBACK: Final = 16
+"""A read callback ends after cancelling this many handler tasks, because each takes up to 0.3 ms to end."""
+
 _USUAL_HEADER_BYTES: Final = 2048
 """Headers up to this size are covered by the fixed cost per stream, and not charged to the memory budget."""
 
@@ -159,6 +162,7 @@ class ServerConnection:
         "_open_body_paths",
         "_ping_policy",
         "_registry",
+        "_reset_tasks",
         "_slow_calls",
         "_unarmed",
         "_unread_bytes",
@@ -170,6 +174,7 @@ class ServerConnection:
         "held",
         "http2",
         "identity",
+        "is_lost",
         "max_receive_bytes",
         "peer",
         "requests",
@@ -215,6 +220,8 @@ class ServerConnection:
         )
         self.sender = self.http2.sender
         self.held = Holdings(self.sender, host.grew, bounds, self._calls)
+        self.is_lost = False
+        self._reset_tasks = 0  # handler tasks that the client has cancelled in this read callback
         self.flood = ""
         """The reason why HTTP/2 flood protection closed the connection, or "" if it didn't."""
         self._registry = registry
@@ -262,6 +269,7 @@ class ServerConnection:
         collected requests first.  A connection error discards them.
         """
         self._in_read_callback = True
+        self._reset_tasks = 0
         if self._yielding is not None and not self._resume(*self._yielding):
             max_frames = 0
         more = self.http2.receive(data, max_frames)
@@ -684,6 +692,10 @@ class ServerConnection:
         self._lingering.discard(stream_id)
         call = self._calls.get(stream_id)
         if call is not None:
+            if call.on_cancelled is not None:
+                self._reset_tasks += 1
+                if self._reset_tasks >= _RESET_TASKS_PER_CALLBACK:
+                    self.http2.end_turn()
             self.drop(call)
 
     def on_window(self, stream_id: int) -> None:
@@ -717,14 +729,14 @@ class ServerConnection:
 
         If ``gradually`` was given, some of the :attr:`calls` may still be open afterwards.
         """
-        calls = self.calls
+        calls, self.is_lost = self.calls, True
         self.requests, self._yielding = [], None
         self._lingering.clear()
         self._draining.stop()
         if self._gradually is not None and len(calls) > self._dropped_at_once:
             self._gradually(calls, self.drop)
-            # A unary call must not succeed without its client: a Lock would keep its key, for example.
-            calls = [call for call in calls if not (isinstance(call, StreamCall) or call.headers_sent)]
+            # Streams and running tasks are slow to drop.  Their handlers can check Call.is_abandoned.
+            calls = [call for call in calls if call.on_cancelled is None and not isinstance(call, StreamCall)]
         for call in calls:
             self.drop(call)
 

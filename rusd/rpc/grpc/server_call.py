@@ -157,6 +157,9 @@ class ServerCall(Call):
     def is_congested(self) -> bool:
         return self.connection.sender.queued_bytes > CONGESTED_BYTES
 
+    def is_abandoned(self) -> bool:
+        return self.cancelled or self.connection.is_lost
+
     def hold(self, size: int) -> None:
         if self.open:
             self._held_bytes += size

@@ -37,6 +37,10 @@ class HttpRequest:
 
     ``body`` is then empty.  See ``ConnectionLimits.open_body_paths``.
     """
+    is_abandoned: Callable[[], bool] | None = None
+    """Returns whether the client has disconnected, even if the handler has not been told yet."""
+    hold: Callable[[int], None] | None = None
+    """Charges bytes to the connection until the response ends.  Set only if requests share a connection."""
 
     @property
     def path(self) -> str:
@@ -87,9 +91,9 @@ class HttpResponse:
 
     ``held_bytes`` is the memory that a streamed body uses.  It is charged to the server's memory budget.
 
-    If ``whole_lines`` is true, an HTTP/1.1 chunk ends only after a part that ends in a newline.  etcd sends
-    each message of a stream in one chunk, and etcd3gw relies on that.  The headers are sent with the first
-    part.
+    If ``whole_lines`` is true, each line is one HTTP/1.1 chunk, or starts a new HTTP/2 frame, however the
+    body is cut into parts.  etcd sends each message of a stream in one chunk, and etcd3gw relies on that.
+    The headers are sent with the first part.
     """
 
     status: int
@@ -113,6 +117,9 @@ class WebSocket(Protocol):
 
         Waits until the client has read most of it.  Raises :class:`OSError` if the connection is lost.
         """
+
+    async def send_lines(self, text: str) -> None:
+        """Like :meth:`send`, with a message for each line.  Text after the last newline is a fragment."""
 
     def hold(self, size: int) -> None:
         """Report to the server's memory budget that the caller now holds ``size`` bytes for this client."""

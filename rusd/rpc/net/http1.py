@@ -33,6 +33,7 @@ _CHUNKED_PIECE_BYTES = 1024
 """Limits the length of a chunked body's size and trailer lines, which h11 can take quadratic time to parse.
 """
 
+_LARGE_CHUNK_BYTES = 1 << 20
 _SIMPLE_BODY_BYTES = 64 * 1024
 _CONTINUE = h11.InformationalResponse(status_code=100, reason=b"Continue", headers=[])
 _LONGEST_REASON = 200
@@ -51,13 +52,14 @@ class _Chunk:
     def __init__(self) -> None:
         self.parts: deque[bytes] = deque()
         self.size = 0
+        self.has_warned = False  # that a line of this response was split
 
 
 class HttpConnection:
     """Serves one HTTP/1.1 connection.  Implements :class:`rusd.rpc.grpc.budget.Holder`.
 
-    ``stream_poller`` returns the poller that detects disconnects during streamed responses.  It wakes only a
-    few connections at a time.
+    ``stream_poller`` returns the poller that detects disconnects while a request is answered.  It wakes only
+    a few connections at a time.
     """
 
     def __init__(
@@ -276,7 +278,15 @@ class HttpConnection:
             target = f"/{url[2]}"
             headers = [(b"host", url[1].encode()), *(field for field in headers if field[0] != b"host")]
         return HttpRequest(
-            method, target, headers, body, self._channel.peer, self._wait_closed, self._secure, self._identity
+            method,
+            target,
+            headers,
+            body,
+            self._channel.peer,
+            self._wait_closed,
+            self._secure,
+            self._identity,
+            is_abandoned=self._is_abandoned,
         )
 
     async def _receive_more(self, *, is_ready: bool = False) -> bool:
@@ -290,17 +300,26 @@ class HttpConnection:
         self._hold(self._held_bytes)
         return bool(data)
 
-    async def _wait_closed(self, *, is_ready: bool = False) -> None:
+    async def _wait_closed(self) -> None:
         """Wait until the client closes the connection, buffering any requests that it sends in the meantime.
 
         If it sends too much to buffer, the connection is closed.
         """
         with suppress(OSError, trio.ClosedResourceError):
             while len(self._received) <= self._limits.max_body_bytes:
-                if not await self._receive_more(is_ready=is_ready):
+                if not await self._receive_more(is_ready=await self._wait_in_poller()):
                     return  # the client may still be reading, as netcat does
-                is_ready = False
         self.close()
+
+    def _is_abandoned(self) -> bool:
+        """Return whether the client has closed the connection, which the poller may report only later."""
+        try:
+            data = self._channel.try_receive(self._limits.receive_bytes)
+        except (OSError, trio.ClosedResourceError):
+            return True
+        if data:
+            self._received.add(data)
+        return data == b""
 
     async def _call_handler(self, request: HttpRequest) -> HttpResponse | WebSocketResponse:
         try:
@@ -351,48 +370,60 @@ class HttpConnection:
         if not is_chunked:
             async for part in parts:
                 await self._send_all(part)
+                del part  # a watch may wait for days
             return
-        chunk, has_warned = _Chunk(), False
+        chunk = _Chunk()
         async for part in parts:
-            # When memory is low, splitting a line is better than an eviction, because most clients can cope.
-            line_continues = response.whole_lines and not part.endswith(b"\n")
-            if line_continues and self._is_memory_low():
-                if not has_warned:
-                    self._log.warn(
-                        "memory is low; sending a message in several chunks, which etcd3gw can't read"
-                    )
-                line_continues, has_warned = False, True
-            if not chunk.size and not line_continues:
-                if part:  # an empty chunk would end the body
-                    await self._send_all(b"%b%x\r\n%b\r\n" % (head, len(part), part))
-                    head = b""
-                continue
-            await self._send_all(head)
+            if response.whole_lines:
+                await self._send_lines(head, part, chunk)
+            elif part:  # an empty chunk would end the body
+                await self._send_all(b"%x\r\n%b\r\n" % (len(part), part))
             head = b""
-            chunk.parts.append(part)
-            chunk.size += len(part)
-            self._hold(self._held_bytes + len(part))
-            if not line_continues:
-                await self._send_chunk(chunk)
+            del part
         if chunk.size:
             await self._send_chunk(chunk)
         await self._send_all(head + LAST_CHUNK)
+
+    async def _send_lines(self, head: bytes, part: bytes, unfinished: _Chunk) -> None:
+        """Send ``head``, and a chunk for each line that ends in ``part``.  ``unfinished`` keeps the rest."""
+        *lines, rest = part.split(b"\n")
+        if lines and unfinished.size:
+            self._extend(unfinished, lines.pop(0) + b"\n")
+            await self._send_chunk(unfinished)
+        chunks = b"".join([head] + [b"%x\r\n%b\n\r\n" % (len(line) + 1, line) for line in lines])
+        del lines  # the client may have stopped reading
+        await self._send_all(chunks)
+        if not rest:
+            return
+        self._extend(unfinished, rest)
+        # When memory is low, splitting a line is better than an eviction, because most clients can cope.
+        if self._is_memory_low():
+            if not unfinished.has_warned:
+                self._log.warn("memory is low; sending a message in several chunks, which etcd3gw can't read")
+            unfinished.has_warned = True
+            await self._send_chunk(unfinished)
+
+    def _extend(self, chunk: _Chunk, part: bytes) -> None:
+        chunk.parts.append(part)
+        chunk.size += len(part)
+        self._hold(self._held_bytes + len(part))
 
     def _is_memory_low(self) -> bool:
         return self._budget is not None and self._budget.total > self._budget.limit * 3 // 4
 
     async def _send_chunk(self, chunk: _Chunk) -> None:
-        """Send and empty ``chunk``, yielding to the event loop after each part."""
+        """Send and empty ``chunk``, yielding to the event loop after each part if it is large."""
         await self._send_all(b"%x\r\n" % chunk.size)
         while chunk.parts:
             await self._send_all(chunk.parts[0])
             self._hold(self._held_bytes - len(chunk.parts.popleft()))
-            await trio.lowlevel.checkpoint()
+            if chunk.size > _LARGE_CHUNK_BYTES:
+                await trio.lowlevel.checkpoint()
         await self._send_all(b"\r\n")
         chunk.size = 0
 
     async def _cancel_when_closed(self, scope: trio.CancelScope) -> None:
-        await self._wait_closed(is_ready=await self._wait_in_poller())
+        await self._wait_closed()
         scope.cancel()
 
     async def _wait_in_poller(self) -> bool:

@@ -40,6 +40,12 @@ It is a checkpoint, and loses no request if it is cancelled.  A :class:`StatusEr
 
 _GRAIN_BYTES: Final = BOUNDS.grain_bytes
 
+_LONG_QUEUE_BYTES: Final = 1 << 20
+"""How much a stream may queue while nearly all of the memory budget is free.
+
+The caller empties the queue at most once per event loop iteration, so it must hold one iteration's events.
+"""
+
 
 class LocalCalls:
     """Starts in-process calls to the methods in ``registry``.  :meth:`run` owns the handler tasks."""
@@ -160,6 +166,9 @@ class LocalCall(Call):
         self.failure = ""
         self.may_batch = True
         self.is_stream_that_wants_leader = method.kind is HandlerKind.STREAM and wants_leader(headers)
+        self.is_client_gone: Callable[[], bool] | None = None
+        self.charge_connection: Callable[[int], None] | None = None
+        """If set, :meth:`hold` charges the client's connection, where many small amounts add up."""
         self._owner = owner
         self._began = 0.0
         self._error: StatusError | None = None
@@ -167,6 +176,7 @@ class LocalCall(Call):
         self._responses: deque[Payload] = deque()
         self._parts: list[bytes] = []  # the parts of a LongAnswer
         self._queued_bytes = 0  # in the responses and the parts
+        self._max_queued_bytes = DEFAULT_LOW_WATER_MARK
         self._held_bytes = 0
         self._reported_bytes = 0
         self._wake_caller: Callable[[], None] | None = None
@@ -181,6 +191,9 @@ class LocalCall(Call):
     @property
     def is_local(self) -> bool:
         return True
+
+    def is_abandoned(self) -> bool:
+        return self.cancelled or (self.is_client_gone is not None and self.is_client_gone())
 
     # -- for the caller ------------------------------------------------------------------
 
@@ -212,6 +225,10 @@ class LocalCall(Call):
 
         The call is cancelled if ``wait_closed`` returns first.  This is a checkpoint only if it has to wait.
         """
+        return self.take_response() if await self.wait_for_response(wait_closed) else None
+
+    async def wait_for_response(self, wait_closed: Callable[[], Awaitable[None]] | None = None) -> bool:
+        """Wait like :meth:`next_response`, but only return whether there is a response."""
         while self.open and not self._responses:
             if wait_closed is None:
                 signal = Signal()
@@ -224,9 +241,13 @@ class LocalCall(Call):
                 await wait_closed()
                 self.interrupt(StatusError(Code.CANCELLED, CANCELLED_TEXT))
         self._wake_caller = None
+        if not self._responses and self._error is not None:
+            raise self._error.again()
+        return bool(self._responses)
+
+    def take_response(self) -> Payload | None:
+        """Return the next response, or None if none is queued."""
         if not self._responses:
-            if self._error is not None:
-                raise self._error.again()
             return None
         response = self._responses.popleft()
         was_writable = self.writable
@@ -236,11 +257,6 @@ class LocalCall(Call):
         if not was_writable and self.writable:
             self._unblock()
         return response
-
-    @property
-    def has_response(self) -> bool:
-        """Whether :meth:`next_response` would return without waiting."""
-        return bool(self._responses) or not self.open
 
     def close(self) -> None:
         """Cancel the call unless it has ended, and free its memory."""
@@ -307,7 +323,7 @@ class LocalCall(Call):
 
     @property
     def writable(self) -> bool:
-        return self._queued_bytes < DEFAULT_LOW_WATER_MARK or not self.open
+        return self._queued_bytes < self._max_queued_bytes or not self.open
 
     def on_writable(self, callback: Callable[[], None]) -> None:
         if self.open:
@@ -319,6 +335,10 @@ class LocalCall(Call):
     def send_many_nowait(self, payloads: Sequence[Payload]) -> None:
         if not self.open:
             return
+        if self.writable:  # otherwise the call could become writable without its callbacks
+            budget = self._owner.budget
+            is_plenty = budget.total + _LONG_QUEUE_BYTES < budget.limit // 16
+            self._max_queued_bytes = _LONG_QUEUE_BYTES if is_plenty else DEFAULT_LOW_WATER_MARK
         size = sum([_size(payload) for payload in payloads])
         self.method.counts.sent += len(payloads)
         self.method.counts.sent_bytes += size + PREFIX_SIZE * len(payloads)
@@ -368,7 +388,9 @@ class LocalCall(Call):
     # -- memory --------------------------------------------------------------------------
 
     def hold(self, size: int) -> None:
-        if self.open:
+        if self.charge_connection is not None:
+            self.charge_connection(size)
+        elif self.open:
             self._held_bytes += size
             self._report()
 

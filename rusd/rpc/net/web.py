@@ -51,11 +51,20 @@ async def answer(call: WebCall, handler: HttpHandler, clock: Clock, log: Logger)
         async with aclosing(body):
             if request.method != "HEAD":
                 async for part in body:
-                    await parts.send(part)
+                    await _send_part(call, parts, part, response.whole_lines)
+                    del part  # a watch may wait for days
     elif request.method != "HEAD":
         for start in range(0, len(body), _PART_BYTES):
             await parts.send(body[start : start + _PART_BYTES])
     call.end()
+
+
+async def _send_part(call: WebCall, parts: LongAnswerParts, part: bytes, whole_lines: bool) -> None:
+    start = 0
+    while whole_lines and (end := part.find(b"\n", start, -1) + 1):
+        call.send_part(part[start:end])
+        start = end
+    await parts.send(part[start:])
 
 
 def _request(call: WebCall) -> HttpRequest:
@@ -72,6 +81,8 @@ def _request(call: WebCall) -> HttpRequest:
         secure=True,
         identity=call.identity,
         receive_body=partial(_receive_body, call) if call.is_streamed else None,
+        is_abandoned=call.is_abandoned,
+        hold=call.hold,
     )
 
 

@@ -1,12 +1,13 @@
 """WebSocket connections, which browsers use for the JSON gateway's streams.
 
-trio-websocket accepts the connection, receives and sends messages, and answers pings and the client's Close
+trio-websocket accepts the connection, receives messages, and answers pings and the client's Close
 frame.  It is imported lazily, because most servers never see a WebSocket.
 
 This module adds features that trio-websocket doesn't expose, partly by using the underlying wsproto:
 
 * memory accounting for partly received messages, and a size limit in bytes instead of characters;
 * sending a message in fragments, so that a large JSON response is never fully in memory;
+* sending many messages at once, so that a watch keeps up with the writers;
 * telling the client what was wrong with its handshake or its frames.
 """
 
@@ -184,7 +185,7 @@ class FrameStream(trio.abc.Stream):
         return data
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send the handshake response, or one frame.  Frames after a Close frame are dropped.
+        """Send the handshake response, or whole frames.  Frames after a Close frame are dropped.
 
         If the connection is lost, close it and set :attr:`lost`.
         """
@@ -232,7 +233,6 @@ class ServerWebSocket:
         self._connection = connection
         self._stream = stream
         self._frames = FrameProtocol(client=False, extensions=[])
-        self._in_parts = False  # whether a fragmented message is in progress
         self._message_bytes = 0  # the size of the last message, which the handler may still hold
         self._response_bytes = 0
 
@@ -254,13 +254,23 @@ class ServerWebSocket:
         return data
 
     async def send(self, text: str, *, last: bool = True) -> None:
+        await self._send_frames(self._frames.send_data(text, fin=last))
+
+    async def send_lines(self, text: str) -> None:
+        await self._send_frames(self._frames_of_lines(text))
+
+    def _frames_of_lines(self, text: str) -> bytes:
+        *lines, rest = text.split("\n")
+        frames = [self._frames.send_data(line) for line in lines]
+        if rest:
+            frames.append(self._frames.send_data(rest, fin=False))
+        return b"".join(frames)
+
+    async def _send_frames(self, frames: bytes | bytearray) -> None:
         if self._connection.closed is not None:
-            await trio.lowlevel.checkpoint()  # the client would not read it
-        elif last and not self._in_parts:
-            await self._connection.send_message(text)
+            await trio.lowlevel.checkpoint()  # the client would not read them
         else:
-            self._in_parts = not last
-            await self._stream.send_all(self._frames.send_data(text, fin=last))
+            await self._stream.send_all(frames)
         if self._stream.lost:
             raise BrokenPipeError("the WebSocket connection was lost")
 

@@ -32,3 +32,16 @@ async def test_a_sleeper_can_be_woken_again_and_again() -> None:
             nursery.start_soon(sleeper.sleep)
             await trio.testing.wait_all_tasks_blocked()
             sleeper.wake()
+
+
+async def test_only_a_few_tasks_wake_per_iteration_even_if_they_are_cancelled_meanwhile() -> None:
+    pacer = Pacer(max_at_once=3)
+    sleepers = [Sleeper(pacer) for _ in range(10)]
+    async with trio.open_nursery() as nursery:
+        for sleeper in sleepers:
+            nursery.start_soon(sleeper.sleep)
+        await trio.testing.wait_all_tasks_blocked()
+        for sleeper in sleepers:
+            sleeper.wake()
+        nursery.cancel_scope.cancel()
+        assert trio.lowlevel.current_statistics().tasks_runnable == 3

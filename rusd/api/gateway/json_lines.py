@@ -1,0 +1,126 @@
+"""Converts the responses of streaming calls to lines of JSON, fast enough to keep up with the writers.
+
+One event loop iteration can apply hundreds of writes, so a stream must send many responses per iteration.
+All streams share one time slice for that, because there can be thousands of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from etcdpb import rpc_pb2
+from rusd.api.gateway.protojson import encode, encode_elements
+from rusd.base.tasks.shared_slice import SharedSlice
+from rusd.store.mvcc.nesting import parse
+from rusd.store.watch.encoding import message_size
+
+if TYPE_CHECKING:
+    from rusd.api.gateway.paths import Method
+    from rusd.rpc.grpc.framing import Payload
+    from rusd.rpc.net.local_call import LocalCall
+
+LARGE_BYTES = 16 * 1024
+"""Converting a message of this size takes about a millisecond.  Larger ones are converted in slices."""
+
+# Estimated costs in pure Python.
+_SEND_MICROSECONDS = 50
+_PARSE_MICROSECONDS = 6
+_PIECE_MICROSECONDS = 2
+_ENCODED_PER_MICROSECOND = 256  # characters
+_COPIED_PER_MICROSECOND = 512
+
+
+class LineConverter:
+    """The time slice of all streams, and a cache of their latest lines.
+
+    The watchers of one key usually get identical responses, so each is converted only once.
+    """
+
+    def __init__(self, max_cached_characters: int = 1 << 20) -> None:
+        self.slice = SharedSlice()
+        self._lines: dict[tuple[str, bytes], str] = {}
+        self._max_characters = self._room = max_cached_characters
+
+    def convert(self, method: Method, payload: bytes) -> tuple[str, int]:
+        """Return the line for a small response, and the estimated microseconds to make and send it."""
+        line = self._lines.get((method.path, payload))
+        if line is not None:
+            return line, _PIECE_MICROSECONDS + len(line) // _COPIED_PER_MICROSECOND
+        pieces = list(encode(parse(method.response, payload)))
+        line = f'{{"result":{"".join(pieces)}}}\n'
+        if self._room < len(line):
+            self._lines, self._room = {}, self._max_characters
+        self._lines[method.path, payload] = line
+        self._room -= len(line)
+        cost = _PARSE_MICROSECONDS + _PIECE_MICROSECONDS * len(pieces)
+        return line, cost + len(line) // _ENCODED_PER_MICROSECOND
+
+
+class Lines:
+    """The JSON text of one streaming ``call``, with a line for each response."""
+
+    __slots__ = ("_call", "_converter", "_large", "_large_bytes", "_method", "_texts")
+
+    def __init__(self, converter: LineConverter, method: Method, call: LocalCall) -> None:
+        self._converter = converter
+        self._method = method
+        self._call = call
+        self._large: Iterator[str] | None = None  # the rest of a line that is partly converted
+        self._large_bytes = 0
+        self._texts: list[str] = []
+
+    async def next_text(self) -> str:
+        """Return the next lines, of which the last may be incomplete, or "" at the end of the stream.
+
+        Raises :class:`~rusd.rpc.grpc.StatusError`, but never in the middle of a line.
+        """
+        while not self._texts:
+            if self._large is None and not await self._call.wait_for_response():
+                return ""
+            await self._converter.slice.run(self._convert_some)
+        texts, self._texts = self._texts, []
+        return "".join(texts)
+
+    def _convert_some(self, microseconds: int) -> int:
+        used = 0
+        while used < microseconds:
+            if self._large is not None:
+                used += self._continue_large(self._large, microseconds - used)
+            elif (payload := self._call.take_response()) is None:
+                break
+            elif isinstance(payload, bytes) and len(payload) <= LARGE_BYTES:
+                line, cost = self._converter.convert(self._method, payload)
+                self._texts.append(line)
+                used += cost
+            else:
+                self._large, self._large_bytes = _pieces(self._method, payload), message_size(payload)
+                self._call.hold(self._large_bytes)
+        return used + _SEND_MICROSECONDS
+
+    def _continue_large(self, pieces: Iterator[str], microseconds: int) -> int:
+        used = 0
+        for piece in pieces:
+            self._texts.append(piece)
+            used += _PIECE_MICROSECONDS + len(piece) // _ENCODED_PER_MICROSECOND
+            if used >= microseconds:
+                return used
+        self._large = None
+        self._call.hold(-self._large_bytes)
+        return used
+
+
+def _pieces(method: Method, payload: Payload) -> Iterator[str]:
+    yield '{"result":'
+    yield from encode(parse(method.response, payload)) if isinstance(payload, bytes) else _backlog(payload)
+    yield "}\n"
+
+
+def _backlog(pieces: list[bytes]) -> Iterator[str]:
+    """Yield the JSON for a watch response.  The first piece is its head, and the rest are whole events."""
+    yield "".join(encode(rpc_pb2.WatchResponse.FromString(pieces[0]))).removesuffix("}")
+    before = ',"events":['
+    for piece in pieces[1:]:
+        yield from encode_elements(rpc_pb2.WatchResponse.FromString(piece).events, before)
+        before = ","
+    yield "]}"

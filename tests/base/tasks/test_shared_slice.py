@@ -1,0 +1,34 @@
+"""Short jobs share one time slice per event loop iteration."""
+
+from collections import Counter
+
+import pytest
+import trio
+
+from rusd.base.tasks.shared_slice import SharedSlice
+from tests.support.iterations import counted_iterations
+
+
+async def test_jobs_run_in_order_a_few_per_iteration_and_fail_only_their_own_task():
+    shared, asked, ran = SharedSlice(100), [], {}
+
+    async def submit(number):
+        def job(_left):
+            ran[number] = len(iterations.steps)
+            return 10 // (number != 25)
+
+        asked.append(number)
+        if number == 25:
+            with pytest.raises(ZeroDivisionError):
+                await shared.run(job)
+        else:
+            await shared.run(job)
+        if len(ran) > 30:
+            nursery.cancel_scope.cancel()
+
+    with counted_iterations() as iterations:
+        async with trio.open_nursery() as nursery:
+            for number in range(51):
+                nursery.start_soon(submit, number)
+    assert list(ran) == asked
+    assert sorted(Counter(ran.values()).values()) == [10, 10, 10, 10, 11]
