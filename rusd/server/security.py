@@ -229,9 +229,8 @@ def _certificate_hosts(urls: Sequence[Url]) -> list[str]:
     As in etcd, ``unixs://etcd.sock`` adds the name ``etcd.sock``, because Go's client verifies that name.
     """
     hosts = [url.host for url in urls if not url.is_unix] or ["localhost"]
-    for url in urls:
-        if url.is_unix and (name := re.match(r"([\w-]+(?:\.[\w-]+)*)(?:[:/]|$)", url.host, re.ASCII)):
-            hosts.append(name[1])
+    names = (re.match(r"([\w-]+(?:\.[\w-]+)*)(?:[:/]|$)", url.host, re.ASCII) for url in urls if url.is_unix)
+    hosts += [name[1] for name in names if name]
     return list(dict.fromkeys(hosts))
 
 
