@@ -59,6 +59,18 @@ def member(address, *, is_fixed, attempts=1):
     pause(1000)
 
 
+def rejoining_member(address, *, is_fixed):
+    """Reserve a key, and then keep it with a lease.  The bug: an error while rejoining ends the loop."""
+    put(address, "out", "reserved")
+    pause(0.1)
+    with suppress(*ERRORS):
+        while True:
+            with suppress(*ERRORS if is_fixed else ()):
+                put(address, "out", "alive", lease := grant(address, 2))
+                keep_alive(address, lease, 0.5)
+    pause(1000)
+
+
 def copier(address, *, is_fixed):
     """Copy each change of a key.  The bug: it watches only once."""
     for _ in range(1000 if is_fixed else 1):
@@ -103,6 +115,7 @@ def finding_of(program, **options):
         (member, {"faults": "expire"}, "etcd.expire_leases()"),
         (member, {"faults": "break-renewals"}, 'etcd.fail("Lease/LeaseKeepAlive", '),
         (partial(member, attempts=20), {"replay": "a.idle.1=outage.prolonged"}, "time.sleep(15)"),
+        (rejoining_member, {"replay": "a.idle.1=expire,a.after1.leasegrant.1=lost"}, 'count=2, key="out"'),
         (copier, {"faults": "break-watch"}, 'etcd.break_watches("server stopped")'),
         (copier, {"replay": "a.idle.1=compact.missed"}, "etcd.hold_events()"),
         (copier, {"replay": "a.idle.1=outage.refused"}, 'etcd.outage("refused")'),
@@ -124,9 +137,9 @@ def test_several_programs_get_an_address_each():
     assert fault == 'etcd.fail("KV/Txn", "request timed out", applied=True, key="n", client="a")'
 
 
-def kit_calls_for(program, fault):
+def kit_calls_for(program, fault, **options):
     def test(etcd):
-        assert not etcd.explore(program, faults=fault, processes=True, depth=1).gave_up
+        assert not etcd.explore(program, faults=fault, processes=True, depth=1, **options).gave_up
 
     return explore(test).failures[0].kit_calls
 
@@ -142,6 +155,14 @@ def test_a_fault_between_two_calls_holds_the_second_and_ignores_its_random_id():
         "etcd.expire_leases()",
         "hold.release()",
     ]
+
+
+def test_calls_that_the_search_ignores_are_skipped_too():
+    def write(address):
+        put(address, "jobs/111", "")
+        put(address, "jobs/222", "")
+
+    assert kit_calls_for(write, "lost", prefix="jobs/2")["Python"][0].endswith('prefix="jobs/", skip=1)')
 
 
 @pytest.mark.parametrize("fault", ["crash", "late"])

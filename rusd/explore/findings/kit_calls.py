@@ -17,7 +17,7 @@ from rusd.control.selection import select
 from rusd.control.snippets import Invocation, Statement
 from rusd.explore.history import Call, End, Event, FaultBegan, History, Incident, Record
 from rusd.explore.runs import faults
-from rusd.explore.schedules.keys import label, pattern
+from rusd.explore.schedules.keys import pattern
 
 START = "Start your program here."
 
@@ -26,12 +26,15 @@ class _InexpressibleError(Exception):
     """The kit can't cause this fault, or not at the same point."""
 
 
-def kit_calls(history: History, requiring_leader: Collection[str]) -> list[Statement]:
+def kit_calls(
+    history: History, log: Sequence[SeenCall], requiring_leader: Collection[str]
+) -> list[Statement]:
     """Return the statements that cause the faults in ``history``, or [] if the kit can't cause them all.
 
+    ``log`` has the server's latest calls, including those that the explorer ignores but the kit would count.
     ``requiring_leader`` names the programs whose streams end when their member has no leader.
     """
-    test = _Test(history, requiring_leader)
+    test = _Test(history, log, requiring_leader)
     try:
         for index, record in enumerate(history.records):
             if isinstance(record, FaultBegan):
@@ -48,10 +51,11 @@ def _do(command: str, **arguments: Any) -> Invocation:
 class _Test:
     """The statements so far.  A fault at a call is planned before the step that leads to that call."""
 
-    def __init__(self, history: History, requiring_leader: Collection[str]) -> None:
+    def __init__(self, history: History, log: Sequence[SeenCall], requiring_leader: Collection[str]) -> None:
         self._requiring_leader = requiring_leader
-        self._calls = {each.call.number: each.call for each in history.of(Call)}
-        callers = sorted({each.client for each in self._calls.values()})
+        calls = (*log, *(each.call for each in history.of(Call)))
+        self._calls = {each.number: each for each in calls if each.client}
+        callers = sorted({each.client for each in self._calls.values()} | {it.actor for it in history.faults})
         self._names = callers if callers[1:] else []
         self.statements: list[Statement] = [_do("address_for", name=name) for name in self._names]
         self._plan_at = len(self.statements)
@@ -134,7 +138,7 @@ class _Test:
         firsts: dict[object, Call] = {}
         for each in before:
             if isinstance(each, Call) and each.is_answered and each.call.number > self._planned_after:
-                firsts.setdefault((each.actor, label(each.call)), each)
+                firsts.setdefault((*self._filter(each.call).values(), bool(each.call.access.leases)), each)
         lasts = {(each.actor, each.call == WATCH, each.call == RENEWAL): each for each in firsts.values()}
         for each in sorted(lasts.values(), key=lambda each: each.at):
             count = 1 + sum(call != WATCH or call.has_watch for call in self._earlier(each.call, 0))

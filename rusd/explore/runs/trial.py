@@ -364,7 +364,7 @@ class Trial:
         history = steps.history
         needs_order = not all(each.fault for each in self._plan.deviations)  # the kit doesn't schedule calls
         requiring_leader = [client.name for client in steps.clients if client.usage.requires_leader]
-        calls = () if needs_order else kit_calls(history, requiring_leader)
+        calls = () if needs_order else kit_calls(history, steps.server.faults.calls, requiring_leader)
         return Appendix(errors_after_fault(history), calls, resumed_calls(history))
 
     async def _make_steps(
