@@ -52,6 +52,7 @@ class Collector(trio.abc.Instrument):
 
     def __init__(self, *, has_generations: bool = HAS_GENERATIONS) -> None:
         self._has_generations = has_generations
+        self._is_loaded = False
         self._rounds = 0  # since the last exact count
         if has_generations:
             gc.disable()
@@ -76,11 +77,20 @@ class Collector(trio.abc.Instrument):
         elif young >= YOUNG_OBJECTS:
             self.collect()
 
-    def collect(self) -> None:
-        """Collect the young generation now.
+    def after_slice(self) -> None:
+        """Collect after a slice of a long job.  Loading a snapshot at startup creates no garbage."""
+        if self._is_loaded:
+            self.collect()
+        elif self._has_generations:
+            gc.freeze()
 
-        Long jobs call this after each slice, so that new objects never pile up.
-        """
+    def after_load(self) -> None:
+        """Exempt the state that was loaded at startup from all collections."""
+        self._is_loaded = True
+        gc.freeze()
+
+    def collect(self) -> None:
+        """Collect the young generation now, so that new objects never pile up."""
         if self._has_generations:
             gc.collect(0)
             gc.freeze()

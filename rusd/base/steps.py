@@ -35,6 +35,9 @@ Steps = Generator[None, None, T]
 CHEAP: Final = 16
 """Copying, comparing or freeing this many objects costs as much as one record."""
 
+BYTES_PER_RECORD: Final = 1024
+"""Reading and checking this many bytes of a file costs as much as one record."""
+
 
 class TimeBudget:
     """How much work may be done before other tasks must run.  ``left`` is in records.

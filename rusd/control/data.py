@@ -14,6 +14,7 @@ import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
+from rusd.base.steps import BYTES_PER_RECORD, TimeBudget
 from rusd.control.arguments import Text, check_flag, check_revision, check_seconds, encoded
 from rusd.control.backend import Backend as Backend  # noqa: PLC0414 - its earlier path
 from rusd.control.backend import Item as Item  # noqa: PLC0414
@@ -24,6 +25,7 @@ from rusd.control.leases import Lease, LeaseSelection, describe_missing
 from rusd.control.selection import select
 
 _KEYS_BETWEEN_YIELDS = 500
+_MAX_WRITE_BYTES = 32 << 20  # the default limit of ServerBackend
 _SHOWN_KEYS = 5
 
 
@@ -199,9 +201,11 @@ class Data:
         keys = {item.key: (item.value, item.lease) async for item in _scan(backend)}
         leases = await backend.leases()
         # A lease may have ended between the two reads.
-        keys = {key: saved for key, saved in keys.items() if not saved[1] or saved[1] in leases}
+        for key in [key for key, (_, lease) in keys.items() if lease and lease not in leases]:
+            del keys[key]
         self._faults.note("checkpoint")
-        return Checkpoint(keys, leases, exclusion).without(exclusion)
+        whole = Checkpoint(keys, leases, exclusion)
+        return whole if exclusion == Exclusion() else whole.without(exclusion)
 
     async def restore(
         self,
@@ -272,9 +276,24 @@ async def _write(backend: Backend, changes: Sequence[tuple[bytes, tuple[bytes, i
     """Put and delete keys in one revision, or in several if the request is too large for the server."""
     if not changes:
         return
+    # Merely measuring a request of 100 MB would block the event loop for half a second.
+    if len(changes) == 1 or sum(len(saved[0]) for _, saved in changes if saved) <= _MAX_WRITE_BYTES:
+        try:
+            await backend.change([await _transaction(changes)])
+        except TooLargeError:
+            if len(changes) == 1:
+                raise
+        else:
+            return
+    await _write(backend, changes[: len(changes) // 2])
+    await _write(backend, changes[len(changes) // 2 :])
+
+
+async def _transaction(changes: Sequence[tuple[bytes, tuple[bytes, int] | None]]) -> rpc_pb2.TxnRequest:
     # etcd's limit of 128 operations applies only to the longest path through nested transactions, so 64
     # transactions with 64 operations each are allowed.
     request, width = rpc_pb2.TxnRequest(), math.isqrt(len(changes) - 1) + 1
+    budget = TimeBudget(_KEYS_BETWEEN_YIELDS)
     for first in range(0, len(changes), width):
         operations = request.success.add().request_txn.success
         for key, saved in changes[first : first + width]:
@@ -283,22 +302,23 @@ async def _write(backend: Backend, changes: Sequence[tuple[bytes, tuple[bytes, i
             else:
                 put = operations.add().request_put
                 put.key, (put.value, put.lease) = key, saved
-    try:
-        await backend.change([request])
-    except TooLargeError:
-        if len(changes) == 1:
-            raise
-        await _write(backend, changes[: len(changes) // 2])
-        await _write(backend, changes[len(changes) // 2 :])
+            await _spend(budget, saved[0] if saved else b"")
+    return request
 
 
 async def _scan(backend: Backend, prefix: bytes = b"") -> AsyncIterator[Item]:
     """Yield the keys that start with ``prefix``, pausing regularly to let other tasks run."""
-    keys = KeyRange.of_prefix(prefix)
-    for count, item in enumerate(await backend.read(keys.key, keys.end), 1):
+    keys, budget = KeyRange.of_prefix(prefix), TimeBudget(_KEYS_BETWEEN_YIELDS)
+    for item in await backend.read(keys.key, keys.end):
         yield item
-        if count % _KEYS_BETWEEN_YIELDS == 0:
-            await trio.lowlevel.checkpoint()
+        await _spend(budget, item.value)
+
+
+async def _spend(budget: TimeBudget, value: bytes) -> None:
+    """Charge one key with this value to ``budget``, and let other tasks run if it is used up."""
+    if budget.spend(1 + len(value) // BYTES_PER_RECORD):
+        budget.left = _KEYS_BETWEEN_YIELDS
+        await trio.lowlevel.checkpoint()
 
 
 def _alarms(members: Iterable[int], *, active: bool) -> list[Message]:

@@ -20,6 +20,7 @@ from rusd.store.auth.store import ROOT
 from rusd.store.auth.tokens import Identity
 from rusd.store.lease import LeaseExistsError, LeaseNotFoundError
 from rusd.store.mvcc import CompactedError, DeleteResult, PutResult
+from rusd.store.mvcc.requests import decode_txn_lazily
 from rusd.store.state import NOSPACE, RequestKind
 
 _KINDS: Mapping[type[Message], RequestKind] = {
@@ -132,7 +133,10 @@ class ServerBackend:
         if isinstance(request, rpc_pb2.AuthUserChangePasswordRequest):
             request.ClearField("password")  # the log must contain only its hash
         future = Future()
-        self._context.replica.propose(_KINDS[type(request)], request, future.settle, identity=_ROOT)
+        kind = _KINDS[type(request)]
+        # A restore can have 100,000 operations, so it is decoded in steps while it is applied.
+        proposed = decode_txn_lazily(request.SerializeToString()) if kind is RequestKind.TXN else request
+        self._context.replica.propose(kind, proposed, future.settle, identity=_ROOT)
         return future
 
     async def _catch_up(self) -> None:

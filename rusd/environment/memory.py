@@ -19,6 +19,8 @@ from typing import Literal
 
 import attrs
 
+from rusd.environment.blocks import Blocks
+
 PAGE_BYTES = 512
 _EMPTY_PAGE = bytes(PAGE_BYTES)
 
@@ -60,7 +62,7 @@ class _Inode:
 
     def __init__(self, *, can_crash: bool) -> None:
         self.can_crash = can_crash
-        self.data = bytearray()
+        self.data = Blocks()
         self.durable_size = 0
         self.before: dict[int, bytes] = {}
 
@@ -69,10 +71,10 @@ class _Inode:
         if not self.can_crash:
             return
         first, last = start // PAGE_BYTES, -(-end // PAGE_BYTES)
-        used = -(-len(self.data) // PAGE_BYTES)
+        used = -(-self.data.size // PAGE_BYTES)
         for page in range(first, min(last, used)):
             if page not in self.before:
-                old = bytes(self.data[page * PAGE_BYTES : (page + 1) * PAGE_BYTES])
+                old = self.data.read(page * PAGE_BYTES, PAGE_BYTES)
                 self.before[page] = old.ljust(PAGE_BYTES, b"\0")
         new = range(max(first, used), last)
         if len(new) > len(self.before):  # thousands of pages when a server prepares its log file
@@ -82,37 +84,33 @@ class _Inode:
                 self.before.setdefault(page, _EMPTY_PAGE)
 
     def write(self, offset: int, data: bytes) -> None:
-        end = offset + len(data)
-        self.will_change(offset, end)
-        if offset > len(self.data):
-            self.data.extend(bytes(offset - len(self.data)))
-        self.data[offset:end] = data
+        self.will_change(offset, offset + len(data))
+        self.data.write(offset, data)
 
     def truncate(self, size: int) -> None:
-        if size < len(self.data):
-            self.will_change(size, len(self.data))
-            del self.data[size:]
-        else:
-            self.data.extend(bytes(size - len(self.data)))
+        if size < self.data.size:
+            self.will_change(size, self.data.size)
+        self.data.resize(size)
 
     def sync(self) -> None:
         self.before.clear()
-        self.durable_size = len(self.data)
+        self.durable_size = self.data.size
 
     def after_crash(self, pages: Collection[int], *, keep_size: bool) -> _Inode:
         """Return the file's state after a power cut.  ``pages`` are the unsynced pages that survive."""
-        kept = [page for page in pages if page in self.before]
+        kept = {page for page in pages if page in self.before}
         size = self.durable_size
         if keep_size:
-            size = len(self.data)
+            size = self.data.size
         elif kept:
-            size = max(size, min(len(self.data), (max(kept) + 1) * PAGE_BYTES))
+            size = max(size, min(self.data.size, (max(kept) + 1) * PAGE_BYTES))
         new = _Inode(can_crash=self.can_crash)
-        new.data = bytearray(self.data[:size].ljust(size, b"\0"))
+        new.data = self.data.copy()
+        new.data.resize(size)
         for page, old in self.before.items():
-            if page not in kept:
-                start = page * PAGE_BYTES
-                new.data[start : start + PAGE_BYTES] = old[: max(0, min(PAGE_BYTES, size - start))]
+            start = page * PAGE_BYTES
+            if page not in kept and start < size:
+                new.data.write(start, old[: size - start])
         new.durable_size = size
         return new
 
@@ -132,10 +130,10 @@ class MemoryFile:
         self._on_close = on_close
 
     def size(self) -> int:
-        return len(self._open().data)
+        return self._open().data.size
 
     def read_at(self, offset: int, length: int) -> bytes:
-        return bytes(self._open().data[offset : offset + length])
+        return self._open().data.read(offset, length)
 
     def write_at(self, offset: int, data: bytes) -> None:
         self._open().write(offset, data)
@@ -272,7 +270,7 @@ class MemoryDisk:
         items: list[Unsynced] = [change.item for change in self._changes]
         for path, inode in sorted(self._files.items()):
             items += [UnsyncedPage(path, page) for page in sorted(inode.before)]
-            if len(inode.data) != inode.durable_size:
+            if inode.data.size != inode.durable_size:
                 items.append(UnsyncedSize(path))
         return items
 

@@ -95,8 +95,8 @@ def run(
     environment = attrs.evolve(
         real_environment(fsync=not config.unsafe_no_fsync, log_sink=log_outputs),
         transport=SocketTransport(listening=listening),
-        after_slice=collector.collect,
-        after_load=gc.freeze,
+        after_slice=collector.after_slice,
+        after_load=collector.after_load,
         release_memory=release_memory,
         command_line=command_line,
         hooks=hooks or Hooks(),

@@ -38,6 +38,15 @@ def test_new_garbage_is_freed_and_survivors_are_never_checked_again(collector: C
     assert gc.collect() < 2000  # the cycles are gone
 
 
+def test_slices_are_collected_only_once_the_state_is_loaded(collector: Collector) -> None:
+    before = gc.get_stats()[0]["collections"]
+    collector.after_slice()
+    collector.after_load()
+    assert gc.get_stats()[0]["collections"] == before
+    collector.after_slice()
+    assert gc.get_stats()[0]["collections"] == before + 1
+
+
 def test_nothing_is_collected_if_there_are_few_new_objects(collector: Collector) -> None:
     collector.collect()
     new = []

@@ -20,13 +20,14 @@ import posixpath
 import re
 from collections.abc import Callable, Sequence
 
+from rusd.base.steps import BYTES_PER_RECORD, ENDLESS, Steps, TimeBudget, finish
 from rusd.base.values import frozen
 from rusd.environment import Disk, DiskFile
 from rusd.member.storage import wal
 from rusd.member.storage.errors import DataDirLockedError, FormatError, MissingLogError, StorageError
 from rusd.member.storage.files import remove_leftovers
 from rusd.member.storage.record import SnapshotMarker
-from rusd.member.storage.recovery import is_own_log, segment_names
+from rusd.member.storage.recovery import is_own_log, scan_steps, segment_names
 from rusd.member.storage.reserve import SparingWriter
 from rusd.member.storage.segment import TEMPORARY_SUFFIX
 from rusd.member.storage.size_file import SizeFile
@@ -154,13 +155,22 @@ class DataDir:
         Raises :class:`OSError`, :class:`CorruptionError`, :class:`FormatError` or
         :class:`MissingSnapshotError`.  The last three leave the files unchanged.
         """
+        return finish(self.open_member_steps(ENDLESS, segment_bytes=segment_bytes, with_entries=with_entries))
+
+    def open_member_steps(
+        self, budget: TimeBudget, *, segment_bytes: int = wal.SEGMENT_BYTES, with_entries: bool = False
+    ) -> Steps[StoredMember]:
+        """Like :meth:`open_member`, but verify the files in steps."""
+        scanned = yield from scan_steps(self._disk, self.wal_directory, budget)
         problems: dict[SnapshotName, str] = {}
-        log, recovered = wal.open(
-            self._disk,
-            self.wal_directory,
-            is_usable=lambda marker: self._is_whole(marker, problems),
-            segment_bytes=segment_bytes,
-            with_entries=with_entries,
+        for candidate in scanned.replayable_markers():
+            problem = yield from self._verify_steps(_name_of(candidate), budget)
+            if problem is None:
+                break
+            problems[_name_of(candidate)] = problem
+        marker = scanned.choose_marker(lambda each: _name_of(each) not in problems)
+        log, recovered = wal.open_scanned(
+            self._disk, scanned, marker, segment_bytes=segment_bytes, with_entries=with_entries
         )
         try:
             self._note_wal_directory()
@@ -169,9 +179,7 @@ class DataDir:
         except BaseException:
             log.close()
             raise
-        marker = recovered.marker
-        name = SnapshotName(marker.index, marker.term) if marker else None
-        return StoredMember(log, recovered, name, skipped)
+        return StoredMember(log, recovered, _name_of(marker) if marker else None, skipped)
 
     def forget_log(self) -> None:
         """Record that the log was deleted on purpose, so that :meth:`create_member` can create a new one."""
@@ -224,7 +232,7 @@ class DataDir:
         finishes the job.
         """
         present = set(self.snapshots())
-        noted = {SnapshotName(marker.index, marker.term) for marker in log.markers}
+        noted = {_name_of(marker) for marker in log.markers}
         kept = sorted(present & noted)[-keep:]
         if not kept:
             return
@@ -295,17 +303,18 @@ class DataDir:
                 return path
         return ""
 
-    def _is_whole(self, marker: SnapshotMarker, problems: dict[SnapshotName, str]) -> bool:
-        name = SnapshotName(marker.index, marker.term)
+    def _verify_steps(self, name: SnapshotName, budget: TimeBudget) -> Steps[str | None]:
+        """Read a whole snapshot.  Return why it can't be used, or None if it is intact."""
         try:
             with contextlib.closing(self.read_snapshot(name)) as reader:
-                reader.verify()
+                for chunk in reader.chunks():
+                    if budget.spend(len(chunk) // BYTES_PER_RECORD):
+                        yield
         except FormatError:
             raise  # written by a newer rusd, so an older snapshot would be the wrong choice
         except (StorageError, FileNotFoundError) as error:
-            problems[name] = str(error)
-            return False
-        return True
+            return str(error)
+        return None
 
     def _set_aside(self, name: SnapshotName, problem: str) -> str:
         """Rename a damaged snapshot if its file exists, and return a description for the log."""
@@ -315,6 +324,10 @@ class DataDir:
         self._disk.rename(path, path + BROKEN_SUFFIX)
         self._disk.sync_directory(self.snapshot_directory)
         return f"{problem}; the file is kept as {name.name}{BROKEN_SUFFIX}"
+
+
+def _name_of(marker: SnapshotMarker) -> SnapshotName:
+    return SnapshotName(marker.index, marker.term)
 
 
 def noted_wal_directory(disk: Disk, path: str) -> str:

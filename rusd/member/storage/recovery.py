@@ -31,6 +31,7 @@ import contextlib
 import posixpath
 from collections.abc import Callable
 
+from rusd.base.steps import BYTES_PER_RECORD, ENDLESS, Steps, TimeBudget, finish
 from rusd.environment import Disk, DiskFile
 from rusd.member.formats import newest_format
 from rusd.member.storage.batch import (
@@ -80,6 +81,9 @@ because of page faults (benchmark "growth").
 
 _READS_OF_LIVE_END = 3
 
+_BATCH_COST = 2
+"""The cost of checking a small batch, in records (:mod:`rusd.base.steps`)."""
+
 MARKERS_KEPT = 4
 """How many snapshot markers the log keeps.
 
@@ -110,6 +114,10 @@ class ScannedLog:
         """The path of the last segment."""
         return f"{self.directory}/{self.segments[-1].name}"
 
+    def replayable_markers(self) -> list[SnapshotMarker]:
+        """Return the markers that the log can be replayed from, latest first."""
+        return [marker for marker in reversed(self.markers) if self.positions.first_index <= marker.index + 1]
+
     def choose_marker(self, is_usable: Callable[[SnapshotMarker], bool]) -> SnapshotMarker | None:
         """Return the latest marker with a usable snapshot that the log can be replayed from.
 
@@ -117,8 +125,8 @@ class ScannedLog:
         :class:`MissingSnapshotError` if the state can't be restored.
         """
         first = self.positions.first_index
-        for marker in reversed(self.markers):
-            if first <= marker.index + 1 and is_usable(marker):
+        for marker in self.replayable_markers():
+            if is_usable(marker):
                 return marker
         if first == 1:
             return None
@@ -153,6 +161,13 @@ def scan(
     appending, and the result may omit the newest batches.  Raises :class:`CorruptionError`,
     :class:`FormatError` or :class:`OSError`.
     """
+    return finish(scan_steps(disk, directory, ENDLESS, window_bytes=window_bytes, is_live=is_live))
+
+
+def scan_steps(
+    disk: Disk, directory: str, budget: TimeBudget, *, window_bytes: int = WINDOW_BYTES, is_live: bool = False
+) -> Steps[ScannedLog]:
+    """Like :func:`scan`, but in steps."""
     log = ScannedLog(directory)
     segments = segment_names(disk, directory)
     if not segments:
@@ -161,7 +176,8 @@ def scan(
         _check_follows(log, segment)
         log.segments.append(segment)
         with contextlib.closing(disk.open(log.path)) as file:
-            _scan_segment(log, file, window_bytes, is_last=segment is segments[-1], is_live=is_live)
+            is_last = segment is segments[-1]
+            yield from _segment_steps(log, file, window_bytes, budget, is_last=is_last, is_live=is_live)
         log.ends[segment.sequence] = log.tail
     if any(marker.index > log.positions.last_index for marker in log.markers):
         raise _corruption(log, log.tail, "the log records a snapshot that is newer than its last entry")
@@ -183,15 +199,15 @@ def _read(file: DiskFile, offset: int, length: int) -> bytes:
     return data + bytes(-len(data) % SECTOR_BYTES)
 
 
-def _scan_segment(
-    log: ScannedLog, file: DiskFile, window_bytes: int, *, is_last: bool, is_live: bool
-) -> None:
+def _segment_steps(
+    log: ScannedLog, file: DiskFile, window_bytes: int, budget: TimeBudget, *, is_last: bool, is_live: bool
+) -> Steps[None]:
     first_sector = _read(file, 0, SECTOR_BYTES)
     version = other_version(first_sector)
     if version is not None:
         require_known_format(log.path, "log", version, newest_format())
         log.format_version = version
-    _add_intact_batches(log, file, window_bytes)
+    yield from _intact_batch_steps(log, file, window_bytes, budget)
     if log.tail == 0:
         raise _bad_start(log, first_sector)
     if not _has_only_zeros(file, log.tail, window_bytes):
@@ -206,7 +222,9 @@ def _scan_segment(
         _keep_last_batch(log, file)
 
 
-def _add_intact_batches(log: ScannedLog, file: DiskFile, window_bytes: int) -> None:
+def _intact_batch_steps(
+    log: ScannedLog, file: DiskFile, window_bytes: int, budget: TimeBudget
+) -> Steps[None]:
     """Add a segment's batches until one is not intact, and leave ``log.tail`` at that batch's offset."""
     log.tail = 0
     wanted = window_bytes
@@ -215,7 +233,10 @@ def _add_intact_batches(log: ScannedLog, file: DiskFile, window_bytes: int) -> N
         at = 0
         while (header := read_header(data, at)) is not None and batch_is_intact(data, at, header):
             _add_batch(log, data, at, header)
-            at += header.size
+            size = header.size
+            at += size
+            if budget.spend(_BATCH_COST + size // BYTES_PER_RECORD):
+                yield
         size = SECTOR_BYTES if header is None else header.size
         if len(data) < wanted or at + size <= len(data):  # the end of the window is not the reason
             return

@@ -117,6 +117,14 @@ def open(  # noqa: A001 - as wal.open(), which is how it is used
     """
     log = scan(disk, directory)
     marker = log.choose_marker(is_usable or (lambda _: True))
+    return open_scanned(disk, log, marker, segment_bytes=segment_bytes, with_entries=with_entries)
+
+
+def open_scanned(
+    disk: Disk, log: ScannedLog, marker: SnapshotMarker | None, *, segment_bytes: int, with_entries: bool
+) -> tuple[Wal, Recovered]:
+    """Like :func:`open`, for a caller that has scanned the log and chosen the marker to replay it from."""
+    directory = log.directory
     remove_leftovers(disk, directory)
     file = disk.open(log.path)
     files = SegmentFiles(disk, directory, segment_bytes, segments=log.segments, ends=log.ends, file=file)

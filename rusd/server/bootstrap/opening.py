@@ -29,7 +29,7 @@ from rusd.server.bootstrap.founding import found
 from rusd.server.bootstrap.replaying import replay_steps
 from rusd.store.mvcc import SnapshotFormatError
 from rusd.store.state import StateMachine
-from rusd.store.state import snapshot as state_snapshot
+from rusd.store.state.loading import Loading
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -168,7 +168,7 @@ def _open_steps(
                 hard_state=new_member.hard_state,
                 entries=new_member.entries,
             ).close()
-        opened = data_dir.open_member(with_entries=False)
+        opened = yield from data_dir.open_member_steps(budget)
     except BaseException:
         data_dir.close()
         raise
@@ -225,8 +225,8 @@ def _load_steps(
 ) -> Steps[LocalMember]:
     identity = rusd_pb2.Identity.FromString(opened.recovered.identity)
     if opened.snapshot is not None:
-        _load_snapshot(data_dir, opened.snapshot, machine)
-    environment.after_load()  # before the first pause, in which the garbage collector may run
+        yield from _snapshot_steps(data_dir, opened.snapshot, machine, budget)
+    environment.after_load()
     snapshot_bytes = machine.store.bytes_retained
     max_entries = max(1, config.snapshot_catchup_entries)
     recovered, applied = yield from replay_steps(
@@ -259,10 +259,18 @@ def _load_steps(
     )
 
 
-def _load_snapshot(data_dir: DataDir, name: SnapshotName, machine: StateMachine) -> None:
+def _snapshot_steps(
+    data_dir: DataDir, name: SnapshotName, machine: StateMachine, budget: TimeBudget
+) -> Steps[None]:
     with contextlib.closing(data_dir.read_snapshot(name)) as reader:
         try:
-            state_snapshot.load(machine, reader.header, reader.chunks())
+            loading = Loading(reader.header, machine.sizes)
+            for chunk in reader.chunks():
+                loading.feed(chunk)
+                if budget.spend(machine.sizes.chunk_records):
+                    yield
+            yield from loading.finish_steps(budget)
+            loading.adopt(machine)
         except (SnapshotFormatError, DecodeError) as error:  # despite valid checksums
             raise StorageError(f"{reader.path}: {error}") from error
     machine.database_size.grow_to(data_dir.database_size(name))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from rusd.base.steps import Steps, TimeBudget, is_steps
+from rusd.base.steps import BYTES_PER_RECORD, Steps, TimeBudget, is_steps
 from rusd.member.replica.applier import ENTRY_COST
 from rusd.member.storage import SnapshotMarker
 from rusd.raft import Configuration, Entry, EntryType, decode_configuration
@@ -23,9 +23,6 @@ from rusd.store.state import STATE_ERRORS, RequestKind, StateMachine, proposal, 
 
 if TYPE_CHECKING:
     from rusd.member.storage import Recovered, Wal
-
-_BYTES_PER_RECORD = 1024
-"""Reading and applying this many bytes costs as much as one record (:mod:`rusd.base.steps`)."""
 
 
 def replay_steps(
@@ -53,7 +50,7 @@ def replay_steps(
                 index, term = oldest.index, oldest.term
                 if oldest.type == EntryType.CONFIGURATION:
                     configuration, _ = decode_configuration(oldest.data)
-            if budget.spend(ENTRY_COST + len(entry.data) // _BYTES_PER_RECORD):
+            if budget.spend(ENTRY_COST + len(entry.data) // BYTES_PER_RECORD):
                 yield
     kept += wal.entries(applied + 1, wal.last_index + 1)
     marker = SnapshotMarker(index, term, configuration)

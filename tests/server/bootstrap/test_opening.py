@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 
 from rusd.base.logs import make_logger
-from rusd.environment.memory import MemoryDisk
-from rusd.server.bootstrap.opening import open_member
+from rusd.environment.memory import MemoryDisk, MemoryFile
+from rusd.server.bootstrap.opening import open_member, open_when_unlocked
 from rusd.store.state import StateMachine
 from rusd.testing import local_config, make_environment
 from tests.support.inprocess import running
@@ -29,3 +30,29 @@ async def test_the_environment_is_notified_once_the_state_is_loaded() -> None:
     open_member(local_config(data_dir="/data"), environment, machine, log).close()
     assert len(revisions) == 1
     assert revisions[0] > 1
+
+
+async def test_other_tasks_run_while_a_large_log_and_snapshot_are_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    disk, puts, value = MemoryDisk(can_crash=False), 40, bytes(256 << 10)
+    async with running(disk=disk, snapshot_count=puts, log_level="info") as etcd:
+        for _ in range(puts):
+            await etcd.put(b"k", value)
+        await etcd.until_logged("saved snapshot")
+    bytes_per_slice, read_at = [0], MemoryFile.read_at
+
+    def counted(file: MemoryFile, offset: int, length: int) -> bytes:
+        data = read_at(file, offset, length)
+        bytes_per_slice[-1] += len(data)
+        return data
+
+    monkeypatch.setattr(MemoryFile, "read_at", counted)
+    environment = attrs.evolve(
+        make_environment(disk=disk.copy()), after_slice=lambda: bytes_per_slice.append(0)
+    )
+    log = make_logger(environment.log_sink, environment.clock)
+    member = await open_when_unlocked(local_config(data_dir="/data"), environment, StateMachine(), log, None)
+    member.close()
+    assert member.snapshot_index >= puts
+    assert max(bytes_per_slice) < puts * len(value) / 2 < sum(bytes_per_slice)

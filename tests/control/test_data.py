@@ -1,0 +1,29 @@
+"""Checkpoints of much data."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import trio
+
+from rusd.control.data import Checkpoint, Exclusion, restore_once
+from rusd.control.server_backend import ServerBackend
+from rusd.server.server import serve
+from rusd.store.mvcc.requests import WideTxn
+from rusd.testing import local_config, make_environment
+
+
+async def test_a_large_restore_is_built_and_decoded_in_steps_but_is_one_revision() -> None:
+    saved = Checkpoint({b"%d" % number: (b"v", 0) for number in range(5000)}, {}, Exclusion())
+    async with serve(local_config(), make_environment()) as server, trio.open_nursery() as nursery:
+        context = server.components.context
+        backend = ServerBackend(context, server.components.services.lease)
+        with patch.object(context.replica, "propose", wraps=context.replica.propose) as propose:
+            nursery.start_soon(restore_once, backend, saved)
+            iterations = 0
+            while not propose.called:
+                iterations += 1
+                await trio.lowlevel.checkpoint()
+        assert iterations >= 10
+        assert isinstance(propose.call_args.args[1], WideTxn)
+    assert (context.machine.store.key_count, context.machine.store.current_revision) == (5000, 2)
