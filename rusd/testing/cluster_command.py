@@ -24,6 +24,7 @@ from rusd.control.api import ControlPort
 from rusd.environment import LogOutputs, LogSink, real_environment
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
 from rusd.testing.etcd_binary import chosen_etcd
+from rusd.testing.garbage import tune_collector
 from rusd.testing.member_flags import read_settings
 from rusd.testing.on_demand import MAX_SERVERS, serve_on_demand
 from rusd.testing.served_cluster import ServedCluster
@@ -91,6 +92,7 @@ def main(arguments: Sequence[str]) -> NoReturn:
         parser.error(str(error))
     except rusd.StartError as error:
         sys.exit(f"rusd cluster can't start: {error}")
+    tune_collector()
     remove_stale_ready_file(options.ready_file)
     try:
         received = trio.run(serve)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
@@ -24,6 +24,7 @@ from rusd.testing.crashes import Crashes
 from rusd.testing.credentials import Credentials, WithCredentials
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import FIXED_SETTINGS, FaultyServer, UnmetFaultError, check_names
+from rusd.testing.garbage import free_data, is_large
 from rusd.testing.kit import local_config
 from rusd.testing.machine import Machine
 from rusd.testing.member_environment import PausableClock, Pause, PeerResolver
@@ -113,6 +114,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """
         self._hooks = ControlHooks(self._faults)
         self._disk: MemoryDisk | None = None
+        self._replaced: rusd.Server | None = None  # the previous server, while the next one starts
         self._log = RecentLines()
         self._restarting = trio.Lock()
         self._control = Control(self, self._faults, self.lease_clock, None if self._is_in_cluster else self)
@@ -413,11 +415,13 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
             log_sink=self._log,
             hooks=self._hooks,
             threads=EndingThreads(),
+            shares_process=True,
             lease_clock=self.lease_clock,
             crash_point=self._crashes.reach if self._is_in_cluster else None,
         )
         config = local_config(**(LOGGING | self._settings))
         self._warnings = find_warnings(config, **self._settings | {"frozen_time": self._frozen_time})
+        self._replaced = self.server
         self.launch(self._loop.nursery, config, environment, self._disk)
 
     async def _while_serving(self, server: rusd.Server) -> None:
@@ -426,7 +430,14 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
             self._log.clear()
         for warning in self._warnings:
             warning.write(server.components.inputs.log)
+        self._free_replaced_server()
         await super()._while_serving(server)
+
+    def _free_replaced_server(self) -> None:
+        replaced, self._replaced = self._replaced, None
+        if replaced is not None and is_large(replaced):
+            with suppress(RuntimeError):  # the event loop is being stopped
+                self._loop.nursery.start_soon(free_data, replaced)
 
     def _halt(self) -> None:
         """Block all further output to clients, and stop the server."""

@@ -7,13 +7,11 @@ own ports, data, faults and control API.  They share only the event loop, which 
 from __future__ import annotations
 
 import contextlib
-import gc
 import itertools
 import os
 import select
 import signal
 import stat
-import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -29,6 +27,7 @@ from rusd.environment import LogSink
 from rusd.environment.network import raise_descriptor_limit
 from rusd.server.ready_file import STANDARD_OUTPUT, end_with_parent, write_ready_file
 from rusd.testing.control_port import start_control
+from rusd.testing.garbage import StoppedServers, free_data, is_large
 from rusd.testing.member import RecentLines
 from rusd.testing.served_cluster import ServedCluster
 
@@ -41,14 +40,8 @@ MAX_SERVERS = 64
 _ENDING_SECONDS = 1.0
 """The grace period for a clean exit after stdin is closed."""
 
-_YOUNG_OBJECTS = 50_000
-"""The garbage collector's threshold for the youngest generation.
-
-It is higher than the number of objects that starting a server allocates, because a collection during startup
-would free nothing.
-"""
-
-_STARTS_BETWEEN_COLLECTIONS = 16
+_RESPONSE_SECONDS = 0.001
+"""How long to wait after a stop before collecting garbage, so that the response is sent first."""
 
 _KEPT_LOG_LINES = 10_000
 
@@ -85,6 +78,10 @@ class _Server:
             self.settled.set()
             self.ended.set()
 
+    def members(self) -> list[rusd.Server]:
+        members = self.cluster if isinstance(self.cluster, ServedCluster) else ()
+        return [member.server for member in members if member.server]
+
     async def _wait_for_stop(self) -> None:
         self.settled.set()
         await self.must_stop.wait()
@@ -102,7 +99,7 @@ class Servers:
         self._max_servers = max_servers
         self._ids = itertools.count(1)
         self._servers: dict[int, _Server] = {}
-        self._frozen_modules = 0
+        self._stopped = StoppedServers()
 
     async def start(
         self, members: int | None = None, flags: list[str] | None = None, keep_log: bool = False
@@ -119,8 +116,8 @@ class Servers:
                 f"of each test, or start a second process. Running servers: {self._listed()}"
             )
         number = next(self._ids)
-        if not self._servers or number % _STARTS_BETWEEN_COLLECTIONS == 0:
-            self._collect_garbage()
+        if not self._servers:
+            self._stopped.collect_while_idle()
         all_flags = [*(flags or ()), *([] if members is None else [f"--members={members}"])]
         kept_log = RecentLines(_KEPT_LOG_LINES) if keep_log else None
         try:
@@ -131,7 +128,7 @@ class Servers:
         self._nursery.start_soon(server.run, name=f"server {number}")
         await server.settled.wait()
         if server.ended.is_set():
-            self._servers.pop(number, None)
+            self._forget(number)
             raise ValueError(f"the server can't start: {server.failure}")
         warnings = [printable(text) for text in cluster.warnings]
         for text in () if keep_log else warnings:
@@ -151,7 +148,7 @@ class Servers:
             )
         stopping.must_stop.set()
         await stopping.ended.wait()
-        self._servers.pop(server, None)
+        self._forget(server)
         log = str(stopping.kept_log or "")
         if stopping.failure:
             raise ValueError(
@@ -167,14 +164,22 @@ class Servers:
     def _listed(self) -> str:
         return ", ".join(map(str, self._servers)) or "none"
 
-    def _collect_garbage(self) -> None:
-        """Free the servers that have stopped.  That is cheapest while no server runs."""
-        gc.collect()
-        # Freeze new modules so that later collections skip them.  Do that only while no server is running,
-        # because a frozen server could never be freed.
-        if len(sys.modules) > self._frozen_modules and not self._servers:
-            self._frozen_modules = len(sys.modules)
-            gc.freeze()
+    def _forget(self, number: int) -> None:
+        if server := self._servers.pop(number, None):
+            self._stopped.add()
+            self._nursery.start_soon(self._free, list(filter(is_large, server.members())))
+
+    async def _free(self, large: list[rusd.Server]) -> None:
+        """Free a stopped server now, so that the next test doesn't have to wait for that."""
+        while large:
+            await free_data(large.pop())
+        await trio.sleep(_RESPONSE_SECONDS)
+        if self._servers:
+            self._stopped.collect_beside(
+                [member for each in self._servers.values() for member in each.members()]
+            )
+        else:
+            self._stopped.collect_while_idle()
 
 
 async def serve_on_demand(
@@ -187,8 +192,6 @@ async def serve_on_demand(
     If the API can't start, raises :class:`rusd.StartError` in an exception group.
     """
     raise_descriptor_limit()
-    gc.freeze()
-    gc.set_threshold(_YOUNG_OBJECTS)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             servers = Servers(make, stderr, nursery)

@@ -1,0 +1,64 @@
+"""Freeing stopped test servers without blocking the others."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+import trio
+import trio.testing
+
+from rusd.store.mvcc import Store
+from rusd.testing import Etcd, ListSink
+from rusd.testing.cluster_command import make_cluster, make_parser
+from rusd.testing.garbage import LARGE_STORE_BYTES, StoppedServers
+from rusd.testing.on_demand import Servers
+from tests.support.client import eventually
+
+LARGE = bytes(LARGE_STORE_BYTES)
+
+
+def has_records(store: Store) -> bool:
+    return bool(store.history.base) or any(store.history.chunks())
+
+
+@pytest.mark.parametrize(("size", "collections"), [(0, 4), (LARGE_STORE_BYTES, 1)])
+def test_collections_are_rare_while_a_large_server_runs(size: int, collections: int) -> None:
+    collect, running = Mock(), Mock()
+    running.components.context.machine.store.bytes_in_use = size
+    stopped = StoppedServers(collect, usual_batch=2, max_batch=8)
+    for _ in range(8):
+        stopped.add()
+        stopped.collect_beside([running])
+    assert collect.call_count == collections
+
+
+def test_a_restart_frees_the_old_records_and_keeps_the_data() -> None:
+    with Etcd() as etcd:
+        etcd.put("k", LARGE)
+        old = etcd.components.context.machine.store
+        assert has_records(old)
+        etcd.restart()
+        eventually(lambda: not has_records(old), "the old records are freed")
+        etcd.restart()
+        assert etcd.get("k") == LARGE
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+async def test_a_stop_frees_the_files_and_unused_records(is_read: bool) -> None:
+    options = make_parser().parse_args(["--members=1"])
+    clusters = [make_cluster(options, [], is_quiet=True) for _ in range(2)]
+    async with trio.open_nursery() as nursery:
+        servers = Servers(Mock(side_effect=clusters), ListSink(), nursery)
+        for _ in clusters:
+            await servers.start()
+        await clusters[0].data.put("k", LARGE)
+        store = clusters[0][0].components.context.machine.store
+        if is_read:
+            store.pin()
+        await servers.stop(1)
+        await trio.testing.wait_all_tasks_blocked()
+        assert has_records(store) == is_read
+        disk, logs = clusters[0][0].copy_disk(), "/data/member/wal"
+        assert {disk.open(f"{logs}/{name}").size() for name in disk.list_directory(logs)} == {0}
+        nursery.cancel_scope.cancel()
