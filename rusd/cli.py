@@ -121,6 +121,8 @@ def _run_command(name: str, arguments: Sequence[str]) -> NoReturn:
     was_collecting = gc.isenabled()
     gc.disable()  # imports create many objects but no garbage
     module = _import_command(name)
+    if _is_command():
+        gc.freeze()  # otherwise the next collections would scan all of these objects
     if was_collecting:
         gc.enable()
     if name == "learn" or (name == "course" and arguments[:1] != ["serve"]):

@@ -27,6 +27,8 @@ DEFAULT_BCRYPT_COST = 10
 JOURNAL = "systemd/journal"
 TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 
+_CORRECTED_FLAGS = [flag for flag in FLAGS.values() if flag.kind is DURATION or flag.zero_is_default]
+
 
 def validate(config: Config, notices: list[Notice]) -> Config:
     """Check that the settings are consistent, as a server does when it starts.
@@ -289,7 +291,7 @@ def _warn(config: Config, notices: list[Notice]) -> None:
 def _correct(config: Config, notices: list[Notice]) -> Config:
     """Return ``config`` with defaults filled in for zero or empty values, and out-of-range values fixed."""
     changes: dict[str, Any] = {}
-    for setting in FLAGS.values():
+    for setting in _CORRECTED_FLAGS:
         value = getattr(config, setting.attribute)
         if setting.kind is DURATION and value < 0 and setting.name != "watch-progress-notify-interval":
             value = changes[setting.attribute] = 0.0
@@ -300,13 +302,14 @@ def _correct(config: Config, notices: list[Notice]) -> Config:
         notices.append(Notice("warn", "--logger=capnslog is removed in v3.5; using zap's log format instead"))
     if not config.log_format:
         changes["log_format"] = FLAGS["log-format"].default
-    if config.in_memory:
+    if config.in_memory and config.wal_dir:
         changes["wal_dir"] = ""  # there are no directories
     if config.uses_discovery:
         changes["initial_cluster"] = ""
     if not config.log_outputs:
         changes["log_outputs"] = FLAGS["log-outputs"].default
-    config = attrs.evolve(config, **changes) if changes else config
+    if changes:
+        config, changes = attrs.evolve(config, **changes), {}
     if config.bcrypt_cost not in BCRYPT_COSTS:
         changes["bcrypt_cost"] = DEFAULT_BCRYPT_COST
         fields: dict[str, object] = {

@@ -21,7 +21,7 @@ from rusd.environment import (
     Transport,
     WorkerThreads,
 )
-from rusd.testing.disk import MemoryDisk
+from rusd.environment.memory import MemoryDisk
 from rusd.testing.settings import read_setting
 
 

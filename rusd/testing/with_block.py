@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -49,6 +48,8 @@ class WithBlock(Faulty):
             self.check_faults()
 
     async def __aenter__(self) -> Self:
+        if trio.lowlevel.in_trio_task():  # saves importing asyncio, which takes 30 ms
+            return await _in_thread(self.__enter__)
         import asyncio
 
         try:
@@ -72,6 +73,7 @@ async def _in_thread(function: Callable[[], T]) -> T:
         with trio.CancelScope(shield=True):
             return await trio.to_thread.run_sync(function)
     import asyncio
+    from concurrent.futures import ThreadPoolExecutor
 
     with ThreadPoolExecutor(1) as worker:  # the end of this block waits for the function
         return await asyncio.shield(asyncio.wrap_future(worker.submit(function)))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,7 +15,7 @@ import pytest
 from rusd.testing.cluster_command import main
 from tests.control.test_api import Api
 from tests.support.client import eventually
-from tests.test_cli import Running
+from tests.test_cli import DEADLINE, Running
 from tests.testing.clients import Client
 
 
@@ -163,3 +165,22 @@ def test_members_are_added_and_removed(tmp_path: Path) -> None:
         assert api("/members/1/put", {"key": "k", "value": "v"})[0] == 200
     finally:
         cluster.kill()
+
+
+@pytest.mark.full
+def test_the_command_neither_imports_asyncio_nor_collects_its_modules():
+    program = """if True:
+        import gc, os, sys
+        from rusd import cli
+        from rusd.testing import cluster_command
+
+        def report(*_):
+            is_scanned = any(each is cluster_command.main for each in gc.get_objects())
+            print("asyncio" in sys.modules, is_scanned, flush=True)
+            os._exit(0)
+
+        cluster_command.write_ready_file = report
+        sys.argv = ["rusd", "cluster", "--members=1"]
+        cli.main()
+    """
+    assert subprocess.check_output([sys.executable, "-c", program], timeout=DEADLINE) == b"False False\n"
