@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import posixpath
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import attrs
 from google.protobuf.message import DecodeError
@@ -50,6 +50,12 @@ _PLACEHOLDER = "rusd-has-a-log"
 
 In a data directory that has a ``before-rusd`` backup, an empty ``member/snap`` means that the user deleted
 the member.  A member that is then recreated there has no snapshot yet, so it gets this file instead.
+"""
+
+_ITERATIONS_PER_CALL = 8
+"""How many event loop iterations another server needs to accept a connection and answer a call.
+
+If each of them replayed a large entry, the call would wait for eight entries instead of one.
 """
 
 LOCK_POLL_SECONDS = 0.05
@@ -111,15 +117,26 @@ async def open_when_unlocked(
     work, budget = LongWork(environment.after_slice, machine.sizes), TimeBudget(0, machine.sizes)
     while True:
         try:
-            return await work.run(
-                _open_steps(config, environment, machine, log, new_member, budget=budget), budget
-            )
+            steps = _open_steps(config, environment, machine, log, new_member, budget=budget)
+            return await work.run(_spaced(steps) if environment.shares_process else steps, budget)
         except DataDirLockedError as error:
             waited = clock.monotonic() - start
             if waited >= LOCK_REPORT_SECONDS and not reported:
                 reported = True
                 log.warn("waiting for the data directory lock", error=error, took=f"{waited:.3f}s")
         await rest(clock, LOCK_POLL_SECONDS)
+
+
+def _spaced(steps: Steps[LocalMember]) -> Steps[LocalMember]:
+    """Pause for several event loop iterations after each step."""
+    with contextlib.closing(steps):
+        while True:
+            try:
+                next(steps)
+            except StopIteration as stop:
+                return cast("LocalMember", stop.value)
+            for _ in range(_ITERATIONS_PER_CALL):
+                yield
 
 
 def open_member(

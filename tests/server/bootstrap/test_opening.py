@@ -49,10 +49,11 @@ async def test_other_tasks_run_while_a_large_log_and_snapshot_are_read(
 
     monkeypatch.setattr(MemoryFile, "read_at", counted)
     environment = attrs.evolve(
-        make_environment(disk=disk.copy()), after_slice=lambda: bytes_per_slice.append(0)
+        make_environment(disk=disk.copy()), shares_process=True, after_slice=lambda: bytes_per_slice.append(0)
     )
     log = make_logger(environment.log_sink, environment.clock)
     member = await open_when_unlocked(local_config(data_dir="/data"), environment, StateMachine(), log, None)
     member.close()
     assert member.snapshot_index >= puts
     assert max(bytes_per_slice) < puts * len(value) / 2 < sum(bytes_per_slice)
+    assert bytes_per_slice.count(0) > 0.8 * len(bytes_per_slice)  # these iterations are left to other servers
