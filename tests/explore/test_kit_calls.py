@@ -91,7 +91,7 @@ def works_after(lines, program):
         actor = host.thread("a", Function(program, "trio"))
         start = partial(host.loop.call, partial(actor.start, etcd.address_for("a")))
         code = "\n".join(lines).replace(f"# {START}", "start()")
-        exec(code, {"etcd": etcd, "start": start, "time": SimpleNamespace(sleep=host.sleep)})  # noqa: S102
+        exec(code, {"etcd": etcd, "start": start, "time": SimpleNamespace(sleep=host.sleep)})
         host.sleep(3)
         if not etcd.leases():
             etcd.delete("out")

@@ -16,7 +16,9 @@ EXPLORER = ROOT / "rusd/explore"
 
 OTHER_MEANINGS = {
     "error": {"envtest/etcd.py", "fault_kinds.py", "findings/junit.py", "runs/arrivals.py"},
-    "delete": {"envtest/signature.py", "schedules/keys.py"},
+    "delete": {"envtest/signature.py", "schedules/keys.py", "findings/kit_calls.py"},
+    "compact": {"findings/kit_calls.py"},  # a command of the test kit
+    "outage": {"findings/kit_calls.py"},
 }
 """The files that use the same word for something else, such as a log level."""
 

@@ -82,7 +82,7 @@ etcd.stop();
 
 def run_python(lines: str) -> str:
     with Cluster(1) as etcd:
-        exec(lines, {"etcd": etcd, "time": time})  # noqa: S102
+        exec(lines, {"etcd": etcd, "time": time})
         return "".join(f"KEY {key.hex()}\n" for key in etcd.items()) + str(etcd.timeline)
 
 

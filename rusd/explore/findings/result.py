@@ -145,7 +145,7 @@ class Result:
         """Whether no row of the table has a verdict, or without a table, no run with a fault has one."""
         if self.steady_states:
             signs = {row.sign for row in self.rows()}
-            return bool(signs) and signs <= {Sign.UNDECIDED, Sign.UNTRIED}
+            return bool(signs or self.offered_faults) and signs <= {Sign.UNDECIDED, Sign.UNTRIED}
         return self._has_caused_faults and not any(
             each.passed or each.failed for each in self._tallies.values()
         )
