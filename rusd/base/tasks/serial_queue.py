@@ -51,11 +51,8 @@ class SerialQueue:
     def reach(self, point: str) -> None:
         """Trigger the crash point ``point``.  The caller must not continue while :attr:`is_asleep`."""
         if seconds := self._reach(point):
-            self._sleep(seconds)
-
-    def _sleep(self, seconds: float) -> None:
-        self.is_asleep, self._wake_at = True, self._clock.monotonic() + seconds
-        self._fell_asleep.set()
+            self.is_asleep, self._wake_at = True, self._clock.monotonic() + seconds
+            self._fell_asleep.set()
 
     async def run(self, on_wake: Callable[[], None] = lambda: None) -> None:
         """After each sleep, continue the waiting steps and call ``on_wake``.  Runs until cancelled."""
@@ -68,12 +65,11 @@ class SerialQueue:
 
     def _resume(self) -> None:
         while self._work and not self.is_asleep:
-            for point in self._work[0]:
-                if seconds := self._reach(point):
-                    self._sleep(seconds)
-                if self.is_asleep:
-                    return
-            self._work.popleft()
+            point = next(self._work[0], None)
+            if point is None:
+                self._work.popleft()
+            else:
+                self.reach(point)
 
 
 Lane = SerialQueue  # its name in earlier releases
