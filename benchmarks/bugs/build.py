@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from .pairs import Pair
+from .pairs import Library, Pair
 
 
 class BuildError(Exception):
@@ -18,17 +18,22 @@ class BuildError(Exception):
 
 def build(pair: Pair, version: str, cache: Path) -> list[str]:
     """Return the command that starts the pair's program with this version. Build it if necessary."""
-    package = pair.library.package
-    pins = pair.library.pins_of.get(version, pair.library.pins)
-    digest = hashlib.sha256(repr((package, pins, pair.program.read_text())).encode()).hexdigest()[:8]
-    folder = cache / f"{pair.program.stem}-{version}-{digest}"
-    source = folder / pair.program.name
+    return build_program(pair.library, version, pair.program, cache)
+
+
+def build_program(library: Library, version: str, program: Path, cache: Path) -> list[str]:
+    """Return the command that starts ``program`` with this version of a library. Build it if necessary."""
+    package = library.package
+    pins = library.pins_of.get(version, library.pins)
+    digest = hashlib.sha256(repr((package, pins, program.read_text())).encode()).hexdigest()[:8]
+    folder = cache / f"{program.stem}-{version}-{digest}"
+    source = folder / program.name
     files, steps, command = RECIPES[source.suffix](source, package, version, pins)
     if (folder / "built").exists():
         return command
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
-    shutil.copy(pair.program, source)
+    shutil.copy(program, source)
     for name, text in files.items():
         (folder / name).write_text(text)
     for step in steps:
@@ -36,7 +41,7 @@ def build(pair: Pair, version: str, cache: Path) -> list[str]:
             subprocess.run(step, cwd=folder, check=True, capture_output=True, text=True)
         except FileNotFoundError:
             raise BuildError(
-                f"{pair.name} needs {step[0]}: install it, or select other pairs with --only"
+                f"{package} needs {step[0]}: install it, or select other pairs with --only"
             ) from None
         except subprocess.CalledProcessError as error:
             raise BuildError(f"{step[0]} failed in {folder}:\n{error.stdout}{error.stderr}") from None

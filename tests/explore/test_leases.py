@@ -101,7 +101,7 @@ def test_a_run_lasts_until_the_renewal_that_the_fault_hits(fault, period, on_fai
 
 @pytest.mark.parametrize(("on_failure", "sign"), [("grant", "✓"), ("stop", "✗")])
 def test_a_search_without_the_long_control_run_waits_for_a_first_renewal(on_failure, sign):
-    assert signs(result_of(services=[poller(20, on_failure)], faults="break-renewals", time=70)) == sign
+    assert signs(result_of(services=[poller(20, on_failure)], faults="break-renewals", time=95)) == sign
 
 
 def test_expiring_a_lease_that_is_never_used_again_is_not_a_pass():

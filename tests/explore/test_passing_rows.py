@@ -98,7 +98,7 @@ def two_writes_under_one_guard(address):
     pause(3600)
 
 
-@pytest.mark.parametrize(("runs", "state", "sign"), [(2, Cell.UNTRIED, "?"), (3, Cell.PASSED, "✓")])
+@pytest.mark.parametrize(("runs", "state", "sign"), [(2, Cell.UNTRIED, "?"), (5, Cell.PASSED, "✓")])
 def test_transactions_that_write_different_keys_are_different_kinds_of_calls(runs, state, sign):
     result = result_of(services=[two_writes_under_one_guard], faults="lost", runs=runs)
     assert cells(result, "lost") == {"txn member (put member)": Cell.PASSED, "txn member (put job)": state}
@@ -173,7 +173,7 @@ def test_the_report_has_each_cell_and_says_why_some_are_impossible(tmp_path):
     write_report(tmp_path / "page", result_of(services=[follower("read")], faults="lost,compact"))
     rows = dict(re.findall(r'<th scope="row">(.*?)</th>(.*)', (tmp_path / "page").read_text()))
     found = {name: "".join(re.findall(r">(.)</td>", row)) for name, row in rows.items()}
-    assert found == {"lost": "✓--", "compact": "-✓✓", "compact.missed": "--○"}
+    assert found == {"lost": "✓--", "lost.unanswered": "✓--", "compact": "-✓✓", "compact.missed": "--○"}
     assert "no watched key existed" in rows["compact.missed"]
     assert all(row.scope for row in FORMS.values())
 
@@ -201,7 +201,7 @@ def test_a_failed_call_must_be_retried_although_the_watch_stays_open(handle, ver
         handle(call[0], address, *call[1:])
         wait_forever(address)
 
-    result = result_of(services=[serve], faults="lost", runs=2, time=1000)
+    result = result_of(services=[serve], faults="lost", runs=3, time=1000)
     if handle is give_up:
         assert (signs(result), headlines(result)) == ("!", [f"a does not retry its failed {verb} of k"])
     else:
@@ -223,7 +223,7 @@ def test_a_retry_may_write_a_key_with_the_next_number():
         retry(lambda: put(address, f"boot/{next(numbers)}", 1))
         wait_forever(address)
 
-    assert signs(result_of(services=[serve], faults="lost", runs=2)) == "✓"
+    assert signs(result_of(services=[serve], faults="lost", runs=3)) == "✓"
 
 
 def test_a_read_that_happens_once_a_minute_needs_no_retry():
@@ -242,7 +242,7 @@ def test_a_watch_from_the_first_revision_makes_up_for_a_failed_read():
             revision = read(address, "k")[1]
         list(watch(address, "k", revision + 1))
 
-    assert signs(result_of(services=[serve], faults="lost", runs=2)) == "✓"
+    assert signs(result_of(services=[serve], faults="lost", runs=3)) == "✓"
 
 
 def test_a_warning_about_a_missing_activity_is_confirmed_for_each_row():
@@ -338,7 +338,7 @@ def test_the_time_to_recover_lasts_until_periodic_calls_resume():
             retry(get, address, "k", seconds=10)
             pause(1)
 
-    assert 10 <= recovery_seconds(result_of(services=[serve], faults="lost", runs=2, time=1000)) < 12
+    assert 10 <= recovery_seconds(result_of(services=[serve], faults="lost", runs=5, time=1000)) < 12
 
 
 def test_an_unaffected_timer_adds_nothing_to_the_time_to_recover():

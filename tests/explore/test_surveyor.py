@@ -146,8 +146,8 @@ def test_an_unconfirmed_failure_that_does_not_recur_is_withdrawn():
 @pytest.mark.parametrize(
     ("runs", "sign", "text"),
     [
-        (2, "?", '1 kind of call left, such as "put k"; that needs more --runs'),
-        (3, "✓", "injected at 2 points"),
+        (4, "?", '1 kind of call left, such as "put k"; that needs more --runs'),
+        (5, "✓", "injected at 2 points"),
     ],
 )
 def test_a_fault_passes_only_after_it_is_tried_on_every_kind_of_call(runs, sign, text):

@@ -37,6 +37,14 @@ def lose_leader(etcd):
 
 
 @contextmanager
+def unavailable(etcd):
+    with etcd.outage("refused"):
+        etcd.fail("*", "server stopped", times=None)
+    yield
+    etcd.clear_faults()
+
+
+@contextmanager
 def compact_held_events(etcd):
     with etcd.hold_events() as held:
         yield
@@ -214,6 +222,19 @@ ROWS = [
         lambda etcd: etcd.fail("write", "no leader"), others_killed),
     Row("fail-too-many-requests", scenes.one_call("write job value=new"), SINGLE,
         lambda etcd: etcd.fail("write", "too many requests"), flooded),
+
+    # -- the explorer's lost.unanswered and outage.prolonged
+    Row("unanswered-read", scenes.one_call("read job patience=5"), AS_FOLLOWER,
+        lambda etcd: etcd.hold("read"), lambda etcd: etcd.partitioned(FOLLOWER)),
+    Row("unanswered-read-long-deadline", scenes.one_call("read job patience=10"), PROXIED,
+        lambda etcd: etcd.hold("read"), lambda etcd: etcd.stalled(REQUESTS)),
+    Row("unanswered-write", scenes.one_call("write job value=new patience=5"), AS_FOLLOWER,
+        lambda etcd: etcd.delay("write", 7), lambda etcd: etcd.partitioned(FOLLOWER)),
+    Row("prolonged-lease", scenes.longer_than_a_lease, PROXIED,
+        unavailable, lambda etcd: etcd.proxy_closed()),
+    Row("prolonged-events", scenes.missed_changes, PROXIED, unavailable, lambda etcd: etcd.proxy_closed()),
+    Row("prolonged-write", scenes.one_call("write job value=new patience=5"), PROXIED,
+        unavailable, lambda etcd: etcd.proxy_closed()),
 
     # -- calls and events are late
     Row("delay", scenes.slow_calls, PROXIED,

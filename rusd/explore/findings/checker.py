@@ -199,7 +199,7 @@ class FailureChecker:
         if suspected is None:
             return (yield from self._examine_duplicate(case, None))
         if case.plan.lasts_minutes and outcome.fails:  # it has had the full wait
-            return (yield from self._report_confirmed(case, case, suspected, origin))
+            return (yield from self._report_confirmed(case, case, None, origin))
         if outcome.is_unconfirmed and confirmation.is_too_late:
             doubt = f"{TIME_IS_UP} before it was clear whether {suspected.headline}"
             return _Verdict(outcome, doubt=doubt, is_too_late=True)
@@ -265,7 +265,7 @@ class FailureChecker:
         return whole if whole is not None and whole.outcome.fails else passed
 
     def _report_confirmed(
-        self, first: Case, rerun: Case, suspected: Failure, origin: Origin
+        self, first: Case, rerun: Case, suspected: Failure | None, origin: Origin
     ) -> Work[_Verdict]:
         """Shrink a confirmed failure, check that it reproduces, and report it."""
         smallest = yield from self._shrink(rerun)

@@ -20,7 +20,7 @@ from rusd.explore.rules.mistakes import Mistake, find_mistakes
 from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.retries import is_hopeless
 from rusd.explore.rules.steady_states import SteadyState
-from rusd.explore.schedules.keys import describe, generalize
+from rusd.explore.schedules.keys import describe, generalize, label
 
 _OUTPUT_CHARACTERS = 300
 _VALUE_CHARACTERS = 48
@@ -37,8 +37,10 @@ def narrate(history: History, steady_states: Mapping[str, SteadyState] = {}) -> 
         hints[index].append(
             Mistake(race.kind, race.actor, race.headline, (), index, history.records[index].at)
         )
-    wording, lines = _Wording(history), []
+    wording, lines, retries = _Wording(history), [], _retries_in_long_outage(history)
     for index, record in enumerate(history.records):
+        if index in retries:
+            continue
         hint = wording.clean("; ".join(mistake.text for mistake in hints[index]))
         rule, advice = (hints[index][-1].rule, hints[index][-1].advice) if hint else ("", None)
         lines += [attrs.evolve(line, hint=hint, rule=rule, advice=advice) for line in wording.lines(record)]
@@ -108,6 +110,15 @@ class _Wording:
     def _short_value(self, value: bytes) -> str:
         text = self.clean(show_value(value))
         return text if len(text) <= _VALUE_CHARACTERS else f"{text[: _VALUE_CHARACTERS - 8]}…"
+
+
+def _retries_in_long_outage(history: History) -> set[int]:
+    """Return the positions of the calls that fail once more in a long outage.  There can be thousands."""
+    if not any(fault.kind.lasts_minutes for fault in history.faults):
+        return set()
+    first: dict[object, int] = {}
+    failed = ((i, each) for i, each in enumerate(history.records) if isinstance(each, Call) and each.obstacle)
+    return {i for i, each in failed if first.setdefault((each.actor, label(each.call)), i) != i}
 
 
 def _lines(record: Record, history: History, style: Style) -> Iterator[Line]:

@@ -347,6 +347,10 @@ class Result:
         kinds = _kinds(plan)
         if not self.steady_states or not kinds or (kinds[1:] and failure.is_warning):
             return False
+        if kinds[1:]:  # another kind of fault may have put it into the same row
+            kinds = [
+                name for name, row in KINDS.items() if row.title in {KINDS[each].title for each in kinds}
+            ]
         marks = (self._tallies[kind].marks.get(self.copies.signature(failure)) for kind in kinds)
         return all(mark is None or (not mark.is_proven and not failure.is_warning) for mark in marks)
 

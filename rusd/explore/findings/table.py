@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import attrs
 
-from rusd.explore.fault_kinds import OTHER_ERRORS
+from rusd.explore.fault_kinds import OTHER_ERRORS, traits_of
 from rusd.explore.findings.trace import Finding
 from rusd.explore.runs.judge import FaultWindow
 from rusd.explore.schedules.coverage import count
@@ -92,7 +92,8 @@ class Tally:
         Its recovery times are recorded only if it had a single fault, so that their cause is clear.
         """
         # The row counts injection points, and a fault that only varies the error reuses one.
-        if not self.passed or OTHER_ERRORS.isdisjoint(plan.faults):
+        varies_error = any(each in OTHER_ERRORS or traits_of(each).awaits_deadline for each in plan.faults)
+        if not self.passed or not varies_error:
             self.passed += 1
         if is_single_fault:
             self.has_restarts |= any(window.has_restarts for window in windows)

@@ -537,8 +537,10 @@ class ProlongedOutage(Fault):
                 _record_calls(steps)
         _record_calls(steps)
         for client in steps.clients:
+            own, calls = attrs.evolve(step, client=client), steps.history.calls_of(client.name)
+            if calls and 0 < (last := calls[-1].at - step.at) < seconds - LINGER_SECONDS:
+                steps.record_incident(own, f"makes no more calls after the first {last:.0f} s of the outage")
             if leases := steps.lease_timers.due(steps.leases(client), within=seconds):
-                own = attrs.evolve(step, client=client)
                 await steps.end_leases(own, leases, "its leases expire in the meantime")
         _note_return(step, steps)
 

@@ -199,8 +199,13 @@ class WaitConditions:
         Example: the plan fails the third heartbeat of a service that is idle between heartbeats.
         """
         series = deviation.at.series
-        if series not in self._script.periodic or self._injection_points.was_made(deviation.at):
+        if self._injection_points.was_made(deviation.at):
             return False
+        if series not in self._script.periodic:
+            # A loop also has calls that no steady state lists, such as grants.  A token doesn't say which.
+            may_repeat = deviation.is_in_loop or not deviation.call
+            until = self._injection_points.last_made_at(series) + self._script.limits.fault
+            return may_repeat and trio.current_time() < until
         since = max(self._injection_points.last_made_at(series), self._last_fault_at)
         return trio.current_time() < since + 1.5 * self._script.periodic[series] + LINGER_SECONDS
 
