@@ -98,7 +98,7 @@ def test_a_bug_in_the_loop_is_not_blamed_on_an_earlier_fault():
 
 @pytest.mark.parametrize(("fault", "has_failed"), [("lost", False), ("lost.unanswered", True)])
 def test_only_the_deadline_makes_a_read_of_the_go_client_fail(fault, has_failed):
-    etcdctl = shlex.quote(str(etcd_binary().with_name("etcdctl")))
+    etcdctl = shlex.quote(str(etcd_binary("etcdctl")))
     service = f"{etcdctl} --command-timeout 8s get conf || echo no settings; exec {etcdctl} watch conf"
     exploration = Exploration(Memory(None, ""), str, Progress(None))
     play = player(exploration, lambda etcd: etcd.explore(services=[service]), {}, None)
@@ -134,7 +134,7 @@ def test_a_call_without_a_deadline_times_out_as_on_etcd_while_other_calls_are_se
         wait_forever(address)
 
     assert signs(search(serve)) == "✓"
-    assert set(failures) == {(seconds, "etcdserver: request timed out") for seconds in (0, 7)}
+    assert max(failures) == (7, "etcdserver: request timed out")
     assert leases == []
 
 

@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Prints each error that aetcd passes on.  See visibility.py."""
 
 import asyncio

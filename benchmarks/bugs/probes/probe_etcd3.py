@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Prints each error that python-etcd3 passes on.  See visibility.py."""
 
 import os

@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Prints each error that etcd3gw passes on.  See visibility.py."""
 
 import os

@@ -22,6 +22,7 @@ from rusd.explore.options import ExploreError, Options
 from rusd.explore.rules.failure import LONGEST_WAIT_RULE, Evidence, Failure
 from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.schedules.targets import Target
 from rusd.explore.waits import CONFIRMATION
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
@@ -282,6 +283,11 @@ class Confirmation:
             return found is not None
 
         yield from shrink(case.plan, still_fails)
+        # Without the earlier faults, a call in the work loop has another number, because startup counts too.
+        plan = smallest.plan
+        is_in_loop = len(plan.deviations) > 1 and plan.deviations[-1].is_in_loop
+        if is_in_loop and (direct := self._result.targets.direct.get(Target.of(plan.deviations[-1]))):
+            yield from still_fails(Plan((direct,), timers=plan.timers))
         return smallest
 
     def repeat(self, case: Case) -> Work[int]:

@@ -72,6 +72,8 @@ class Targets:
         """Whether a control run revealed new activities whose calls the search hasn't seen yet."""
         self.calls: dict[CallKind, str] = {}
         """The table's columns in order of first appearance, each with a description of its first call."""
+        self.direct: dict[Target, Deviation] = {}
+        """For each cell that needs no earlier deviation, the first deviation that tests it."""
         self._cells: dict[Target, Cell] = {}
 
     def __getitem__(self, target: Target) -> Cell:
@@ -80,6 +82,8 @@ class Targets:
     def offer(self, deviation: Deviation, before: Sequence[Deviation]) -> None:
         """Add the cell for a deviation that was possible after the deviations in ``before``."""
         self.note(deviation, Cell.UNTRIED if deviation.may_follow(before) else Cell.UNREACHABLE)
+        if not before:
+            self.direct.setdefault(Target.of(deviation), deviation)
 
     def note_verdict(self, deviations: Sequence[Deviation], state: Cell) -> None:
         """Record a run's verdict in the cell of its last deviation.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Mapping
 
 from rusd.control.methods import WATCH
+from rusd.explore.fault_kinds import traits_of
 from rusd.explore.history import Call, FaultBegan, History, Holding, Incident, Record
 from rusd.explore.rules.recovery.state import RecoveryState
 from rusd.explore.rules.steady_states import SteadyState, done_by, name_of
@@ -33,6 +34,8 @@ def _is_part_of_fault(record: Record) -> bool:
     """
     if isinstance(record, Incident):
         return bool(record.fault) or not record.leases
+    if isinstance(record, Call):
+        return traits_of(record.fault).awaits_deadline
     return isinstance(record, FaultBegan)
 
 
