@@ -106,17 +106,19 @@ class Link:
         try:
             more = self._process(initial)
             while True:
+                poller = self._poller
                 if self.paused:
                     # This is deliberately not a `while`.  The writer immediately refills the buffer if there
                     # is more to send, so we would not read from a slow client again until everything was
                     # sent.
                     await self._room.wait()
+                    poller = None  # for the same reason: its callback would pause again without reading
                 if self._http2.closed or self._closed:
                     break
                 if more:
                     await trio.lowlevel.checkpoint()
                     more = self._process(b"")
-                elif self._poller is not None and await self._poller.monitor(self._channel, self._read):
+                elif poller is not None and await poller.monitor(self._channel, self._read):
                     more = self._more
                 elif data := await self._receive():
                     more = self._process(data)
