@@ -192,6 +192,7 @@ class Poller:
         self._has_reports = Signal()
         self._nursery: trio.Nursery | None = None  # set while run() runs
         self._memory: MemoryBatches | None = None  # set by the first channel in memory
+        self._error: BaseException | None = None  # from read_memory()
         self._parsed: deque[Servable] = deque()  # connections with parsed requests to serve
         self._written: list[Flushable] = []  # connections that need flushing
         self._failures = 0  # failed busy-polls, minus the successful ones since
@@ -228,7 +229,7 @@ class Poller:
             else:
                 await trio.lowlevel.wait_readable(epoll.fileno())
             if self._memory is not None:  # busy-polling would keep the other members from running
-                self._memory.run(self._now, first=partial(self._run_only_batch, epoll))
+                self._memory.run(self._now, first=partial(self._read_memory_then_sockets, epoll))
                 continue
             polled, since = 0, self._begin_round()
             while self._run_batch(epoll) and ((waits := self._may_wait()) or self._may_poll()):
@@ -242,18 +243,34 @@ class Poller:
                     break
             self._end_polling()
 
-    def _run_only_batch(self, epoll: _Epoll | None) -> None:
+    def _read_memory_then_sockets(self, epoll: _Epoll) -> None:
+        # Messages take effect at the end of their batch.  If they shared it with later requests, a
+        # serializable read would miss a write whose commit index has already arrived.
+        if self._reported:
+            self._run_batch(None)
         self._run_batch(epoll)
         self._end_polling()
 
     async def _run_memory_batches(self, batches: MemoryBatches) -> None:
         while True:
             await self._has_reports.wait()
+            if self._error is not None:
+                raise self._error
             batches.run(self._now)
 
     def read_memory(self) -> None:
-        """Run one batch for the channels in memory."""
-        self._run_only_batch(None)
+        """Run one batch for the channels in memory.
+
+        The calling task may belong to another server, so an error is raised by :meth:`run` instead.
+        """
+        if self._error is not None:
+            return
+        try:
+            self._run_batch(None)
+            self._end_polling()
+        except BaseException as error:
+            self._error = error
+            self.wake()
         if self._memory is not None and (self._ready or self._parsed):
             self._memory.add(self)
 

@@ -147,3 +147,45 @@ async def test_a_request_to_a_paused_member_waits_without_keeping_the_poller_bus
             assert len(responses) == 1
             pause.end()
     assert len(responses) == 2
+
+
+class Batches:
+    """An observer that records the end of each batch, where a replica would apply what it has received."""
+
+    def __init__(self, seen):
+        self.end_turns = partial(seen.append, "end")
+        self.begin_turns = self.end_polling = self.expects_peers = lambda: False
+
+
+@pytest.mark.skipif("sys.platform != 'linux'")
+async def test_a_peers_message_takes_effect_before_a_later_request_is_read(nursery):
+    """Otherwise, a serializable read at a follower misses a write whose commit index has arrived there."""
+    seen = []
+    poller = Poller(Batches(seen))
+    nursery.start_soon(poller.run)
+    await wait_all_tasks_blocked()
+    (from_peer, peer), (accepted, client) = channel_pair(), socket.socketpair()
+    with accepted, client:
+        from_client = SocketChannel(accepted, ("127.0.0.1", 1))
+        for channel in (from_peer, from_client):
+            nursery.start_soon(poller.monitor, channel, partial(collect, channel, seen))
+        await wait_all_tasks_blocked()
+        rounds = set()
+        for _ in range(30):  # because Trio runs the poller's two tasks in random order
+            seen.clear()
+            peer.try_send(b"commit")
+            client.send(b"read")
+            await wait_all_tasks_blocked()
+            rounds.add(tuple(seen[:3]))
+        poller.forget(from_client)
+    assert rounds == {(b"commit", "end", b"read")}
+
+
+async def test_an_error_ends_its_own_poller_and_not_the_one_whose_task_ran_the_batch(nursery):
+    (healthy, sender), (faulty, relay) = channel_pair(), channel_pair()
+    _, ended = await watch(nursery, healthy, lambda: bool(relay.try_send(healthy.try_receive(100))))
+    with pytest.RaisesGroup(ZeroDivisionError, flatten_subgroups=True):
+        async with trio.open_nursery() as other_member:
+            await watch(other_member, faulty, lambda: 1 / 0)
+            sender.try_send(b"x")
+    assert not ended.is_set()
