@@ -23,9 +23,9 @@ class PageCounts:
 
     def __init__(self, max_positions: int = 1024) -> None:
         self._room = max_positions
-        # (range end, revision) → position → the number of readers there.  A position is two adjacent keys,
-        # and the count from the second one on.
-        self._lists: dict[tuple[bytes, int], dict[tuple[bytes, bytes, int], int]] = {}
+        # (range end, revision) → remaining keys → the key before them, the first of them, and the number of
+        # readers at this position.
+        self._lists: dict[tuple[bytes, int], dict[int, tuple[bytes, bytes, int]]] = {}
 
     def remember(self, range_end: bytes, revision: int, records: Sequence[Record], total: int) -> None:
         """Cache the number of keys that remain after one page of a listing.
@@ -40,19 +40,16 @@ class PageCounts:
             return
         lists = self._lists
         positions = lists[range_end, revision] = lists.pop((range_end, revision), {})
-        start = records[0].key
-        for position in positions:
-            # A fast reader's old positions must not displace a slow one's.
-            if position[0] <= start <= position[1]:
-                positions[position] -= 1
-                if not positions[position]:
-                    del positions[position]
-                    self._room += 1
-                break
-        new = (before, first, total - len(records) + 1)
-        if new not in positions:
-            self._room -= 1
-        positions[new] = positions.pop(new, 0) + 1
+        self._room += len(positions)
+        # A fast reader's old positions must not displace a slow one's.
+        left = total if total in positions else total - 1  # the page may repeat the last key
+        old = positions.pop(left, None)
+        if old is not None and old[2] > 1:
+            positions[left] = (old[0], old[1], old[2] - 1)
+        remaining = total - len(records) + 1
+        shared = positions.pop(remaining, None)
+        positions[remaining] = (before, first, 1 if shared is None else shared[2] + 1)
+        self._room -= len(positions)
         if self._room < 0:
             self._forget_oldest()
 
@@ -66,7 +63,7 @@ class PageCounts:
 
     def count(self, key: bytes, range_end: bytes, revision: int) -> int | None:
         """Return the range's key count at ``revision`` if it continues a cached listing, else None."""
-        for before, first, remaining in self._lists.get((range_end, revision), {}):
+        for remaining, (before, first, _) in self._lists.get((range_end, revision), {}).items():
             if before <= key <= first:
                 return remaining + 1 if key == before else remaining  # some clients repeat the last key
         return None
