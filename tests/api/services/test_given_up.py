@@ -45,7 +45,7 @@ async def call_and_cancel(calls, name, request):
 
 
 async def copies_kept(machine, name, request, *, closes):
-    """Cancel some waiting calls.  Return how many copies of each request the server keeps."""
+    """Cancel some waiting calls.  Return how many copies of each request the server keeps in memory."""
     async with connected(machine.server, machine.environment) as calls:
         tracemalloc.start()
         try:
@@ -59,7 +59,8 @@ async def copies_kept(machine, name, request, *, closes):
                 else:
                     nursery.cancel_scope.cancel()
             await trio.sleep(0.1)
-            size, _ = tracemalloc.get_traced_memory()
+            on_disk = tracemalloc.Filter(inclusive=False, filename_pattern="*/rusd/environment/blocks.py")
+            size = sum(each.size for each in tracemalloc.take_snapshot().filter_traces([on_disk]).traces)
         finally:
             tracemalloc.stop()
     return round(size / CALLS / request.ByteSize())
@@ -102,6 +103,6 @@ async def test_a_write_in_the_log_keeps_only_its_entry(autojump_clock, kind):
         leader, (follower,) = await cluster.leader(), await cluster.followers()
         await leader.grant(600, 1)
         await cluster.stop(follower.name)
-        assert await copies_kept(leader, *WRITES[kind], closes=True) == 2  # in memory, and on the fake disk
+        assert await copies_kept(leader, *WRITES[kind], closes=True) == 1
         await cluster.start(follower.name)
         await cluster.until(lambda: leader.state.store.current_revision > 1)
