@@ -252,6 +252,11 @@ class Environment:
     before moving on to other work.  If None, small log writes are done directly in the event loop instead.
     Use None only with a ``disk`` that can't hang, such as an in-memory one.
     """
+    shares_process: bool = False
+    """Whether other members or clients run in the server's process, as with the test kit.  If so, the server
+    leaves them time to run: it doesn't busy-poll or block on its client and peer sockets, and it yields more
+    often while it loads its data.
+    """
 
     def reach(self, point: str) -> float | None:
         """Report that the server has reached ``point`` by calling the ``crash_point`` callback, if there is
@@ -259,11 +264,6 @@ class Environment:
         """
         # Code that runs for each request calls crash_point directly instead.
         return None if self.crash_point is None else self.crash_point(point)
-
-    shares_process: bool = False
-    """Whether other members or clients run in the server's process, as with the test kit.  If so, the server
-    never busy-polls its sockets or blocks on them, because that would keep the others from running.
-    """
 
 
 def real_environment(*, fsync: bool = True, log_sink: LogSink | None = None) -> Environment:

@@ -115,6 +115,7 @@ class Member(Machine):
             log_sink=self.log,
             hooks=hooks,
             threads=LabThreads(self._clock),
+            shares_process=True,
         )
         self.launch(nursery, rusd.Config(**self._settings), environment)
 

@@ -103,6 +103,12 @@ async def test_a_write_can_be_followed_through_all_logs(autojump_clock) -> None:
         assert page.logs[1][ended["index"] - 1][1] == "a=1"
 
 
+async def test_members_do_not_busy_poll(autojump_clock) -> None:
+    """Only the member's clock limits how long it polls, and the lab can stop that clock."""
+    async with running_lab(1) as (lab, _):
+        assert lab.members[0].server.components.inputs.environment.shares_process
+
+
 async def test_another_member_leads_after_the_leader_was_cut_off(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         old = page.leader()
