@@ -150,8 +150,11 @@ class Unary:
         """Run a held call once it is released.  Never raises, because that would crash the server."""
         try:
             effect = await held.wait_resumed(planned)
+            copy = detached(call)
+            if not call.is_abandoned():  # if the client leaves from now on, it must not be granted a lock
+                copy.is_client_gone, copy.on_cancelled = call.is_abandoned, call.drop
             with held.scope:
-                payload = await self._execute(held.entry, effect, detached(call), request)
+                payload = await self._execute(held.entry, effect, copy, request)
                 if effect.answer_after is not None:
                     await effect.answer_after.wait()
                 if not effect.unanswered:

@@ -110,7 +110,8 @@ class JsonGateway:
             return _error_response(error)
         if len(payload) <= LARGE_BYTES:
             return HttpResponse(200, _HEADERS, _small_text(method, payload).encode())
-        return HttpResponse(200, _HEADERS, self._large_body(method, payload), held_bytes=len(payload))
+        body = self._large_body(method, payload)
+        return HttpResponse(200, _HEADERS, body, held_bytes=len(payload), is_finite=True)
 
     def _begin(self, method: Method, options: _CallOptions, request: HttpRequest) -> LocalCall:
         """Create the call for ``request``.  Raises :class:`StatusError`."""
@@ -202,8 +203,10 @@ class JsonGateway:
                 else:
                     message = await messages.receive()
                     messages.close()
-                    # This request has no callbacks that would read the WebSocket's bytes.
-                    posted = HttpRequest("POST", request.target, (), message, request.peer)
+                    # This request has no wait_closed, which would read the WebSocket's bytes.
+                    posted = HttpRequest(
+                        "POST", request.target, (), message, request.peer, is_abandoned=request.is_abandoned
+                    )
                     payload = await self._unary(method, options, posted)
                     websocket.hold(len(payload))
                     await _send_all(websocket, self._text(method, payload))

@@ -34,7 +34,7 @@ from rusd.api.services.long_message import collect
 from rusd.base.steps import Steps, TimeBudget
 from rusd.base.tasks.paced_cancellation import Pacer, Sleeper
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
-from rusd.rpc.grpc.status import CANCELLED_TEXT, deadline_exceeded
+from rusd.rpc.grpc.status import deadline_exceeded
 from rusd.store.mvcc import Record, Store, evaluate_steps
 from rusd.store.mvcc.requests import decode_delete_range, decode_range, decode_txn
 
@@ -189,7 +189,7 @@ class Recipes:
             yield entry
             # Even a call that won must leave the queue if its response can no longer be sent.
             await trio.lowlevel.checkpoint_if_cancelled()
-            _require_client(call)
+            await _cancel_if_abandoned(call)
             if call.deadline is not None and context.clock.monotonic() >= call.deadline:
                 raise deadline_exceeded()
             self._granted.append(entry.revision)
@@ -216,7 +216,7 @@ class Recipes:
                 failure=[*before, get_op(entry.key)],
             )
             while True:
-                _require_client(call)
+                await _cancel_if_abandoned(call)
                 response = await self._claim(call, entry, request)
                 if response.succeeded:
                     entry.revision = response.header.revision
@@ -343,18 +343,14 @@ class Followed:
 
     async def next(self) -> kv_pb2.Event:
         """Wait for the next event.  Raises :class:`~rusd.rpc.grpc.StatusError` if it was compacted."""
-        if not self._events and self._stream.has_output:
-            await trio.lowlevel.checkpoint()
         while not self._events:
+            if self._stream.woken or self._stream.has_output:
+                await self._sleeper.pause()
+            else:
+                if self._on_wait is not None:
+                    self._on_wait(True)
+                await self._sleeper.sleep()
             self._pull()
-            if self._events:
-                break
-            if self._stream.has_output:
-                await trio.lowlevel.checkpoint()
-                continue
-            if self._on_wait is not None:
-                self._on_wait(True)
-            await self._sleeper.sleep()
         return self._events.pop(0)
 
     def _pull(self) -> None:
@@ -376,9 +372,11 @@ def detached(header: rpc_pb2.ResponseHeader) -> rpc_pb2.ResponseHeader:
     return rpc_pb2.ResponseHeader.FromString(header.SerializeToString())
 
 
-def _require_client(call: Call) -> None:
+async def _cancel_if_abandoned(call: Call) -> None:
+    """Cancel the handler now if its client has gone, because the connection may do so only much later."""
     if call.is_abandoned():
-        raise StatusError(Code.CANCELLED, CANCELLED_TEXT)
+        call.drop()
+        await trio.sleep_forever()
 
 
 def own_key(prefix: bytes, lease: int) -> bytes:

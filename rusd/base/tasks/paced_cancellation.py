@@ -22,16 +22,15 @@ class Pacer:
 
     def cancelled(self, task: trio.lowlevel.Task) -> trio.lowlevel.Abort:
         """Wake a cancelled ``task``, now or later.  The task must call :meth:`woke` when it resumes."""
+        return trio.lowlevel.Abort.SUCCEEDED if self.admit(task) else trio.lowlevel.Abort.FAILED
+
+    def admit(self, task: trio.lowlevel.Task) -> bool:
+        """Return True if ``task`` may resume now, or else queue it.  It must call :meth:`woke` later."""
         if self._room:
             self._room -= 1
-            return trio.lowlevel.Abort.SUCCEEDED
+            return True
         self._delayed.append(task)
-        return trio.lowlevel.Abort.FAILED
-
-    def wake(self, task: trio.lowlevel.Task) -> None:
-        """Wake ``task``, now or later.  The task must call :meth:`woke` when it resumes."""
-        if self.cancelled(task) is trio.lowlevel.Abort.SUCCEEDED:
-            trio.lowlevel.reschedule(task)
+        return False
 
     def woke(self) -> None:
         """Record that a task has resumed, and wake the next one that is waiting, if any."""
@@ -52,8 +51,8 @@ class Sleeper:
     def wake(self) -> None:
         """Wake the task.  Does nothing if it isn't sleeping."""
         task, self._task = self._task, None
-        if task is not None:
-            self._pacer.wake(task)
+        if task is not None and self._pacer.admit(task):
+            trio.lowlevel.reschedule(task)
 
     async def sleep(self) -> None:
         """Wait for :meth:`wake`.  This is a checkpoint."""
@@ -65,6 +64,15 @@ class Sleeper:
         finally:
             self._raise_cancelled = None
             self._pacer.woke()
+
+    async def pause(self) -> None:
+        """Let other tasks run, and resume at the pacer's rate.  This is a checkpoint."""
+        if self._pacer.admit(trio.lowlevel.current_task()):
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        else:
+            await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)
+        self._pacer.woke()
+        await trio.lowlevel.checkpoint_if_cancelled()
 
     def _abort(self, raise_cancelled: Callable[[], NoReturn]) -> trio.lowlevel.Abort:
         task, self._task, self._raise_cancelled = self._task, None, raise_cancelled

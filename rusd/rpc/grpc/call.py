@@ -41,6 +41,7 @@ class Call:
         "cancelled",
         "deadline",
         "identity",
+        "is_client_gone",
         "login",
         "on_cancelled",
         "path",
@@ -64,6 +65,7 @@ class Call:
         self.login: object = None
         self.cancelled = False
         self.on_cancelled: Callable[[], None] | None = None  # set by the task that runs the handler
+        self.is_client_gone: Callable[[], bool] | None = None  # set if the call is made for another one
         self._metadata = metadata
         self._headers = list(headers)
 
@@ -100,7 +102,7 @@ class Call:
 
         Thousands of calls are cancelled gradually.  A handler checks this if it must not succeed meanwhile.
         """
-        return self.cancelled
+        return self.cancelled or (self.is_client_gone is not None and self.is_client_gone())
 
     def hold(self, size: int) -> None:
         """Charge ``size`` bytes to the memory budget until the call ends.  A negative size releases bytes.

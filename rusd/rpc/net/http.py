@@ -94,6 +94,9 @@ class HttpResponse:
     If ``whole_lines`` is true, each line is one HTTP/1.1 chunk, or starts a new HTTP/2 frame, however the
     body is cut into parts.  etcd sends each message of a stream in one chunk, and etcd3gw relies on that.
     The headers are sent with the first part.
+
+    ``is_finite`` says that a streamed body never waits for events.  It is then sent in full, even to a client
+    that has closed its sending side, as netcat does.
     """
 
     status: int
@@ -101,6 +104,7 @@ class HttpResponse:
     body: bytes | Parts = b""
     held_bytes: int = 0
     whole_lines: bool = False
+    is_finite: bool = False
 
 
 class WebSocket(Protocol):

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import math
 import re
+import select
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import aclosing, suppress
@@ -97,6 +99,7 @@ class HttpConnection:
         self._idle = True  # waiting for the first byte of a request
         self._answering = False  # a complete request has been received
         self._draining = False
+        self._has_ended = False  # the client will send nothing more, or the server has closed the connection
         self._reads = 0
 
     async def run(self, initial: bytes) -> None:
@@ -136,6 +139,7 @@ class HttpConnection:
 
     def close(self) -> None:
         """Close the connection immediately."""
+        self._has_ended = True
         if self._monitoring_poller is not None:
             self._monitoring_poller.forget(self._channel)
         self._channel.close()
@@ -296,6 +300,7 @@ class HttpConnection:
             await self._channel.wait_readable()
             data = self._channel.try_receive(self._limits.receive_bytes)
         self._reads += 1
+        self._has_ended = not data
         self._received.add(data)
         self._hold(self._held_bytes)
         return bool(data)
@@ -313,13 +318,13 @@ class HttpConnection:
 
     def _is_abandoned(self) -> bool:
         """Return whether the client has closed the connection, which the poller may report only later."""
-        try:
-            data = self._channel.try_receive(self._limits.receive_bytes)
-        except (OSError, trio.ClosedResourceError):
-            return True
-        if data:
-            self._received.add(data)
-        return data == b""
+        descriptor = self._channel.fileno()
+        if sys.platform == "linux" and descriptor >= 0 and not self._has_ended:
+            # Unlike a read, this sees the end behind unread bytes, and takes no frames from a WebSocket.
+            poll = select.poll()
+            poll.register(descriptor, select.POLLRDHUP)
+            return bool(poll.poll(0))
+        return self._has_ended
 
     async def _call_handler(self, request: HttpRequest) -> HttpResponse | WebSocketResponse:
         try:
@@ -342,11 +347,12 @@ class HttpConnection:
         await self._send_all(head if request.method == "HEAD" else head + body)
 
     async def _stream(self, response: HttpResponse, body: Parts) -> None:
-        """Send a body of unknown length.  Cancel ``body`` when the client closes the connection."""
+        """Send a body of unknown length.  Cancel an endless one when the client closes the connection."""
         is_complete = False
         try:
             async with trio.open_nursery() as nursery, aclosing(body) as parts:
-                nursery.start_soon(self._cancel_when_closed, nursery.cancel_scope)
+                if not response.is_finite:
+                    nursery.start_soon(self._cancel_when_closed, nursery.cancel_scope)
                 try:
                     await self._send_parts(response, parts)
                     is_complete = True
@@ -432,7 +438,7 @@ class HttpConnection:
         The poller wakes a few connections at a time, because a proxy may close thousands of watches
         simultaneously.
         """
-        if self._stream_poller is None:
+        if self._stream_poller is None or self._has_ended:  # the end of a TLS stream is reported only once
             return False
         self._monitoring_poller = self._stream_poller()
         return await self._monitoring_poller.monitor(self._channel, lambda: False)

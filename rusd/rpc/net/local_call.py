@@ -166,7 +166,6 @@ class LocalCall(Call):
         self.failure = ""
         self.may_batch = True
         self.is_stream_that_wants_leader = method.kind is HandlerKind.STREAM and wants_leader(headers)
-        self.is_client_gone: Callable[[], bool] | None = None
         self.charge_connection: Callable[[int], None] | None = None
         """If set, :meth:`hold` charges the client's connection, where many small amounts add up."""
         self._owner = owner
@@ -191,9 +190,6 @@ class LocalCall(Call):
     @property
     def is_local(self) -> bool:
         return True
-
-    def is_abandoned(self) -> bool:
-        return self.cancelled or (self.is_client_gone is not None and self.is_client_gone())
 
     # -- for the caller ------------------------------------------------------------------
 
@@ -229,7 +225,7 @@ class LocalCall(Call):
 
     async def wait_for_response(self, wait_closed: Callable[[], Awaitable[None]] | None = None) -> bool:
         """Wait like :meth:`next_response`, but only return whether there is a response."""
-        while self.open and not self._responses:
+        while not self.has_response:
             if wait_closed is None:
                 signal = Signal()
                 self._wake_caller = signal.set
@@ -257,6 +253,11 @@ class LocalCall(Call):
         if not was_writable and self.writable:
             self._unblock()
         return response
+
+    @property
+    def has_response(self) -> bool:
+        """Whether :meth:`next_response` would return without waiting."""
+        return bool(self._responses) or not self.open
 
     def close(self) -> None:
         """Cancel the call unless it has ended, and free its memory."""

@@ -7,6 +7,7 @@ import re
 import ssl
 from base64 import b64encode
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -17,6 +18,10 @@ import rusd
 from etcdpb.rpc_pb2 import DeleteRangeRequest, RangeRequest
 from etcdpb.v3lock_pb2 import LockRequest
 from rusd.api.gateway.paths import METHODS
+from rusd.api.services.recipes import Followed
+from rusd.base.tasks.paced_cancellation import Pacer
+from rusd.control import ControlHooks, Faults
+from rusd.environment import RealClock
 from rusd.testing import ManualClock, local_config, make_environment
 from tests.floods.conftest import FRAMES, message, request
 from tests.floods.test_vanishing import post, websocket
@@ -77,8 +82,8 @@ class Client:
 
 
 @asynccontextmanager
-async def serving(transport):
-    environment, settings = make_environment(clock=ManualClock()), {}
+async def serving(transport, **parts):
+    environment, settings = make_environment(clock=ManualClock(), **parts), {}
     if transport == "HTTP/2":
         settings = {"auto_tls": True, "listen_client_urls": ("http://127.0.0.1:0", "https://127.0.0.1:0")}
     async with (
@@ -147,30 +152,77 @@ async def test_abandoned_calls_end_a_few_at_a_time(transport, call, resets):
         assert max(iterations.steps) < 200
 
 
-@pytest.mark.parametrize("transport", ["gRPC", "HTTP/2", "HTTP/1.1"])
-async def test_a_lock_is_not_granted_while_its_call_is_waiting_to_be_cancelled(transport):
-    async with serving(transport) as (etcd, client):
+@pytest.mark.parametrize(
+    ("transport", "call", "is_held"),
+    [
+        ("gRPC", LOCK, True),
+        ("HTTP/2", CAMPAIGN, False),
+        ("HTTP/1.1", LOCK, False),
+        ("WebSocket", LOCK, False),
+    ],
+)
+async def test_a_lock_is_not_granted_while_its_call_is_waiting_to_be_cancelled(transport, call, is_held):
+    faults = Faults(RealClock())
+    async with serving(transport, hooks=ControlHooks(faults)) as (etcd, client):
         await etcd.put(LEADER, b"")
         for _ in range(400):
             await client.call(OBSERVE[0], {"name": "eA=="})
-        await client.call(*LOCK)
+        hold = faults.hold("Lock/Lock") if is_held else None
+        await client.call(*call)
+        if hold is not None:
+            await hold.wait()
+            hold.release()
         await client.wait_for_watchers(401)
+        while not (entry := next((each for each in faults.timeline if each.is_waiting), None)):
+            await trio.lowlevel.checkpoint()
         client.close()
         await etcd.call("KV/DeleteRange", DeleteRangeRequest(key=LEADER))
         granted = await etcd.call("Lock/Lock", LockRequest(name=b"name"))
         queue = await etcd.call("KV/Range", RangeRequest(key=b"name/", range_end=b"name0"))
         assert [each.key for each in queue.kvs] == [granted.key]
+        assert (entry.gave_up, entry.error) == (True, None)
+
+
+async def test_a_client_that_closes_its_sending_side_gets_the_rest_of_a_large_response():
+    async with serving("HTTP/1.1") as (etcd, client):
+        for key in (b"a", b"b", b"c"):
+            await etcd.put(key, bytes(1_000_000))
+        await client.call("/v3/kv/range", {"key": "AA==", "range_end": "AA=="})
+        await client.stream.receive_some()
+        await client.stream.send_eof()
+        assert b"".join([data async for data in client.stream])[-19:] == b'"count":"3"}\r\n0\r\n\r\n'
+
+
+async def test_watchers_inside_the_server_catch_up_a_few_at_a_time():
+    async def follow(pacer):
+        async with Followed(client.server.components.context, LEADER, b"", 1, pacer) as events:
+            assert [(await events.next()).kv.version for _ in range(3)] == [1, 2, 3]
+
+    async with serving("gRPC") as (etcd, client):
+        for _ in range(3):
+            await etcd.put(LEADER, b"")
+        with counted_iterations() as iterations:
+            async with trio.open_nursery() as nursery:
+                for pacer in [Pacer()] * 100:
+                    nursery.start_soon(follow, pacer)
+        assert max(iterations.steps[2:]) < 40  # after the iteration that starts the tasks
 
 
 @pytest.mark.parametrize("call", [LOCK, CAMPAIGN, OBSERVE], ids=["Lock", "Campaign", "Observe"])
 @pytest.mark.parametrize(("transport", "bytes_each"), [("gRPC", 10_000), ("HTTP/2", 20_000)])
-async def test_waiting_calls_count_towards_the_memory_limit(transport, bytes_each, call):
+async def test_waiting_calls_count_towards_the_memory_limit_until_they_end(transport, bytes_each, call):
     async with serving(transport) as (etcd, client):
         await etcd.put(LEADER, b"")
         for _ in range(40):
             await client.call(*call)
         await client.wait_for_watchers(40)
-        assert client.server.components.client_servers[-1].budget.total > 40 * bytes_each
+        budget = client.server.components.client_servers[-1].budget
+        assert budget.total > 40 * bytes_each
+        await client.stream.send_all(b"".join(FRAMES.rst_stream(each) for each in client.stream_ids))
+        await client.wait_for_watchers(0)
+        budget.limit = 1
+        budget.report(Mock(weigh=lambda: 0), 2)  # above its limit, the budget weighs every connection again
+        assert (budget.total, budget.evicted) == (0, 0)
 
 
 @pytest.mark.parametrize("call", [LOCK, CAMPAIGN, OBSERVE], ids=["Lock", "Campaign", "Observe"])
