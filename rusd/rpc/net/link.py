@@ -157,7 +157,9 @@ class Link:
             data = b""
         if data is None:
             self._more = False
-            return self._channel.fileno() >= 0  # a paused test server withdraws its descriptors
+            # A paused test server hides its descriptors.  The reader task must then take over, because the
+            # poller would spin on a socket that stays readable.
+            return self._channel.fileno() >= 0
         if not data:
             self.close()
             return False

@@ -156,6 +156,18 @@ async def test_polling_backs_off_when_nothing_arrives(nursery: trio.Nursery, pai
     assert 100 < polls.count < 40 * 100 / 4
 
 
+@pytest.mark.parametrize("busy_polls", [True, False])
+async def test_busy_polling_can_be_turned_off(nursery, pairs, monkeypatch, busy_polls):
+    (channel, peer), yields = pairs[0], []
+    monkeypatch.setattr(os, "sched_yield", lambda: yields.append(1))
+    poller = Poller(busy_polls=busy_polls)
+    nursery.start_soon(poller.run)
+    nursery.start_soon(poller.monitor, channel, lambda: bool(channel.try_receive(1)))
+    peer.send(b"x")
+    await wait_all_tasks_blocked()
+    assert bool(yields) is busy_polls
+
+
 async def test_a_rare_success_does_not_keep_up_the_polling(nursery, pairs, monkeypatch):
     channel, peer = pairs[0]
     callbacks, yields_after = [], set()
