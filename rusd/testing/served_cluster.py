@@ -103,6 +103,12 @@ class ServedCluster(Cluster):
     def _describe_deaths(self) -> str:
         return next(filter(None, map(_describe_death, self)), "")
 
+    def free_calls(self) -> None:
+        """Like :meth:`clear_calls`, for a cluster that has stopped."""
+        self._faults.forget_calls()
+        for member in self._membership.all:
+            member.faults.forget_calls()
+
     def remove_files(self) -> None:
         """Remove the certificates before the process exits."""
         self._credentials.close()

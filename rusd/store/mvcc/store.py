@@ -85,6 +85,7 @@ class Store:
         # newer than current_revision, so reads must leave them out.
         self.publishing = False
         self.publish_at_once = sizes.publish_at_once
+        self.is_discarded = False  # set by collections(), after which reads would miss keys
 
     def continue_counts_of(self, former: Store) -> None:
         """Copy the metric counters from the store that this one replaces.
@@ -175,6 +176,7 @@ class Store:
 
     def collections(self) -> Garbage:
         """Return the store's collections, so that the caller can free a replaced store in steps."""
+        self.is_discarded = True
         return [self.history.base, *self.history.chunks(), *self.index.dismantle()]
 
     def range_steps(
