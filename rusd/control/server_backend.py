@@ -10,10 +10,10 @@ from google.protobuf.message import Message
 from etcdpb import rpc_pb2
 from rusd.api.services import Context, errors
 from rusd.api.services.lease import LeaseService
-from rusd.base.steps import TimeBudget
+from rusd.base.steps import Steps, TimeBudget
 from rusd.control.backend import Item, TooLargeError
 from rusd.member.peers.context import LARGE_REQUEST_BYTES
-from rusd.member.replica import LeaderChangedError
+from rusd.member.replica import LeaderChangedError, StoppedError
 from rusd.member.replica.future import Future
 from rusd.rpc.grpc import StatusError
 from rusd.store.auth.store import ROOT
@@ -70,8 +70,14 @@ class ServerBackend:
         budget = TimeBudget(0)
         with translated_refusals():
             await self._catch_up()
-            steps = self._context.machine.store.range_steps(key, range_end, budget)
-            return (await self._context.work.run(steps, budget)).records
+            return await self._context.work.run(self._read_steps(key, range_end, budget), budget)
+
+    def _read_steps(self, key: bytes, range_end: bytes, budget: TimeBudget) -> Steps[Sequence[Item]]:
+        # Until the first step pins the store, a snapshot can replace it, and a restart can free it.
+        store = self._context.machine.store
+        if store.is_discarded:
+            raise StoppedError
+        return (yield from store.range_steps(key, range_end, budget)).records
 
     async def header(self) -> rpc_pb2.ResponseHeader:
         revision = self._context.machine.store.current_revision
