@@ -42,6 +42,11 @@ def is_large(server: Server) -> bool:
     return server.components.context.machine.store.bytes_in_use >= LARGE_STORE_BYTES
 
 
+def raft_log_bytes(server: Server) -> int:
+    """Return the size of the log entries in ``server``'s memory, which :func:`free_data` doesn't free."""
+    return server.components.inputs.member.node.log.bytes_held
+
+
 async def free_data(server: Server) -> None:
     """Free a stopped server's records and in-memory files in steps.  Copies of its disk are not affected."""
     inputs = server.components.inputs
@@ -63,33 +68,41 @@ class StoppedServers:
     """Decides when to run a full collection, by calling ``collect``.
 
     While other servers run, ``usual_batch`` stopped servers are collected together.  If one of the running
-    servers is large, the collection is put off until ``max_batch`` have stopped.
+    servers is large, the collection is put off until ``max_batch`` have stopped.  It runs earlier if the
+    stopped servers hold ``max_bytes``.
     """
 
     def __init__(
-        self, collect: Callable[[], object] = gc.collect, usual_batch: int = 16, max_batch: int = 128
+        self,
+        collect: Callable[[], object] = gc.collect,
+        usual_batch: int = 16,
+        max_batch: int = 128,
+        max_bytes: int = 128 << 20,
     ) -> None:
         self._collect = collect
         self._usual_batch = usual_batch
         self._max_batch = max_batch
-        self._count = 0
+        self._max_bytes = max_bytes
+        self._count = self._bytes = 0
         self._frozen_modules = len(sys.modules)
 
-    def add(self) -> None:
-        """Count a server that has stopped."""
+    def add(self, kept_bytes: int = 0) -> None:
+        """Count a server that has stopped.  Only a collection can free its ``kept_bytes``."""
         self._count += 1
+        self._bytes += kept_bytes
 
     def collect_beside(self, running: Sequence[Server]) -> None:
         """Free the stopped servers if there are enough of them to justify a pause of the running ones."""
-        if self._count >= (self._max_batch if any(map(is_large, running)) else self._usual_batch):
-            self._count = 0
+        batch = self._max_batch if any(map(is_large, running)) else self._usual_batch
+        if self._count >= batch or self._bytes >= self._max_bytes:
+            self._count = self._bytes = 0
             self._collect()
 
     def collect_while_idle(self) -> None:
-        """Free the stopped servers.  No server may be running."""
+        """Free the stopped servers.  No server may be running or in :func:`free_data`."""
         if not self._count:
             return
-        self._count = 0
+        self._count = self._bytes = 0
         self._collect()
         # Freeze new modules so that later collections skip them.  A frozen server could never be freed.
         if len(sys.modules) > self._frozen_modules:

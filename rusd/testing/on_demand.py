@@ -27,7 +27,7 @@ from rusd.environment import LogSink
 from rusd.environment.network import raise_descriptor_limit
 from rusd.server.ready_file import STANDARD_OUTPUT, end_with_parent, write_ready_file
 from rusd.testing.control_port import start_control
-from rusd.testing.garbage import StoppedServers, free_data, is_large
+from rusd.testing.garbage import StoppedServers, free_data, raft_log_bytes
 from rusd.testing.member import RecentLines
 from rusd.testing.served_cluster import ServedCluster
 
@@ -91,7 +91,12 @@ class Servers:
     """Starts and stops up to ``max_servers`` servers, which ``make`` creates and ``nursery`` runs."""
 
     def __init__(
-        self, make: Maker, stderr: LogSink, nursery: trio.Nursery, max_servers: int = MAX_SERVERS
+        self,
+        make: Maker,
+        stderr: LogSink,
+        nursery: trio.Nursery,
+        max_servers: int = MAX_SERVERS,
+        stopped: StoppedServers | None = None,
     ) -> None:
         self._make = make
         self._stderr = stderr
@@ -99,7 +104,8 @@ class Servers:
         self._max_servers = max_servers
         self._ids = itertools.count(1)
         self._servers: dict[int, _Server] = {}
-        self._stopped = StoppedServers()
+        self._stopped = stopped or StoppedServers()
+        self._freeing = 0  # the number of stopped servers whose data is being freed
 
     async def start(
         self, members: int | None = None, flags: list[str] | None = None, keep_log: bool = False
@@ -116,7 +122,7 @@ class Servers:
                 f"of each test, or start a second process. Running servers: {self._listed()}"
             )
         number = next(self._ids)
-        if not self._servers:
+        if self._is_idle():
             self._stopped.collect_while_idle()
         all_flags = [*(flags or ()), *([] if members is None else [f"--members={members}"])]
         kept_log = RecentLines(_KEPT_LOG_LINES) if keep_log else None
@@ -164,22 +170,30 @@ class Servers:
     def _listed(self) -> str:
         return ", ".join(map(str, self._servers)) or "none"
 
+    def _is_idle(self) -> bool:
+        return not self._servers and not self._freeing
+
     def _forget(self, number: int) -> None:
         if server := self._servers.pop(number, None):
-            self._stopped.add()
-            self._nursery.start_soon(self._free, list(filter(is_large, server.members())))
+            if isinstance(server.cluster, ServedCluster):
+                server.cluster.free_calls()
+            self._freeing += 1
+            self._nursery.start_soon(self._free, server.members())
 
-    async def _free(self, large: list[rusd.Server]) -> None:
+    async def _free(self, members: list[rusd.Server]) -> None:
         """Free a stopped server now, so that the next test doesn't have to wait for that."""
-        while large:
-            await free_data(large.pop())
+        kept_bytes = sum(map(raft_log_bytes, members))
+        while members:  # a reference that is left here would keep the server from being collected
+            await free_data(members.pop())
+        self._freeing -= 1
+        self._stopped.add(kept_bytes)
         await trio.sleep(_RESPONSE_SECONDS)
-        if self._servers:
+        if self._is_idle():
+            self._stopped.collect_while_idle()
+        else:
             self._stopped.collect_beside(
                 [member for each in self._servers.values() for member in each.members()]
             )
-        else:
-            self._stopped.collect_while_idle()
 
 
 async def serve_on_demand(

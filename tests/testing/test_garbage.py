@@ -45,20 +45,45 @@ def test_a_restart_frees_the_old_records_and_keeps_the_data() -> None:
 
 
 @pytest.mark.parametrize("is_read", [False, True])
-async def test_a_stop_frees_the_files_and_unused_records(is_read: bool) -> None:
+async def test_a_stop_frees_the_timeline_the_files_and_unused_records(is_read: bool) -> None:
     options = make_parser().parse_args(["--members=1"])
     clusters = [make_cluster(options, [], is_quiet=True) for _ in range(2)]
     async with trio.open_nursery() as nursery:
         servers = Servers(Mock(side_effect=clusters), ListSink(), nursery)
         for _ in clusters:
             await servers.start()
-        await clusters[0].data.put("k", LARGE)
+        await clusters[0].data.put("k", "v")  # a small store can have a long log and timeline
+        assert len(clusters[0].timeline)
         store = clusters[0][0].components.context.machine.store
         if is_read:
             store.pin()
         await servers.stop(1)
         await trio.testing.wait_all_tasks_blocked()
         assert has_records(store) == is_read
+        assert not len(clusters[0].timeline)
         disk, logs = clusters[0][0].copy_disk(), "/data/member/wal"
         assert {disk.open(f"{logs}/{name}").size() for name in disk.list_directory(logs)} == {0}
+        nursery.cancel_scope.cancel()
+
+
+def test_large_raft_logs_are_collected_before_the_batch_is_full() -> None:
+    collect = Mock()
+    stopped = StoppedServers(collect, max_bytes=100)
+    for _ in range(6):
+        stopped.add(kept_bytes=40)
+        stopped.collect_beside([])
+    assert collect.call_count == 2
+
+
+async def test_a_server_is_collected_only_after_its_data_is_freed() -> None:
+    options = make_parser().parse_args(["--members=1"])
+    clusters = [make_cluster(options, [], is_quiet=True) for _ in range(2)]
+    collect = Mock()
+    async with trio.open_nursery() as nursery:
+        servers = Servers(Mock(side_effect=clusters), ListSink(), nursery, stopped=StoppedServers(collect))
+        await servers.start()
+        await clusters[0].data.put("k", LARGE)
+        await servers.stop(1)
+        await servers.start()
+        collect.assert_not_called()  # the first server was still in use, so it could have been frozen
         nursery.cancel_scope.cancel()
