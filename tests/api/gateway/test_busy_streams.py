@@ -45,7 +45,7 @@ class Client:
         self.server, self.transport = server, transport
         self.sockets, self.stream, self.stream_ids = [], None, []
 
-    async def connect(self):
+    async def connect(self, protocol="h2"):
         is_secure = self.transport == "HTTP/2"
         url = next(url for url in self.server.client_urls if url.startswith("https") == is_secure)
         self.stream = await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2]))
@@ -53,7 +53,7 @@ class Client:
         if is_secure:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-            context.set_alpn_protocols(["h2"])
+            context.set_alpn_protocols([protocol])
             self.stream = trio.SSLStream(self.stream, context)
 
     async def call(self, path, fields):
@@ -191,6 +191,18 @@ async def test_a_client_that_closes_its_sending_side_gets_the_rest_of_a_large_re
         await client.stream.receive_some()
         await client.stream.send_eof()
         assert b"".join([data async for data in client.stream])[-19:] == b'"count":"3"}\r\n0\r\n\r\n'
+
+
+async def test_the_end_of_a_tls_stream_cancels_pipelined_calls_too():
+    async with serving("HTTP/2") as (_, client):
+        await client.connect("http/1.1")
+        await client.stream.send_all(post(OBSERVE[0].encode(), b"{}") * 2)
+        await client.wait_for_watchers(1)
+        with client.sockets[0].dup() as still_open:
+            await client.stream.aclose()
+            while await still_open.recv(4096):
+                pass
+        await client.wait_for_watchers(0)
 
 
 async def test_watchers_inside_the_server_catch_up_a_few_at_a_time():
