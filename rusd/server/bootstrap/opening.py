@@ -55,7 +55,7 @@ the member.  A member that is then recreated there has no snapshot yet, so it ge
 _ITERATIONS_PER_CALL = 8
 """How many event loop iterations another server needs to accept a connection and answer a call.
 
-If each of them replayed a large entry, the call would wait for eight entries instead of one.
+If a large entry were replayed in each iteration, the call would wait for eight entries instead of one.
 """
 
 LOCK_POLL_SECONDS = 0.05

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
+
 import attrs
 import pytest
+import trio
 
 from rusd.base.logs import make_logger
 from rusd.environment.memory import MemoryDisk, MemoryFile
@@ -57,3 +60,36 @@ async def test_other_tasks_run_while_a_large_log_and_snapshot_are_read(
     assert member.snapshot_index >= puts
     assert max(bytes_per_slice) < puts * len(value) / 2 < sum(bytes_per_slice)
     assert bytes_per_slice.count(0) > 0.8 * len(bytes_per_slice)  # these iterations are left to other servers
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_a_start_can_be_cancelled_after_each_step(is_damaged: bool) -> None:
+    disk, puts, snapshots = MemoryDisk(can_crash=False), 5, "/data/member/snap"
+    async with running(disk=disk, snapshot_count=puts, log_level="info") as etcd:
+        for number in range(puts):
+            await etcd.put(b"%d" % number, bytes(512 << 10))
+        await etcd.until_logged("saved snapshot")
+    if is_damaged:
+        name = max(name for name in disk.list_directory(snapshots) if name.endswith("snap"))
+        file = disk.open(f"{snapshots}/{name}")
+        file.truncate(file.size() - 1)
+
+    async def opens_within(steps: int) -> bool:
+        machine, slices, scope = StateMachine(), itertools.count(1), trio.CancelScope()
+        environment = attrs.evolve(
+            make_environment(disk=disk), after_slice=lambda: scope.cancel() if next(slices) == steps else None
+        )
+        log = make_logger(environment.log_sink, environment.clock)
+        with scope:
+            member = await open_when_unlocked(local_config(data_dir="/data"), environment, machine, log, None)
+            member.close()
+            assert bool(member.snapshot_index) != is_damaged
+        disk.lock("/data/member/lock").close()  # raises if the cancelled start kept the lock
+        return not scope.cancelled_caught
+
+    steps = 1
+    while not await opens_within(steps):
+        steps += 1
+    assert steps > 3
+    async with running(disk=disk) as etcd:
+        assert etcd.server.components.context.machine.store.key_count == puts
