@@ -228,6 +228,7 @@ def test_a_quick_run_measures_a_cluster(tmp_path: Path) -> None:
     ("part", "row"),
     [
         ("start", "CPU time from exec to a healthy server"),
+        ("kit", "3 members"),
         ("one-key", "writes of 256 bytes to one key"),
         ("emptied", "after deleting them, compacting and defrag"),
         ("limits", "PUT 1x1, share of the limit"),
