@@ -154,7 +154,8 @@ class Batches:
 
     def __init__(self, seen):
         self.end_turns = partial(seen.append, "end")
-        self.begin_turns = self.end_polling = self.expects_peers = lambda: False
+        self.begin_turns = self.end_polling = lambda: None
+        self.expects_peers = lambda: False
 
 
 @pytest.mark.skipif("sys.platform != 'linux'")
