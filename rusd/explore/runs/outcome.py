@@ -185,9 +185,11 @@ class Outcome:
     """How long a control run was asked to observe the services, in seconds."""
     has_leases: bool = False
     """Whether a program was granted a lease."""
-    shared: frozenset[Resource] = frozenset([UNKNOWN])
+    is_self_contained: bool = False
+    """Whether ``shared`` is empty."""
+    shared: frozenset[Resource] = attrs.field(default=frozenset([UNKNOWN]), kw_only=True)
     """The ports and files that a second copy of the programs might share.  Only first runs check this."""
-    appendix: Appendix = attrs.Factory(Appendix)
+    appendix: Appendix = attrs.field(factory=Appendix, kw_only=True)
     failed_tests: Mapping[str, Sequence[FailedTest]] = attrs.Factory(dict)
     """The failed tests of each actor that is a test suite."""
     seconds: float = 0.0

@@ -254,7 +254,8 @@ class Trial:
         outcome, run = context.loop.run(self._execute, context, addresses, cast, options, scope)
         self.outcome = attrs.evolve(
             outcome,
-            shared=self._shared_resources(run, ports),
+            shared=(shared := self._shared_resources(run, ports)),
+            is_self_contained=not shared,
             cpu_seconds=sum(actor.processor_seconds() for actor in self._actors),
         )
         if not outcome.lets_check_run:
