@@ -52,8 +52,8 @@ PROLONGED_OUTAGE = 7.5
 
 This is 90 s by default, because a service may notice it only after 30 s, and then retry for a minute.
 """
-LAST_START_SECONDS = 30.0
-"""If runs can't overlap, the long outage begins this long before the default time budget ends."""
+OUTAGE_OVERTIME_SECONDS = 60.0
+"""The most that the long outage adds to the default time budget."""
 REST_SECONDS = 0.05
 """A service that repeats a call after a pause of this length is in its work loop."""
 STARTUP_REST_SECONDS = 6.5

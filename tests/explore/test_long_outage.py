@@ -43,15 +43,26 @@ def test_its_failure_needs_no_second_outage_and_is_not_remembered(workers, end):
     assert search.now < end
 
 
-def test_without_parallel_runs_it_comes_last_and_adds_a_minute():
+def test_without_parallel_runs_it_comes_late_and_adds_a_minute():
     search = Search(
         lambda run: run.faults and LONG not in run.faults and {"seconds": 5},
         faults="lost,applied,outage",
         services="abcde",
         depth=2,
     )
-    assert 150 <= search.starts[0] <= 155
-    assert search.now < 250
+    assert 60 <= search.starts[0] <= 150
+    assert 235 <= search.now <= 245
+
+
+def test_it_does_not_begin_if_it_would_add_more_than_a_minute():
+    search = Search(lambda run: run.faults and {"seconds": 160})
+    assert (search.sign, search.starts) == ("?", [])
+
+
+def test_a_crash_loop_beside_a_copy_is_not_a_bug():
+    exits = GIVES_UP | {"failure": Failure.of("no-recovery", "a", "keeps exiting", keeps_exiting=True)}
+    search = Search(lambda run: LONG in run.faults and run.concurrent_runs and exits, workers=2)
+    assert (search.sign, len(search.starts)) == ("✓", 2)
 
 
 @pytest.mark.parametrize("workers", [0, 2])
@@ -89,3 +100,9 @@ def test_it_is_repeated_alone_if_the_program_fails_beside_a_copy():
 
     search = Search(script, workers=2)
     assert (search.sign, len(search.starts)) == ("✓", 2)
+
+
+def test_a_failure_that_outlasts_the_long_control_run_does_not_stop_the_search():
+    search = World(lambda run: run.faults and GIVES_UP, workers=2)
+    assert search.result.failures
+    assert [line.split()[1] for line in search.log if "(control run" in line] == ["start"] * 3

@@ -164,7 +164,7 @@ def test_only_the_long_outage_finds_a_service_that_gives_up():
     assert bug.replay == LONG_OUTAGE
     assert "Retry for as long as etcd is down" in str(bug)
     assert str(bug).count("grant for 5 s") == 2  # the trace shows only the first of the failed attempts
-    assert re.search(r"makes no more calls after the first 2\d s", str(bug))
+    assert re.search(r"has its last failed call 2\d s into", str(bug))
 
 
 @pytest.mark.parametrize(
@@ -174,6 +174,7 @@ def test_only_the_long_outage_finds_a_service_that_gives_up():
         pytest.param(registry(lambda: itertools.repeat(0.001)), False, id="has no pause"),
         pytest.param(registry(lambda: (0.9 * 2**n for n in range(9))), False, id="doubles its pause"),
         pytest.param(registry(lambda: (4**n for n in range(9))), False, id="quadruples its pause"),
+        pytest.param(registry(lambda: [1, 3, 6, 5.5, 5.6, 55]), False, id="has jitter"),
         pytest.param(registry(lambda: [1, 2, 4]), True, id="backs off and gives up"),
     ],
 )
@@ -181,6 +182,23 @@ def test_a_service_that_exits_or_still_backs_off_has_no_bug(service, has_bug):
     assert (
         verdicts(search(service, faults="outage", replay=LONG_OUTAGE)) == [("no-recovery", False)] * has_bug
     )
+
+
+@pytest.mark.parametrize("pauses", [[100], [0.1, 0.1, 100], [1, 20, 400]])
+def test_a_pause_that_is_unknown_or_too_long_to_wait_for_is_only_a_warning(pauses):
+    result = search(registry(lambda: pauses), faults="outage", replay=LONG_OUTAGE)
+    assert verdicts(result) == [("no-recovery", True)]
+    assert "may only be pausing" in str(result.warnings[0])
+
+
+def test_a_call_of_the_go_client_waits_for_the_end_of_the_long_outage():
+    etcdctl = f"{shlex.quote(str(etcd_binary('etcdctl')))} --command-timeout 60s --dial-timeout 60s"
+    service = f"while :; do {etcdctl} put k 1; sleep 1; done"
+    exploration = Exploration(Memory(None, ""), str, Progress(None))
+    play = player(exploration, lambda etcd: etcd.explore(services=[service], patience=0.5), {}, None)
+    outcome = play(Plan.from_token(LONG_OUTAGE), Mode(has_trace=True))
+    assert outcome.has_deviated
+    assert not any("server stopped" in line.outcome for line in outcome.lines)
 
 
 def test_work_that_ends_by_itself_during_the_long_outage_is_not_a_bug():

@@ -71,12 +71,6 @@ DIFFERENCES = [
         {"call": (NO_LEADER, LEADERLESS_WRITE)},
     ),
     Difference(
-        ("prolonged-write",),
-        "The explorer's long outage accepts connections and fails each call, so that it sees the retries.  "
-        "Without a connection, a call of the Go client fails only at its deadline.",
-        {"call": ("Unavailable: server stopped", "no answer")},
-    ),
-    Difference(
         ("delay",),
         "The kit drops a call whose client gives up during the delay.  A slow network delays the "
         "cancellation too, so the write is applied.  hold() does that.",

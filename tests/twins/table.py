@@ -39,9 +39,9 @@ def lose_leader(etcd):
 @contextmanager
 def unavailable(etcd):
     with etcd.outage("refused"):
-        etcd.fail("*", "server stopped", times=None)
+        hold = etcd.hold("*", times=None)
     yield
-    etcd.clear_faults()
+    hold.release()
 
 
 @contextmanager
@@ -234,7 +234,7 @@ ROWS = [
         unavailable, lambda etcd: etcd.proxy_closed()),
     Row("prolonged-events", scenes.missed_changes, PROXIED, unavailable, lambda etcd: etcd.proxy_closed()),
     Row("prolonged-write", scenes.one_call("write job value=new patience=5"), PROXIED,
-        unavailable, lambda etcd: etcd.proxy_closed()),
+        lambda etcd: etcd.delay("write", 90), lambda etcd: etcd.proxy_closed()),
 
     # -- calls and events are late
     Row("delay", scenes.slow_calls, PROXIED,

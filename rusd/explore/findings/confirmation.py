@@ -57,14 +57,14 @@ class Confirmation:
         self._result = result
         self._listener = listener
         self._note = listener.show
-        self._mode = Mode(outlasts_deadline=True, deadline=driver.deadline)
+        self._mode = Mode(outlasts_deadline=True)
         self._passed: set[Plan] = set()
         self._in_background: set[tuple[Plan, str]] = set()  # (plan, rule) of each confirmation run
 
     @property
     def mode(self) -> Mode:
         """The mode used for ordinary search runs."""
-        return self.with_learned_state(self._mode)
+        return self.with_learned_state(attrs.evolve(self._mode, deadline=self._driver.deadline))
 
     def with_learned_state(self, mode: Mode) -> Mode:
         """Return ``mode`` updated with what earlier runs revealed about the program."""
@@ -183,12 +183,17 @@ class Confirmation:
             outcome = yield RunRequest(case.pinned, self.confirming_mode(suspected), Purpose.CONFIRMATION)
             has_claims = any(each.claims for each in _shown_by(outcome))
             yield WaitFor.ALL_CONTROL_RUNS if has_claims else WaitFor.FIRST_CONTROL_RUN
+            if seconds := self._control.start_for(_shown_by(outcome)):
+                self._listener.confirming(f"{suspected.kind}: {suspected.headline}", seconds)
+                yield WaitFor.ALL_CONTROL_RUNS
         if outcome is None or (outcome.failure is not None and not may_overlap(outcome.failure)):
             outcome = None
             yield WaitFor.ALONE
         self._in_background.remove(key)
-        is_current = version == self._control.version
-        return outcome if outcome and (is_current or _is_still_valid(outcome, suspected)) else None
+        if outcome is None or version == self._control.version or _is_still_valid(outcome, suspected):
+            return outcome
+        # A repetition in the foreground would stop the search for as long as it waits.
+        return (yield from self.run_in_background(case, suspected)) if self._driver.is_parallel else None
 
     def run_again(self, case: Case, suspected: Failure, made: Outcome | None = None) -> Work[Outcome]:
         """Return a confirmation run that has been checked against the control run.

@@ -120,6 +120,15 @@ class Control:
             self._driver.start(self._observe_in_background(self.long_seconds, Purpose.LONG_CONTROL_RUN))
             self._long_began = self._driver.clock()
 
+    def start_for(self, failures: Sequence[Failure]) -> float:
+        """Start a control run in the background if ``failures`` outlast the long one.  Return its length."""
+        if self.seconds < self.long_seconds or self._ends_early or not self._driver.is_parallel:
+            return 0.0
+        seconds = max(map(self.length_needed_for, failures), default=0.0)
+        if seconds and not self.is_long_under_way:
+            self._driver.start(self._observe_in_background(seconds, Purpose.LONG_CONTROL_RUN))
+        return seconds
+
     def start_for_replay(self, plan: Plan) -> None:
         """Start a control run in the background that is likely to outlast a failing replay of ``plan``."""
         steady_states = self.reference.steady_states.values() if self.reference else ()
@@ -225,7 +234,7 @@ class Control:
             return
         if not self.seconds:  # otherwise random names would look like interference
             self._learn_names(outcome)
-        if self._has_tried_known_steady_states(outcome):
+        if seconds >= self.seconds and self._has_tried_known_steady_states(outcome):
             self._take(outcome, seconds)
 
     def _has_tried_known_steady_states(self, outcome: Outcome) -> bool:

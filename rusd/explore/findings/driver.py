@@ -150,6 +150,8 @@ class Driver:
     max_parallel: int = 1
     """The highest number of search runs that were in progress together."""
     _paused: list[_Paused] = attrs.Factory(list)
+    is_deadline_extended: bool = False
+    """Whether the long outage has added its time to ``deadline``."""
 
     @property
     def seconds_left(self) -> float:

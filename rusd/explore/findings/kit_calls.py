@@ -203,8 +203,7 @@ def _outage(fault: FaultBegan, after: Sequence[Record], client: str | None) -> l
     end = max(begin_and_end, default=fault.at)
     seconds = max(1, round(end - fault.at))
     if not isinstance(injector, faults.Outage):
-        failure = _do("fail", method="*", error=short_text(errors.STOPPED.text), times=None)
-        return [failure, _do("outage"), _do("end_outage"), seconds, _do("clear_faults")]
+        return [_do("outage"), seconds, _do("end_outage")]
     # The kit applies a held call after the outage, whereas the explorer has failed it.
     is_harmless = injector.kind == outages.REFUSED and fault.call and not fault.call.access.writes
     if fault.call and injector.kind != outages.SILENT and not is_harmless:

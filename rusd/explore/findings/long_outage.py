@@ -12,13 +12,14 @@ import math
 import attrs
 
 from rusd.explore.findings.checker import FailureChecker
+from rusd.explore.findings.confirmation import may_overlap
 from rusd.explore.findings.driver import Case, Purpose, RunRequest, WaitFor, Work
 from rusd.explore.options import ExploreError, Options
 from rusd.explore.rules.failure import LONGEST_WAIT_RULE
 from rusd.explore.runs.outcome import Mode
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.survey import Rank, Survey
-from rusd.explore.waits import LAST_START_SECONDS, PROLONGED_OUTAGE
+from rusd.explore.waits import OUTAGE_OVERTIME_SECONDS, PROLONGED_OUTAGE
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
@@ -37,11 +38,20 @@ class LongOutageRun:
         return PROLONGED_OUTAGE * self._options.patience
 
     @property
+    def _overtime(self) -> float:
+        """How long the outage may outlast the search's deadline.  A user's duration is not extended."""
+        if self._options.time is not None or self._checker.driver.is_deadline_extended:
+            return 0.0
+        return min(OUTAGE_OVERTIME_SECONDS, self.seconds)
+
+    @property
+    def _spare_seconds(self) -> float:
+        return self._checker.driver.seconds_left + self._overtime - self.seconds
+
+    @property
     def has_time(self) -> bool:
-        """Whether the outage may still begin.  It may outlast the default duration, but not the user's."""
-        if self._options.time is None:
-            return not self._checker.confirmation.is_too_late
-        return self._checker.driver.seconds_left >= self.seconds
+        """Whether the outage may still begin."""
+        return self._spare_seconds >= 0
 
     @property
     def is_due(self) -> bool:
@@ -49,20 +59,24 @@ class LongOutageRun:
 
         If runs can't overlap, it starts late, because other faults find more bugs in the same time.
         """
-        driver = self._checker.driver
-        if driver.is_parallel:
+        if self._checker.driver.is_parallel:
             return not self._checker.control.is_first_under_way
-        if self._options.time is None:
-            return driver.seconds_left <= LAST_START_SECONDS
-        return not self._survey.has_queued(Rank.NEW_CALL) and driver.seconds_left <= 2 * self.seconds
+        if self._survey.has_queued(Rank.NEW_CALL):  # the margin allows for one more slow run
+            return self._spare_seconds < self._overtime * 0.75
+        return self._spare_seconds <= self.seconds
 
     def play(self, plan: Plan) -> Work[Case]:
         """Run ``plan``, and compare what it shows with a control run.  Raises :class:`ExploreError`."""
-        confirmation = self._checker.confirmation
+        confirmation, driver = self._checker.confirmation, self._checker.driver
         mode = attrs.evolve(confirmation.mode, has_trace=True, confirms=LONGEST_WAIT_RULE, deadline=math.inf)
-        if self._checker.driver.is_parallel:
+        if driver.is_parallel:
             case = yield from self._play_in_background(plan, mode)
+            if case.outcome.failure and not may_overlap(case.outcome.failure):  # a copy may be the cause
+                yield WaitFor.ALONE
+                case = Case(plan, (yield RunRequest(plan, confirmation.with_learned_state(mode))))
         else:
+            driver.deadline += self._overtime
+            driver.is_deadline_extended = True
             self._checker.reporter.listener.show(str(self))
             case = Case(plan, (yield RunRequest(plan, mode)))
         shown = case.outcome.failure or next(iter(case.outcome.warnings), None)

@@ -231,8 +231,6 @@ class Surveyor:
                 raise
             self._stop_overlapping()
         else:
-            if case.outcome.failure and not may_overlap(case.outcome.failure):
-                yield WaitFor.ALONE
             if not self._is_outdated(case, version):
                 yield from self._checker.examine(case, self._survey)
         self._has_begun_long_outage = False

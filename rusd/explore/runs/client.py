@@ -30,6 +30,7 @@ from rusd.explore.schedules.names import EVENT_LABEL, IDLE_LABEL, LEASES_LABEL, 
 from rusd.explore.schedules.schedule import Kind, Move
 from rusd.explore.waits import HELD_RENEWAL_SECONDS
 from rusd.rpc.grpc import StatusError
+from rusd.rpc.grpc.status import deadline_exceeded
 
 OBSERVE = "Election/Observe"
 
@@ -272,6 +273,23 @@ class Client:
             else:
                 self.background[held.entry] = UnheldCall(is_explored=self._filter.is_explored(held.call))
                 self.release(held)
+
+    def fail_unconnected_calls(
+        self, earlier: list[HeldCall], waits: Callable[[Entry], bool]
+    ) -> list[HeldCall]:
+        """Fail the held calls, except those whose client still ``waits`` for a connection.  Return those.
+
+        ``earlier`` is the previous result.  It is needed because an abandoned stream leaves the hold.
+        """
+        waiting = []
+        for held in dict.fromkeys((*(each for each in earlier if each.entry.gave_up), *self._hold.calls)):
+            if held.entry.gave_up:
+                self.refuse(held, Refusal(deadline_exceeded(), Obstacle.OUTAGE))
+            elif waits(held.entry):
+                waiting.append(held)
+            else:
+                self.refuse(held, Refusal(errors.STOPPED(), Obstacle.OUTAGE))
+        return waiting
 
     def hold_calls(self) -> None:
         """Keep holding all calls, except those whose client has stopped waiting."""

@@ -17,6 +17,7 @@ import trio
 from rusd.api.services import errors
 from rusd.control import leaderless, outages
 from rusd.control.calls import KeyRange, SeenCall, show
+from rusd.control.holds import HeldCall
 from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
@@ -226,8 +227,12 @@ def _deadline_of(entry: Entry) -> float | None:
 
 def _may_give_up(entry: Entry) -> bool:
     """Return False for a Go call without a deadline.  Other clients can have one that they don't send."""
+    return not _comes_from(entry, b"grpc-go") or _deadline_of(entry) is not None
+
+
+def _comes_from(entry: Entry, *libraries: bytes) -> bool:
     agent = (entry.source and entry.source.header(b"user-agent")) or b""
-    return b"grpc-go" not in agent or _deadline_of(entry) is not None
+    return any(each in agent for each in libraries)
 
 
 class Applied(Failing):
@@ -515,8 +520,9 @@ class LongOutage(Outage):
 class ProlongedOutage(Fault):
     """etcd is out of reach for so long that a service with a limited number of retries gives up.
 
-    The connections are closed, and then every call fails, as behind a proxy that has lost its backend.
-    Refusing new connections would hide the attempts, which show whether a service is still backing off.
+    Refusing connections would hide the attempts, which show whether a service is still backing off.  So each
+    call is accepted, and ends as it would without a connection: etcd's clients for Go and Java wait until
+    their deadline, and the others fail at once.
     """
 
     def applies(self, site: Site) -> bool:
@@ -529,17 +535,21 @@ class ProlongedOutage(Fault):
         for client in steps.clients:
             await faults.end_outage(faults.begin_outage(outages.REFUSED, client.name))
             client.stop_observing()
+            client.offers.clear()
+        waiting = {client: list[HeldCall]() for client in steps.clients}
         with trio.move_on_after(seconds):
             while True:
                 for client in steps.clients:
-                    client.apply_outage(lambda _held: errors.STOPPED())
+                    waiting[client] = client.fail_unconnected_calls(
+                        waiting[client], lambda entry: _comes_from(entry, b"grpc-go", b"grpc-java")
+                    )
                 await trio.sleep(LAZY_SAMPLE_SECONDS)  # this also slows down retries that have no pause
                 _record_calls(steps)
         _record_calls(steps)
         for client in steps.clients:
             own, calls = attrs.evolve(step, client=client), steps.history.calls_of(client.name)
             if calls and 0 < (last := calls[-1].at - step.at) < seconds - LINGER_SECONDS:
-                steps.record_incident(own, f"makes no more calls after the first {last:.0f} s of the outage")
+                steps.record_incident(own, f"has its last failed call {last:.0f} s into the outage")
             if leases := steps.lease_timers.due(steps.leases(client), within=seconds):
                 await steps.end_leases(own, leases, "its leases expire in the meantime")
         _note_return(step, steps)

@@ -19,7 +19,7 @@ from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
 from rusd.explore.rules.mistakes import Mistake, MistakeReader, missed_events, unproven_mistakes
 from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.recovery import keeps_exiting, missing_steady_states
-from rusd.explore.rules.recovery.backoff import backs_off_until
+from rusd.explore.rules.recovery.backoff import allow_for_backoff
 from rusd.explore.rules.recovery.duration import recovery_seconds
 from rusd.explore.rules.recovery.state import changes_since, disturbed_at
 from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff, missing_timeouts
@@ -237,11 +237,12 @@ class Judge:
         if self._open is not None:
             self.longest_wait = max(self.longest_wait, now - self._open.since)
         self._open, self.is_waiting = None, False
-        all_unconfirmed_failures = [each for each in concerns if isinstance(each, UnconfirmedFailure)]
+        all_unconfirmed_failures = [
+            allow_for_backoff(self._history, it) for it in concerns if isinstance(it, UnconfirmedFailure)
+        ]
         unconfirmed_failures = self._worth_waiting_for(all_unconfirmed_failures)
         for unconfirmed in unconfirmed_failures:
-            since = max(unconfirmed.since, backs_off_until(self._history, unconfirmed.failure.actor))
-            if min(now, unconfirmed.last) >= since + self._seconds_for(unconfirmed):
+            if min(now, unconfirmed.last) >= unconfirmed.since + self._seconds_for(unconfirmed):
                 failure = _with_other_missing_activities(
                     _cause_of(unconfirmed.failure, unconfirmed_failures), unconfirmed_failures, now
                 )
