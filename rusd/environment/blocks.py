@@ -23,6 +23,13 @@ class Blocks:
         self._lock = threading.RLock()
         self.size = 0
 
+    def __reduce__(self) -> tuple[type[Blocks], tuple[int], bytes]:
+        """Leave out the lock, so that a disk can be pickled and deep-copied."""
+        return Blocks, (self._block_bytes,), self.read(0, self.size)
+
+    def __setstate__(self, data: bytes) -> None:
+        self.write(0, data)
+
     def copy(self) -> Blocks:
         """Return an independent copy."""
         with self._lock:

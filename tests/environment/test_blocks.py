@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import tracemalloc
+from copy import deepcopy
 
 from rusd.environment.blocks import Blocks
 from rusd.environment.memory import MemoryDisk
@@ -40,3 +41,13 @@ def test_copying_a_disk_and_appending_to_it_does_not_copy_the_files() -> None:
     finally:
         tracemalloc.stop()
     assert peak < size / 4
+
+
+def test_a_disk_can_be_deep_copied() -> None:
+    disk = MemoryDisk()
+    disk.make_directory("/data")
+    file = disk.open("/data/log", create=True)
+    file.write_at(0, b"before")
+    copied = deepcopy(disk)
+    file.write_at(0, b"after!")
+    assert copied.open("/data/log").read_at(0, 100) == b"before"
