@@ -32,9 +32,9 @@ def test_the_summary_has_times_per_test_that_include_the_first_test():
     series = collect(("pure", 1, reading) for reading in run.readings("1 member, tuned etcd"))
     assert {one.row: one.median("pure") for one in summary.select(series)} == pytest.approx(
         {
-            "1 member, tuned etcd: time per test": 150,
-            "1 member, tuned etcd: CPU time per test": 200,
-            "1 member, tuned etcd: first test": 500,
+            "1 member, tuned etcd: short tests in a row": 150,
+            "1 member, tuned etcd: their CPU time": 200,
+            "1 member, tuned etcd: the first test": 500,
         }
     )
 
