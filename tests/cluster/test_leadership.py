@@ -16,6 +16,7 @@ from etcdpb.rpc_pb2 import (
 )
 from rusd.member.replica import ReplicaError, TransferTimeoutError
 from rusd.store.state import RequestKind
+from rusd.testing import MemoryTransport
 from tests.support.cluster import Cluster, Machine, running_cluster
 
 HEALTHY_SECONDS = 6.0
@@ -55,7 +56,8 @@ async def test_followers_may_have_a_write_on_disk_before_their_leader(autojump_c
 async def test_only_a_streak_of_writes_defers_the_commit_index_and_never_to_a_follower_that_waits(
     autojump_clock: MockClock, earlier_writes: int, through_leader: bool
 ) -> None:
-    async with running_cluster("a", "b", "c") as cluster:
+    # This test takes the place of the poller, which leaves links with a latency alone.
+    async with running_cluster("a", "b", "c", network=MemoryTransport(latency=lambda: 0.0)) as cluster:
         leader, (follower, other) = await roles(cluster)
         await trio.sleep(1)
         for _ in range(earlier_writes):
