@@ -74,7 +74,10 @@ class LiveTrace:
 
     def new_rows(self) -> Iterator[str]:
         """Yield the rows for the records since the previous call, each with its time."""
-        records, wording = self._history.records, _Wording(self._history)
+        records = self._history.records
+        if self._read == len(records):
+            return
+        wording = _Wording(self._history)
         new, self._read = records[self._read :], len(records)
         for record in (each for each in new if not isinstance(each, Printed)):
             if isinstance(record, FaultBegan | Incident):
@@ -113,7 +116,7 @@ class _Wording:
 
 
 def _retries_in_long_outage(history: History) -> set[int]:
-    """Return the positions of the calls that fail once more in a long outage.  There can be thousands."""
+    """Return the positions of the failed retries in a long outage.  There can be thousands."""
     if not any(fault.kind.lasts_minutes for fault in history.faults):
         return set()
     first: dict[object, int] = {}
