@@ -230,6 +230,11 @@ class History:
         """The index of the first record in the current fault window."""
         self._bytes_left = max_bytes
 
+    @property
+    def long_outage(self) -> FaultBegan | None:
+        """The start of the outage that lasts minutes, if the run has one."""
+        return next((fault for fault in self.faults if fault.kind.lasts_minutes), None)
+
     def add(self, record: Record) -> None:
         """Append a record."""
         self.records.append(record)

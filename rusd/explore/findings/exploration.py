@@ -41,10 +41,8 @@ from rusd.explore.waits import SURVEY_SECONDS
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 _OTHER_ORDER = "the calls arrived in a different order than in the trace"
-_CLASH = (
-    "because the program failed while another copy was running. For parallel runs, let it listen on port 0 "
-    "and keep its files in $RUSD_RUN_DIR"
-)
+PARALLEL_ADVICE = "For parallel runs, let it listen on port 0 and keep its files in $RUSD_RUN_DIR"
+_CLASH = f"because the program failed while another copy was running. {PARALLEL_ADVICE}"
 
 
 @attrs.define

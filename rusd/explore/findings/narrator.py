@@ -117,7 +117,7 @@ class _Wording:
 
 def _retries_in_long_outage(history: History) -> set[int]:
     """Return the positions of the failed retries in a long outage.  There can be thousands."""
-    if not any(fault.kind.lasts_minutes for fault in history.faults):
+    if not history.long_outage:
         return set()
     first: dict[object, int] = {}
     failed = ((i, each) for i, each in enumerate(history.records) if isinstance(each, Call) and each.obstacle)

@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from rusd.base.quoting import shell_line
-from rusd.explore.findings.exploration import Exploration, Play
+from rusd.explore.findings.exploration import PARALLEL_ADVICE, Exploration, Play
 from rusd.explore.findings.memory import FOLDER, Memory
 from rusd.explore.findings.report import write_report
 from rusd.explore.findings.result import Result
@@ -167,8 +167,8 @@ def _why_serial(first: Outcome, play: Play, jobs: int | None, deadline: float) -
         return ""
     uses = [each.use for each in shared if not each.is_listener] or [each.use for each in shared]
     return (
-        f"because the program {' and '.join(sorted(uses)[:_SHOWN_USES])}. For parallel runs, let it listen "
-        "on port 0 and keep its files in $RUSD_RUN_DIR, or use --jobs auto if its copies can't interfere"
+        f"because the program {' and '.join(sorted(uses)[:_SHOWN_USES])}. {PARALLEL_ADVICE}, "
+        "or use --jobs auto if its copies can't interfere"
     )
 
 

@@ -192,7 +192,7 @@ def _failure(streak: _Streak) -> Failure:
 
 def missing_backoff(history: History) -> list[Failure]:
     """Return a warning for each actor that repeats a call without a pause during an outage."""
-    if any(fault.kind.lasts_minutes for fault in history.faults):  # it fails the calls in batches
+    if history.long_outage:  # it fails the calls in batches
         return []
     times: defaultdict[tuple[str, Hashable], list[float]] = defaultdict(list)
     for record in history.of(Call, history.window):

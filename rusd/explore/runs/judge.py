@@ -376,8 +376,7 @@ class Judge:
         waited = now - (disturbed_at(history) if history.faults else began)
         wait = f"The explorer waited {waited:.0f} s; --patience lengthens that wait."
         # A service gives up during a long outage, so the control run need not cover the wait after it.
-        is_long = any(fault.kind.lasts_minutes for fault in history.faults)
-        age = now - began - (waited if is_long else 0.0)
+        age = now - began - (waited if history.long_outage else 0.0)
         return attrs.evolve(failure, details=(*failure.details, wait), age=age, waited=waited)
 
     def _note_all(self, failures: Iterable[Failure]) -> None:

@@ -32,7 +32,7 @@ def allow_for_backoff(history: History, unconfirmed: UnconfirmedFailure) -> Unco
     127 s does not show that it has given up.  If its pause is unknown or too long to wait for, the failure
     becomes a warning.
     """
-    outage, failure = next((it for it in history.faults if it.kind.lasts_minutes), None), unconfirmed.failure
+    outage, failure = history.long_outage, unconfirmed.failure
     if outage is None or failure.keeps_exiting:
         return unconfirmed
     seconds = disturbed_at(history) - outage.at
