@@ -8,7 +8,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.explore.history import Incident, Obstacle, Start, Wait
 from rusd.explore.rules.endings import judge_end, programming_error
-from rusd.explore.rules.failure import Unprovable
+from rusd.explore.rules.failure import Failure, Unprovable
 from rusd.explore.rules.hangs import judge_hang
 from rusd.explore.rules.harm import data_of, judge_data
 from rusd.explore.rules.leaders import two_leaders
@@ -283,6 +283,26 @@ def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_le
         ("does not write node again", False),
         ("does not write leader again or renew its lease", True),
     ]
+
+
+def test_a_key_with_another_port_in_each_run_is_one_bug_and_is_named_as_in_the_trace():
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    builder.put("a", "nodes/host:45153", lease=7)
+    builder.inject("a", "expire")
+    builder.expire("a", 7, "nodes/host:45153")
+    (first,), (second,) = (
+        failures(missing_steady_states(builder.history, {"a": steady_state(keep=key)}))
+        for key in ("nodes/host:41909", "nodes/host:37915")
+    )
+    assert first.signature == second.signature
+    assert first.brief == "does not write nodes/host:45153 again"
+
+
+@pytest.mark.parametrize(("rule", "suffix"), [("no-recovery", " within 66 s"), ("endless-retry", "")])
+def test_a_confirmed_failure_names_the_wait_only_for_a_missing_activity(rule, suffix):
+    confirmed = Failure("no-recovery", "").as_confirmed_by(Failure(rule, "", brief="fails", waited=66))
+    assert (confirmed.brief, confirmed.wait_suffix) == ("fails", suffix)
 
 
 def test_another_keys_long_lease_does_not_postpone_the_verdict():

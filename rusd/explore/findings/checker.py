@@ -309,7 +309,7 @@ class FailureChecker:
                 again = yield from self.confirmation.run_again(case, failure, made)
                 if again.failure is None or not again.fails:
                     return _Verdict(again, doubt=again.doubt)
-                failure = attrs.evolve(failure, brief=again.failure.brief, waited=again.failure.waited)
+                failure = failure.as_confirmed_by(again.failure)
             self.result.mark(failure, plan, outcome.execution, known)
         return _Verdict(outcome, has_failed=not known.is_warning)
 
