@@ -285,18 +285,19 @@ def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_le
     ]
 
 
-def test_a_key_with_another_port_in_each_run_is_one_bug_and_is_named_as_in_the_trace():
+@pytest.mark.parametrize("stem", ["nodes/host:", "worker_"])
+def test_a_key_with_another_number_in_each_run_is_one_bug_and_is_named_as_in_the_trace(stem):
     builder = HistoryBuilder("a")
     builder.grant("a", 7)
-    builder.put("a", "nodes/host:45153", lease=7)
+    builder.put("a", f"{stem}45153", lease=7)
     builder.inject("a", "expire")
-    builder.expire("a", 7, "nodes/host:45153")
+    builder.expire("a", 7, f"{stem}45153")
     (first,), (second,) = (
         failures(missing_steady_states(builder.history, {"a": steady_state(keep=key)}))
-        for key in ("nodes/host:41909", "nodes/host:37915")
+        for key in (f"{stem}41909", f"{stem}37915")
     )
     assert first.signature == second.signature
-    assert first.brief == "does not write nodes/host:45153 again"
+    assert first.brief == f"does not write {stem}45153 again"
 
 
 @pytest.mark.parametrize(("rule", "suffix"), [("no-recovery", " within 66 s"), ("endless-retry", "")])

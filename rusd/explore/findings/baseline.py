@@ -11,13 +11,12 @@ import attrs
 from rusd.base.guessing import did_you_mean
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import KINDS
-from rusd.explore.rules.failure import RULES, Failure
+from rusd.explore.rules.failure import LONG_NUMBER, RULES, Failure
 from rusd.explore.schedules.keys import without_ids
 
 _HEADER = "# The known bugs that rusd explore --baseline accepts. Delete a line when its bug is fixed.\n"
 _TEMPORARY = re.compile(r"\S*/(rusd-|tmp)\w{8}\b")
 _NUMBER = re.compile(r"(?<![A-Za-z\d])\d+(\.\d+)?")
-_LONG_NUMBER = re.compile(r"\d{3,}")
 
 
 @attrs.frozen
@@ -107,8 +106,8 @@ def identity_of(failure: Failure) -> str:
     if failure.rule.has_many_causes or not failure.location:
         return _general(failure.baseline_text or failure.headline)
     if failure.rule.is_per_actor:
-        return _general(f"{failure.actor} {failure.location}", _LONG_NUMBER)
-    return _general(failure.location, _LONG_NUMBER)
+        return _general(f"{failure.actor} {failure.location}", LONG_NUMBER)
+    return _general(failure.location, LONG_NUMBER)
 
 
 def entry_of(failure: Failure, cause: Collection[str], errors: Collection[str] = ()) -> str:

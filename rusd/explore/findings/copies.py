@@ -7,6 +7,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from itertools import pairwise
 
+import attrs
+
 from rusd.explore.rules.failure import Failure
 
 _ARGUMENT = re.compile(r"[^\s=:'\"]+")
@@ -47,4 +49,4 @@ class Copies:
 
     def signature(self, failure: Failure) -> tuple[str, str]:
         """Return a key that identifies ``failure`` regardless of which copy of the service had it."""
-        return failure.kind, self.shared(failure.location)
+        return attrs.evolve(failure, location=self.shared(failure.location)).signature

@@ -7,6 +7,7 @@ docs/internals/explorer.md.
 from __future__ import annotations
 
 import math
+import re
 from enum import Enum, StrEnum, auto
 from typing import Any, Literal
 
@@ -14,6 +15,9 @@ import attrs
 
 from rusd.control.calls import KeyRange
 from rusd.explore.schedules.names import Label
+
+LONG_NUMBER = re.compile(r"\d{3,}")
+"""A part of a key that may differ between two occurrences of one bug, such as a port or a process id."""
 
 
 class Evidence(Enum):
@@ -310,7 +314,7 @@ class Failure:
     @property
     def signature(self) -> tuple[str, str]:
         """A key that is the same for every occurrence of this failure."""
-        return self.kind, self.location
+        return self.kind, LONG_NUMBER.sub("N", self.location) if self.is_missing_activity else self.location
 
     def as_confirmed_by(self, rerun: Failure) -> Failure:
         """Return this failure with the description and the wait of its ``rerun``.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -27,9 +26,6 @@ from rusd.explore.rules.steady_states import (
 from rusd.explore.waits import LATE_READ_SECONDS
 
 RULE = "no-recovery"
-
-_LONG_NUMBER = re.compile(r"\b\d{3,}\b")
-"""A part of a key that may differ between two occurrences of one bug, such as a port or a process id."""
 
 _POLLS = 3
 
@@ -218,7 +214,7 @@ class RecoveryState:
         confirm.
         """
         claims = tuple(Claim(each.verb, each.keys, each.pause, each.may_expire) for each in missing)
-        location = f"{self.name} {_LONG_NUMBER.sub('N', location)}"
+        location = f"{self.name} {location}"
         return Failure.of(
             RULE, self.name, brief, location=location, is_warning=is_warning, claims=claims, advice=advice
         )
