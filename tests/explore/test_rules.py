@@ -300,12 +300,6 @@ def test_a_key_with_another_number_in_each_run_is_one_bug_and_is_named_as_in_the
     assert first.brief == f"does not write {stem}45153 again"
 
 
-@pytest.mark.parametrize(("rule", "suffix"), [("no-recovery", " within 66 s"), ("endless-retry", "")])
-def test_a_confirmed_failure_names_the_wait_only_for_a_missing_activity(rule, suffix):
-    confirmed = Failure("no-recovery", "").as_confirmed_by(Failure(rule, "", brief="fails", waited=66))
-    assert (confirmed.brief, confirmed.wait_suffix) == ("fails", suffix)
-
-
 def test_another_keys_long_lease_does_not_postpone_the_verdict():
     builder = HistoryBuilder("a")
     builder.grant("a", 7)

@@ -305,12 +305,13 @@ class FailureChecker:
         assert failure is not None
         assert known is not None
         if self._adds_row(case):
+            rerun = None
             if outcome.is_unconfirmed:
                 again = yield from self.confirmation.run_again(case, failure, made)
                 if again.failure is None or not again.fails:
                     return _Verdict(again, doubt=again.doubt)
-                failure = failure.as_confirmed_by(again.failure)
-            self.result.mark(failure, plan, outcome.execution, known)
+                rerun = again.failure
+            self.result.mark(failure, plan, outcome.execution, known, rerun)
         return _Verdict(outcome, has_failed=not known.is_warning)
 
     # -- warnings

@@ -364,10 +364,18 @@ class Result:
             KINDS[kind].title == title and signature in each.marks for kind, each in self._tallies.items()
         )
 
-    def mark(self, failure: Failure, plan: Plan, execution: Execution, finding: Finding) -> None:
+    def mark(
+        self,
+        failure: Failure,
+        plan: Plan,
+        execution: Execution,
+        finding: Finding,
+        rerun: Failure | None = None,
+    ) -> None:
         """Add ``failure`` to the table row for the plan's first fault, and to the rows of any later faults.
 
-        ``finding`` is the finding whose trace shows the failure.
+        ``finding`` is the finding whose trace shows the failure.  If a ``rerun`` has confirmed the failure,
+        the row describes the rerun, which has waited longer and may have broken another rule.
         """
         if not plan.faults:
             return
@@ -376,6 +384,7 @@ class Result:
             self.targets.note(last, Cell.WARNED if finding.is_warning else Cell.FAILED)
         first, *later = _kinds(plan)
         title, signature = KINDS[first].title, self.copies.signature(failure)
+        failure = rerun or failure
         brief = failure.brief if failure.brief and len(self.steady_states) == 1 else failure.headline
         brief += failure.wait_suffix
         shown = self.shown_instead_of(finding)

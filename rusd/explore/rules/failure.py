@@ -316,13 +316,6 @@ class Failure:
         """A key that is the same for every occurrence of this failure."""
         return self.kind, LONG_NUMBER.sub("N", self.location) if self.is_missing_activity else self.location
 
-    def as_confirmed_by(self, rerun: Failure) -> Failure:
-        """Return this failure with the description and the wait of its ``rerun``.
-
-        A rerun may break another rule, whose description doesn't fit this rule's :attr:`wait_suffix`.
-        """
-        return attrs.evolve(self, brief=rerun.brief, waited=rerun.waited if rerun.kind == self.kind else 0.0)
-
 
 @attrs.frozen
 class UnconfirmedFailure:
