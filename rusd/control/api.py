@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 import attrs
 import trio
@@ -28,6 +29,8 @@ from rusd.rpc.net.slots import Slots, share_descriptors
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
     from rusd.environment import Environment
+
+PAGE_PATH = "/page"
 
 
 class ControlPort:
@@ -71,6 +74,12 @@ class ControlPort:
         self._logged = {} if token else {"token": self.token}
         self.url = ""
         """The API's URL.  Empty until the API is listening."""
+
+    @property
+    def timeline_url(self) -> str:
+        """The timeline page's URL.  The token is in the fragment, which a browser never sends."""
+        url = self.url.replace("//0.0.0.0:", f"//{LOCALHOST}:").replace("//[::]:", "//[::1]:")
+        return f"{url}{PAGE_PATH}#token={quote(self.token, safe='')}"
 
     async def serve(
         self,
@@ -132,4 +141,8 @@ class ControlApi:
 
     async def __call__(self, request: HttpRequest) -> HttpResponse:
         """Check that a request is authorized, and route it."""
+        if request.path == PAGE_PATH and request.method == "GET" and isinstance(self._routes, Routes):
+            from rusd.control.page import live_page
+
+            return self._guard.foreign_page_refusal(request) or await live_page()  # it holds no data
         return self._guard.refusal(request) or await self._routes.respond(request, request.path)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Literal
 
 import attrs
 import trio
 from google.protobuf.message import DecodeError
 
-from rusd.control.calls import SeenCall
+from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.methods import RANGE_STREAM, response_type
 from rusd.rpc.grpc import Call, StatusError
 from rusd.store.mvcc.nesting import parse
@@ -20,9 +21,11 @@ class Entry:
 
     * ``client``: the name of the client that made the call, received the event, or was granted the lease
     * ``endpoint``: the zero-based index of the client endpoint that the call (or an event's watch) arrived on
+    * ``peer``, ``agent``: the address and the user agent of that call's connection
     * ``member``: the member's name, in a cluster
     * ``call``: the call; for an event, the request that created the watch
     * ``text``: for an action, what the test did
+    * ``keys``, ``revisions``: for an action that writes, its keys and the revisions that it may have created
     * ``error``: the error sent to the client, or the one that etcd returned after the client had left
     * ``applied``: whether the server applied the call successfully
     * ``faults``: the faults injected into the call or event
@@ -54,9 +57,18 @@ class Entry:
     source: Call | None = attrs.field(default=None, repr=False)  # until the call is done
     endpoint: int = attrs.field(default=0, kw_only=True)
     is_hindered: bool = attrs.field(default=False, kw_only=True)
+    peer: str = attrs.field(default="", kw_only=True)
+    agent: bytes | None = attrs.field(default=None, kw_only=True)
+    keys: KeyRange | None = attrs.field(default=None, kw_only=True)
+    revisions: Sequence[int] = attrs.field(default=(), kw_only=True)
     _gave_up: bool = False
     _revision: int = 0
     _settled: trio.Event | None = attrs.field(default=None, repr=False)
+
+    @property
+    def id(self) -> int:
+        """The entry's first ``number``.  A held or delayed call gets a new number when it continues."""
+        return self.call.number if self.kind == "call" and self.call is not None else self.number
 
     @property
     def response(self) -> Any:

@@ -13,6 +13,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+import attrs
 import trio
 
 from etcdpb import rpc_pb2
@@ -33,6 +34,7 @@ from rusd.control.renewals import renewal_streams, streams_to_notify
 from rusd.control.selection import Selection, select
 from rusd.control.streams import OpenStreams
 from rusd.control.timeline import Entry, Timeline
+from rusd.control.watches import Watch
 from rusd.environment import Clock, Hooks, Listener, Transport
 from rusd.rpc.grpc import Call, Method, StatusError
 from rusd.store.state.proposal import AnyRequest
@@ -163,6 +165,21 @@ class Faults:
             for keys in each.watches
         ]
 
+    def open_watches(
+        self, *, key: Text | None = None, prefix: Text | None = None, client: str | None = None
+    ) -> list[Watch]:
+        """Return the open watches that match the given filters, oldest first."""
+        selection = self.select(WATCH, key, prefix, client)
+        watches = (watch for watch, _ in self.watches_with_calls())
+        found = (
+            each for each in watches if selection.covers(each.client, KeyRange(each.key, each.range_end))
+        )
+        return sorted(found, key=lambda watch: watch.id)
+
+    def watches_with_calls(self) -> Iterator[tuple[Watch, Entry]]:
+        """Yield each open watch, and the call that created it."""
+        return (watch for stream in self._streams.of_watches() for watch in stream.open_watches())
+
     def sent_events(self) -> list[tuple[KeyRange, int]]:
         """Return each open watch's key range and the number of events sent to it."""
         return [watch for each in self._streams.of_watches() for watch in each.sent_events]
@@ -179,9 +196,19 @@ class Faults:
         """Return a message for each planned failure that hit fewer calls than expected."""
         return self._plans.unmet()
 
+    def describe_active(self) -> list[str]:
+        """Describe each outage, planned fault and hold."""
+        return [*map(str, self.outages.values()), *self._plans.describe()]
+
     def note(self, action: str) -> None:
         """Record a test action in the timeline."""
         self.timeline.action(action, self._name)
+
+    def note_write(self, action: str, keys: KeyRange) -> Entry:
+        """Record that the test is about to change ``keys``.  The caller must finish the returned entry."""
+        entry = Entry("action", member=self._name, text=action, size=len(keys.key), is_done=False, keys=keys)
+        self.timeline.add(entry)
+        return entry
 
     def note_compaction(self, revision: int) -> None:
         """Record that the test compacts the history before ``revision``."""
@@ -326,6 +353,7 @@ class Faults:
         prefix: Text | None = None,
         client: str | None = None,
         members: Sequence[Faults] | None = None,
+        watch: int | None = None,
     ) -> int:
         """Fail every stream that has a matching watch with ``error``.  Return the number of streams.
 
@@ -334,6 +362,8 @@ class Faults:
         number of watches.  In a cluster, only watches on ``members`` are affected.
         """
         status, selection = find_error(error), self.select(WATCH, key, prefix, client)
+        if watch is not None:
+            selection = attrs.evolve(selection, watch=checked_count("watch", watch, least=1))
         self.note(f'break watches{selection.details} with "{error}"')
         servers = [self] if members is None else members
         if status.message == errors.COMPACTED.text:

@@ -27,6 +27,11 @@ class Handles:
         self._last_hold = 0
         self._last_outage = 0
 
+    @property
+    def has_power(self) -> bool:
+        """Whether the server can be killed and restarted."""
+        return self._power is not None
+
     def add_hold(self, hold: Hold | EventHold) -> int:
         """Register a new hold, and return its id."""
         self._last_hold = hold.id

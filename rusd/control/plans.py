@@ -121,6 +121,18 @@ class PlannedFaults:
         failures = [fault for fault in list(self._faults) if fault.kind == "failure"]
         return [fault.describe_unmet() for fault in failures if fault.left or not fault.met]
 
+    def describe(self) -> list[str]:
+        """Describe each planned fault and each hold."""
+        texts = [
+            f"{each.selection}: {each.label}{_how_often(each.left) or ', once'}"
+            for each in self._faults
+            if each.hold is None
+        ]
+        for hold in self.holds.values():
+            lag = hold.lag if isinstance(hold, EventHold) else None
+            texts.append(f"hold {hold}" if lag is None else f"delay {hold} by {lag:g} s")
+        return texts
+
     def clear(self) -> list[Entry]:
         """Drop all faults and release all holds.  Return the released calls."""
         holds = list(self.holds.values())

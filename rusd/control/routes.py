@@ -6,7 +6,7 @@ import functools
 import json
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
 import trio
@@ -21,12 +21,16 @@ from rusd.control.handles import Handles
 from rusd.control.outages import Power
 from rusd.control.requests import error_response, refusal_response, run_command
 from rusd.control.server import Commands
+from rusd.control.status import Status
 from rusd.control.wire import JSON, Codec, encode_calls, in_parts, json_array
 from rusd.rpc.net import HttpRequest, HttpResponse
 
+if TYPE_CHECKING:
+    from rusd.control.page.routes import PageRoutes
+
 Command = Callable[..., Any]
 
-_PAGES = ("/calls", "/unmet", "/timeline", "/timeline.txt", "/objects.txt")
+_PAGES = ("/calls", "/unmet", "/timeline", "/timeline.txt", "/timeline.html", "/objects.txt")
 _REFUSALS = (ValueError, TimeoutError, RuntimeError)
 """Exceptions that become status 400.  RuntimeError means that the member is killed or paused."""
 
@@ -89,7 +93,7 @@ class Routes:
     ``env`` holds etcdctl's environment variables for certificates and the user.  ``members`` are served under
     ``/members/N``, including any that the caller appends later.  ``pages`` return the JSON for additional GET
     routes.  ``power`` is required for "down" outages.  ``unmet`` overrides :meth:`Faults.unmet`.  Only the
-    ``max_checkpoints`` most recently used checkpoints are kept.
+    ``max_checkpoints`` most recently used checkpoints are kept.  ``status`` is for the timeline page.
     """
 
     def __init__(
@@ -105,7 +109,10 @@ class Routes:
         unmet: Callable[[], list[str]] | None = None,
         max_checkpoints: int = 100,
         target: Target = Target.SERVER,
+        status: Callable[[], Status] = Status,
     ) -> None:
+        self._data = data
+        self._status = status
         self._faults = faults
         self._handles = Handles(faults, power, max_checkpoints)
         self._parts = {"faults": faults, "data": data, "handles": self._handles}
@@ -133,6 +140,10 @@ class Routes:
                 return json_response([text for routes in everywhere for text in routes._unmet()])
             case "GET", "/timeline" | "/timeline.txt" | "/objects.txt":
                 return await self._timeline(path, request.query)
+            case "GET", "/timeline.html":
+                return await self._page.respond_with_saved_page(request.query)
+            case "POST", _ if path.startswith("/page/") and path in self._page.queries:
+                return await run_command(self._page.queries[path], request.body, _REFUSALS)
             case "GET", _ if path in self._pages:
                 return json_response(self._pages[path]())
             case "POST", _ if path in self._declared and (implementation := self._implementation(path)):
@@ -141,6 +152,20 @@ class Routes:
                 return await run_command(self._commands[path], request.body, _REFUSALS)
         paths = dict.fromkeys([*filter(self._implementation, self._declared), *self._commands])
         return _refusal(request, path, paths, [*_PAGES, *self._pages])
+
+    async def saved_page(self, *, title: str = "", values: bool = False, since: int = 0) -> str:
+        """Return the timeline page as one HTML file, with the entries after the number ``since``."""
+        return "".join([part async for part in self._page.saved_page(title, values, since)])
+
+    @functools.cached_property
+    def _page(self) -> PageRoutes:
+        from rusd.control.page.routes import PageRoutes  # imported lazily, because few tests need the page
+        from rusd.control.page.state import Server, State
+
+        def servers() -> list[Server]:
+            return [Server(each._faults, each._data, each._status()) for each in self._members or [self]]
+
+        return PageRoutes(State(self._faults, servers, self._handles.has_power), self._handles)
 
     def _implementation(self, path: str) -> Command | None:
         command = self._declared[path]

@@ -36,6 +36,7 @@ class Selection:
     keys: KeyRange | None = None
     client: str | None = None
     skip: int = 0
+    watch: int | None = None  # the id of the only watch to break
 
     def matches(self, call: SeenCall) -> bool:
         """Return whether ``call`` matches the filter.  The caller is responsible for applying ``skip``."""
@@ -68,6 +69,7 @@ class Selection:
             (
                 "" if self.keys is None else f" of {self.keys}",
                 "" if self.client is None else f" by {show(self.client.encode())}",
+                "" if self.watch is None else f" with the id {self.watch}",
                 f" (skipping {self.skip})" if self.skip else "",
             )
         )

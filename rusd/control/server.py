@@ -96,9 +96,12 @@ class Commands:
         key: Text | None = None,
         prefix: Text | None = None,
         client: str | None = None,
+        watch: int | None = None,
     ) -> int:
         """Fail the streams that have a matching watch.  See :meth:`rusd.control.Faults.break_watches`."""
-        return await self.faults.break_watches(error, self.compact, key=key, prefix=prefix, client=client)
+        return await self.faults.break_watches(
+            error, self.compact, key=key, prefix=prefix, client=client, watch=watch
+        )
 
 
 class Control(Commands):

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -28,6 +28,7 @@ from rusd.control.leaderless import requires_leader
 from rusd.control.methods import RENEWAL, WATCH
 from rusd.control.selection import Selection
 from rusd.control.timeline import Entry
+from rusd.control.watches import Watch
 from rusd.rpc.grpc import Call, EndOfRequests, Requests, Responses, StatusError
 from rusd.rpc.grpc.framing import Payload
 from rusd.store.watch.stream import NO_WATCH_ID
@@ -318,24 +319,34 @@ class FaultyWatchStream(FaultyStream):
         """Each open watch's key range and the number of events sent to it."""
         return [(watch.keys, watch.events) for watch in self._watches.values()]
 
+    def open_watches(self) -> Iterator[tuple[Watch, Entry]]:
+        """Yield a snapshot of each open watch, and the call that created it."""
+        for each in list(self._watches.values()) if self.is_open else ():
+            yield Watch(each.created.id, each.keys.key, each.keys.end, self.client, each.events), each.created
+
+    def _selected_watches(self, selection: Selection) -> dict[int, _Watch]:
+        return {
+            watch_id: watch
+            for watch_id, watch in self._watches.items()
+            if selection.covers(self.client, watch.keys) and selection.watch in (None, watch.created.id)
+        }
+
     def is_selected(self, selection: Selection) -> bool:
         """Return whether the stream belongs to the selected client and watches the selected keys."""
+        if selection.watch is not None:
+            return bool(self._selected_watches(selection))
         if selection.keys is None:
             return selection.client in (None, self.client)
         return any(selection.covers(self.client, keys) for keys in self.watches)
 
     def has_held_events(self, selection: Selection) -> bool:
         """Return whether any matching watch has held events."""
-        return any(
-            each.events and each.watch is not None and selection.covers(self.client, each.watch.keys)
-            for each in self._waiting
-        )
+        selected = set(self._selected_watches(selection).values())
+        return any(each.events and each.watch in selected for each in self._waiting)
 
     def cancel_as_compacted(self, selection: Selection, revision: int) -> int:
         """Cancel the matching watches as if compacted at ``revision``.  Return how many were cancelled."""
-        selected = [
-            each for each, watch in self._watches.items() if selection.covers(self.client, watch.keys)
-        ]
+        selected = self._selected_watches(selection)
         for watch_id in selected:
             self._cancelled.add(watch_id)
             self._request(rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=watch_id)))

@@ -77,6 +77,12 @@ class Timeline:
         """
         self.test_began = 0
         """The :attr:`last_number` at the start of the current test, if several tests share the server."""
+        self.last_dropped = 0
+        """The number of the newest entry that was dropped because the timeline was full."""
+        self.last_cleared = 0
+        """The :attr:`last_number` at the latest :meth:`clear`."""
+        self.last_shown: int | None = None
+        """The :attr:`last_number` at a timeline page's latest poll, or None if no page has been opened."""
         self.compacted_refusals = 0
         """How many calls and watches have failed because their revision was compacted."""
 
@@ -133,6 +139,15 @@ class Timeline:
 
         return [as_json(entry, values) for entry in self.entries(last=last, since=since)]
 
+    def find(self, number: int) -> Entry | None:
+        """Return the entry with this number, unless it was dropped or has moved."""
+        return self._entries.get(number)
+
+    @property
+    def now(self) -> float:
+        """The number of seconds since the timeline began."""
+        return self._clock.monotonic() - self._began
+
     def owner_of(self, lease: int) -> str:
         """Return the name of the client that was granted a lease, or ""."""
         return self._owners.get(lease) or self._former_owners.get(lease, "")
@@ -162,6 +177,7 @@ class Timeline:
 
     def clear(self) -> None:
         """Forget all entries."""
+        self.last_cleared = self.last_number
         self._entries = OrderedDict()
         self._bytes = 0
 
@@ -193,7 +209,7 @@ class Timeline:
             self._trim()
         if entry.call == "Lease/LeaseGrant":
             self.lease_granted(entry.client, entry.response.ID)
-        elif entry.is_proxied and (lease := _implicit_lease(entry)):
+        elif entry.is_proxied and (lease := implicit_lease(entry)):
             self.lease_granted(entry.client, lease)
 
     def lease_granted(self, client: str, lease: int) -> None:
@@ -236,6 +252,8 @@ class Timeline:
                 watch.member,
                 watch.call,
                 endpoint=watch.endpoint,
+                peer=watch.peer,
+                agent=watch.agent,
                 faults=faults,
                 cut_bytes=cut_bytes,
                 size=len(payload),
@@ -259,10 +277,11 @@ class Timeline:
 
     def _trim(self) -> None:
         while len(self._entries) > self._max_entries or self._bytes > self._max_bytes:
-            self._bytes -= self._entries.popitem(last=False)[1].size
+            self.last_dropped, entry = self._entries.popitem(last=False)
+            self._bytes -= entry.size
 
 
-def _implicit_lease(entry: Entry) -> int:
+def implicit_lease(entry: Entry) -> int:
     """Return the lease that etcd granted for a ``Lock`` or ``Campaign`` that didn't specify one, or 0.
 
     The proxy learns of such a lease only from the response.  rusd reports it before the call blocks.

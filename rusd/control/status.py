@@ -1,0 +1,19 @@
+"""What the timeline page shows about a server, beyond its calls and its data."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+
+class Status(NamedTuple):
+    """The state of a server, a cluster member or the proxy.
+
+    ``is_cut_off`` is true if a link to another member is cut.  ``faults`` describes the active faults that
+    :class:`~.faults.Faults` doesn't manage and that ``clear_faults`` ends, such as planned crashes.
+    """
+
+    name: str = ""
+    state: Literal["running", "leader", "paused", "stopped", "removed"] = "running"
+    is_cut_off: bool = False
+    faults: Sequence[str] = ()
