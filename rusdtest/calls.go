@@ -37,6 +37,31 @@ func (etcd *Etcd) WaitForCall(method string, options ...Option) (call Call) {
 	return call
 }
 
+// Watch is a snapshot of an open watch, as returned by [Etcd.Watches].
+type Watch struct {
+	ID       int    // for [WatchID]; this is not etcd's watch ID
+	Key      string // the watched key, or the first key of the range
+	RangeEnd string // the exclusive end of the range, or "" for a single key
+	Client   string // the name given to [Etcd.AddressFor], or ""
+	Events   int    // the number of events that it has received
+}
+
+// Watches returns the matching open watches, oldest first. Options: [Key], [Prefix], [Client].
+func (etcd *Etcd) Watches(options ...Option) (watches []Watch) {
+	etcd.t.Helper()
+	var reply []struct {
+		ID, Events int
+		Key        []byte
+		RangeEnd   []byte `json:"range_end"`
+		Client     string
+	}
+	etcd.command("watches", &reply, arguments{"base64": true}, options...)
+	for _, found := range reply {
+		watches = append(watches, Watch{found.ID, string(found.Key), string(found.RangeEnd), found.Client, found.Events})
+	}
+	return watches
+}
+
 // ClearCalls clears the recorded calls and the timeline.
 func (etcd *Etcd) ClearCalls() {
 	etcd.t.Helper()

@@ -101,7 +101,7 @@ func (hold *Hold) ReleaseWithin(limit time.Duration) {
 // BreakWatches fails every stream that has a matching watch with an error such as "no leader", and returns the number
 // of streams. Their other watches end too, and a clientv3 usually has one stream for all its watches. [Compacted] is
 // special: it leaves the streams open, cancels the matching watches, and returns the number of watches.
-// Options: [Key], [Prefix], [Client].
+// Options: [Key], [Prefix], [Client], [WatchID].
 func (etcd *Etcd) BreakWatches(text string, options ...Option) (count int) {
 	etcd.t.Helper()
 	etcd.command("break-watches", &count, arguments{"error": text}, options...)

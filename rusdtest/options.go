@@ -21,6 +21,9 @@ func Client(name string) Option { return option("client", name) }
 // LeaseID selects the lease with this ID.
 func LeaseID(id int64) Option { return option("lease", id) }
 
+// WatchID selects the watch with this ID, from [Etcd.Watches].
+func WatchID(id int) Option { return option("watch", id) }
+
 // Skip lets the first count matching calls pass, or lets a member pass a crash point count times.
 func Skip(count int) Option { return option("skip", count) }
 

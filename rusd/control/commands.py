@@ -30,6 +30,7 @@ _COUNT = Argument("count", Kind.INTEGER, "How many calls or events to wait for."
 _TIMEOUT = Argument("timeout", Kind.SECONDS, "The maximum time to wait.", WAIT_SECONDS)
 _HOLD = Argument("hold", Kind.HOLD, "The result of `hold`, `hold_events` or `lag_events`.")
 _LEASE = Argument("lease", Kind.LEASE_ID, "Select only the lease with this id.", None)
+_WATCH = Argument("watch", Kind.INTEGER, "Select only the watch with this id, from `watches`.", None)
 _EXCLUDE = Argument("exclude", Kind.PREFIXES, "Skip keys with these prefixes, and their leases.", None)
 _PRESET = Argument(
     "preset", Kind.TEXT, '"kubernetes" excludes the keys that a running API server needs.', None
@@ -123,6 +124,13 @@ _CALLS = (
 
 _STREAMS = (
     Command(
+        "watches",
+        "Return the selected open watches, oldest first.",
+        _KEY_FILTERS,
+        Kind.WATCHES,
+        by="faults.open_watches",
+    ),
+    Command(
         "hold_events",
         "Hold back the watch events of the selected keys until `release`. The writes themselves succeed.",
         _KEY_FILTERS,
@@ -140,7 +148,7 @@ _STREAMS = (
         "break_watches",
         "End each stream that has a selected watch, and return the number of streams. The error "
         '"required revision has been compacted" compacts the history and cancels the watches instead.',
-        [_STREAM_ERROR, *_KEY_FILTERS],
+        [_STREAM_ERROR, *_KEY_FILTERS, _WATCH],
         Kind.INTEGER,
     ),
     Command(

@@ -48,6 +48,7 @@ class Kind(enum.Enum):
     HELD_CALL = "call, or nothing for events"
     CALLS = "list of calls"
     LEASES = "list of leases"
+    WATCHES = "list of watches"
 
 
 class _Required(enum.Enum):
@@ -110,7 +111,7 @@ class Command:
     @property
     def has_bytes_in_result(self) -> bool:
         """Whether the result contains keys or values."""
-        return self.result in (Kind.VALUE, Kind.ITEMS, Kind.LEASES)
+        return self.result in (Kind.VALUE, Kind.ITEMS, Kind.LEASES, Kind.WATCHES)
 
     @property
     def accepts_base64(self) -> bool:

@@ -151,7 +151,7 @@ class _Go(Language):
     def _option(self, option: Argument, value: Any) -> str:
         if option.name == "preset":
             return f"rusdtest.{_pascal_case(value)}()"
-        name = "LeaseID" if option.kind is Kind.LEASE_ID else _pascal_case(option.name)
+        name = _pascal_case(option.name) + ("ID" if option.name in ("lease", "watch") else "")
         return self._option_call(f"rusdtest.{'Always' if value is None else name}", option, value)
 
     def _literal(self, kind: Kind, value: Any) -> str:

@@ -95,6 +95,11 @@ class Codec:
                     attrs.asdict(each) | {"id": str(each.id), "keys": list(map(self._text, each.keys))}
                     for each in result
                 ]
+            case Kind.WATCHES:
+                return [
+                    attrs.asdict(it) | {"key": self._text(it.key), "range_end": self._text(it.range_end)}
+                    for it in result
+                ]
             case Kind.CALL | Kind.HELD_CALL:
                 return json.loads(_encode_call(result))
             case Kind.ADDRESS:

@@ -66,6 +66,7 @@ _RESULTS = {
     **dict.fromkeys((Kind.CALL, Kind.HELD_CALL), ("Call", "Map<String, Object>", "toCall(result)")),
     Kind.CALLS: ("List<Call>", "List<Map<String, Object>>", "ReadyFile.map(result, Etcd::toCall)"),
     Kind.LEASES: ("List<Lease>", "List<Map<String, Object>>", "ReadyFile.map(result, Etcd::toLease)"),
+    Kind.WATCHES: ("List<Watch>", "List<Map<String, Object>>", "ReadyFile.map(result, Etcd::toWatch)"),
 }
 """For each result kind: the Java return type, the parsed JSON's type, and the conversion expression."""
 

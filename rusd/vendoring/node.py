@@ -31,8 +31,8 @@ _TYPES = {
     Kind.HELD_CALL: "Call | undefined",
     Kind.CALLS: "Call[]",
     Kind.LEASES: "Lease[]",
+    Kind.WATCHES: "Watch[]",
 }
-_DECODERS = {Kind.VALUE: "decodeValue", Kind.ITEMS: "decodeItems", Kind.LEASES: "decodeLeases"}
 _RESULTS = {
     Kind.HOLD: "new Hold(files.get(this), await {})",
     Kind.OUTAGE: "new Outage(files.get(this), await {})",
@@ -98,7 +98,7 @@ def _code(method: Method) -> str:
         repr(name) for name in (method.receiver, *(it.name for it in method.positional)) if name
     )
     given = "[this.id, ...given]" if method.receiver else "given"
-    decoder = f", {_DECODERS[command.result]}" if command.has_bytes_in_result else ""
+    decoder = f", decode{command.result.name.title()}" if command.has_bytes_in_result else ""
     call = f"command(files.get(this), {method.route!r}, [{names}], {given}{decoder})"
     if command.changes_members:
         call = f"this.#afterChange({call})"

@@ -353,6 +353,9 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
     /** A lease, with its remaining time to live. {@code client} is the name from {@link #addressFor}, or "". */
     public record Lease(long id, Duration ttl, Duration grantedTtl, List<String> keys, String client) {}
 
+    /** An open watch. {@code id} is for {@link Option#watch}, and {@code rangeEnd} is "" for a single key. */
+    public record Watch(int id, String key, String rangeEnd, String client, long events) {}
+
     /** A copy of keys and leases, for {@link #restore}. */
     public record Checkpoint(long id) {}
 
@@ -431,5 +434,14 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
                 Duration.ofSeconds((Long) lease.get("granted_ttl")),
                 ReadyFile.map(ReadyFile.<List<String>>cast(lease.get("keys")), Etcd::toText),
                 (String) lease.get("client"));
+    }
+
+    static Watch toWatch(Map<String, Object> watch) {
+        return new Watch(
+                toInt((Long) watch.get("id")),
+                toText((String) watch.get("key")),
+                toText((String) watch.get("range_end")),
+                (String) watch.get("client"),
+                (Long) watch.get("events"));
     }
 }

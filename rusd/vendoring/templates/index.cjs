@@ -232,6 +232,8 @@ const decodeValue = (value, text) => (value === null ? null : text(value));
 const decodeItems = (items, text) => Object.fromEntries(Object.entries(items).map((item) => item.map(text)));
 const decodeLeases = (leases, text) =>
   leases.map(({ granted_ttl, ...lease }) => ({ ...lease, grantedTtl: granted_ttl, keys: lease.keys.map(text) }));
+const decodeWatches = (watches, text) =>
+  watches.map(({ range_end, ...watch }) => ({ ...watch, key: text(watch.key), rangeEnd: text(range_end) }));
 
 const BINARY_ARGUMENTS = @binary@;
 

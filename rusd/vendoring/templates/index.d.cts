@@ -79,6 +79,18 @@ export interface Lease {
   client: string;
 }
 
+export interface Watch {
+  /** For the option `watch` of `breakWatches`. This is not etcd's watch id. */
+  id: number;
+  key: string;
+  /** The exclusive end of the watched range, or "" for a single key. */
+  rangeEnd: string;
+  /** The name from `addressFor`, or "". */
+  client: string;
+  /** The number of events that the watch has received. */
+  events: number;
+}
+
 /** Calls or watch events that the server holds back until they are released or the test ends. */
 export interface Hold {
   @Hold@
