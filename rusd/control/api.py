@@ -21,6 +21,7 @@ from rusd.control.outages import Power
 from rusd.control.requests import Guard
 from rusd.control.routes import Command, CommandRoutes, Routes, commands_of
 from rusd.control.server import Commands, Control, RunningServer
+from rusd.control.status import Status
 from rusd.environment import join_address
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpRequest, HttpResponse
 from rusd.rpc.net import Server as NetServer
@@ -81,6 +82,10 @@ class ControlPort:
         url = self.url.replace("//0.0.0.0:", f"//{LOCALHOST}:").replace("//[::]:", "//[::1]:")
         return f"{url}{PAGE_PATH}#token={quote(self.token, safe='')}"
 
+    def describe(self) -> dict[str, str]:
+        """Return the API's fields in the ready file."""
+        return {"control_url": self.url, "control_token": self.token, "timeline_url": self.timeline_url}
+
     async def serve(
         self,
         server: RunningServer,
@@ -109,12 +114,20 @@ class ControlPort:
                 "/crash-points": crash_points,
                 "/clear-faults": clear_faults,
             }
-        await self.serve_control(Routes(self.faults, control.data, commands, power=power), task_status)
+
+        def status() -> Status:
+            planned = points.describe() if points else ()
+            return Status(state="stopped" if self.faults.is_down else "running", faults=planned)
+
+        routes = Routes(self.faults, control.data, commands, power=power, status=status)
+        await self.serve_control(routes, task_status, logs_page=True)
 
     async def serve_control(
         self,
         control: Routes | CommandRoutes | Commands,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+        *,
+        logs_page: bool = False,
     ) -> None:
         """Serve the API until cancelled.  Raises :class:`OSError` if the port can't be used."""
         listener = await self.environment.transport.listen(self._host, self._port)
@@ -122,9 +135,11 @@ class ControlPort:
         api = ControlApi(control, self.token, self._hosts)
         slots = Slots(share_descriptors().control, closes_idle=True)
         web = NetServer(None, api, self.environment, self._log, ConnectionLimits(), Flusher(), slots=slots)
-        self._log.warn(
-            "tests can control this server; never use it for real data", url=self.url, **self._logged
-        )
+        fields = {"url": self.url, **self._logged}
+        if logs_page:  # a token that the user chose stays out of the log
+            without_token = f"{self.timeline_url.partition('#')[0]}#token=YOUR_CONTROL_TOKEN"
+            fields["timeline_url"] = self.timeline_url if self._logged else without_token
+        self._log.warn("tests can control this server; never use it for real data", **fields)
         await web.serve(listener, task_status)
 
 

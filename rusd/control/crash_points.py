@@ -219,6 +219,16 @@ class CrashPoints:
         """Return the setting for ``point``, or None if there is none."""
         return self._settings.get(point)
 
+    def describe(self) -> list[str]:
+        """Describe each action that can still fire, such as "crash at walBeforeSync"."""
+        verbs = {"panic": "crash", "sleep": "sleep", "return": "fail"}
+        return [
+            f"{verbs[term.action]}{f' {term.seconds:g} s' if term.seconds else ''} at {point}"
+            for point, setting in list(self._settings.items())
+            for term in setting.terms
+            if term.times != 0 and term.action in verbs
+        ]
+
     def _plan(self, point: str, text: str) -> None:
         setting = attrs.evolve(_parse(text), is_gofail=False, is_due=check_point(point) not in _AFTER_SYNC)
         with self.lock:

@@ -374,7 +374,7 @@ def _describe(server: Server, control: ControlPort | None) -> dict[str, object]:
         "cluster_id": f"{server.cluster_id:x}",
     }
     if control is not None:
-        content |= {"control_url": control.url, "control_token": control.token}
+        content |= control.describe()
     return content
 
 

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from rusd.control.data import Checkpoint
     from rusd.control.leases import Lease
     from rusd.control.timeline import Timeline
+    from rusd.control.watches import Watch
     from rusd.environment.memory_network import MemoryTransport
     from rusd.testing.clock import ManualClock, TrioClock
     from rusd.testing.cluster import Cluster
@@ -63,6 +64,7 @@ __all__ = [
     "SeenCall",
     "Timeline",
     "TrioClock",
+    "Watch",
     "local_config",
     "make_environment",
 ]
@@ -88,6 +90,7 @@ _MODULES = {
     "SeenCall": "rusd.control.calls",
     "Timeline": "rusd.control.timeline",
     "TrioClock": "rusd.testing.clock",
+    "Watch": "rusd.control.watches",
     "local_config": "rusd.testing.kit",
     "make_environment": "rusd.testing.kit",
 }

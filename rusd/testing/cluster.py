@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 import trio
@@ -16,6 +16,7 @@ from rusd.config import parse_url
 from rusd.control import find_error
 from rusd.control.arguments import Text, check_seconds
 from rusd.control.clock import check_step
+from rusd.control.crash_points import crash_points
 from rusd.control.data import Backend
 from rusd.control.logins import describe_expiry
 from rusd.control.outages import Power
@@ -32,6 +33,9 @@ from rusd.testing.membership import POLL_SECONDS, Membership
 from rusd.testing.settings import read_setting, read_size
 from rusd.testing.with_block import WithBlock
 from rusd.testing.with_data import WithData
+
+if TYPE_CHECKING:
+    from rusd.control.routes import Routes
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
@@ -94,6 +98,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         self._membership = Membership(self._network)
         self._machines = self._membership.machines
         self._slots: list[MemberSlot] = []
+        self._member_routes: list[Routes] = []  # empty until the control API is needed
         self._frozen_time = frozen_time
         self._settings = settings
         self._changing = trio.Lock()  # serializes membership changes
@@ -124,6 +129,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             restart=partial(self.restart, index),
             power=Power(partial(self._membership.take_down, [index]), self._membership.bring_back),
             is_isolated=partial(self._membership.is_isolated, index),
+            cluster=self,
         )
         self._membership.add(member)
         return member
@@ -252,6 +258,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         key: Text | None = None,
         prefix: Text | None = None,
         client: str | Address | None = None,
+        watch: int | None = None,
     ) -> int:
         """End each stream that has a matching watch, as :meth:`Member.break_watches` does, but on all
         members.
@@ -266,6 +273,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             prefix: Select only watches that include a key with this prefix.  Pass ``key`` or ``prefix``, not
                 both.
             client: Select only this client's watches.  Pass an address from :meth:`address_for`, or its name.
+            watch: Select only the watch with this ``id``, from :meth:`watches`.
 
         Returns:
             The number of streams that were ended, or of watches that were cancelled.
@@ -290,7 +298,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             members = [member for member in self._membership.serving() if not member.is_paused]
         name, faults = name_of(client), [each.faults for each in members]
         breaking = partial(self._faults.break_watches, key=key, prefix=prefix, client=name, members=faults)
-        return self._loop.run(breaking, error, partial(_compact, members))
+        return self._loop.run(partial(breaking, watch=watch), error, partial(_compact, members))
 
     def expire_logins(self, *, client: str | Address | None = None) -> int:
         """Expire clients' auth tokens, as :meth:`Member.expire_logins` does, but on all members.
@@ -521,6 +529,22 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
     def _prepare(self, member: Member) -> None:
         """Called before the first start of each member."""
+        if self._member_routes:
+            self._add_routes(member)
+
+    def _add_routes(self, member: Member) -> None:
+        self._member_routes.append(member.make_routes(status=partial(self._membership.status, member)))
+
+    def make_routes(self, **options: Any) -> Routes:
+        from rusd.control.declarations import Target
+        from rusd.control.routes import Routes
+        from rusd.testing.control_port import forwarded
+
+        for member in self._membership.all[len(self._member_routes) :]:
+            self._add_routes(member)
+        commands = forwarded(self, Target.CLUSTER) | {"/crash-points": crash_points}
+        options |= {"env": self._credentials.env, "members": self._member_routes}
+        return Routes(self._faults, self.data, commands, power=self.power, target=Target.CLUSTER, **options)
 
     async def _remove_member(self, index: int) -> None:
         async with self._changing:

@@ -58,6 +58,10 @@ class Crashes:
         self._set_paused = set_paused
         self.planned.pop(point, None)
 
+    def describe(self) -> list[str]:
+        """Describe the planned crashes and sleeps, and the current sleep."""
+        return self._points.describe() + ([] if self._awake_at is None else ["asleep at a crash point"])
+
     def clear(self) -> None:
         """Drop all planned crashes and sleeps, and wake the member if it is sleeping."""
         self._points.clear()

@@ -19,8 +19,12 @@ from rusd.control.outages import Power
 from rusd.environment import RealClock
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.handles import Address, Held, Outage, name_of
+from rusd.testing.patched_python import real_files
 
 if TYPE_CHECKING:
+    from rusd.control.api import ControlPort
+    from rusd.control.routes import Routes
+    from rusd.control.watches import Watch
     from rusd.testing.proxy.grpc_proxy import ProxyControl
 
 T = TypeVar("T")
@@ -55,6 +59,8 @@ class Faulty:
         self._loop = loop
         self._faults = Faults(RealClock(), shared=shared_faults, name=member, is_isolated=is_isolated)
         self._has_addresses = False
+        self._starting_api = trio.Lock()
+        self._timeline_url = ""
 
     @property
     def calls(self) -> list[SeenCall]:
@@ -76,6 +82,17 @@ class Faulty:
         :class:`~rusd.testing.Timeline`.
         """
         return self._faults.timeline
+
+    @property
+    def timeline_url(self) -> str:
+        """The URL of the live timeline page, which shows calls, keys, watches and leases in a browser
+        (docs/testing/timeline.md).  The members of a cluster share one page.
+
+        The first use opens a port on 127.0.0.1, which closes with the server.  The page keeps working while
+        the test waits at a ``breakpoint()``.  The URL contains a token that gives full control of the server.
+        """
+        with real_files():  # because this imports modules
+            return self._loop.run(self._serve_api)
 
     @property
     def env(self) -> dict[str, str]:
@@ -161,6 +178,33 @@ class Faulty:
                 assert call.request.value == b"done"
         """
         return self._faults.calls_matching(method, **_selected(key, prefix, client, skip))
+
+    def watches(
+        self, *, key: Text | None = None, prefix: Text | None = None, client: str | Address | None = None
+    ) -> list[Watch]:
+        """Return the open watches, for example to check that a program doesn't leak them.
+
+        Args:
+            key: Select only watches that include this key.
+            prefix: Select only watches that include a key with this prefix.  Pass ``key`` or ``prefix``, not
+                both.
+            client: Select only this client's watches.  Pass an address from :meth:`address_for`, or its name.
+
+        Returns:
+            A :class:`~rusd.testing.Watch` for each, oldest first.  A cluster lists those of all its members.
+
+        Raises:
+            ValueError: The client is unknown, or both ``key`` and ``prefix`` are given.
+
+        Example:
+            def test_there_is_one_watch(etcd, client):
+                events, cancel = client.watch("config")
+                etcd.wait_for_call("Watch/Watch")
+                assert [watch.key for watch in etcd.watches()] == [b"config"]
+                cancel()
+        """
+        name = name_of(client)
+        return self._loop.call(lambda: self._faults.open_watches(key=key, prefix=prefix, client=name))
 
     def wait_for_call(
         self,
@@ -730,6 +774,25 @@ class Faulty:
         """
         return self._loop.call(self._faults.hints.take)
 
+    def make_routes(self, **options: Any) -> Routes:
+        """Return the control API's routes.  ``options`` are passed to their constructor.
+
+        Implementations import the API lazily, because few tests need it.
+        """
+        raise NotImplementedError
+
+    async def _serve_api(self, port: ControlPort | None = None, **options: Any) -> str:
+        """Start the control API unless it is running, and return the timeline page's URL."""
+        from rusd.testing.control_port import private_port, start_control
+
+        async with self._starting_api:
+            if not self._timeline_url:
+                port = port or private_port()
+                await self._close_addresses_at_end()
+                await start_control(self._loop.nursery, port, self.make_routes(**options))
+                self._timeline_url = port.timeline_url
+        return self._timeline_url
+
     async def _open_address(self, name: str, port: int = 0, endpoints: int = 1) -> list[str]:
         await self._close_addresses_at_end()
         return await self._faults.address_for(name, port=port, endpoints=endpoints)
@@ -827,6 +890,7 @@ class FaultyServer(Faulty):
         key: Text | None = None,
         prefix: Text | None = None,
         client: str | Address | None = None,
+        watch: int | None = None,
     ) -> int:
         """End each stream that has a matching watch.  Without arguments, all watches are selected.
 
@@ -851,6 +915,7 @@ class FaultyServer(Faulty):
             prefix: Select only watches that include a key with this prefix.  Pass ``key`` or ``prefix``, not
                 both.
             client: Select only this client's watches.  Pass an address from :meth:`address_for`, or its name.
+            watch: Select only the watch with this ``id``, from :meth:`watches`.
 
         Returns:
             The number of streams that were ended, or of watches that were cancelled.
@@ -866,7 +931,7 @@ class FaultyServer(Faulty):
                 assert etcd.break_watches(key="config") == 1
                 cancel()
         """
-        return self._run(self.control.break_watches, error, key, prefix, name_of(client))
+        return self._run(self.control.break_watches, error, key, prefix, name_of(client), watch)
 
     def expire_logins(self, *, client: str | Address | None = None) -> int:
         """Expire the auth tokens that clients received when they logged in.

@@ -14,6 +14,7 @@ import rusd
 from rusd.control import Control, ControlHooks, Faults, LeaseClock
 from rusd.control.data import Backend
 from rusd.control.outages import Power
+from rusd.control.status import Status
 from rusd.environment import Environment, LogSink, RealClock, Transport
 from rusd.environment.memory import MemoryDisk
 from rusd.environment.system.ports import ports_kept
@@ -23,7 +24,7 @@ from rusd.store.state import members
 from rusd.testing.crashes import Crashes
 from rusd.testing.credentials import Credentials, WithCredentials
 from rusd.testing.event_loop import EventLoop
-from rusd.testing.faulty import FIXED_SETTINGS, FaultyServer, UnmetFaultError, check_names
+from rusd.testing.faulty import FIXED_SETTINGS, Faulty, FaultyServer, UnmetFaultError, check_names
 from rusd.testing.garbage import free_data, is_large
 from rusd.testing.kit import local_config
 from rusd.testing.machine import Machine
@@ -34,6 +35,7 @@ from rusd.testing.with_data import WithData
 
 if TYPE_CHECKING:
     from rusd.config import Notice
+    from rusd.control.routes import Routes
     from rusd.server.components import Components
 
 T = TypeVar("T")
@@ -96,9 +98,11 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         restart: Callable[[], None] | None = None,
         power: Power | None = None,
         is_isolated: Callable[[], bool] = lambda: False,
+        cluster: Faulty | None = None,
     ) -> None:
         FaultyServer.__init__(self, loop, settings, shared_faults, is_isolated)
         Machine.__init__(self, settings.get("name", "default"), pause)
+        self._cluster = cluster
         self._transport = transport
         self._restart_in_cluster = restart
         self._power = power or Power(self._take_down, self._bring_back)
@@ -141,6 +145,10 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     def log(self) -> str:
         """The latest 2000 lines that the server has logged since it first served clients."""
         return str(self._log)
+
+    @property
+    def timeline_url(self) -> str:
+        return super().timeline_url if self._cluster is None else self._cluster.timeline_url
 
     @property
     def power(self) -> Power:
@@ -259,6 +267,22 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         if self.server is None:
             raise RuntimeError("the server is not running")
         return self.server.components
+
+    def make_routes(self, **options: Any) -> Routes:
+        from rusd.control.declarations import Target
+        from rusd.control.routes import Routes
+        from rusd.testing.control_port import forwarded
+
+        commands = forwarded(self, Target.MEMBER)
+        options = {"env": self._credentials.env, "unmet": self.unmet, "status": self.status} | options
+        return Routes(self._faults, self.data, commands, power=self.power, target=Target.MEMBER, **options)
+
+    def status(self) -> Status:
+        """Return what the timeline page shows about this server."""
+        faults = self._crashes.describe()
+        if not self.is_serving or self.is_paused:
+            return Status(state="paused" if self.is_serving else "stopped", faults=faults)
+        return Status(state="leader" if self._is_in_cluster and self.is_leader else "running", faults=faults)
 
     def copy_disk(self) -> MemoryDisk:
         """Return a copy of the disk, as a killed server would leave it."""

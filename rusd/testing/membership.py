@@ -8,6 +8,7 @@ from functools import partial
 import trio
 
 from rusd.base.tasks.together import gather
+from rusd.control.status import Status
 from rusd.environment.memory_network import MemoryTransport
 from rusd.testing.machine import Machines
 from rusd.testing.member import START_SECONDS, Member
@@ -57,6 +58,14 @@ class Membership:
 
     def _listed(self) -> str:
         return ", ".join(map(str, self.numbers)) if self._removed else f"0 to {len(self.all) - 1}"
+
+    def status(self, member: Member) -> Status:
+        """Return what the timeline page shows about a member."""
+        present = set(self)
+        if member not in present:
+            return Status(member.name, "removed")
+        is_cut_off = any(member in link and link <= present for link in self.machines.cuts)
+        return member.status()._replace(name=member.name, is_cut_off=is_cut_off)
 
     def serving(self) -> list[Member]:
         """Return the members that are serving clients."""

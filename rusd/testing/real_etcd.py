@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 import attrs
 import trio
@@ -14,11 +14,17 @@ import rusd
 from rusd.base.logs import make_logger
 from rusd.config import Url, parse_url
 from rusd.control import ControlHooks
+from rusd.control.commands import commands_for
 from rusd.control.data import Backend
+from rusd.control.declarations import Target
 from rusd.control.outages import Power
+from rusd.control.requests import NeedsRusdError
+from rusd.control.routes import Command, Routes, commands_of
+from rusd.control.status import Status
 from rusd.environment import real_environment
 from rusd.environment.system.ports import reserve_fixed_port, reserve_port
 from rusd.testing.credentials import Credentials, WithCredentials
+from rusd.testing.etcd_binary import VARIABLE
 from rusd.testing.etcd_process import EtcdProcess
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.explorable import Explorable
@@ -143,6 +149,37 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
                 await self.power.kill()
                 await self.power.start()
 
+    def make_routes(self, target: Target = Target.MEMBER, **options: Any) -> Routes:
+        of_proxy = commands_of(self.control)
+        own: dict[str, Command] = {
+            "/restart": self._restart_member,
+            "/leader": lambda: 0,
+            "/heal": lambda: None,
+        }
+        commands = {
+            each.path: of_proxy[each.path]
+            if Target.PROXY in each.targets
+            else own.get(each.path, partial(refuse, f"the command {each.name}"))
+            for each in commands_for(target)
+            if each.by == "target"
+        }
+        options |= {"env": self._credentials.env, "status": self._status}
+        return Routes(self._faults, self.data, commands, power=self.power, target=target, **options)
+
+    def _status(self) -> Status:
+        is_stopped = self._faults.is_down or not self._process.is_running
+        return Status(self._process.name, "stopped" if is_stopped else "running")
+
+    async def _restart_member(self, member: int | None = None, wiped: bool = False) -> None:
+        if member:
+            raise ValueError(f"there is no member {member}; the only member is 0")
+        if wiped:
+            refuse("a restart with an empty disk")
+        try:
+            await self._restart()
+        except rusd.StartError as error:
+            raise ValueError(str(error)) from error
+
     async def _find_backend(self) -> Backend:
         assert self._backend is not None, "the event loop runs only after the start"
         return self._backend
@@ -173,3 +210,8 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
         super()._close()  # first, so that no command can restart etcd afterwards
         self._process.__exit__(None, None, None)
         self._port.close()
+
+
+def refuse(what: str, /, **_arguments: object) -> NoReturn:
+    """Raise :class:`NeedsRusdError` for a feature that a real etcd lacks."""
+    raise NeedsRusdError(f"{what} needs rusd, and {VARIABLE} runs a real etcd")

@@ -4,25 +4,19 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from typing import Any
 
 import attrs
-import trio
 
 import rusd
 from rusd.config import Url, parse_url, parse_urls
 from rusd.control.api import ControlPort
-from rusd.control.commands import commands_for
-from rusd.control.crash_points import crash_points
-from rusd.control.declarations import Target
-from rusd.control.routes import Command, Routes
 from rusd.environment import LogOutputs, LogSink, SocketTransport
 from rusd.environment.log_outputs import path_of
 from rusd.server.ready_file import write_ready_file
 from rusd.server.server import RemovedError
 from rusd.testing.cluster import Cluster
-from rusd.testing.control_port import control_variables, start_control
+from rusd.testing.control_port import control_variables
 from rusd.testing.member import Member
 from rusd.testing.member_environment import reachable
 from rusd.testing.variables import describe_port_error
@@ -50,7 +44,6 @@ class ServedCluster(Cluster):
     ) -> None:
         super().__init__(size, **settings)
         self.warnings = list(warnings)
-        self._member_routes: list[Routes] = []
         self._streams = streams or {}
         self._log_copies: list[LogSink] = []
         self._log_format = ""
@@ -126,18 +119,7 @@ class ServedCluster(Cluster):
         if any(name in self._settings for name in FOR_LOG):
             self._open_log()
         await super()._open()
-        await self._close_addresses_at_end()
-        routes = Routes(
-            self._faults,
-            self.data,
-            _forwarded(self, Target.CLUSTER) | {"/crash-points": crash_points},
-            env=self._credentials.env,
-            members=self._member_routes,
-            pages={"/ready-file": self.describe},
-            power=self.power,
-            target=Target.CLUSTER,
-        )
-        await start_control(self._loop.nursery, self._port, routes)
+        await self._serve_api(self._port, pages={"/ready-file": self.describe})
         if path := self._settings.get("ready_file"):
             try:
                 write_ready_file(path, self.describe())
@@ -158,19 +140,7 @@ class ServedCluster(Cluster):
                 self._log_copies += {self._streams[path] for path in paths.values() if path in self._streams}
 
     def _prepare(self, member: Member) -> None:
-        """Set up a member's API routes and logging before its first start."""
-        env = self._credentials.env
-        self._member_routes.append(
-            Routes(
-                member.faults,
-                member.data,
-                _forwarded(member, Target.MEMBER),
-                env=env,
-                power=member.power,
-                unmet=member.unmet,
-                target=Target.MEMBER,
-            )
-        )
+        super()._prepare(member)
         if self._log_copies:
             member.configure(log_format=self._log_format)
         for sink in self._log_copies:
@@ -191,8 +161,7 @@ class ServedCluster(Cluster):
         content = {
             "client_urls": self.urls,
             "members": members,
-            "control_url": api,
-            "control_token": self._port.token,
+            **self._port.describe(),
             "env": self.env,
             "ca_file": self.ca_file,
             "cert_file": self.cert_file,
@@ -233,28 +202,3 @@ def _describe_death(member: Member) -> str:
     while isinstance(cause, ExceptionGroup):
         cause = cause.exceptions[0]
     return "" if cause is None else f"{member.name} failed with {cause!r}"
-
-
-def _forwarded(to: Cluster | Member, target: Target) -> dict[str, Command]:
-    """Map the path of each ``by="target"`` command to the Python method of the same name on ``to``."""
-    return {
-        each.path: partial(_forward, to, each.name) for each in commands_for(target) if each.by == "target"
-    }
-
-
-async def _forward(to: Cluster | Member, name: str, /, **arguments: object) -> object:
-    """Call the method ``name`` of a cluster or member, or read the property with that name.
-
-    This runs in a worker thread, because these methods and properties block until the event loop responds.
-    """
-    member = [arguments.pop("member")] if "member" in arguments else []  # named differently in Python
-
-    def call() -> object:
-        attribute = getattr(to, name)
-        return attribute(*member, **arguments) if callable(attribute) else attribute
-
-    try:
-        # With Trio's shared thread limiter, long waits would block other clusters' commands.
-        return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
-    except (IndexError, rusd.StartError) as error:
-        raise ValueError(str(error)) from error

@@ -4,22 +4,16 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 import trio
 
-import rusd
 from rusd.control.api import ControlPort
-from rusd.control.commands import commands_for
 from rusd.control.declarations import Target
-from rusd.control.requests import NeedsRusdError
-from rusd.control.routes import Command, Routes, commands_of
 from rusd.environment import LogSink
 from rusd.server.ready_file import write_ready_file
-from rusd.testing.control_port import control_variables, start_control
-from rusd.testing.etcd_binary import VARIABLE
-from rusd.testing.real_etcd import RealEtcd, find_unsupported
+from rusd.testing.control_port import control_variables
+from rusd.testing.real_etcd import RealEtcd, find_unsupported, refuse
 from rusd.testing.served_cluster import FOR_LOG
 
 _NOT_FOR_ETCD = ("explicit", "ready_file", "end_with_parent", "frozen_time")
@@ -38,9 +32,9 @@ class ServedEtcd(RealEtcd):
         self, path: str, port: ControlPort, size: int, settings: Mapping[str, Any], warnings: Sequence[str]
     ) -> None:
         if size > 1:
-            _refuse(f"a cluster of {size} members")
+            refuse(f"a cluster of {size} members")
         if name := find_unsupported(settings):
-            _refuse(f"--{name.replace('_', '-')}")
+            refuse(f"--{name.replace('_', '-')}")
         for_etcd = {name: value for name, value in settings.items() if name not in _NOT_FOR_ETCD}
         # The default logger of etcd 3.4 ignores --log-level.
         super().__init__(path, **{"name": "member0", "logger": "zap"} | for_etcd)
@@ -92,8 +86,7 @@ class ServedEtcd(RealEtcd):
         return {
             "client_urls": [self.url],
             "members": [member],
-            "control_url": api,
-            "control_token": self._control_port.token,
+            **self._control_port.describe(),
             "env": self.env,
             "etcd_binary": self._process.program.name,
             **({"user": self.user, "password": self.password} if self.user else {}),
@@ -101,44 +94,16 @@ class ServedEtcd(RealEtcd):
 
     async def _open(self) -> None:
         await super()._open()
-        await self._close_addresses_at_end()
         if any(name in self._settings for name in FOR_LOG):
             self._loop.nursery.start_soon(self._copy_log, self._control_port.environment.log_sink)
-        routes = self._routes(
-            Target.CLUSTER,
-            members=[self._routes(Target.MEMBER, unmet=list)],  # the cluster reports their shared faults
+        await self._serve_api(
+            self._control_port,
+            target=Target.CLUSTER,
+            members=[self.make_routes(unmet=list)],  # the cluster reports their shared faults
             pages={"/ready-file": self.describe},
         )
-        await start_control(self._loop.nursery, self._control_port, routes)
         if self._ready_file:
             write_ready_file(self._ready_file, self.describe())
-
-    def _routes(self, target: Target, **options: Any) -> Routes:
-        of_proxy = commands_of(self.control)
-        own: dict[str, Command] = {
-            "/restart": self._restart_member,
-            "/leader": lambda: 0,
-            "/heal": lambda: None,
-        }
-        commands = {
-            each.path: of_proxy[each.path]
-            if Target.PROXY in each.targets
-            else own.get(each.path, partial(_refuse, f"the command {each.name}"))
-            for each in commands_for(target)
-            if each.by == "target"
-        }
-        env = self._credentials.env
-        return Routes(self._faults, self.data, commands, env=env, power=self.power, target=target, **options)
-
-    async def _restart_member(self, member: int | None = None, wiped: bool = False) -> None:
-        if member:
-            raise ValueError(f"there is no member {member}; the only member is 0")
-        if wiped:
-            _refuse("a restart with an empty disk")
-        try:
-            await self._restart()
-        except rusd.StartError as error:
-            raise ValueError(str(error)) from error
 
     async def _copy_log(self, sink: LogSink) -> None:
         with contextlib.suppress(OSError), self._process.open_log() as log:
@@ -148,7 +113,3 @@ class ServedEtcd(RealEtcd):
                 finally:
                     for line in log:
                         sink.write(line.decode(errors="replace").rstrip())
-
-
-def _refuse(what: str, /, **_arguments: object) -> NoReturn:
-    raise NeedsRusdError(f"{what} needs rusd, and {VARIABLE} runs a real etcd")

@@ -24,6 +24,7 @@ from rusd.control.api import ControlPort
 from rusd.control.data import Data
 from rusd.control.declarations import Target
 from rusd.control.routes import Routes, commands_of
+from rusd.control.status import Status
 from rusd.environment import Environment, real_environment
 from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer
@@ -97,12 +98,16 @@ async def _serve(
         backend = RemoteBackend(proxy, user, password)
         data = Data(backend.find, control.faults)
         commands = commands_of(ProxyControl(control.faults, proxy))
-        await start_control(nursery, control, Routes(control.faults, data, commands, target=Target.PROXY))
+
+        def status() -> Status:
+            return Status(faults=proxy.stale_reads.describe())
+
+        routes = Routes(control.faults, data, commands, target=Target.PROXY, status=status)
+        await start_control(nursery, control, routes)
         await nursery.start(proxy.serve, listener)
         log.info("forwarding calls to etcd", listen=url, upstream=[str(upstream) for upstream in upstreams])
         if options.ready_file:
-            content = {"client_urls": [url], "control_url": control.url, "control_token": control.token}
-            write_ready_file(options.ready_file, content)
+            write_ready_file(options.ready_file, {"client_urls": [url], **control.describe()})
         await end_with_parent(options.ready_file, options.end_with_parent)
 
 
@@ -192,7 +197,7 @@ def make_parser() -> Parser:
         "--ready-file",
         metavar="FILE",
         default="",
-        help="once the proxy is ready, write client_urls, control_url, control_token and pid to this file "
-        "as JSON; the file is not deleted on exit; - means standard output",
+        help="once the proxy is ready, write client_urls, control_url, control_token, timeline_url and pid "
+        "to this file as JSON; the file is not deleted on exit; - means standard output",
     )
     return parser

@@ -59,6 +59,11 @@ class StaleReads:
         self._responses.clear()
         self._bytes = 0
 
+    def describe(self) -> list[str]:
+        """Describe this fault if it is active."""
+        kind = "serializable" if self._serializable else "linearizable"
+        return [f"make {self._share * 100:g}% of {kind} reads stale"] if self._share else []
+
     def choose(self, call: Call, request: bytes, response: bytes) -> bytes:
         """Return the response to send: the fresh one from etcd, or a cached one.
 
