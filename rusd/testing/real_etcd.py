@@ -167,7 +167,7 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
         return Routes(self._faults, self.data, commands, power=self.power, target=target, **options)
 
     def _status(self) -> Status:
-        is_stopped = self._faults.is_down or not self._process.is_running
+        is_stopped = (process := self._process.process) is None or process.poll() is not None
         return Status(self._process.name, "stopped" if is_stopped else "running")
 
     async def _restart_member(self, member: int | None = None, wiped: bool = False) -> None:
