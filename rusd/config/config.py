@@ -744,7 +744,8 @@ class Config:
     control: str = flag(
         STRING,
         "",
-        "serve an HTTP API through which tests inject faults, at an address such as 127.0.0.1:0 (unsafe)",
+        "serve an HTTP API through which tests inject faults, at an address such as 127.0.0.1:0; "
+        "timeline_url in the log and the ready file shows the calls in a browser (unsafe)",
     )
     control_token: str = flag(
         STRING,

@@ -7,6 +7,7 @@ process removes its certificates and then re-raises the signal.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -23,6 +24,7 @@ from rusd.config.parsing import KINDS
 from rusd.control.api import ControlPort
 from rusd.environment import LogOutputs, LogSink, real_environment
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
+from rusd.testing.browser import OPEN_HELP, opened_page
 from rusd.testing.etcd_binary import chosen_etcd
 from rusd.testing.garbage import tune_collector
 from rusd.testing.member_flags import read_settings
@@ -77,6 +79,7 @@ log is not written to standard error. At most {MAX_SERVERS} servers can run at a
 The command runs until a signal stops it. The exit status is 1 if the cluster can't start, and 2 for an \
 invalid flag."""
 _ANY_PORT = "127.0.0.1:0"
+_NO_PAGE = "--open can't be used with --on-demand; open the timeline_url that /start returns instead"
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -122,6 +125,8 @@ def _checked_size(members: int) -> int:
 
 def _prepare_for_demand(options: argparse.Namespace, flags: Sequence[str]) -> Callable[[], Awaitable[int]]:
     """Return the main function for ``--on-demand``.  Raises :class:`ValueError` for invalid flags."""
+    if options.open:
+        raise ValueError(_NO_PAGE)
     parser = make_parser(_RefusingParser)
     defaults = vars(options) | {
         "control": _ANY_PORT,
@@ -135,6 +140,8 @@ def _prepare_for_demand(options: argparse.Namespace, flags: Sequence[str]) -> Ca
 
     def make(more: Sequence[str], log: LogSink) -> ServedCluster | ServedEtcd:
         own, own_flags = parser.parse_known_args(more, argparse.Namespace(**defaults))
+        if own.open:
+            raise ValueError(_NO_PAGE)
         if own.on_demand or own.ready_file not in ("", "-"):
             raise ValueError(
                 "--on-demand and --ready-file apply only to the whole process; /start returns the ready file"
@@ -198,10 +205,12 @@ def make_cluster(
 
 async def _serve(cluster: ServedCluster | ServedEtcd, options: argparse.Namespace) -> int:
     """Serve until SIGINT or SIGTERM arrives, and return the signal number."""
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals, contextlib.ExitStack() as stack:
         async with cluster:
             sys.stderr.writelines(f"rusd cluster: {printable(text)}\n" for text in cluster.warnings)
             write_ready_file(options.ready_file, cluster.describe())
+            if options.open:
+                stack.enter_context(opened_page(cluster.timeline_url))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(end_with_parent, options.ready_file, options.end_with_parent)
                 received = await anext(signals)
@@ -263,4 +272,5 @@ def make_parser(kind: type[Parser] = Parser) -> Parser:
         help="serve https; the JSON then includes ca_file, cert_file and key_file",
     )
     add("--auth", action="store_true", help="enable access control; the JSON then includes user and password")
+    add("--open", action="store_true", help=f"{OPEN_HELP}; not with --on-demand")
     return parser

@@ -45,6 +45,11 @@ class EventLoop:
             raise RuntimeError("the event loop is not running")
         return self._nursery
 
+    @property
+    def is_running(self) -> bool:
+        """Whether tasks can be started."""
+        return self._nursery is not None
+
     def start(self) -> None:
         """Start the thread, and wait until other methods can be called.
 

@@ -31,11 +31,17 @@ pytest_plugins = ["rusd.explore.frontends.plugin"]
 ONLY_RUSD = StashKey[bool]()
 """Set during the explorer's search, which always runs on rusd, even with ``--etcd-binary``."""
 
+NO_PAGE = StashKey[bool]()
+"""Set on a test that the explorer repeats, because its last run may not be the one that failed."""
+
 SHOWN_LINES = 200
 """The number of lines to show from a server's timeline, and from its log, when a test fails."""
 
 _running = StashKey[dict[Any, int]]()
 """Maps each running server to the number of the last timeline entry from earlier tests."""
+
+_shared = StashKey[object]()
+"""The server of ``etcd_session``."""
 
 _resets = StashKey["_Resets"]()
 
@@ -90,7 +96,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--etcd-show-values",
         action="store_true",
-        help="include the keys' values in the timeline that a failed test prints",
+        help="include the keys' values in the timeline that a failed test prints, and in the page that it "
+        "saves if RUSD_TIMELINE_DIR names a folder",
     )
     parser.addini("etcd_restore", "the same as --etcd-restore", type="bool", default=False)
     parser.addini(
@@ -145,6 +152,8 @@ def pytest_configure(config: pytest.Config) -> None:
         except ValueError as error:
             raise pytest.UsageError(str(error)) from None
     config.pluginmanager.register(_Hints(config))
+    if os.environ.get("RUSD_TIMELINE_DIR"):
+        config.pluginmanager.register(_Pages(config))
     if config.getoption("--etcd-restore") or _read_ini(config, "etcd_restore"):
         stash_of(config)[_resets] = _Resets(config)
         config.pluginmanager.register(stash_of(config)[_resets])
@@ -261,6 +270,35 @@ class _Hints:
         for (name, text), (first, *others) in self._tests.items():
             tests = f"{first} and {len(others)} more" if others else first
             terminalreporter.line(f'{tests}: {text} If this is intended, call ignore_hint("{name}").')
+
+
+class _Pages:
+    """Saves the timeline page of each server that a failed test has used."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        from rusd.testing.saved_pages import PageFolder
+
+        self._folder = PageFolder(config.invocation_params.dir, values=stash_of(config)[_shows_values])
+        self._unsaved: dict[Any, int] = {}  # for a failed teardown, which is reported after servers stop
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Any, None]:
+        """Save the pages.  This wraps the other hooks, so that it doesn't count an expected failure."""
+        report = (yield).get_result()
+        is_over = report.when == "teardown"
+        servers = self._unsaved if is_over else dict(stash_of(item.config)[_running])
+        self._unsaved = {} if is_over or report.failed else servers
+        if not report.failed or NO_PAGE in stash_of(item):
+            return
+        for server, since in servers.items():
+            is_shared = server is stash_of(item.config).get(_shared, None)
+            is_requested = not is_shared or "etcd_session" in getattr(item, "fixturenames", ())
+            if is_requested or server.timeline.last_number > since:
+                line = self._folder.save(server, item.name, title=item.nodeid, since=since)
+                if hasattr(report.longrepr, "addsection"):  # JUnit reports include these sections
+                    report.longrepr.addsection("etcd", line)
+                else:
+                    report.sections.append((f"etcd {report.when}", line))
 
 
 class _Resets:
@@ -410,6 +448,7 @@ def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
             etcd_session.put("jobs/1", "done")
     """
     with _listed(request, _single) as server:
+        stash_of(request.config)[_shared] = server
         if _resets in stash_of(request.config):
             stash_of(request.config)[_resets].save(server)
         yield server
@@ -443,6 +482,7 @@ def _listed(
     with real_files():
         server = stack.enter_context(make(request.config, _settings(request, make is _cluster)))
     running[server] = 0
+    server.saves_page = False  # _Pages does that
     try:
         yield server
     finally:

@@ -32,6 +32,8 @@ class ServedCluster(Cluster):
     ``settings``.  ``streams`` holds the log sinks that replace "stderr" and "stdout" in ``--log-outputs``.
     """
 
+    saves_page = False
+
     def __init__(
         self,
         port: ControlPort,

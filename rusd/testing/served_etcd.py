@@ -28,6 +28,8 @@ class ServedEtcd(RealEtcd):
     commands raise :class:`NeedsRusdError` for anything that only rusd can do.
     """
 
+    saves_page = False
+
     def __init__(
         self, path: str, port: ControlPort, size: int, settings: Mapping[str, Any], warnings: Sequence[str]
     ) -> None:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Self, TypeVar
 
 import trio
 
-from rusd.testing.faulty import Faulty
+from rusd.testing.event_loop import EventLoop
+from rusd.testing.faulty import Faulty, UnmetFaultError
 from rusd.testing.patched_python import real_files
+from rusd.testing.saved_pages import FOLDER_VARIABLE, PageFolder
 
 T = TypeVar("T")
 
@@ -21,6 +25,36 @@ class WithBlock(Faulty):
 
     ``async with`` works too, under Trio and asyncio.
     """
+
+    saves_page = True
+    """Whether a block that fails saves the timeline page.  It is false if the block is not a test."""
+
+    def saved_page(self, title: str, values: bool, since: int) -> str:
+        """Return the timeline page as one HTML file.  After the block, the page has only the timeline."""
+
+        async def render() -> str:
+            return await self.make_routes().saved_page(title=title, values=values, since=since)
+
+        if self._loop.is_running:
+            return self._loop.run(render)
+        loop = EventLoop()
+        loop.start()
+        try:
+            return loop.run(render)
+        finally:
+            loop.stop()
+
+    def _save_if_failed(self, error: BaseException | None, caller: FrameType) -> None:
+        if error is None:
+            try:
+                self.check_faults()
+            except UnmetFaultError as unmet:
+                error = unmet
+        kind = type(error).__name__  # by name, because the test may use neither pytest nor unittest
+        if kind == "Failed" or (isinstance(error, Exception) and kind != "SkipTest"):
+            function = caller.f_code.co_name
+            name = function if function.isidentifier() else os.path.basename(sys.argv[0])
+            sys.stderr.write(f"{PageFolder().save(self, name)}\n")
 
     async def _open(self) -> None:
         """Start everything, and wait until it is serving clients."""
@@ -43,7 +77,11 @@ class WithBlock(Faulty):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._close()
+        try:
+            if self.saves_page and os.environ.get(FOLDER_VARIABLE):
+                self._save_if_failed(error, trace.tb_frame if trace else sys._getframe(1))
+        finally:
+            self._close()
         if kind is None:
             self.check_faults()
 

@@ -26,7 +26,7 @@ from rusd.explore.programs import remarks
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Coverage
-from rusd.testing.pytest_plugin import ONLY_RUSD, etcd_binary
+from rusd.testing.pytest_plugin import NO_PAGE, ONLY_RUSD, etcd_binary
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
@@ -61,6 +61,7 @@ class PytestRuns:
         """The latest run."""
         self.remarks: list[str] = []
         """Notices for the user about the programs, such as which daemons were killed."""
+        item.stash[NO_PAGE] = True
         self._listening = contextlib.ExitStack()
         self._listening.enter_context(remarks.redirected_to(self.remarks.append))
 

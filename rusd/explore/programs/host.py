@@ -10,6 +10,7 @@ from rusd.environment.system import sleep
 from rusd.explore.programs.actors import Actor, CommandActor, ForkedActor, ThreadActor
 from rusd.explore.programs.functions import Function
 from rusd.testing.etcd import Etcd
+from rusd.testing.with_block import WithBlock
 
 
 class Host:
@@ -34,13 +35,16 @@ class Host:
 
     def server(self, settings: Mapping[str, Any], etcd_binary: str | None) -> Any:
         """Return a run's server as a context manager.  Uses a real etcd if ``etcd_binary`` is set."""
+        server: WithBlock
         if etcd_binary is None:
-            return Etcd(**settings)
-        from rusd.testing.real_etcd import RealEtcd
+            server = Etcd(**settings)
+        else:
+            from rusd.testing.real_etcd import RealEtcd
 
-        return RealEtcd(
-            etcd_binary, **{name: each for name, each in settings.items() if name != "frozen_time"}
-        )
+            for_etcd = {name: each for name, each in settings.items() if name != "frozen_time"}
+            server = RealEtcd(etcd_binary, **for_etcd)
+        server.saves_page = False  # a search has many failing runs
+        return server
 
     def command(self, name: str, command: str | Sequence[Any], variables: Mapping[str, str]) -> Actor:
         """Return an actor that runs ``command`` with ``variables`` added to its environment."""

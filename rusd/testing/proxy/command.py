@@ -7,6 +7,7 @@ immediately, because it has no data to save.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import signal
 import sys
 from collections.abc import Sequence
@@ -30,6 +31,7 @@ from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer
 from rusd.server.listeners import StartError, open_listener
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
+from rusd.testing.browser import OPEN_HELP, opened_page
 from rusd.testing.control_port import start_control
 from rusd.testing.proxy.grpc_proxy import Proxy, ProxyControl
 from rusd.testing.remote_backend import RemoteBackend
@@ -108,7 +110,9 @@ async def _serve(
         log.info("forwarding calls to etcd", listen=url, upstream=[str(upstream) for upstream in upstreams])
         if options.ready_file:
             write_ready_file(options.ready_file, {"client_urls": [url], **control.describe()})
-        await end_with_parent(options.ready_file, options.end_with_parent)
+        with opened_page(control.timeline_url) if options.open else contextlib.nullcontext():
+            await end_with_parent(options.ready_file, options.end_with_parent)
+            await trio.sleep_forever()
 
 
 def _listen_url(text: str) -> Url:
@@ -200,4 +204,5 @@ def make_parser() -> Parser:
         help="once the proxy is ready, write client_urls, control_url, control_token, timeline_url and pid "
         "to this file as JSON; the file is not deleted on exit; - means standard output",
     )
+    parser.add_argument("--open", action="store_true", help=OPEN_HELP)
     return parser

@@ -8,6 +8,7 @@ import gc
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -20,8 +21,9 @@ from rusd.base.arguments import Parser
 from rusd.base.printable import printable
 from rusd.isolation import caller_environment
 from rusd.testing import etcdctl
+from rusd.testing.browser import OPEN_HELP, opened_page
 from rusd.testing.etcd_binary import VARIABLE, chosen_etcd
-from rusd.testing.run.job import FAILED, Job, RunError
+from rusd.testing.run.job import FAILED, Job, RunError, is_in_foreground
 from rusd.testing.run.programs import (
     ETCD_VARIABLES,
     has_started_etcd,
@@ -30,6 +32,7 @@ from rusd.testing.run.programs import (
     write_programs,
 )
 from rusd.testing.run.signals import Signals, describe_status, exit_as
+from rusd.testing.saved_pages import FOLDER_VARIABLE
 from rusd.testing.variables import MAX_MEMBERS, PARTS, PARTS_HELP, add_address_flags, fill, with_addresses
 
 DESCRIPTION = """\
@@ -45,6 +48,7 @@ Examples:
   rusd run --port 2379 -- make test               for tests with a fixed address
   rusd run --env ETCD_ADDR -- npm test            for tests that read their own variable
   rusd run --members 3 --tls --auth -- npm test
+  rusd run --open -- ./my-service                 to see its calls in a browser
   rusd run --members 0 -- behave                  for tests that start `etcd` themselves
 
 The command gets these variables:
@@ -53,11 +57,15 @@ The command gets these variables:
   ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY       with --tls
   ETCDCTL_USER                                    with --auth, as user:password
   RUSD_CONTROL_URL, RUSD_CONTROL_TOKEN            for injecting faults, as `rusd cluster --help` describes
+  RUSD_TIMELINE_URL                               the URL of the timeline page, with its token
   TEST_ASSET_ETCD, KWOK_ETCD_BINARY               the path of rusd's `etcd`, for envtest and kwok
 With `--members 0`, it gets only the last two.
 
 {PARTS_HELP}
   {{etcd}}                   the path of rusd's `etcd`, for tests that start a server themselves
+
+If RUSD_TIMELINE_DIR names a folder, a failed run saves its timeline page there. The page has the keys' \
+values only with RUSD_TIMELINE_VALUES=1.
 
 The exit status is normally the command's. It is 2 for an invalid flag, 125 if the server or --setup fails, \
 126 if the command can't be run, and 127 if it is not found."""
@@ -86,7 +94,7 @@ _TWO_SERVERS = (
 
 _TOX = re.compile(r"(?<![\w.-])tox(?![\w./-])")  # also in `python -m tox`, but not in `.tox/py/bin/pytest`
 _WITH_VALUE = ("--members", "--port", "--env", "--setup", "--flag")
-_FOR_SERVER = ("port", "tls", "auth", "frozen_time", "flag")
+_FOR_SERVER = ("port", "tls", "auth", "frozen_time", "flag", "open")
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -127,6 +135,22 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
     for warning in job.warnings:
         _say(warning)
     variables = _environment(options, cluster_variables, programs)
+    if not options.open:
+        return _run_commands(job, options, variables, programs)
+    with opened_page(cluster_variables["RUSD_TIMELINE_URL"]) as has_browser:
+        status = _run_commands(job, options, variables, programs)
+        if is_in_foreground() and not job.interruption:
+            ending = f"the command ended with {describe_status(status)}"
+            job.wait_for_enter(
+                lambda: _say(f"{ending}. Press Enter or Ctrl-C to stop the server and its page.")
+            )
+        else:
+            with contextlib.suppress(RunError):  # the status stays the command's
+                job.wait_for_page(is_opening=has_browser and not job.interruption)
+    return status
+
+
+def _run_commands(job: Job, options: argparse.Namespace, variables: Mapping[str, str], programs: Path) -> int:
     if options.setup:
         _set_up(job, options.setup, variables)
         job.take_calls(0)
@@ -149,7 +173,14 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
             _say(_UNUSED if options.members else _NOT_STARTED)
         if (is_long or status > 0) and _TOX.search(" ".join(options.command)):
             _say(_advice_for_tox(options))
+    if status not in (0, -signal.SIGINT):
+        _save_page(job, os.path.basename(options.command[0]))  # its arguments may hold passwords
     return status
+
+
+def _save_page(job: Job, title: str) -> None:
+    if os.environ.get(FOLDER_VARIABLE) and (line := job.save_page(title)):
+        _say(line)
 
 
 def _advice_for_tox(options: argparse.Namespace) -> str:
@@ -188,6 +219,7 @@ def _set_up(job: Job, command: str, variables: Mapping[str, str]) -> None:
             raise RunError("", -job.interruption)
         if status:
             job.take_calls(0)
+            _save_page(job, "setup")
             output.seek(0)
             lines = output.read().decode(errors="replace").splitlines()[-SHOWN_LINES:]
             raise RunError("\n  ".join([f"--setup failed with {describe_status(status)}", *lines]))
@@ -298,5 +330,10 @@ def make_parser() -> Parser:
         action="store_true",
         help=f"if the command fails, show its last {SHOWN_LINES} calls to etcd, or the last writes to an "
         "`etcd` that it started",
+    )
+    add(
+        "--open",
+        action="store_true",
+        help=f"{OPEN_HELP}; at a terminal, the server keeps running after the command, until you press Enter",
     )
     return parser

@@ -9,8 +9,9 @@ import os
 import shutil
 import signal
 import subprocess
+import termios
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -27,6 +28,9 @@ LINGER_SECONDS = 1.0
 STOP_SECONDS = 5.0
 """The time between SIGTERM and SIGKILL."""
 POLL_SECONDS = 0.02
+SAVE_SECONDS = 60.0
+OPENING_SECONDS, FETCH_SECONDS, DETAILS_SECONDS = 5.0, 2.0, 0.5
+"""How long the timeline page has to open, to fetch the last entries, and then to update its other views."""
 
 
 class RunError(Exception):
@@ -115,6 +119,47 @@ class Job:
         message = self._receive()
         self.was_server_used = message.get("was_used", True)
         return message.get("calls")
+
+    def save_page(self, title: str) -> str:
+        """Save the timeline page.  Return a line for the user, or "" if there is no server."""
+        if not self._has_server:
+            return ""
+        self.supervisor.link.send(save=title)
+        message = self.supervisor.link.receive(SAVE_SECONDS) or {}
+        return str(
+            message.get("saved", "the timeline page was not saved, because the server did not respond")
+        )
+
+    def wait_for_enter(self, prompt: Callable[[], None]) -> None:
+        """Call ``prompt``, and wait for a line from the terminal, or for a signal such as Ctrl-C."""
+        with contextlib.suppress(OSError, termios.error):  # the terminal may have gone
+            termios.tcflush(0, termios.TCIFLUSH)  # earlier input was meant for the command
+            prompt()
+            if self._pause(None, 0):
+                termios.tcflush(0, termios.TCIFLUSH)  # or the shell would run the line
+
+    def wait_for_page(self, *, is_opening: bool) -> None:
+        """Give a page that is open, or that ``is_opening``, a few seconds to fetch the last entries."""
+        began, last = time.monotonic(), None
+        while self._pause(POLL_SECONDS):
+            self.supervisor.link.send(shown=True)
+            message = self._receive()
+            shown, last = message.get("shown"), last or message.get("last", 0)
+            if shown is not None and shown >= last:
+                self._pause(DETAILS_SECONDS)
+                return
+            limit = FETCH_SECONDS if shown is not None else OPENING_SECONDS if is_opening else 0
+            if time.monotonic() - began > limit:
+                return
+
+    def _pause(self, seconds: float | None, *inputs: int) -> bool:
+        """Wait for ``seconds``, or for input.  Return false if a signal such as Ctrl-C arrives first."""
+        while number := self._signals.wait(inputs, seconds)[0]:
+            if number in ENDING and number not in self._signals.ignored:
+                return False
+            if number == signal.SIGTSTP and number not in self._signals.ignored:
+                stop_by(number)
+        return True
 
     def close(self) -> None:
         """Terminate any leftover processes, and then the server.  Another Ctrl-C skips the wait."""
@@ -243,6 +288,13 @@ def _explain(name: str, path: str | None, error: OSError) -> RunError:
 def _is_text(path: str) -> bool:
     with contextlib.suppress(OSError), open(path, "rb") as file:
         return b"\0" not in file.readline(256)
+    return False
+
+
+def is_in_foreground() -> bool:
+    """Return whether a user can see a prompt on standard error, and answer it."""
+    with contextlib.suppress(OSError):
+        return os.isatty(2) and os.tcgetpgrp(0) == os.getpgrp()
     return False
 
 

@@ -95,7 +95,9 @@ class Signals:
             if number in ENDING:
                 signal.raise_signal(number)
 
-    def wait(self, others: Sequence[socket.socket] = (), seconds: float | None = None) -> tuple[int, bool]:
+    def wait(
+        self, others: Sequence[socket.socket | int] = (), seconds: float | None = None
+    ) -> tuple[int, bool]:
         """Wait for the next signal.  Return its number, and whether it was sent to the whole process group.
 
         The number is 0 if one of ``others`` becomes readable first, or if ``seconds`` elapse.

@@ -5,6 +5,7 @@ The two processes exchange JSON lines.  The supervisor first sends ``{"variables
 ``{"pid": …}`` for each command that starts, and answers ``{"calls": N}`` with the last N calls since the
 previous such request.  ``{"stopped": PID}`` means that ``rusd run`` is suspending along with its command, and
 ``{"stopped": 0}`` means that it has resumed.  ``{"close": true}`` makes the supervisor stop its server.
+``{"save": TITLE}`` saves the timeline page, and ``{"shown": true}`` asks how far a live page has read.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from rusd.environment.system.process_name import show_as
 from rusd.environment.system.processes import is_stopped
 from rusd.testing.commands import ProcessTree
 from rusd.testing.run.signals import Signals, end_child
+from rusd.testing.saved_pages import PageFolder
 
 if TYPE_CHECKING:
     from rusd.testing.served_cluster import ServedCluster
@@ -124,6 +126,10 @@ def _supervise(link: Link, options: argparse.Namespace, folder: Path, process_tr
         elif cluster and (reason := cluster.find_death()):
             link.send(error=f"the server died: {reason}")
             cluster = None
+        elif cluster and "save" in message:
+            link.send(saved=PageFolder().save(cluster, message["save"]))
+        elif cluster and "shown" in message:
+            link.send(shown=cluster.timeline.last_shown, last=cluster.timeline.last_number)
         elif cluster and "calls" in message:
             lines = _last_calls(cluster, message["calls"], last_number) if options.verbose else []
             last_number = cluster.timeline.last_number

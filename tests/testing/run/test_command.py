@@ -22,6 +22,7 @@ from rusd.testing.run.command import main
 from tests.support.client import eventually
 from tests.support.processes import started
 from tests.test_cli import DEADLINE, MODULE, environment
+from tests.testing.pages import fake_browser, poll, states
 
 RUN = (*MODULE, "run")
 NO_SERVER = "--members=0"
@@ -471,4 +472,52 @@ raise SystemExit(5)
             for pid in [*descendants(shell.pid), shell.pid]:
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
+            os.close(ours)
+
+
+# -- the timeline page ------------------------------------------------------------------------------
+
+
+def test_a_failed_run_saves_its_page_without_the_arguments(run, variables, tmp_path) -> None:
+    variables["RUSD_TIMELINE_DIR"] = "pages"
+    code = "control('/put', key='the-key', value='hunter2'); raise SystemExit(3)"
+    result = run(*client(code))
+    page = tmp_path / "pages" / f"{os.path.basename(sys.executable)}.html"
+    assert result == (3, "", f"rusd run: timeline page: {page}\n")
+    assert "the-key" in page.read_text()
+    assert "hunter2" not in page.read_text()
+
+
+def test_a_page_that_opens_after_the_command_gets_its_calls(start, variables, tmp_path) -> None:
+    variables["RUSD_TIMELINE_DIR"] = "pages"
+    code = "call('kv/put', key='YQ=='); print(os.getpid(), os.environ['RUSD_TIMELINE_URL'])"
+    with fake_browser(tmp_path) as browser:
+        variables["BROWSER"] = browser.command
+        # The outer run ends all processes that the inner one leaves.
+        with start(NO_SERVER, *RUN, "--open", *client(code)) as process:
+            pid, url = process.stdout.readline().split()
+            eventually(lambda: not living([int(pid)]), "the command exits")
+            browser.check_opened(url)
+            assert len(poll(url)["entries"]) == 1
+            output, errors = process.communicate("", DEADLINE)
+        assert (process.returncode, output) == (0, "")
+        assert errors.startswith(f"timeline page: {url}\n")
+        assert living([browser.pid])
+    assert not (tmp_path / "pages").exists()
+
+
+@pytest.mark.parametrize("keys", ["\n", "\x03"], ids=["enter", "ctrl-c"])
+def test_at_a_terminal_the_page_outlives_the_command(variables, tmp_path, keys) -> None:
+    ours, theirs = pty.openpty()
+    login = python("import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])")
+    command = [*login, *RUN, "--open", "sh", "-c", 'printf %s "$RUSD_TIMELINE_URL" >url; exit 4']
+    variables["BROWSER"] = "none"
+    with open(theirs), subprocess.Popen(command, stdin=theirs, env=variables, cwd=tmp_path) as process:
+        try:
+            Terminal(ours).type("typed too early\n", "Press Enter or Ctrl-C")
+            assert states((tmp_path / "url").read_text()) == ["leader"]
+            os.write(ours, keys.encode())
+            assert process.wait(DEADLINE) == 4
+        finally:
+            process.kill()
             os.close(ours)

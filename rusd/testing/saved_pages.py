@@ -1,0 +1,46 @@
+"""Saves the timeline page of a failed test in the folder that ``RUSD_TIMELINE_DIR`` names."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from rusd.testing.patched_python import real_files
+
+if TYPE_CHECKING:
+    from rusd.testing.with_block import WithBlock
+
+FOLDER_VARIABLE = "RUSD_TIMELINE_DIR"
+
+
+class PageFolder:
+    """The folder for saved pages.  The variables are read once, because a test may change them."""
+
+    def __init__(self, base: Path = Path(), *, values: bool = False) -> None:
+        self._path = base / os.environ[FOLDER_VARIABLE]
+        self._values = values or os.environ.get("RUSD_TIMELINE_VALUES") == "1"
+
+    def save(self, server: WithBlock, name: str, *, title: str = "", since: int = 0) -> str:
+        """Save the page of the test ``name``.  Return a line with the path, or with the problem."""
+        try:
+            with real_files():
+                page = server.saved_page(title or name, self._values, since)
+                return f"timeline page: {self._write(name, page.encode(errors='replace'))}"
+        except OSError as error:
+            return f"the timeline page was not saved ({error}); set {FOLDER_VARIABLE} to a writable folder"
+        except Exception as error:  # it must not hide the test's failure
+            return f"the timeline page was not saved ({error!r}); use the text timeline instead"
+
+    def _write(self, name: str, page: bytes) -> str:
+        os.makedirs(self._path, exist_ok=True)
+        stem = re.sub(r"[^A-Za-z0-9._-]+", "-", name)[:100]
+        for number in itertools.count(1):
+            path = self._path / (f"{stem}-{number}.html" if number > 1 else f"{stem}.html")
+            with contextlib.suppress(FileExistsError), open(path, "xb") as file:
+                file.write(page)
+                break
+        return os.path.abspath(path)

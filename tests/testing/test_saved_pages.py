@@ -1,0 +1,107 @@
+"""``RUSD_TIMELINE_DIR`` with pytest and with a ``with`` block."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from unittest import SkipTest
+
+import pytest
+
+from rusd.testing import Etcd
+from tests.support.installed_pytest import run_pytest
+
+TESTS = """
+import pytest
+
+@pytest.fixture
+def bad_setup(etcd):
+    etcd.put("key-setup", "x")
+    raise OSError
+
+@pytest.fixture
+def bad_teardown(etcd):
+    yield
+    etcd.put("key-teardown", "x")
+    raise OSError
+
+def test_passes(etcd_session):
+    etcd_session.delete("key-earlier")
+
+def test_shared(etcd_session, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("RUSD_TIMELINE_DIR")
+    etcd_session.put("key-shared", "hunter2")
+    assert False
+
+def test_setup(bad_setup): pass
+
+def test_teardown(bad_teardown): pass
+
+def test_both(bad_teardown):
+    assert False
+
+@pytest.mark.parametrize("text", ["../ " + "x" * 200])
+def test_unmet(etcd, etcd_cluster, text):
+    etcd.fail("write", "no leader")
+
+@pytest.mark.xfail
+def test_expected(etcd):
+    assert False
+
+def test_without_a_server():
+    assert False
+
+def test_explored(etcd):
+    etcd.explore(lambda address: None)
+    assert False
+"""
+
+
+@pytest.mark.full
+def test_pytest_saves_a_page_for_each_server_of_a_failed_test(tmp_path) -> None:
+    (project := tmp_path / "project").mkdir()
+    (project / "test_it.py").write_text(TESTS)
+    output = run_pytest(project, "-n1", "--etcd-show-values", RUSD_TIMELINE_DIR="a/b").output
+    assert "5 failed, 2 passed, 1 xfailed, 3 errors" in output
+    paths = sorted((project / "a/b").iterdir())
+    assert sorted(map(Path, re.findall("^timeline page: (.*)", output, re.MULTILINE))) == paths
+    pages = {path.stem: path.read_text() for path in paths}
+    long = "test_unmet-..-".ljust(100, "x")
+    assert set(pages) == {"test_shared", "test_setup", "test_teardown", "test_both", long, f"{long}-2"}
+    for name in ("shared", "setup", "teardown"):
+        assert f"key-{name}" in pages[f"test_{name}"]
+    assert "key-earlier" not in pages["test_shared"]
+    assert "hunter2" in pages["test_shared"]
+
+
+def block(error=None, *, has_fault=False):
+    with Etcd() as etcd:
+        etcd.put("the-key", "hunter2")
+        if has_fault:
+            etcd.fail("write", "no leader")
+        if error:
+            raise error
+
+
+def test_only_a_failed_block_saves_a_page(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setenv("RUSD_TIMELINE_DIR", str(tmp_path))
+    block()
+    for error in (SkipTest, pytest.skip.Exception, KeyboardInterrupt, KeyError):
+        with pytest.raises(error):
+            block(error)
+    monkeypatch.setenv("RUSD_TIMELINE_VALUES", "1")
+    with pytest.raises(AssertionError):
+        block(has_fault=True)
+    first, second = tmp_path / "block.html", tmp_path / "block-2.html"
+    assert capsys.readouterr().err == f"timeline page: {first}\ntimeline page: {second}\n"
+    assert "the-key" in first.read_text()
+    assert "hunter2" not in first.read_text()
+    assert "hunter2" in second.read_text()
+
+
+def test_a_bad_folder_does_not_hide_the_failure(monkeypatch, capsys) -> None:
+    monkeypatch.setenv("RUSD_TIMELINE_DIR", __file__)
+    with pytest.raises(KeyError):
+        block(KeyError)
+    assert re.fullmatch(".*not saved.* to a writable folder\n", capsys.readouterr().err)
