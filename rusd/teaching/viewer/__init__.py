@@ -13,17 +13,10 @@ modules, which :func:`page` embeds.  Read them in this order:
 
 from __future__ import annotations
 
-import json
-import re
-from base64 import b64encode
-from collections.abc import Iterator, Mapping
-from importlib.resources import files
-from importlib.resources.abc import Traversable
+from collections.abc import Mapping
 from typing import Any
-from urllib.parse import quote
 
-_IMPORT = re.compile(r'(?<=from ")\.\.?/(?:vendor/)?(?=[\w-]+\.js")')
-_FONT = "atkinson-hyperlegible-next.woff2"
+from rusd.web import RECORDING, bundle, script_json
 
 
 def page(recording: Mapping[str, Any] | None = None) -> str:
@@ -32,41 +25,4 @@ def page(recording: Mapping[str, Any] | None = None) -> str:
     ``recording`` is a JSON object as described in :mod:`rusd.teaching.events`.  Without it, the page connects
     to the lab that serves it.
     """
-    folder = files(__name__)
-    vendor = folder / "vendor"
-    modules = {f"viewer/{file.name}": _as_module(file) for file in _scripts(folder, vendor)}
-    font = b64encode((vendor / _FONT).read_bytes()).decode()
-    style = _read(vendor / "uplot.css") + _read(folder / "style.css").replace(
-        f"vendor/{_FONT}", f"data:font/woff2;base64,{font}"
-    )
-    parts = {
-        "STYLE": style,
-        "RECORDING": "" if recording is None else _in_script(recording),
-        "MODULES": _in_script({"imports": modules}),
-    }
-    return re.sub(
-        r"/\* (STYLE|RECORDING|MODULES) \*/", lambda found: parts[found[1]], _read(folder / "page.html")
-    )
-
-
-def _scripts(*folders: Traversable) -> Iterator[Traversable]:
-    for folder in folders:
-        yield from (file for file in folder.iterdir() if file.name.endswith(".js"))
-
-
-def _as_module(file: Traversable) -> str:
-    """Encode a script as a ``data:`` URL for the import map.
-
-    Its relative imports are rewritten to use the module names in that map.
-    """
-    source = _IMPORT.sub("viewer/", _read(file))
-    return "data:text/javascript;charset=utf-8," + quote(f"{source}\n//# sourceURL={file.name}")
-
-
-def _in_script(value: object) -> str:
-    """Encode ``value`` as JSON, escaped so that it can't close the surrounding ``script`` element."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).replace("<", "\\u003c")
-
-
-def _read(file: Traversable) -> str:
-    return file.read_text(encoding="utf-8")
+    return bundle(__name__).replace(RECORDING, "" if recording is None else script_json(recording))

@@ -13,7 +13,7 @@ import { leaders, nameOf } from "./model.js";
 import { Player } from "./player.js";
 import { Timeline } from "./timeline.js";
 import { Trace } from "./trace.js";
-import { html, render } from "./vendor/preact.js";
+import { html, render } from "../../web/vendor/preact.js";
 import { MAIN, MESSAGES, legible } from "./words.js";
 
 const NO_LIMIT = { maxEvents: Infinity, maxChapters: Infinity, maxLines: Infinity };

@@ -5,7 +5,7 @@ import { MessageLayer } from "./messages.js";
 import { blamed, highestTerm, isCandidate, isCut, nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
 import { LEGEND, shapeOf } from "./shapes.js";
-import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../../web/vendor/preact.js";
 import { leaderLines, messageText, typeText } from "./words.js";
 
 const CROWN = "M-9 5L-11-5L-5.5-1L0-8L5.5-1L11-5L9 5z";

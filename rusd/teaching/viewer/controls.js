@@ -1,7 +1,7 @@
 // The controls that affect a live lab as a whole.
 
 import { nameOf } from "./model.js";
-import { html } from "./vendor/preact.js";
+import { html } from "../../web/vendor/preact.js";
 
 const LOADS = [0, 1, 10, 100, 1000];
 const LOSSES = [0, 0.05, 0.1, 0.25, 0.5];

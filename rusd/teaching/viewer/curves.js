@@ -1,7 +1,7 @@
 // Charts of throughput and latency, for runs that last minutes and have thousands of calls.
 
 import uPlot from "./vendor/uplot.js";
-import { html, useEffect, useRef } from "./vendor/preact.js";
+import { html, useEffect, useRef } from "../../web/vendor/preact.js";
 
 const HEIGHT = 170;
 

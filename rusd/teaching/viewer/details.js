@@ -1,7 +1,7 @@
 // The details of the selected member and message, and the actions that a live lab offers for them.
 
 import { isCut, leaders, nameOf } from "./model.js";
-import { html } from "./vendor/preact.js";
+import { html } from "../../web/vendor/preact.js";
 import { typeText } from "./words.js";
 
 /** The paper's names for the message types. */

@@ -1,6 +1,6 @@
 // The event list: a sentence for each event, with the rule that explains it.
 
-import { html } from "./vendor/preact.js";
+import { html } from "../../web/vendor/preact.js";
 import { ALL, MAIN, MESSAGES, describe, grouped, legible, timeText } from "./words.js";
 
 const LEVELS = [[MAIN, "Main events"], [MESSAGES, "With messages"], [ALL, "Everything"]];

@@ -1,7 +1,7 @@
 // The keys and watches of a live lab.
 
 import { nameOf } from "./model.js";
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { html, useEffect, useState } from "../../web/vendor/preact.js";
 
 const EVERY = 700; // ms between two requests
 

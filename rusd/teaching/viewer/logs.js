@@ -2,7 +2,7 @@
 
 import { blamed, leaders } from "./model.js";
 import { termStyle } from "./palette.js";
-import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../../web/vendor/preact.js";
 
 const FAST = 30; // entries per second of real time, above which individual entries are unreadable
 const SLOW = 8;

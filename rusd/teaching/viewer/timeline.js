@@ -1,7 +1,7 @@
 // The timeline from the start until now: the leaders, the faults, the violations, and a handle for rewinding.
 
 import { termStyle } from "./palette.js";
-import { html } from "./vendor/preact.js";
+import { html } from "../../web/vendor/preact.js";
 import { timeText } from "./words.js";
 
 const SPEEDS = [[10, "×10"], [4, "×4"], [1, "×1"], [0.25, "×¼"], [0.1, "×⅒"], [0.02, "×1⁄50"]];

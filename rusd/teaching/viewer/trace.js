@@ -2,7 +2,7 @@
 
 import { nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
-import { html } from "./vendor/preact.js";
+import { html } from "../../web/vendor/preact.js";
 import { durationText, listed } from "./words.js";
 
 const AFTERWARDS = 3000; // ms after the response in which the other members learn of the commit
