@@ -17,6 +17,7 @@ renewals     lease keep-alive streams
 hints        warnings about faults that may have tested nothing
 timeline     the record of calls, events, leases and actions, and its ``entries``
 describing   formats the timeline as text and JSON; see also ``values``
+page         the timeline in a browser, with each server's ``status``
 kubernetes   decodes Kubernetes objects from keys and values
 errors       looks up etcd's errors by message
 methods      looks up etcd's methods by name
@@ -24,7 +25,7 @@ clock        a lease clock that tests can advance
 server       all other commands for a running server
 gofail       the HTTP interface for ``crash_points``, where a member crashes or sleeps
 data         direct key access and checkpoints, on a ``backend`` such as ``server_backend``
-leases       lease snapshots and filters
+leases       lease snapshots and filters; see also ``watches``
 commands     the list of all commands, built from the types in ``declarations``
 api          the HTTP API of ``--control``, with ``routes``, ``requests``, ``wire`` and ``handles``
 ===========  ===================================================================

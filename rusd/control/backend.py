@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
+
+if TYPE_CHECKING:
+    from rusd.control.readers import Reader
 
 
 class Item(Protocol):
@@ -32,6 +35,12 @@ class Backend(Protocol):
 
     All methods raise :class:`ValueError` with etcd's error message if the server rejects the request.
     """
+
+    last_written: int
+    """The revision in the response to this backend's latest deletion or transaction."""
+
+    def reader(self) -> Reader:
+        """Return the timeline page's view of the state."""
 
     async def read(self, key: bytes, range_end: bytes) -> Sequence[Item]:
         """Return the keys in a range, sorted."""

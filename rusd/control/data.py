@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -23,6 +24,9 @@ from rusd.control.calls import KeyRange, show
 from rusd.control.faults import Faults
 from rusd.control.leases import Lease, LeaseSelection, describe_missing
 from rusd.control.selection import select
+
+if TYPE_CHECKING:
+    from rusd.control.readers import Reader
 
 _KEYS_BETWEEN_YIELDS = 500
 _MAX_WRITE_BYTES = 32 << 20  # the default limit of ServerBackend
@@ -112,6 +116,10 @@ class Data:
         self._faults.check_not_down()
         return await self._find_running_backend()
 
+    async def reader(self) -> Reader:
+        """Return the timeline page's view of the data."""
+        return (await self._find_backend()).reader()
+
     async def put(self, key: Text, value: Text, lease: int = 0) -> int:
         """Write a key, even if the storage quota is exceeded.  Return the new revision."""
         if not isinstance(lease, int):
@@ -119,8 +127,10 @@ class Data:
         request = rpc_pb2.PutRequest(key=_key(key), value=encoded("the value", value), lease=lease)
         backend = await self._find_backend()
         full = await backend.full_members()
-        self._faults.note(f"put {show(request.key)}")
-        return await backend.change([*_alarms(full, active=False), request, *_alarms(full, active=True)])
+        with self._faults.noting_write(f"put {show(request.key)}", KeyRange(request.key)) as revisions:
+            requests = [*_alarms(full, active=False), request, *_alarms(full, active=True)]
+            revisions.append(await backend.change(requests))
+        return revisions[0]
 
     async def delete(self, key: Text | None = None, prefix: Text | None = None) -> int:
         """Delete a key, or all keys with ``prefix``.  Return how many were deleted."""
@@ -128,8 +138,10 @@ class Data:
         if keys is None:
             raise ValueError('pass a key or a prefix to delete; prefix="" deletes all keys')
         backend = await self._find_backend()
-        self._faults.note(f"delete {keys}")
-        return await backend.delete(keys.key, keys.end)
+        with self._faults.noting_write(f"delete {keys}", keys) as revisions:
+            if deleted := await backend.delete(keys.key, keys.end):
+                revisions.append(backend.last_written)
+        return deleted
 
     async def get(self, key: Text) -> bytes | None:
         """Return the value of a key, or None if it doesn't exist."""
@@ -225,12 +237,24 @@ class Data:
         if exclusion != checkpoint.exclusion:
             checkpoint = checkpoint.without(exclusion)
         await self._faults.end_delays()  # otherwise a delayed write would land after the restore
-        self._faults.note("restore")
+        with self._faults.noting_write("restore", KeyRange.of_prefix(b"")) as revisions:
+            return await self._restore_until_quiet(checkpoint, until_quiet, timeout, revisions)
+
+    async def _restore_until_quiet(
+        self, checkpoint: Checkpoint, until_quiet: float, timeout: float, revisions: list[int]
+    ) -> int:
+        async def one_pass() -> list[bytes | int]:
+            backend = await self._find_backend()
+            changed = await restore_once(backend, checkpoint)
+            if changed and isinstance(changed[0], bytes):
+                revisions.append(backend.last_written)
+            return changed
+
         deadline = trio.current_time() + timeout
-        total = len(await restore_once(await self._find_backend(), checkpoint))
+        total = len(await one_pass())
         while until_quiet:
             await trio.sleep(until_quiet)
-            changed = await restore_once(await self._find_backend(), checkpoint)
+            changed = await one_pass()
             if not changed:
                 break
             total += len(changed)

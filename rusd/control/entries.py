@@ -25,7 +25,7 @@ class Entry:
     * ``member``: the member's name, in a cluster
     * ``call``: the call; for an event, the request that created the watch
     * ``text``: for an action, what the test did
-    * ``keys``, ``revisions``: for an action that writes, its keys and the revisions that it may have created
+    * ``keys``, ``revisions``: for an action that writes, its keys and the revisions that it created
     * ``error``: the error sent to the client, or the one that etcd returned after the client had left
     * ``applied``: whether the server applied the call successfully
     * ``faults``: the faults injected into the call or event

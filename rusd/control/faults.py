@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -204,11 +205,19 @@ class Faults:
         """Record a test action in the timeline."""
         self.timeline.action(action, self._name)
 
-    def note_write(self, action: str, keys: KeyRange) -> Entry:
-        """Record that the test is about to change ``keys``.  The caller must finish the returned entry."""
-        entry = Entry("action", member=self._name, text=action, size=len(keys.key), is_done=False, keys=keys)
+    @contextmanager
+    def noting_write(self, action: str, keys: KeyRange) -> Iterator[list[int]]:
+        """Record that the test changes ``keys``.  The block appends the revisions that it creates."""
+        revisions: list[int] = []
+        entry = Entry(
+            "action", member=self._name, text=action, size=len(action) + len(keys.key), is_done=False
+        )
+        entry.keys, entry.revisions = keys, revisions
         self.timeline.add(entry)
-        return entry
+        try:
+            yield revisions
+        finally:
+            entry.finish()
 
     def note_compaction(self, revision: int) -> None:
         """Record that the test compacts the history before ``revision``."""

@@ -142,6 +142,8 @@ class Interceptor:
             source=call,
             endpoint=origin.endpoint,
         )
+        if call is not None:
+            entry.peer, entry.agent = call.peer, b"HTTP" if call.is_local else call.header(b"user-agent")
         self.timeline.add(entry)
         seen.number = entry.number
         for log in self.logs:

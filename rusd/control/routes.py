@@ -138,10 +138,8 @@ class Routes:
             case "GET", "/unmet":
                 everywhere = (self, *self._members)
                 return json_response([text for routes in everywhere for text in routes._unmet()])
-            case "GET", "/timeline" | "/timeline.txt" | "/objects.txt":
+            case "GET", "/timeline" | "/timeline.txt" | "/timeline.html" | "/objects.txt":
                 return await self._timeline(path, request.query)
-            case "GET", "/timeline.html":
-                return await self._page.respond_with_saved_page(request.query)
             case "POST", _ if path.startswith("/page/") and path in self._page.queries:
                 return await run_command(self._page.queries[path], request.body, _REFUSALS)
             case "GET", _ if path in self._pages:
@@ -155,7 +153,7 @@ class Routes:
 
     async def saved_page(self, *, title: str = "", values: bool = False, since: int = 0) -> str:
         """Return the timeline page as one HTML file, with the entries after the number ``since``."""
-        return "".join([part async for part in self._page.saved_page(title, values, since)])
+        return await self._page.saved_page(title, values, since)
 
     @functools.cached_property
     def _page(self) -> PageRoutes:
@@ -187,6 +185,8 @@ class Routes:
         from rusd.control.describing import as_json, as_lines
         from rusd.control.objects import object_lines
 
+        if path == "/timeline.html":
+            return await self._page.respond_with_saved_page(query)
         parameters = parse_qsl(query, keep_blank_values=True)
         if parameters not in ([], [("values", "true")], [("values", "false")]):
             return error_response(400, f"the only supported parameter is values=true, not {query!r}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
@@ -19,9 +20,12 @@ from rusd.rpc.grpc import StatusError
 from rusd.store.auth.store import ROOT
 from rusd.store.auth.tokens import Identity
 from rusd.store.lease import LeaseExistsError, LeaseNotFoundError
-from rusd.store.mvcc import CompactedError, DeleteResult, PutResult
+from rusd.store.mvcc import CompactedError, DeleteResult, PutResult, TxnResult
 from rusd.store.mvcc.requests import decode_txn_lazily
 from rusd.store.state import NOSPACE, RequestKind
+
+if TYPE_CHECKING:
+    from rusd.control.readers import Reader
 
 _KINDS: Mapping[type[Message], RequestKind] = {
     rpc_pb2.PutRequest: RequestKind.PUT,
@@ -65,6 +69,12 @@ class ServerBackend:
         self._context = context
         self._lease_service = leases
         self._max_bytes = max(max_bytes, context.limits.max_request_bytes)
+        self.last_written = 0
+
+    def reader(self) -> Reader:
+        from rusd.control.readers import LocalReader
+
+        return LocalReader(self._context)
 
     async def read(self, key: bytes, range_end: bytes) -> Sequence[Item]:
         budget = TimeBudget(0)
@@ -96,6 +106,7 @@ class ServerBackend:
         with translated_refusals():
             result = await self._propose(rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)).wait()
         assert isinstance(result, DeleteResult)
+        self.last_written = result.revision
         return result.deleted
 
     async def renew(self, lease_id: int) -> bool:
@@ -117,6 +128,8 @@ class ServerBackend:
                     with translated_refusals(), suppress(_ALREADY_DONE.get(type(request), LeaseExistsError)):
                         if isinstance(result := await future.wait(), PutResult):
                             revision = result.revision
+                        elif isinstance(result, TxnResult):
+                            self.last_written = result.revision
                 except ValueError as error:
                     refusals.append(error)
         if refusals:

@@ -16,6 +16,7 @@ from rusd.rpc.grpc import StatusError
 from rusd.testing.proxy.logins import NEEDS_LOGIN
 
 if TYPE_CHECKING:
+    from rusd.control.readers import Reader
     from rusd.testing.proxy.grpc_proxy import Proxy
 
 T = TypeVar("T")
@@ -56,6 +57,7 @@ class RemoteBackend:
 
     def __init__(self, proxy: Proxy, user: str | None = None, password: str | None = None) -> None:
         self._proxy = proxy
+        self.last_written = 0
         if user:
             proxy.login = rpc_pb2.AuthenticateRequest(name=user, password=password or "")
 
@@ -67,6 +69,11 @@ class RemoteBackend:
         """Get a new token if etcd requires one.  Every command already does this automatically."""
         if self._proxy.login.name:
             await self.read(b"\0", b"")
+
+    def reader(self) -> Reader:
+        from rusd.control.readers import RemoteReader
+
+        return RemoteReader(self._ask)
 
     async def read(self, key: bytes, range_end: bytes) -> Sequence[Item]:
         return list((await self._ask("KV/Range", rpc_pb2.RangeRequest(key=key, range_end=range_end))).kvs)
@@ -121,7 +128,10 @@ class RemoteBackend:
             return rpc_pb2.LeaseKeepAliveResponse.FromString(await stream.receive() or b"").TTL
 
     async def _ask(self, method: str, request: Message) -> Any:
-        return await translated(self._proxy.ask(method, request))
+        response = await translated(self._proxy.ask(method, request))
+        if method in ("KV/DeleteRange", "KV/Txn"):
+            self.last_written = response.header.revision
+        return response
 
 
 async def translated(call: Awaitable[T]) -> T:

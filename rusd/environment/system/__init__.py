@@ -5,6 +5,7 @@
 * :mod:`.processes`: finding other processes.
 * :mod:`.sleep`: whether threads and processes are asleep.
 * :mod:`.sharing`: which files and sockets a program has open.
+* :mod:`.clients`: which local programs are connected to this one.
 * :mod:`.ports`: keeping a server's ports reserved while it is down.
 
 These modules use psutil, and read Linux's ``/proc`` where psutil is too slow or doesn't have the information.

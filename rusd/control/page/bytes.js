@@ -1,0 +1,36 @@
+// Keys and ranges.  A key has one character for each byte, and a range is [key, end], as in etcd.
+
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const utf8 = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+const escaped = (key) => key.replace(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+
+/** Return a key as text.  Invisible characters and invalid bytes become \x00. */
+export function showKey(key) {
+  key = key.replace(/\\(?=x[0-9a-f]{2})/g, "\\x5c");
+  try {
+    const text = decoder.decode(Uint8Array.from(key, (byte) => byte.charCodeAt(0)));
+    return text.replace(/\p{C}/gu, (character) => escaped(utf8(character)));
+  } catch {
+    return escaped(key);
+  }
+}
+
+/** The inverse of showKey. */
+export const parseKey = (text) => utf8(text).replace(/\\x([0-9a-f]{2})/g, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
+
+export const contains = ([start, end], key) => (end ? start <= key && (end === "\0" || key < end) : key === start);
+
+/** Return the prefix that a range selects, or null. */
+export function prefixOf([key, end]) {
+  if (end === "\0" && key <= "\0") return "";
+  return end === key.slice(0, -1) + String.fromCharCode(key.charCodeAt(key.length - 1) + 1) ? key : null;
+}
+
+export function showRange(range) {
+  const [key, end] = range;
+  if (!end) return showKey(key);
+  return prefixOf(range) === null ? `${showKey(key)}..${end === "\0" ? "" : showKey(end)}` : `${showKey(prefixOf(range))}*`;
+}
+
+/** Return the arguments of a command that select a range.  Any range that overlaps them matches. */
+export const selecting = (range) => (prefixOf(range) === null ? { key: range[0] || "\0" } : { prefix: prefixOf(range) });

@@ -1,0 +1,127 @@
+// The controls that inject faults, the active faults, and their lines for a test.
+
+import { html, useState } from "../../web/vendor/preact.js";
+import { selecting, showKey, showRange } from "./bytes.js";
+import { Choice } from "./parts.js";
+
+const ERRORS = ["request timed out", "no leader", "leader changed", "too many requests"];
+const CALL_FAULTS = {
+  ...Object.fromEntries(ERRORS.map((error) => [`Fail with "${error}"`, ["fail", { error }]])),
+  "Apply, but time out": ["fail", { error: ERRORS[0], applied: true }],
+  ...Object.fromEntries([0.2, 1, 5, 30].map((seconds) => [`Delay by ${seconds} s`, ["delay", { seconds }]])),
+};
+const OUTAGES = {
+  refused: "Connections are closed, and new ones are refused.",
+  silent: "Connections stay open, but the server never responds.",
+  "no leader": 'All calls and streams fail with "no leader".',
+  "cut off": "The server acts like a partitioned member: writes time out, and watches get no events.",
+  down: "The server is killed for all clients. It restarts with its data when the outage ends.",
+};
+
+/** Fails or delays calls like `entry`. */
+export function CallFault({ app, entry }) {
+  const scopes = new Map();
+  if (entry.keys) {
+    const [range] = entry.keys;
+    const prefix = range[0].slice(0, range[0].lastIndexOf("/") + 1);
+    scopes.set(`on ${showRange(range)}`, selecting(range));
+    if (prefix) scopes.set(`on ${showKey(prefix)}*`, { prefix });
+  }
+  scopes.set("on any key", {});
+  const [fault, setFault] = useState(Object.keys(CALL_FAULTS)[0]);
+  const [times, setTimes] = useState("1");
+  const [scope, setScope] = useState([...scopes.keys()][0]);
+  const [command, options] = CALL_FAULTS[fault];
+  const body = { method: entry.method, ...options, times: Number(times) || null, ...scopes.get(scope), client: entry.client };
+  return html`
+    <div class="bar single inject">
+      <${Choice} label="Fault" value=${fault} onChange=${setFault} options=${Object.keys(CALL_FAULTS)} />
+      <${Choice} label="How often" value=${times} onChange=${setTimes} options=${[["1", "the next such call"], ["", "all such calls"]]} />
+      ${entry.keys && html`<${Choice} label="Which keys" value=${scope} onChange=${setScope} options=${[...scopes.keys()]} />`}
+      <span title="Faults can select only the clients that address_for has named.">by ${entry.client ?? "any client"}</span>
+      <button class="last" onClick=${() => app.inject(command, body)}>Inject</button>
+    </div>`;
+}
+
+/** Selects the lease by a key if it can, because its id differs in each run of a test. */
+export function ExpireButton({ app, id, keys, text }) {
+  const expire = async () => {
+    const key = keys.find((each) => !each.includes(id));
+    const lease = String(id.startsWith("-") ? -BigInt(`0x${id.slice(1)}`) : BigInt(`0x${id}`));
+    const owners = key && (await app.source.query("history", { key, revision: 0, hints: [] }).catch(() => null));
+    await app.inject("expire_leases", owners?.changes?.[0]?.lease === id ? { key } : { lease }); // the key may have a new lease by now
+  };
+  return app.canInject && html`<button class="last" onClick=${expire}>${text}</button>`;
+}
+
+export function Faults({ app }) {
+  const { members, canRestart } = app.model.summary;
+  const [kind, setKind] = useState("refused");
+  const [client, setClient] = useState("");
+  const names = app.model.lanes.map((lane) => lane.clients[0]).filter((each) => each.name && !each.isBuiltIn).map((each) => each.name);
+  if (!app.canInject) return html`<p class="muted">The server has stopped.</p>`;
+  return html`
+    <h3>Outage</h3>
+    <div class="bar">
+      <${Choice} label="Kind of outage" value=${kind} onChange=${setKind} options=${Object.keys(OUTAGES).filter((each) => canRestart || each !== "down")} />
+      ${names.length > 0 && kind !== "down" && html`
+        <${Choice} label="Affected client" value=${client} onChange=${setClient} options=${[["", "for all clients"], ...names.map((name) => [name, `for ${name}`])]} />`}
+      <button class="last" onClick=${() => app.inject("outage", { kind, client: (kind !== "down" && client) || null })}>Start outage</button>
+    </div>
+    <p class="muted">${OUTAGES[kind]}</p>
+    ${canRestart && html`
+      <h3>${members.length > 1 ? "Members" : "Server"}</h3>
+      <ul class="items">
+        ${members.map((member) => html`
+          <li key=${member.number} class="bar">
+            ${member.name} <span class="tag ${{ leader: "strong", running: "" }[member.state] ?? "fault"}">${member.state}</span>
+            <button class="last" disabled=${member.state === "stopped"}
+              onClick=${() => (members.length > 1 ? app.inject("kill", { member: member.number }) : app.inject("outage", { kind: "down" }))}>Kill</button>
+            <button onClick=${() => restart(app, member)}>Restart</button>
+          </li>`)}
+      </ul>`}
+    <h3>Other faults</h3>
+    <p class="muted">To fail or delay calls, select one in the timeline. To break a watch or expire a lease, open its tab.</p>`;
+}
+
+function restart(app, { number }) {
+  const { members, isDown } = app.model.summary;
+  return isDown ? app.inject("clear_faults") : app.inject("restart", members.length > 1 ? { member: number } : {});
+}
+
+export function ActiveFaults({ app }) {
+  const { faults, members, isDown } = app.model.summary;
+  const broken = isDown ? [] : members.filter((each) => each.state === "stopped" || each.state === "paused");
+  const cut = members.filter((each) => each.isCutOff).map((each) => each.name).join(", ");
+  const texts = [...faults, ...broken.map((each) => `${each.name || "the server"} is ${each.state}`), ...(cut ? [`cut links at ${cut}`] : [])];
+  const clear = async () => {
+    for (const { number } of broken.filter((each) => each.state === "paused")) await app.inject("resume", { member: number });
+    if (faults.length) await app.inject("clear_faults");
+    if (cut) await app.inject("heal");
+    const { summary } = await app.source.query("entries", { after: 0, until: 0 });
+    app.model.add([], summary); // the end of an outage may have restarted members
+    for (const member of summary.members.filter((each) => each.state === "stopped")) await restart(app, member);
+  };
+  return texts.length > 0 && html`
+    <div class="bar last" role="status" aria-label="Active faults">
+      ${app.saved && "Still active when saved:"}
+      ${texts.slice(0, 6).map((text) => html`<span class="tag fault" title=${text}>${text}</span>`)}
+      ${texts.length > 6 && html`<span title=${texts.slice(6).join("\n")}>and ${texts.length - 6} more</span>`}
+      ${app.canInject && html`<button onClick=${() => clear().catch((error) => app.set({ refusal: error.message }))}>Clear faults</button>`}
+    </div>`;
+}
+
+export function Lines({ app }) {
+  const lines = app.injected.map((each) => each[app.language]);
+  return html`
+    <p class="problem" role="alert">${app.refusal}</p>
+    ${lines.length > 0 && html`
+      <section class="lines" aria-label="In a test">
+        <div class="bar">
+          <h3>The same in a test</h3>
+          <${Choice} label="Language" value=${app.language} options=${Object.keys(app.injected[0])} onChange=${(language) => app.set({ language })} />
+          ${navigator.clipboard && html`<button class="last" onClick=${() => navigator.clipboard.writeText(lines.at(-1))}>Copy last line</button>`}
+        </div>
+        <div class="latest" tabindex="0" aria-live="polite"><pre>${lines.map((line) => html`<span>${line}</span>`)}</pre></div>
+      </section>`}`;
+}

@@ -1,0 +1,155 @@
+// The keys by prefix, and a key's history.
+
+import { html, useMemo, useState } from "../../web/vendor/preact.js";
+import { contains, parseKey, showKey } from "./bytes.js";
+import { ExpireButton } from "./faults.js";
+import { ClientName, KeyLink, QueryStatus, count, useQuery } from "./parts.js";
+import { NO_FILTER } from "./timeline.js";
+
+const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
+
+export function Keys({ app }) {
+  if (app.key !== null) return html`<${History} key=${app.key} app=${app} name=${app.key} />`;
+  const { selected, model, prefix } = app;
+  // A call that failed has no revision, so it gets that of the latest entry before it.
+  const earlier = (entry) => entry.number < selected.number && entry.kind !== "event" && entry.revision;
+  const revision = (selected && (selected.revision ?? model.entries.findLast(earlier)?.revision)) || 0;
+  return html`
+    <div class="bar">
+      <input type="search" aria-label="Prefix" placeholder="Keys with the prefix…" value=${prefix}
+        onInput=${(event) => app.set({ prefix: event.target.value })} />
+      <button disabled=${!prefix} onClick=${() => app.set({ prefix: folderOf(prefix.slice(0, -1)) })}>Up</button>
+    </div>
+    ${revision > 0 && html`
+      <p class="note">
+        As of revision ${revision}, at the selected entry.${" "}
+        <button class="plain link" onClick=${() => app.set({ selected: null })}>Show the latest</button>
+      </p>`}
+    <${Listing} key=${prefix} app=${app} prefix=${parseKey(prefix)} revision=${revision} />`;
+}
+
+function Listing({ app, prefix, revision }) {
+  const [starts, setStarts] = useState([""]);
+  const written = () => ({ written: recentlyWritten(app.model.entries, prefix, revision || Infinity) });
+  const query = useQuery(app, "keys", { prefix, start: starts.at(-1), revision }, revision || app.model.summary.now, written);
+  const { items = [], deleted = [], next, moreDeleted, isPartial } = query.result ?? {};
+  const isWhole = !next && starts.length === 1 && !isPartial;
+  const skip = folderOf(prefix).length;
+  return html`
+    <${QueryStatus} query=${query} />
+    ${isPartial && html`<p class="note">Keys may be missing, because the file has only part of the history.</p>`}
+    ${query.result && items.length === 0 && html`<p class="muted">There are no ${prefix && "such "}keys.</p>`}
+    <ul class="items">
+      ${items.map((item) => (item.count ? html`
+        <li key=${`/${item.key}`} class="bar">
+          <button class="plain link" onClick=${() => app.set({ prefix: showKey(item.key) })}><code><b>${showKey(item.key.slice(skip))}</b></code></button>
+          <span class="muted last">${count(item.count, "key")}</span>
+        </li>` : html`
+        <li key=${`=${item.key}`}>
+          <div class="bar">
+            <${KeyLink} app=${app} name=${item.key} skip=${skip} />
+            ${item.lease && html`<${LeaseTag} item=${item} others=${isWhole && folderOf(item.key).startsWith(prefix) ? items : []} />`}
+          </div>
+          <div class="bar single"><code class="value">${item.value}</code><${Cause} app=${app} name=${item.key} change=${item} /></div>
+        </li>`))}
+    </ul>
+    <div class="bar">
+      ${starts.length > 1 && html`<button onClick=${() => setStarts(starts.slice(0, -1))}>Previous</button>`}
+      ${next && html`<button onClick=${() => setStarts([...starts, next])}>Next</button>`}
+    </div>
+    ${deleted.length > 0 && html`
+      <h3>Deleted keys</h3>
+      <ul class="items">
+        ${deleted.map((item) => html`
+          <li key=${item.key} class="bar"><${KeyLink} app=${app} name=${item.key} skip=${skip} /><${Cause} app=${app} name=${item.key} change=${item} /></li>`)}
+      </ul>`}
+    ${moreDeleted && html`<p class="muted">There are more. Type a longer prefix to see them.</p>`}`;
+}
+
+function recentlyWritten(entries, prefix, revision) {
+  const keys = new Set();
+  for (let index = entries.length - 1; index >= 0 && keys.size < 30; index--) {
+    if (!(entries[index].revision <= revision)) continue;
+    for (const [key, end] of entries[index].writes ?? []) if (!end && key.startsWith(prefix)) keys.add(key);
+  }
+  return [...keys];
+}
+
+/** In etcd's locks and elections, each client writes NAME/LEASE, and the oldest of these keys wins. */
+function LeaseTag({ item, others }) {
+  const queue = others.filter((each) => each.key === folderOf(item.key) + each.lease).sort((a, b) => a.created - b.created);
+  const position = queue.indexOf(item);
+  const text = position < 0 ? "leased" : position === 0 ? "holds the lock or leads" : `waiting, no. ${position}`;
+  return html`<span class="tag last ${position === 0 && "strong"}" title="lease ${item.lease}">${text}</span>`;
+}
+
+/** Who made a change.  A click selects that entry. */
+function Cause({ app, name, change, otherwise, entry = app.model.causeOf(name, change) }) {
+  if (!entry) return otherwise && html`<span class="muted last">${otherwise}</span>`;
+  const ended = entry.revision === change.revision ? "its lease ended" : "probably, its lease ended";
+  return html`
+    <button class="plain link last" onClick=${() => app.set({ selected: entry, isFollowing: false, filter: NO_FILTER })}>
+      ${entry.kind === "lease" ? ended : html`${entry.method === "Lease/LeaseRevoke" && "lease revoked "}by <${ClientName} client=${entry.who} />`}
+    </button>`;
+}
+
+function History({ app, name }) {
+  const [from, setFrom] = useState(0);
+  const wrote = (entry) => entry.queues?.includes(name) || entry.writes?.some((range) => contains(range, name));
+  const isHint = (entry) => entry.revision <= (from || Infinity) && wrote(entry);
+  const hints = () => ({ hints: app.model.entries.filter(isHint).map((entry) => entry.revision).slice(-100) });
+  const query = useQuery(app, "history", { key: name, revision: from }, from || app.model.summary.now, hints);
+  const { changes = [], writes = [], end } = query.result ?? {};
+  const lease = !from && changes[0]?.version > 0 && changes[0].lease;
+  return html`
+    <h2><code>${showKey(name.slice(0, 1000))}</code></h2>
+    <div class="bar">
+      <button ref=${focusOnce} onClick=${() => app.set({ key: null })}>← Keys</button>
+      <button onClick=${() => app.set({ filter: { ...NO_FILTER, key: showKey(name) } })}>Show its calls</button>
+      ${lease && html`<${ExpireButton} app=${app} id=${lease} keys=${[name]} text="Expire its lease" />`}
+    </div>
+    <${QueryStatus} query=${query} />
+    ${query.result?.writes && html`<p class="note">The server has stopped, so only the writes in the timeline are shown.</p>`}
+    <ol class="items">
+      ${writes.map((entry) => html`<li class="bar"><code>${entry.request}</code><${Cause} app=${app} entry=${entry} change=${entry} /></li>`)}
+      ${changes.map((change, index) => html`
+        <li key=${change.revision}>
+          <div class="bar">
+            <b class=${!change.version && "problem"}>${["Deleted", "Created"][change.version] ?? "Changed"}</b>
+            <span class="muted">at revision ${change.revision}</span>
+            <${Cause} app=${app} name=${name} change=${change} otherwise="writer not in the timeline" />
+          </div>
+          ${change.version > 0 && html`<${Change} change=${change} before=${change.version > 1 && changes[index + 1]} />`}
+        </li>`)}
+    </ol>
+    ${query.result?.changes?.length === 0 && html`<p class="muted">No change to this key is known.</p>`}
+    ${end === "compacted" && html`<p class="note">The history was compacted, so older changes may be missing.</p>`}
+    ${end === "more" && app.saved && html`<p class="note">Older changes are not in this file.</p>`}
+    <div class="bar">
+      ${from > 0 && html`<button onClick=${() => setFrom(0)}>Newest</button>`}
+      ${end === "more" && !app.saved && html`<button onClick=${() => setFrom(changes.at(-1).revision)}>Older</button>`}
+    </div>`;
+}
+
+const focusOnce = (element) => element?.focus(); // because the link that had the focus is gone
+
+function Change({ change, before }) {
+  const lines = useMemo(() => before?.text && diff(before.text.split("\n"), change.text.split("\n")), [change.text, before?.text]);
+  const whole = html`<pre>${change.text ?? change.value}</pre>`;
+  return html`
+    ${change.lease !== (before?.lease ?? "") && html`<p class="muted">${change.lease ? `with lease ${change.lease}` : "no longer leased"}</p>`}
+    ${lines?.length === 0 && html`<p class="muted">No visible change to the value.</p>`}
+    ${lines ? html`<pre>${lines}</pre>${(lines.length !== 2 || change.text.includes("\n")) && html`<details><summary>Whole value</summary>${whole}</details>`}` : whole}`;
+}
+
+/** Return the removed and the added lines.  This is greedy, so the result is correct but not always minimal. */
+function diff(old, lines) {
+  const changed = [];
+  for (let i = 0, j = 0; i < old.length || j < lines.length; ) {
+    const [inNew, inOld] = [lines.indexOf(old[i], j) - j, old.indexOf(lines[j], i) - i];
+    if (inNew === 0) [i, j] = [i + 1, j + 1];
+    else if (i < old.length && (inNew < 0 || (inOld > 0 && inOld <= inNew))) changed.push(html`<del>− ${old[i++]}</del>`);
+    else changed.push(html`<ins>+ ${lines[j++]}</ins>`);
+  }
+  return changed;
+}

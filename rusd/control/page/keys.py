@@ -1,0 +1,108 @@
+"""The page's list of keys, and the history of a key."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+
+import trio
+
+from rusd.api.services import errors
+from rusd.control.calls import KeyRange
+from rusd.control.page.messages import brief_value, full_value, hidden_value
+from rusd.control.page.rows import Json, encode_key
+from rusd.control.readers import Reader, Version
+
+PAGE_SIZE = 50
+_MAX_DELETED = 20
+
+
+async def listing(
+    reader: Reader, prefix: bytes, start: bytes, revision: int, written: Sequence[bytes]
+) -> Json:
+    """List a page of the keys with ``prefix``, from ``start`` on.  If there are many, list their folders.
+
+    Deleted keys are listed separately, beginning with those among the recently ``written`` keys.
+    """
+    revision = revision or (await reader.revisions())[0]
+    keys = KeyRange.of_prefix(prefix)
+    names = await reader.names(KeyRange(max(start, keys.key), keys.end), revision, PAGE_SIZE + 1)
+    has_more = len(names) > PAGE_SIZE
+    has_folders = has_more or bool(start)
+    items: list[Json] = []
+    while names and len(items) < PAGE_SIZE:
+        name = names[0]
+        folder = name[: name.find(b"/", max(len(prefix), 1)) + 1] if has_folders else b""
+        if folder and (count := await reader.count(KeyRange.of_prefix(folder), revision)) > 1:
+            items.append({"key": encode_key(folder), "count": count})
+            start = KeyRange.of_prefix(folder).end
+        else:
+            if version := await reader.get(name, revision):
+                items.append({"key": encode_key(name), **_change(version, values=True)})
+            start = name + b"\0"
+        names = [each for each in names if each >= start]
+        if not names and has_more and keys.contains(start):
+            names = await reader.names(KeyRange(start, keys.end), revision, PAGE_SIZE + 1)
+            has_more = len(names) > PAGE_SIZE
+    deleted = await _deleted(reader, [*written, *reader.deleted(keys, _MAX_DELETED + 1)], revision)
+    return {
+        "items": items,
+        "next": encode_key(start) if names else "",
+        "deleted": deleted[:_MAX_DELETED],
+        "moreDeleted": len(deleted) > _MAX_DELETED,
+    }
+
+
+async def _deleted(reader: Reader, candidates: Sequence[bytes], revision: int) -> list[Json]:
+    found = []
+    for key in dict.fromkeys(candidates):
+        version = await reader.get(key, revision)
+        if version is None and reader.is_remote:
+            found.append({"key": encode_key(key)})
+        elif version is not None and not version.version:
+            before = await reader.get(key, version.mod_revision - 1)
+            found.append({"key": encode_key(key), "revision": version.mod_revision, "lease": _lease(before)})
+    return found
+
+
+async def history(
+    reader: Reader, key: bytes, revision: int, hints: Sequence[int], *, values: bool, limit: int = PAGE_SIZE
+) -> Json:
+    """Return a key's changes from ``revision`` backwards.  A deletion has the lease that the key had before.
+
+    ``end`` is "more" or "compacted" if there may be older changes.
+    """
+    current, compacted = await reader.revisions()
+    changes: list[Json] = []
+    end = "compacted" if compacted else ""
+    try:
+        async with aclosing(reader.history(key, revision or current, hints)) as versions:
+            async for version in versions:
+                if changes and not changes[-1]["version"]:
+                    changes[-1]["lease"] = _lease(version)
+                if len(changes) == limit:
+                    end = "more"
+                    break
+                changes.append(_change(version, values))
+                if values and version.version:
+                    changes[-1]["text"] = full_value(version.value)
+                    await trio.lowlevel.checkpoint()
+    except ValueError as error:
+        if str(error) != errors.COMPACTED.text:
+            raise
+        end = "compacted"
+    return {"changes": changes, "end": end}
+
+
+def _change(version: Version, values: bool) -> Json:
+    return {
+        "revision": version.mod_revision,
+        "created": version.create_revision,
+        "version": version.version,
+        "lease": _lease(version),
+        "value": (brief_value if values else hidden_value)(version.value),
+    }
+
+
+def _lease(version: Version | None) -> str:
+    return f"{version.lease:x}" if version and version.lease else ""

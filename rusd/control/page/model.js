@@ -1,0 +1,163 @@
+// The timeline's entries (see rows.py), their clients, and who made each change.
+
+import { contains } from "./bytes.js";
+
+const MAX_ENTRIES = 20_000;
+const MAX_LANES_PER_PROGRAM = 6;
+const HUES = [250, 160, 62, 335, 205, 290, 110];
+const LEASE_USES = ["Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Lock/Lock", "Election/Campaign"];
+
+const idOf = ({ kind, client, peer, agent }) => ({ action: "test", lease: "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
+
+/** A named client, a connection, the test, or etcd itself. */
+class Client {
+  entries = 0;
+  first = Infinity;
+  last = 0;
+  program = "";
+
+  constructor(id, { client, peer, agent }) {
+    this.isBuiltIn = id === "test" || id === "etcd";
+    Object.assign(this, { id, peer: peer ?? "", agent: agent ?? "", name: this.isBuiltIn ? `(${id})` : client });
+    [, this.host, this.port = ""] = /^(.*?)(:\d+)?$/s.exec(this.peer);
+  }
+
+  /** The best guess at the program that this connection belongs to. */
+  get owner() {
+    const host = ["127.0.0.1", "[::1]", ""].includes(this.host) ? "" : ` ${this.host}`;
+    return this.program || (this.agent.split(/[ /]/)[0] || "client") + host;
+  }
+
+  get label() {
+    return this.name || `${this.owner} ${this.port}`;
+  }
+
+  get isShort() {
+    return this.entries < 4 || this.last - this.first < 1;
+  }
+}
+
+export class Model {
+  entries = []; // sorted by number
+  lanes = [];
+  summary = { now: 0, last: 0, faults: [], members: [] };
+  version = 0; // increases when the entries or the lanes change
+  lost = 0;
+  connections = 0; // how many have been seen
+  #byId = new Map();
+  #clients = new Map();
+  #hues = new Map();
+  #causes = new Map(); // the entries for each revision, lock key and lease
+  #programs = {};
+
+  add(entries, summary) {
+    this.summary = summary;
+    if (entries.length === 0) return;
+    for (const entry of entries) {
+      const [known, who] = [this.#byId.get(entry.id), this.#register(entry)];
+      if (known) this.#remove(known); // a call has finished, or has continued after a hold
+      this.#byId.set(entry.id, Object.assign(entry, { who }));
+      for (const name of this.#namesOf(entry)) this.#causes.set(name, (this.#causes.get(name) ?? new Set()).add(entry));
+    }
+    this.#sort();
+  }
+
+  /** Note that the entries with after < number <= until are gone. */
+  addGap(after, until) {
+    this.lost += until - after;
+    this.#byId.set(-until, { kind: "gap", id: -until, number: until, count: until - after });
+    this.#sort();
+  }
+
+  setPrograms(programs) {
+    this.#programs = programs;
+    for (const client of this.#clients.values()) client.program ||= programs[client.peer] ?? "";
+    this.#assignLanes();
+  }
+
+  find(id) {
+    return this.#byId.get(id);
+  }
+
+  pendingNumbers() {
+    return this.entries.filter((entry) => entry.pending && entry.number > this.summary.dropped).map((entry) => entry.number);
+  }
+
+  /** Return the client of an entry or a watch. */
+  clientOf(fields) {
+    const id = idOf(fields);
+    return this.#clients.get(id) ?? Object.assign(new Client(id, fields), { program: this.#programs[fields.peer] ?? "" });
+  }
+
+  /** Return the client that last renewed a lease, or that was granted it. */
+  holderOf(lease) {
+    if (lease.client) return this.clientOf({ client: lease.client });
+    return this.#about(`lease ${lease.id}`).findLast((entry) => LEASE_USES.includes(entry.method))?.who;
+  }
+
+  /** Return the entry that made a change to a key, if the timeline has it. */
+  causeOf(key, { revision, version, lease }) {
+    const write = this.#about(revision).find((entry) => entry.writes.some((range) => contains(range, key)));
+    if (write) return write;
+    if (version) return this.#about(`queue ${key}`).find((entry) => entry.pending || !(entry.revision < revision));
+    const ends = this.#about(`lease ${lease}`).filter((entry) => entry.revision >= revision);
+    const revocation = ends.find((entry) => entry.method === "Lease/LeaseRevoke" && entry.revision === revision);
+    // The proxy notices an expiry only later.
+    return revocation ?? ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || !this.summary.canRestart));
+  }
+
+  #about(name) {
+    return [...(this.#causes.get(name) ?? [])].sort((a, b) => a.number - b.number);
+  }
+
+  #namesOf({ writes, revisions = [], queues = [], leases = [] }) {
+    return [...(writes ? revisions : []), ...queues.map((key) => `queue ${key}`), ...leases.map((id) => `lease ${id}`)];
+  }
+
+  #register(entry) {
+    const client = this.clientOf(entry);
+    if (client.entries++ === 0 && !client.name) this.connections++;
+    this.#clients.set(client.id, client);
+    return Object.assign(client, { first: Math.min(client.first, entry.time), last: Math.max(client.last, entry.time) });
+  }
+
+  #remove(entry) {
+    this.#byId.delete(entry.id);
+    for (const name of this.#namesOf(entry)) {
+      if (this.#causes.get(name)?.delete(entry) && this.#causes.get(name).size === 0) this.#causes.delete(name);
+    }
+    if (entry.who && --entry.who.entries === 0) this.#clients.delete(entry.who.id);
+  }
+
+  #sort() {
+    this.entries = [...this.#byId.values()].sort((a, b) => a.number - b.number);
+    for (const entry of this.entries.splice(0, this.entries.length - MAX_ENTRIES)) {
+      this.#remove(entry);
+      if (entry.who) this.lost++;
+    }
+    this.#assignLanes();
+  }
+
+  /** Give each client a lane.  If a program has many connections, the short ones share a lane, or all do. */
+  #assignLanes() {
+    const clients = [...this.#clients.values()].sort((a, b) => a.isBuiltIn - b.isBuiltIn || a.first - b.first);
+    this.lanes = [];
+    for (const [owner, all] of Map.groupBy(clients, (client) => (client.name ? client.id : client.owner))) {
+      let alone = all.length > MAX_LANES_PER_PROGRAM ? all.filter((client) => !client.isShort) : all;
+      if (alone.length > MAX_LANES_PER_PROGRAM && all[0].program) alone = [];
+      const rest = alone === all ? [] : all.filter((client) => client.isShort || alone.length === 0);
+      for (const client of alone) this.#addLane(client.id, client.label, [client]);
+      if (rest.length) this.#addLane(`*${owner}`, `${owner} ×${rest.length}`, rest);
+    }
+    this.#hues = new Map(this.lanes.map((lane) => [lane.id, lane.hue]));
+    this.version++;
+  }
+
+  #addLane(id, label, clients) {
+    if (!this.#hues.has(id)) this.#hues.set(id, HUES[this.#hues.size % HUES.length]);
+    const lane = { id, label, clients, hue: this.#hues.get(id), index: this.lanes.length };
+    lane.colour = `oklch(0.62 ${clients[0].isBuiltIn ? 0 : 0.14} ${lane.hue})`;
+    for (const client of clients) client.lane = lane;
+    this.lanes.push(lane);
+  }
+}

@@ -1,0 +1,129 @@
+"""The requests that the page sends to the control API.  They are private, and can change in any release.
+
+The server keeps no state for a page and limits every response, so a stalled tab costs nothing.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from typing import Any
+from urllib.parse import parse_qsl
+
+import trio
+
+from rusd.control.commands import commands_for
+from rusd.control.declarations import Target
+from rusd.control.handles import Handles
+from rusd.control.page import keys, rows, template
+from rusd.control.page.rows import Json
+from rusd.control.page.saving import saved_page
+from rusd.control.page.state import State
+from rusd.control.requests import error_response
+from rusd.control.snippets import LANGUAGES, Invocation
+from rusd.control.wire import Codec
+from rusd.environment.system.clients import connected_programs
+from rusd.rpc.net import HttpResponse
+
+_MAX_ROWS = 400
+_MAX_ITEMS = 100
+_STEP_SECONDS = 0.002
+
+
+class PageRoutes:
+    """Responds to the page's :attr:`queries` about ``state``."""
+
+    def __init__(self, state: State, handles: Handles) -> None:
+        self._state = state
+        self._handles = handles
+        self._timeline = state.faults.timeline
+        self._one_thread = trio.CapacityLimiter(1)
+        self.queries: dict[str, Callable[..., Any]] = {
+            "/page/entries": self._entries,
+            "/page/details": self._details,
+            "/page/programs": self._programs,
+            "/page/keys": self._keys,
+            "/page/history": self._history,
+            "/page/watches": self._watches,
+            "/page/leases": self._leases,
+            "/page/lines": self._lines,
+        }
+
+    async def saved_page(self, title: str, values: bool, since: int) -> str:
+        """Return the page with its data."""
+        return "".join([part async for part in saved_page(self._state, title, values, since)])
+
+    async def respond_with_saved_page(self, query: str) -> HttpResponse:
+        """Handle ``GET /timeline.html``."""
+        given = dict(parse_qsl(query, keep_blank_values=True))
+        title, values, since = given.pop("title", ""), given.pop("values", "false"), given.pop("since", "0")
+        if given or values not in ("true", "false") or not since.isdecimal() or len(since) > 20:
+            return error_response(
+                400, f"the parameters are title=TEXT, values=true and since=N, not {query!r}"
+            )
+
+        async def body() -> AsyncGenerator[bytes, None]:
+            async with aclosing(saved_page(self._state, title, values == "true", int(since))) as parts:
+                async for part in parts:
+                    yield part.encode(errors="replace")
+
+        headers, _, _ = await trio.to_thread.run_sync(template)
+        return HttpResponse(200, headers, body(), is_finite=True)
+
+    async def _entries(self, after: int, until: int | None = None, pending: list[int] | None = None) -> Json:
+        """Return the newest entries with ``after < number <= until``, and the ``pending`` ones if finished.
+
+        The result covers the numbers above ``from``.  The page asks for the older ones when it has time.
+        """
+        timeline, summary = self._timeline, self._state.summary()
+        last = timeline.last_number if until is None else min(until, timeline.last_number)
+        first = max(after, last - _MAX_ROWS)
+        if until is None:
+            timeline.last_shown = last
+        entries = [each for number in range(first, last) if (each := timeline.find(number + 1))]
+        entries += [each for each in map(timeline.find, pending or ()) if each and each.is_done][:_MAX_ROWS]
+        found, deadline = [], trio.current_time() + _STEP_SECONDS
+        for entry in entries:
+            found.append(rows.row(entry, values=True))
+            if trio.current_time() > deadline:
+                await trio.lowlevel.checkpoint()
+                deadline = trio.current_time() + _STEP_SECONDS
+        return {"summary": summary, "from": first, "entries": found}
+
+    def _details(self, number: int) -> Json:
+        if (entry := self._timeline.find(number)) is None:
+            raise ValueError("the server no longer has this entry")
+        return rows.details(entry, values=True)
+
+    async def _programs(self) -> dict[str, str]:
+        return await trio.to_thread.run_sync(connected_programs, limiter=self._one_thread)
+
+    async def _keys(self, prefix: str, start: str, revision: int, written: list[str]) -> Json:
+        recent = [_decode_key(key) for key in written[: keys.PAGE_SIZE]]
+        async with self._state.reader() as reader:
+            return await keys.listing(reader, _decode_key(prefix), _decode_key(start), revision, recent)
+
+    async def _history(self, key: str, revision: int, hints: list[int]) -> Json:
+        async with self._state.reader() as reader:
+            return await keys.history(reader, _decode_key(key), revision, hints[:_MAX_ITEMS], values=True)
+
+    async def _watches(self, skip: int) -> Json:
+        return await self._state.watches(skip, _MAX_ITEMS)
+
+    async def _leases(self, skip: int) -> Json:
+        return await self._state.leases(skip, _MAX_ITEMS)
+
+    def _lines(self, command: str, arguments: object) -> dict[str, str]:
+        """Return a command as a line for a test in each language."""
+        target = Target.CLUSTER if self._state.servers()[1:] else Target.MEMBER
+        for each in commands_for(target):
+            if each.name == command:
+                values = Codec(each, self._handles, {}).read(json.dumps(arguments).encode())
+                invocation = Invocation(command, values, target)
+                return {name: "\n".join(language.write([invocation])) for name, language in LANGUAGES.items()}
+        raise ValueError(f"there is no command {command!r}")
+
+
+def _decode_key(key: str) -> bytes:
+    return key.encode("latin-1")

@@ -1,0 +1,142 @@
+"""Converts timeline entries to the page's JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Any
+
+from rusd.control.calls import KeyRange
+from rusd.control.describing import Style, describe_outcome, describe_request
+from rusd.control.entries import Entry
+from rusd.control.methods import QUEUEING
+from rusd.control.page.messages import brief_value, format_message
+from rusd.control.timeline import implicit_lease
+
+Json = dict[str, Any]
+
+_STYLES = {False: Style(values=False), True: Style(show_value=brief_value)}
+_MAX_KEYS = 256
+_MAX_KEY_BYTES = 1024
+_MAX_TEXT = 400
+
+
+def encode_key(key: bytes) -> str:
+    """Return a key with one character for each byte."""
+    return key.decode("latin-1")
+
+
+def encode_range(keys: KeyRange) -> tuple[str, str]:
+    """Return a range's start and end.  A huge key is replaced by a prefix."""
+    if len(keys.key) > _MAX_KEY_BYTES:
+        keys = KeyRange.of_prefix(keys.key[:_MAX_KEY_BYTES])
+    return encode_key(keys.key), encode_key(keys.end[:_MAX_KEY_BYTES])
+
+
+def caller(entry: Entry) -> Json:
+    """Return the fields that identify an entry's client."""
+    return {
+        "client": entry.client,
+        "peer": entry.peer.rpartition("@")[2],
+        "agent": (entry.agent or b"")[:100].decode(errors="replace"),
+        "member": entry.member,
+    }
+
+
+def row(entry: Entry, values: bool) -> Json:
+    """Return what the page needs to list and filter an entry.  Empty fields are left out.
+
+    ``writes`` are the keys that the entry has changed, and ``revisions`` are the revisions that it created.
+    """
+    style, revision = _STYLES[values], entry.revision
+    fields = caller(entry) | {
+        "id": entry.id,
+        "number": entry.number,
+        "kind": entry.kind,
+        "method": entry.call,
+        "request": describe_request(entry, style=style)[:_MAX_TEXT],
+        "outcome": describe_outcome(entry, style=style)[:_MAX_TEXT],
+        "error": entry.error and entry.error.message,
+        "revision": revision or max(entry.revisions, default=0),
+        "faults": list(entry.faults),
+        "pending": not entry.is_done,
+    }
+    if entry.kind == "event":
+        fields |= _event_fields(entry)
+    elif entry.kind == "call":
+        fields |= _call_fields(entry, revision)
+    elif entry.kind == "lease":
+        fields["leases"] = [f"{entry.lease:x}"]
+    elif entry.keys is not None:
+        keys = _ranges([entry.keys])
+        fields |= {"keys": keys, "writes": keys, "revisions": list(entry.revisions)}
+    return {name: value for name, value in fields.items() if value} | {"time": round(entry.time, 4)}
+
+
+def details(entry: Entry, values: bool) -> Json:
+    """Return an entry's request and response in full."""
+    if entry.call is None:
+        return {}
+    texts = {"request": format_message(entry.call.request, values)}
+    if (response := entry.response) is not None:
+        rest = f"\n… ({entry.cut_bytes:,} bytes, too large to record)" if entry.cut_bytes else ""
+        texts["response"] = format_message(response, values) + rest
+    return texts
+
+
+def _event_fields(entry: Entry) -> Json:
+    assert entry.call is not None
+    if (response := entry.response).canceled:
+        return {"keys": _ranges(entry.call.access.reads), "error": "the watch was cancelled"}
+    return {"keys": _ranges(KeyRange(event.kv.key) for event in response.events)}
+
+
+def _call_fields(entry: Entry, revision: int) -> Json:
+    call = entry.call
+    assert call is not None
+    access, response = call.access, entry.response
+    leases = list(dict.fromkeys(access.leases))
+    if response is not None and not leases:
+        leases = [response.ID if call == "Lease/LeaseGrant" else implicit_lease(entry)]
+    fields: Json = {
+        "access": access.kind,
+        "keys": _ranges([*access.writes, *access.reads]),
+        "leases": [f"{lease:x}" for lease in leases[:_MAX_KEYS] if lease],
+    }
+    if call in QUEUEING:  # its key is written long before it gets a response
+        fields["queues"] = [encode_key(call.request.name) + f"/{lease}" for lease in fields["leases"]]
+    elif response is not None and access.writes:
+        fields |= {"writes": _ranges(_written(entry, response)), "revisions": [revision]}
+    elif call.is_range and call.request.revision > 0 and entry.applied:
+        fields["revision"] = call.request.revision
+    if entry.error is None and entry.gave_up:
+        fields["error"] = "the client gave up"
+    elif getattr(response, "canceled", False):
+        fields["error"] = "the watch was refused"
+    return fields
+
+
+def _written(entry: Entry, response: Any) -> Iterable[KeyRange]:
+    """Return the keys that a call has changed.  A call without an effect reports another call's revision."""
+    assert entry.call is not None
+    if entry.cut_bytes or entry.call not in ("KV/Txn", "KV/DeleteRange"):
+        return entry.call.access.writes
+    if entry.call == "KV/DeleteRange":
+        return entry.call.access.writes if response.deleted else ()
+    written, transactions = [], [(entry.call.request, response)]
+    while transactions:
+        txn, result = transactions.pop()
+        for asked, done in zip(
+            txn.success if result.succeeded else txn.failure, result.responses, strict=False
+        ):
+            if asked.HasField("request_put"):
+                written.append(KeyRange(asked.request_put.key))
+            elif done.response_delete_range.deleted:
+                written.append(KeyRange(asked.request_delete_range.key, asked.request_delete_range.range_end))
+            elif asked.HasField("request_txn"):
+                transactions.append((asked.request_txn, done.response_txn))
+    return written
+
+
+def _ranges(ranges: Iterable[KeyRange]) -> list[tuple[str, str]]:
+    return list(dict.fromkeys(map(encode_range, islice(ranges, _MAX_KEYS))))

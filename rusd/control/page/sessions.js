@@ -1,0 +1,71 @@
+// The open watches and leases.
+
+import { html } from "../../web/vendor/preact.js";
+import { contains, selecting, showRange } from "./bytes.js";
+import { ExpireButton } from "./faults.js";
+import { ClientName, KeyLink, QueryStatus, count } from "./parts.js";
+import { NO_FILTER } from "./timeline.js";
+
+const PAGE_SIZE = 100;
+
+function List({ app, query, children }) {
+  const skip = app.skipped[app.tab];
+  const move = (step) => () => app.set({ skipped: { ...app.skipped, [app.tab]: skip + step } });
+  return html`
+    <${QueryStatus} query=${query} />
+    ${app.saved && html`<p class="note">As they were when the page was saved.${query.result?.hasMore && " The file has only some of them."}</p>`}
+    ${query.result?.total === 0 && html`<p class="muted">There are no ${app.tab.toLowerCase()}.</p>`}
+    <ul class="items">${query.result?.items.map(children)}</ul>
+    <div class="bar">
+      ${skip > 0 && html`<button onClick=${move(-PAGE_SIZE)}>Previous</button>`}
+      ${query.result?.hasMore && !app.saved && html`<button onClick=${move(PAGE_SIZE)}>Next</button>`}
+    </div>`;
+}
+
+export function Watches({ app, query }) {
+  const { model } = app;
+  return html`
+    <${List} app=${app} query=${query}>${(watch) => html`
+      <li key=${watch.id}>
+        <div class="bar">
+          <code>${showRange(watch.keys)}</code>
+          ${watch.count > 1 && html`<span class="tag strong">${count(watch.count, "watch", "watches")}</span>`}
+          ${app.canInject && html`
+            <button class="last" title="End this watch's stream with an error. Other watches on that stream end too."
+              onClick=${() => app.inject("break_watches", selectingWatch(watch, query.result))}>Break</button>`}
+        </div>
+        <div class="bar">
+          <${ClientName} client=${model.clientOf(watch)} />
+          <span class="muted">
+            ${model.summary.members.length > 1 && `at ${watch.member}, `}
+            open for ${Math.max(model.summary.now - watch.time, 0).toFixed(0)} s, ${count(watch.events, "event")}
+          </span>
+        </div>
+      </li>`}<//>`;
+}
+
+/** Select a watch by its keys if that hits no other connection, because its id differs in each run of a test. */
+function selectingWatch(watch, { items, total }) {
+  const overlaps = (other) => contains(other.keys, watch.keys[0]) || contains(watch.keys, other.keys[0]);
+  const isAlsoHit = (other) => other.peer !== watch.peer && (!watch.client || other.client === watch.client) && overlaps(other);
+  const isComplete = items.reduce((sum, each) => sum + each.count, 0) === total;
+  return isComplete && !items.some(isAlsoHit) ? { ...selecting(watch.keys), client: watch.client || null } : { watch: watch.id };
+}
+
+export function Leases({ app, query }) {
+  return html`
+    <${List} app=${app} query=${query}>${(lease) => {
+      const holder = app.model.holderOf(lease);
+      return html`
+        <li key=${lease.id}>
+          <div class="bar">
+            <button class="plain link" title="Show its calls" onClick=${() => app.set({ filter: { ...NO_FILTER, key: lease.id } })}><code>${lease.id}</code></button>
+            <span>${lease.ttl ?? "?"} of ${lease.granted} s left</span>
+            <${ExpireButton} app=${app} id=${lease.id} keys=${lease.keys} text="Expire" />
+          </div>
+          ${holder ? html`<${ClientName} client=${holder} />` : html`<span class="muted">Its client is not in the timeline.</span>`}
+          ${lease.keys.map((key) => html`<div><${KeyLink} app=${app} name=${key} /></div>`)}
+          ${lease.count > lease.keys.length && html`<p class="muted">and ${count(lease.count - lease.keys.length, "more key")}</p>`}
+        </li>`;
+    }}<//>`;
+}
