@@ -745,7 +745,7 @@ class Config:
         STRING,
         "",
         "serve an HTTP API through which tests inject faults, at an address such as 127.0.0.1:0; "
-        "timeline_url in the log and the ready file shows the calls in a browser (unsafe)",
+        "the log and the ready file have the URL of its timeline page (unsafe)",
     )
     control_token: str = flag(
         STRING,

@@ -274,7 +274,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         from rusd.testing.control_port import forwarded
 
         commands = forwarded(self, Target.MEMBER)
-        options = {"env": self._credentials.env, "unmet": self.unmet, "status": self.status} | options
+        options = {"env": self._credentials.env, "unmet": self.unmet, "status": self.status, **options}
         return Routes(self._faults, self.data, commands, power=self.power, target=Target.MEMBER, **options)
 
     def status(self) -> Status:

@@ -286,7 +286,7 @@ class _Pages:
         """Save the pages.  This wraps the other hooks, so that it doesn't count an expected failure."""
         report = (yield).get_result()
         is_over = report.when == "teardown"
-        servers = self._unsaved if is_over else dict(stash_of(item.config)[_running])
+        servers = self._unsaved if is_over else stash_of(item.config)[_running].copy()
         self._unsaved = {} if is_over or report.failed else servers
         if not report.failed or NO_PAGE in stash_of(item):
             return

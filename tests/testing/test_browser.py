@@ -51,7 +51,7 @@ def test_a_server_logs_the_url_but_not_a_chosen_token(token, tmp_path) -> None:
     with running(tmp_path, "--control=:0", f"--control-token={token}", data=":memory:") as server:
         url = server.ready["timeline_url"]
         (line,) = server.log("tests can control this server; never use it for real data")
-        assert line["timeline_url"] == url.replace("hunter2", "YOUR_CONTROL_TOKEN")
+        assert line["timeline-url"] == url.replace("hunter2", "YOUR_CONTROL_TOKEN")
         api_of(url)("/sleep-at", {"point": "snapshotBeforeSend", "seconds": 2})
         assert poll(url)["summary"]["faults"] == ["sleep 2 s at snapshotBeforeSend"]
         api_of(url)("/outage", {"kind": "down"})

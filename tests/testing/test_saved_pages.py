@@ -41,7 +41,7 @@ def test_teardown(bad_teardown): pass
 def test_both(bad_teardown):
     assert False
 
-@pytest.mark.parametrize("text", ["../ " + "x" * 200])
+@pytest.mark.parametrize("text", [""], ids=["../ " + "x" * 200])
 def test_unmet(etcd, etcd_cluster, text):
     etcd.fail("write", "no leader")
 
