@@ -14,6 +14,8 @@ from rusd.control.calls import SeenCall
 from rusd.environment.system.sharing import is_self_contained
 from rusd.explore.fault_kinds import FORMS, KINDS
 from rusd.explore.findings.result import Result
+from rusd.explore.findings.trace import Finding
+from rusd.explore.rules.failure import Failure
 from rusd.explore.runs.faults import CLASSES, Site, faults_for
 from rusd.explore.runs.judge import FaultWindow
 from rusd.explore.runs.outcome import Outcome
@@ -178,6 +180,19 @@ def test_only_a_persistent_unconfirmed_failure_hides_the_injection_points_that_p
         result.count_run(plan, [FaultWindow(("expire",))], has_failed=False, is_decided=is_decided)
     result.note_unconfirmed(plan, "why", is_transient=is_transient)
     assert [(row.sign, row.text) for row in result.rows()] == [expected]
+
+
+def test_a_row_describes_the_run_that_confirmed_its_failure():
+    result, plan = Result(), Plan.from_token(token := "a.idle.1=expire")
+    result.allowed_faults, result.steady_states = ["expire"], {"a": "keeps k"}
+    first, rerun = (
+        Failure.of("no-recovery", "a", "gives up"),
+        Failure.of("endless-retry", "a", "loops", waited=66),
+    )
+    finding = Finding(first, [], actors=["a"], replay=token, command="", run=1, origin="")
+    result.mark(first, plan, Execution(("a",), (), ()), finding, rerun)
+    assert [row.text for row in result.rows()] == ["endless-retry: loops"]
+    assert not result.needs_mark(first, plan)
 
 
 def test_a_fault_with_nothing_to_hit_is_reported_as_such_even_if_the_search_was_cut_short():

@@ -8,7 +8,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.explore.history import Incident, Obstacle, Start, Wait
 from rusd.explore.rules.endings import judge_end, programming_error
-from rusd.explore.rules.failure import Failure, Unprovable
+from rusd.explore.rules.failure import Unprovable
 from rusd.explore.rules.hangs import judge_hang
 from rusd.explore.rules.harm import data_of, judge_data
 from rusd.explore.rules.leaders import two_leaders
