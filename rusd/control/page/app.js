@@ -1,6 +1,6 @@
 // Starts the page, and holds what the user has selected.
 
-import { html, render, useEffect } from "../../web/vendor/preact.js";
+import { html, render, useEffect, useState } from "../../web/vendor/preact.js";
 import { ActiveFaults, Faults, Lines } from "./faults.js";
 import { Keys } from "./keys.js";
 import { Model } from "./model.js";
@@ -37,14 +37,14 @@ class App {
   set(changes) {
     Object.assign(this, changes);
     this.selected &&= this.model.find(this.selected.id) ?? this.selected;
-    render(html`<${Page} app=${this} />`, document.getElementById("app"));
+    this.redraw({});
   }
 
   select(entry) {
     this.set({ selected: entry, isFollowing: false });
   }
 
-  connect() {
+  reconnect() {
     this.source.run();
     this.set({ refreshes: this.refreshes + 1 });
   }
@@ -65,6 +65,7 @@ class App {
 
 function Page({ app }) {
   const { model, source, saved } = app;
+  app.redraw = useState()[1];
   const queries = {
     Watches: useQuery(app, "watches", { skip: app.skipped.Watches }, model.summary.now),
     Leases: useQuery(app, "leases", { skip: app.skipped.Leases }, model.summary.now),
@@ -82,7 +83,7 @@ function Page({ app }) {
       <span class="tag" id="mode">${mode}</span>
       ${saved && !saved.values && html`<span class="muted">To include them, set <code>RUSD_TIMELINE_VALUES=1</code>.</span>`}
       <span class="problem" role="alert">${source.problem}</span>
-      ${source.hasStopped && html`<button onClick=${() => app.connect()}>Reconnect</button>`}
+      ${source.hasStopped && html`<button onClick=${() => app.reconnect()}>Reconnect</button>`}
       <${ActiveFaults} app=${app} />
     </header>
     <${Timeline} app=${app} />
@@ -103,5 +104,5 @@ if (app.saved?.title) document.title = `${app.saved.title} – rusd timeline`;
 addEventListener("hashchange", () => location.reload());
 addEventListener("resize", () => app.set());
 addEventListener("keydown", (event) => event.key === "Escape" && app.set({ selected: null }));
-if (app.saved) app.set();
-else app.connect();
+render(html`<${Page} app=${app} />`, document.getElementById("app"));
+if (!app.saved) app.source.run();
