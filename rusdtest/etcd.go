@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -32,7 +33,10 @@ type Etcd struct {
 // A session is the state shared by all of a test's handles for one server, including member and subtest handles.
 type session struct {
 	controlToken string
+	timelineURL  string
 	budget       *budget
+	owner        string                    // the name of the test
+	savePageOnce func() string             // see [Etcd.savePage]
 	isControlled atomic.Bool               // whether the test has sent a request
 	excused      atomic.Pointer[[]string]  // the faults that were unmet when a command last skipped a subtest
 	leaderless   atomic.Pointer[time.Time] // when the last LoseLeader ends
@@ -63,7 +67,8 @@ type Credentials struct {
 func newEtcd(t testing.TB, file ready, lines *budget) *Etcd {
 	t.Helper()
 	etcd := &Etcd{Credentials: file.Credentials, t: t, controlURL: file.ControlURL}
-	etcd.session = &session{controlToken: file.ControlToken, budget: lines}
+	etcd.session = &session{controlToken: file.ControlToken, timelineURL: file.TimelineURL, budget: lines, owner: t.Name()}
+	etcd.savePageOnce = sync.OnceValue(func() string { return etcd.savePage(etcd.owner) })
 	etcd.Address = etcd.address(file.ClientURLs, file.Env)
 	if len(file.Members) > 0 {
 		etcd.cluster = &Cluster{Etcd: etcd}

@@ -61,9 +61,16 @@ func (etcd *Etcd) hold(name string, given arguments, options []Option) *Hold {
 	hold := &Hold{etcd: etcd}
 	etcd.command(name, &hold.id, given, options...)
 	// Registered here, so that it runs before an earlier cleanup that waits for the held client.
-	// An error only means that the hold is gone already.
-	etcd.t.Cleanup(func() { etcd.request(http.MethodPost, "release", arguments{"hold": hold.id}) })
+	etcd.t.Cleanup(func() { etcd.endFault("release", arguments{"hold": hold.id}) })
 	return hold
+}
+
+// endFault ends a hold or an outage after a test. A failed test saves its page first, so that it shows the fault.
+func (etcd *Etcd) endFault(command string, given arguments) {
+	if etcd.t.Name() == etcd.owner && hasFailed(etcd.t) {
+		etcd.savePageOnce()
+	}
+	etcd.request(http.MethodPost, command, given) // an error only means that the fault is gone already
 }
 
 // Wait blocks until the hold has caught a call or an event. Options: [Count], [Timeout].
@@ -133,7 +140,7 @@ func (etcd *Etcd) Outage(kind string, options ...Option) *Outage {
 	outage := &Outage{etcd: etcd}
 	etcd.command("outage", &outage.id, arguments{"kind": kind}, options...)
 	// Registered here, so that it runs before an earlier cleanup that needs the server.
-	etcd.t.Cleanup(func() { etcd.request(http.MethodPost, "end-outage", arguments{"outage": outage.id}) })
+	etcd.t.Cleanup(func() { etcd.endFault("end-outage", arguments{"outage": outage.id}) })
 	return outage
 }
 

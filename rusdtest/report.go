@@ -33,7 +33,7 @@ func (etcd *Etcd) report() {
 	if len(unmet) > 0 || hasFailed(t) {
 		text, err := etcd.shortTimeline(etcd.budget.share() * 3 / 4)
 		etcd.check("timeline", err)
-		t.Logf("etcd timeline:\n%s", text)
+		t.Logf("etcd timeline:\n%s%s", text, etcd.savePageOnce())
 	}
 	if len(unmet) > 0 { // last, because Ginkgo's Errorf doesn't return
 		t.Errorf("rusdtest: %s", strings.Join(unmet, "\nrusdtest: "))
@@ -77,6 +77,7 @@ func (etcd *Etcd) reportBeforeTimeout() (cancel func()) {
 	timer := time.AfterFunc(left-min(timeForTimeline, left/3), func() {
 		// This is short, because the test may still fail and log its timeline again.
 		if text, err := etcd.shortTimeline(etcd.budget.share() / 5); err == nil {
+			text += etcd.savePage(name)
 			fmt.Fprintf(os.Stderr, "rusdtest: %s is still running shortly before -timeout; etcd timeline:\n%s\n", name, text)
 		}
 	})

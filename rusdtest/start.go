@@ -17,7 +17,8 @@
 //
 // Methods call t.Fatal instead of returning errors, so call them from the test's own goroutine. When a test ends, its
 // holds are released, and it fails if a planned error was never triggered. A failed test logs the timeline. With
-// Kubernetes, the timeline shows objects and their changed fields.
+// Kubernetes, the timeline shows objects and their changed fields. If RUSD_TIMELINE_DIR names a folder, a failed test
+// also saves the timeline there as a web page.
 package rusdtest
 
 import (
@@ -38,6 +39,7 @@ type ready struct {
 	ClientURLs   []string          `json:"client_urls"`
 	ControlURL   string            `json:"control_url"`
 	ControlToken string            `json:"control_token"`
+	TimelineURL  string            `json:"timeline_url"`
 	Env          map[string]string `json:"env"`
 	Members      []ready           `json:"members"`
 	Removed      bool              `json:"removed"`

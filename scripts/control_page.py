@@ -34,6 +34,8 @@ RESULTS = """\
   The request is in the format of etcd's JSON gateway.
 - A *lease* has `id`, `ttl`, `granted_ttl`, `keys` and `client`. Its id is a decimal string, because
   JavaScript would round the number. An argument can be such a string or a number.
+- A *watch* has `id`, `key`, `range_end`, `client`, and the number of `events` that it has received. Its id is
+  for `/break-watches`, and is not etcd's watch id. `range_end` is empty for a single key.
 
 ## GET requests
 
@@ -43,7 +45,21 @@ RESULTS = """\
 | `/unmet` | a list that describes the planned faults that haven't hit a call |
 | `/timeline.txt`, `/timeline` | the timeline as text, or as JSON. `?values=true` adds the values of keys. |
 | `/objects.txt` | the timeline [in Kubernetes' terms](../kubernetes.md#what-a-failed-test-shows) |
-| `/ready-file` | a cluster's current ready file, which changes with its members |"""
+| `/ready-file` | a cluster's current ready file, which changes with its members |
+| `/page` | the live [timeline page](../testing/timeline.md) |
+| `/timeline.html` | that page as one file, which opens without a server |
+
+`/page` needs no token, because it contains no data. Open it with the ready file's `timeline_url`, which has
+the token in its fragment. The `POST /page/*` requests are private to the page, and may change in any release.
+
+`/timeline.html` also shows the open watches, leases and active faults, so fetch it before you clean up after
+a test. Its parameters are optional:
+
+| parameter | meaning |
+|---|---|
+| `title=TEXT` | The page's title, such as the name of the test. |
+| `values=true` | Include the values of keys. |
+| `since=N` | Include only the timeline entries with a number greater than `N`. |"""
 
 TARGETS = {
     Target.SERVER: "a plain server",

@@ -15,7 +15,7 @@ import pytest
 
 from rusd.vendoring import java
 from rusd.vendoring.command import main
-from tests.interop.test_vendored_node import HELPERS, wait_until_no_process_has
+from tests.interop.test_vendored_node import HELPERS, saved_pages, wait_until_no_process_has
 from tests.support import hangs, prepare
 from tests.support.tools import etcd_binary, program
 
@@ -75,7 +75,7 @@ def test_the_example_and_the_helper(tmp_path: Path) -> None:
     shutil.copy(HELPERS / "HelperTest.java", project / "src/test/java/example")
     path = f"{prepare.python_with(prepare.UV).parent}{os.pathsep}{os.environ['PATH']}"
     variables = {"RUSD_BIN": "", "RUSD_CACHE_DIR": str(tmp_path / "cache"), "PATH": path}
-    output = run([*prepare.maven(), "-Dtest=*Test"], project, **variables)
+    output = run([*prepare.maven(), "-Dtest=*Test"], project, RUSD_TIMELINE_DIR="new/pages", **variables)
     outcomes = take_outcomes(project / "target/surefire-reports")
     assert len(outcomes) == 17, output
     assert not_passed(outcomes) == {
@@ -86,6 +86,10 @@ def test_the_example_and_the_helper(tmp_path: Path) -> None:
     }, output
     assert output.count("etcd timeline") == 3
     assert "put key-of-failed" in output
+    pages = saved_pages(output, project / "new/pages")
+    assert set(pages) == {"failsOnPurpose", "failsByItsTimeout", "failsByAnUnmetFault"}
+    assert "key-of-failed" in pages["failsOnPurpose"]
+    assert "value-of-failed" not in pages["failsOnPurpose"]
 
     variables["RUSD_ETCD_BINARY"] = str(etcd_binary())
     output = run([*prepare.maven(), "-Dtest=!HelperTest*"], project, must_pass=True, **variables)
@@ -127,7 +131,10 @@ def test_the_extension_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
     settings = ("enabled=true", "config.strategy=fixed", "config.fixed.parallelism=4")
     command += [f"--config=junit.jupiter.execution.parallel.{each}" for each in settings]
     variables = {"RUSD_BIN": RUSD, "RUSD_ETCD_BINARY": str(etcd_binary()), "PROJECT": str(tmp_path)}
-    output = run(command, tmp_path, **variables)
+    (tmp_path / "pages").mkdir()
+    (tmp_path / "pages/factory-fails.html").touch()
+    output = run(command, tmp_path, RUSD_TIMELINE_DIR="pages", RUSD_TIMELINE_VALUES="1", **variables)
+    assert "value-of-dynamic" in saved_pages(output, tmp_path / "pages")["factory-fails-2"]
     outcomes = take_outcomes(tmp_path / "reports")
     assert len(outcomes) == 14, output
     assert not_passed(outcomes) == {
@@ -147,7 +154,8 @@ def test_the_extension_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
 def test_the_rule_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
     command = compile_for_java_8(tmp_path, "4", "Rules")
     variables = {"RUSD_ETCD_BINARY": str(etcd_binary()), "PROJECT": str(tmp_path)}
-    output = run(command, tmp_path, RUSD_BIN=RUSD, **variables)
+    output = run(command, tmp_path, RUSD_BIN=RUSD, RUSD_TIMELINE_DIR="Etcd.java", **variables)
+    assert output.count("set RUSD_TIMELINE_DIR to a writable folder") == 3, output
     outcomes = take_outcomes(tmp_path / "reports")
     assert len(outcomes) == 7, output
     assert not_passed(outcomes) == {

@@ -49,6 +49,13 @@ def wait_until_no_process_has(variable: str, value: str) -> None:
     eventually(lambda: not any(map(is_left, psutil.process_iter(["environ"]))), "all processes have exited")
 
 
+def saved_pages(output: str, folder: Path) -> dict[str, str]:
+    """Return the timeline pages by name.  The output must name each file in ``folder`` that isn't empty."""
+    paths = [path for path in folder.iterdir() if path.stat().st_size]
+    assert sorted(re.findall(r"timeline page: (.*)", output)) == sorted(map(str, paths)), output
+    return {path.name.removesuffix(".html"): path.read_text() for path in paths}
+
+
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
     assert main(["node", str(tmp_path / "project" / "rusd"), f"--from={URL}"]) == 0
@@ -106,7 +113,14 @@ def output_of(runner: str, tests: str, project: Path, installed: dict[str, str])
 
 @pytest.mark.parametrize("runner", RUNNERS)
 def test_the_end_of_a_test(runner: str, project: Path, installed: dict[str, str]) -> None:
-    output = output_of(runner, "endings.js", project, installed)
+    (project / "pages").mkdir()
+    (project / "pages/hangs.html").touch()
+    variables = {"RUSD_TIMELINE_DIR": "pages", "RUSD_TIMELINE_VALUES": "1" if runner == "Jest" else "0"}
+    output = output_of(runner, "endings.js", project, installed | variables)
+    pages = saved_pages(output, project / "pages")
+    assert set(pages) == {"fails", "has-an-unmet-fault", "hangs-2"}
+    assert "key-of-failed" in pages["fails"]
+    assert ("value-of-failed" in pages["fails"]) == (runner == "Jest")
     assert any(
         f"{total}\n" in output
         for total in (
@@ -129,7 +143,9 @@ def test_the_end_of_a_test(runner: str, project: Path, installed: dict[str, str]
 
 @pytest.mark.parametrize("runner", ["node:test", "Vitest", "Jest"])
 def test_a_real_etcd_skips_the_tests_that_need_rusd(runner: str, project: Path, installed) -> None:
-    output = output_of(runner, "skips.js", project, installed | {"RUSD_ETCD_BINARY": str(etcd_binary())})
+    variables = {"RUSD_ETCD_BINARY": str(etcd_binary()), "RUSD_TIMELINE_DIR": str(project / "new/pages")}
+    output = output_of(runner, "skips.js", project, installed | variables)
+    assert len(saved_pages(output, project / "new/pages")) == 1
     totals = r"pass 1\n. fail 2\n. cancelled 0\n. skipped 5|2 failed\W+(1 passed\W+5 skipped|5 skipped, 1 )"
     assert re.search(totals, output), output
     assert output.count("needs rusd") == (4 if runner == "Vitest" else 5), output  # no reason if caught
@@ -147,13 +163,14 @@ def test_hooks_subtests_and_skips_under_node_test(project: Path, installed: dict
     program("pgrep")
     shutil.copy(HELPERS / "hooks.test.mjs", project)
     command = [program("node"), "--test", "--test-reporter=spec"]
-    variables = os.environ | rusd_bin(installed)
+    variables = os.environ | rusd_bin(installed) | {"RUSD_TIMELINE_DIR": "package.json"}
     output = subprocess.run(
         command, cwd=project, env=variables, capture_output=True, text=True, check=False
     ).stdout
     for text in (
         "put key-of-hook",
         "put key-of-subtest",
+        "set RUSD_TIMELINE_DIR to a writable folder",
         "rusd exited during the test",
         "pass 2\n",
         "fail 4\n",

@@ -57,6 +57,7 @@ import org.junit.runners.model.Statement;
 //end
  * share one server and its keys.
  * A test fails if a planned fault is never triggered, and a failed test prints the server's timeline.
+ * If RUSD_TIMELINE_DIR names a folder, it also saves the timeline there as a web page.
  *
  * <p>Methods throw {@link IllegalStateException} if the server refuses a command. If RUSD_ETCD_BINARY names a real
  * etcd, tests run on that etcd, and a test that needs rusd is skipped.
@@ -301,6 +302,15 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
     /** Returns the timeline as maps. */
     public List<Map<String, Object>> timelineEntries() {
         return file().query("timeline?values=" + showsValues);
+    }
+
+    /** Returns the URL of the live timeline page, which also works at a breakpoint. It contains the API's token. */
+    public String timelineUrl() {
+        String url = file().get("timeline_url");
+        if (url == null) {
+            throw new IllegalStateException("rusd: " + RusdLifecycle.NO_PAGE);
+        }
+        return url;
     }
 
     /** Chooses whether the timeline shows the values of keys. */

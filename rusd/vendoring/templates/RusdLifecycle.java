@@ -4,8 +4,13 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.net.URLEncoder;
+import java.nio.file.FileAlreadyExistsException;
 import java.nio.file.Files;
+import java.nio.file.InvalidPathException;
 import java.nio.file.Path;
+import java.nio.file.Paths;
+import java.nio.file.StandardOpenOption;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.HashMap;
@@ -28,6 +33,7 @@ import org.opentest4j.TestAbortedException;
 
 /** Starts and stops one server for the classes and tests that use it, and checks it after each test. */
 final class RusdLifecycle {
+    static final String NO_PAGE = "this rusd is too old for the timeline page: use a newer one";
     private static final int MAX_LINES = 300;
 
     private final int size; // 0 if this object doesn't start the server
@@ -323,7 +329,44 @@ final class RusdLifecycle {
     // ---- output
 
     private static void printTimeline(Etcd etcd, String test) {
-        print(test, "etcd timeline:\n" + shortened(etcd.timeline()));
+        print(test, "etcd timeline:\n" + shortened(etcd.timeline()) + savePage(etcd, test.replace("()", "")));
+    }
+
+    /** Saves the timeline page if RUSD_TIMELINE_DIR is set, and returns the text to append to the timeline. */
+    private static String savePage(Etcd etcd, String test) {
+        String folder = System.getenv().getOrDefault("RUSD_TIMELINE_DIR", "");
+        if (folder.isEmpty()) {
+            return "";
+        }
+        if (etcd.file().get("timeline_url") == null) {
+            return "\ntimeline page not saved: " + NO_PAGE;
+        }
+        boolean values = etcd.showsValues || "1".equals(System.getenv("RUSD_TIMELINE_VALUES"));
+        String name = String.format("%.100s", test.replaceAll("[^A-Za-z0-9._-]+", "-"));
+        try {
+            String title = URLEncoder.encode(String.format("%.500s", test), "UTF-8");
+            String page = etcd.file().request("timeline.html?title=" + title + "&values=" + values, null);
+            return "\ntimeline page: " + writeNewPage(Paths.get(folder).toAbsolutePath(), name, page);
+        } catch (IOException | InvalidPathException error) {
+            return "\ntimeline page not saved: " + error.getMessage() + "; set RUSD_TIMELINE_DIR to a writable folder";
+        } catch (RuntimeException error) {
+            return "\ntimeline page not saved: " + error.getMessage() + "; check that the server is still running";
+        }
+    }
+
+    /** Writes NAME.html, or NAME-2.html and so on if that exists, and returns the path. */
+    private static Path writeNewPage(Path folder, String name, String page) throws IOException {
+        if (!Files.isDirectory(folder)) { // in older JDKs, createDirectories refuses a link to a folder
+            Files.createDirectories(folder);
+        }
+        for (int number = 1; ; number++) {
+            Path path = folder.resolve(name + (number > 1 ? "-" + number : "") + ".html");
+            try {
+                return Files.write(path, page.getBytes(UTF_8), StandardOpenOption.CREATE_NEW);
+            } catch (FileAlreadyExistsException taken) {
+                // Try the next number.
+            }
+        }
     }
 
     private static void print(String test, String text) {

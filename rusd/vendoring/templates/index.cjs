@@ -11,6 +11,8 @@ const MAX_LINES = 300;
 const MAX_SERVERS = 64; // the limit of `rusd cluster --on-demand`
 const MAX_IMPORT_WAIT_MS = 60_000;
 const POLL_MS = 5;
+const INITIAL_FOLDER = process.cwd(); // a test may change into a temporary folder
+const NO_PAGE = 'this rusd is too old for the timeline page: use a newer one';
 
 // ---- the program
 
@@ -183,7 +185,7 @@ async function request(file, route, body) {
     const error = new Error(`rusd: ${route}: the server was stopped or has exited (${failure})`);
     throw Object.assign(error, { isUnreachable: true });
   }
-  if (status === 200) return route.includes('.txt') ? text : JSON.parse(text);
+  if (status === 200) return route.startsWith('timeline.') ? text : JSON.parse(text);
   const advice = "this server can't do that; if it is older than this helper, use a newer rusd: ";
   const mayBeOld = status === 404 || text.includes("no argument 'base64'");
   const refusal = JSON.parse(text);
@@ -298,6 +300,11 @@ class Etcd {
     return request(files.get(this), `timeline?values=${Boolean(this.showValues)}`);
   }
 
+  get timelineUrl() {
+    if (!files.get(this).timeline_url) throw new Error(`rusd: ${NO_PAGE}`);
+    return files.get(this).timeline_url;
+  }
+
   async use(t) {
     if (this.#isInUse) throw new Error('rusd: another test is using this server. Concurrent tests need startEtcd().');
     const skip = joinTest(t, (test) => this.#finishUse(test));
@@ -350,8 +357,38 @@ async function report(etcd, test) {
   for (const [name, text] of Object.entries(await etcd.takeHints())) test.log(`rusd: hint ${name}: ${text}`);
   const unmet = test.isSkipped ? [] : await etcd.unmet();
   test.hasFailed ||= unmet.length > 0;
-  if (test.hasFailed) test.log(`etcd timeline:\n${shortened(await etcd.timeline())}`);
+  if (test.hasFailed) test.log(`etcd timeline:\n${shortened(await etcd.timeline())}${await savePage(etcd, test.name)}`);
   if (unmet.length > 0) throw new Error(`rusd: ${unmet.join('; ')}`);
+}
+
+/** Saves the timeline page if RUSD_TIMELINE_DIR is set, and returns the text to append to the timeline. */
+async function savePage(etcd, title = 'test') {
+  if (!process.env.RUSD_TIMELINE_DIR) return '';
+  if (!files.get(etcd).timeline_url) return `\ntimeline page not saved: ${NO_PAGE}`;
+  const folder = path.resolve(INITIAL_FOLDER, process.env.RUSD_TIMELINE_DIR);
+  const values = Boolean(etcd.showValues) || process.env.RUSD_TIMELINE_VALUES === '1';
+  try {
+    const query = new URLSearchParams({ title: title.slice(0, 500), values });
+    const page = await request(files.get(etcd), `timeline.html?${query}`);
+    return `\ntimeline page: ${writeNewPage(folder, title.replace(/[^\w.-]+/g, '-').slice(0, 100), page)}`;
+  } catch (error) {
+    const advice = error.syscall ? 'set RUSD_TIMELINE_DIR to a writable folder' : 'check that the server is still running';
+    return `\ntimeline page not saved: ${error.message}; ${advice}`;
+  }
+}
+
+/** Writes NAME.html, or NAME-2.html and so on if that exists, and returns the path. */
+function writeNewPage(folder, name, page) {
+  fs.mkdirSync(folder, { recursive: true });
+  for (let number = 1; ; number++) {
+    const file = path.join(folder, `${name}${number > 1 ? `-${number}` : ''}.html`);
+    try {
+      fs.writeFileSync(file, page, { flag: 'wx' });
+      return file;
+    } catch (error) {
+      if (error.code !== 'EEXIST') throw error;
+    }
+  }
 }
 
 /** Returns the last lines of the text. If it omits any, it saves the full text and names that file. */
@@ -431,7 +468,7 @@ function enableNodeSkips(t) {
 const nodeCleanups = new WeakMap();
 
 /**
- * Calls `finish` with `{ hasFailed, isSkipped, log }` at the end of the test that has the context `t`.
+ * Calls `finish` with `{ name, hasFailed, isSkipped, log }` at the end of the test that has the context `t`.
  * Returns a function that skips the test. It takes an error with the reason, which the caller must then throw.
  */
 function joinTest(t, finish) {
@@ -440,7 +477,7 @@ function joinTest(t, finish) {
     const hasState = (state) => t.task?.result?.state === state;
     t.onTestFinished(() => {
       const isSkipped = hasState('skip') || t.task?.result?.pending || t.task?.pending;
-      return finish({ hasFailed: hasState('fail') && !isSkipped, isSkipped, log: console.error });
+      return finish({ name: t.task?.name, hasFailed: hasState('fail') && !isSkipped, isSkipped, log: console.error });
     });
     // Vitest's skip would hide an earlier failure, for example from expect.soft.
     return (error) => t.task?.result?.errors?.length || t.task?.context?.skip(error.message);
@@ -461,7 +498,8 @@ function joinTest(t, finish) {
     let thrown;
     jestCleanups.push(() => {
       applyJestSkip(jestTest, thrown, log);
-      return finish({ hasFailed: jestTest.errors.length > 0, isSkipped: jestTest.status === 'skip', log });
+      const { name, errors, status } = jestTest;
+      return finish({ name, hasFailed: errors.length > 0, isSkipped: status === 'skip', log });
     });
     return (error) => skips.add((thrown = error));
   } else {
@@ -480,7 +518,7 @@ function joinTest(t, finish) {
  */
 function cleanUpAfterOtherHooks(t) {
   const [after, skip] = [t.after.bind(t), t.skip.bind(t)];
-  const test = { log: (text) => text.split('\n').forEach((line) => t.diagnostic(line)) };
+  const test = { name: t.name, log: (text) => text.split('\n').forEach((line) => t.diagnostic(line)) };
   const [cleanups, errors] = [[], []];
   let latest = 0;
   const moveToEnd = () => {

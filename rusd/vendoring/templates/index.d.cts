@@ -10,7 +10,7 @@ export type TestContext = { onTestFinished: unknown; task: unknown } | { after: 
 
 /**
  * Starts an in-memory server that stops with the test. The test fails if a planned fault is never triggered, and a
- * failed test prints the server's timeline.
+ * failed test prints the server's timeline. If RUSD_TIMELINE_DIR names a folder, it also saves a web page there.
  *
  * If RUSD_ETCD_BINARY names a real etcd, that is the server, and a test that needs rusd is skipped.
  *
@@ -112,6 +112,8 @@ export interface Etcd extends Address {
   readonly password?: string;
   /** Whether the timeline shows the values of keys. */
   showValues: boolean;
+  /** The live timeline page, which also works at a breakpoint. The URL contains the control API's token. */
+  readonly timelineUrl: string;
 
   @Etcd@
 

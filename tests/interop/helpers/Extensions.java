@@ -42,7 +42,7 @@ class Extensions {
         Stream<DynamicNode> factory() {
             return Stream.of(
                     DynamicContainer.dynamicContainer("group", singleton(dynamicTest("fails", () -> {
-                        etcd.put("key-of-dynamic", "v");
+                        etcd.put("key-of-dynamic", "value-of-dynamic");
                         fail("on purpose");
                     }))),
                     dynamicTest("is skipped", this::expectsAnotherException),

@@ -52,6 +52,11 @@ class HelperTest {
             assertEquals(Optional.empty(), etcd.get("held"));
         }
         assertEquals(Optional.of(""), etcd.get("held"));
+        post(worker.url() + "/v3/watch", "{\"create_request\": {\"key\": \"YQ==\", \"range_end\": \"w7w=\"}}");
+        etcd.waitForCall("Watch/Watch");
+        var found = etcd.watches(key("b"), client(worker)).get(0);
+        assertEquals(new Etcd.Watch(found.id(), "a", "ü", worker.name(), 0), found);
+        assertEquals(1, etcd.breakWatches(watch(found.id())));
         try (var outage = etcd.outage("no leader")) {
             assertTrue(put(etcd.url(), "k").join().contains("no leader"));
         }
@@ -82,6 +87,7 @@ class HelperTest {
         assertEquals(2, cluster.moveLeader(cluster.addMember()));
         cluster.removeMember(0);
         assertEquals(List.of(cluster.member(1).url(), cluster.member(2).url()), cluster.urls());
+        assertEquals(cluster.timelineUrl(), cluster.member(2).timelineUrl());
         cluster.member(1).fail("write", "too many requests");
         assertEquals(1, cluster.unmet().size());
         cluster.restart(1);
@@ -91,7 +97,7 @@ class HelperTest {
 
     @Test
     void failsOnPurpose() {
-        etcd.put("key-of-failed", "v");
+        etcd.put("key-of-failed", "value-of-failed");
         fail("on purpose");
     }
 

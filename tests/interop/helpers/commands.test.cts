@@ -25,6 +25,13 @@ test('faults, holds and outages', async (t) => {
   await hold.release();
   match(await held, /header/);
 
+  const watching = post(`${worker.url}/v3/watch`, { create_request: { key: base64('a'), range_end: base64('ü') } });
+  await etcd.waitForCall('Watch/Watch');
+  const [{ id, ...watch }] = await etcd.watches({ key: 'b', client: worker });
+  deepEqual(watch, { key: 'a', rangeEnd: 'ü', client: 'worker', events: 0 });
+  equal(await etcd.breakWatches({ watch: id }), 1);
+  match(await watching, /no leader/);
+
   const outage = await etcd.outage('no leader');
   match(await put(etcd.url, 'k'), /no leader/);
   await outage.end();
@@ -51,6 +58,7 @@ test('a cluster changes its members', async (t) => {
   equal(await cluster.moveLeader(2), 2);
   await cluster.removeMember(0);
   deepEqual(cluster.urls, [cluster.members[1].url, cluster.members[2].url]);
+  equal(cluster.members[2].timelineUrl, cluster.timelineUrl);
   await cluster.members[1].fail('write', 'too many requests');
   match(await put(cluster.members[2].url, 'k'), /header/);
   match(await put(cluster.members[1].url, 'k'), /too many requests/);

@@ -15,7 +15,7 @@ test('finds the first server stopped', run(async () => {
 
 test('fails', run(async (...t) => {
   const etcd = await startEtcd(...t);
-  await etcd.put('key-of-failed', 'v');
+  await etcd.put('key-of-failed', 'value-of-failed');
   throw new Error('on purpose');
 }));
 

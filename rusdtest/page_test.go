@@ -1,0 +1,119 @@
+package rusdtest_test
+
+import (
+	"encoding/json"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"rusd/rusdtest"
+)
+
+type renamed struct {
+	testing.TB
+	name string
+}
+
+func (t renamed) Name() string { return t.name }
+
+func savedPage(t *testing.T, output, path string) string {
+	t.Helper()
+	wantText(t, output, "\ntimeline page: "+path+"\n")
+	page, err := os.ReadFile(path)
+	want(t, err, nil)
+	return string(page)
+}
+
+func TestTheTimelinePage(t *testing.T) {
+	server, err := rusdtest.Launch()
+	want(t, err, nil)
+	defer server.Close()
+	url, _ := server.TimelineURL()
+	control, token, _ := strings.Cut(url, "/page#token=")
+	folder := filepath.Join(t.TempDir(), "new", "folder")
+	t.Setenv("RUSD_TIMELINE_DIR", folder)
+	t.Setenv("RUSD_TIMELINE_VALUES", "")
+	run := func(name string, end func(testing.TB, *rusdtest.Etcd)) string {
+		return outputOf(t, func(t testing.TB) {
+			etcd := server.Use(renamed{t, name})
+			put(etcd.URL, "the-key", "the-value")
+			end(t, etcd)
+		})
+	}
+	pageOf := func(name, file string, end func(testing.TB, *rusdtest.Etcd)) string {
+		return savedPage(t, run(name, end), filepath.Join(folder, file))
+	}
+	fail := func(t testing.TB, _ *rusdtest.Etcd) { t.Fatal("on purpose") }
+
+	want(t, run("passes", func(t testing.TB, etcd *rusdtest.Etcd) { t.Logf("%s", etcd.TimelineURL()) }), url+"\n")
+	_, err = os.Stat(folder)
+	want(t, os.IsNotExist(err), true)
+
+	page := pageOf("a/ü & #b", "a-b.html", fail)
+	wantText(t, page, "the-key")
+	want(t, strings.Contains(page, "the-value"), false)
+	wantText(t, pageOf("a/b", "a-b-2.html", func(_ testing.TB, etcd *rusdtest.Etcd) {
+		etcd.ShowValues = true
+		etcd.Fail("write", "no leader")
+	}), "the-value")
+	wantText(t, pageOf("a b", "a-b-3.html", func(t testing.TB, etcd *rusdtest.Etcd) {
+		etcd.Hold("write", rusdtest.Key("still-held"))
+		etcd.ClearCalls() // so that only the list of active faults has the key
+		t.Fatal("on purpose")
+	}), "still-held")
+	t.Setenv("RUSD_TIMELINE_VALUES", "1")
+	wantText(t, pageOf(strings.Repeat("x", 100_000), strings.Repeat("x", 100)+".html", fail), "the-value")
+	files, _ := os.ReadDir(folder)
+	want(t, len(files), 4)
+
+	t.Setenv("RUSD_TIMELINE_DIR", filepath.Join(folder, "a-b.html"))
+	wantText(t, run("a", fail), "not a directory; set RUSD_TIMELINE_DIR to a writable folder\n")
+
+	oldFile := filepath.Join(folder, "ready.json")
+	text, _ := json.Marshal(map[string]any{"client_urls": server.URLs, "control_url": control, "control_token": token})
+	os.WriteFile(oldFile, text, 0o600)
+	output := outputOf(t, func(t testing.TB) { rusdtest.Connect(t, oldFile).TimelineURL() })
+	wantText(t, output, "TimelineURL: this rusd is too old")
+	wantText(t, output, "timeline page not saved: this rusd is too old")
+}
+
+func TestAPanicSavesThePageRelativeToTheModule(t *testing.T) {
+	module, _ := filepath.EvalSymlinks(t.TempDir())
+	os.WriteFile(filepath.Join(module, "go.mod"), nil, 0o600)
+	program := exec.Command(os.Args[0], "-test.run=^TestReported$")
+	program.Dir, _ = os.MkdirTemp(module, "package")
+	program.Env = append(os.Environ(), "RUSDTEST_REPORTED=panic", "RUSD_TIMELINE_DIR=pages")
+	output, _ := program.CombinedOutput()
+	wantText(t, string(output), "timeline page: "+filepath.Join(module, "pages", "TestReported.html"))
+}
+
+func TestOpenWatchesAreListed(t *testing.T) {
+	etcd := rusdtest.Start(t)
+	request := strings.NewReader(`{"create_request": {"key": "YQ==", "range_end": "/w=="}}`)
+	response, err := http.Post(etcd.AddressFor("worker").URL+"/v3/watch", "", request)
+	want(t, err, nil)
+	defer response.Body.Close()
+	stream := json.NewDecoder(response.Body)
+	stream.Decode(new(any))
+	etcd.Put("b", "1")
+	stream.Decode(new(any))
+	found := etcd.Watches(rusdtest.Key("b"), rusdtest.Client("worker"))[0]
+	want(t, found, rusdtest.Watch{ID: found.ID, Key: "a", RangeEnd: "\xff", Client: "worker", Events: 1})
+	want(t, len(etcd.Watches(rusdtest.Prefix("A"))), 0)
+	want(t, etcd.BreakWatches("no leader", rusdtest.WatchID(found.ID)), 1)
+}
+
+func TestEnvtestHasThePage(t *testing.T) {
+	shared, folder := startAsEnvtestDoes(t), t.TempDir()
+	t.Setenv("RUSD_TIMELINE_DIR", folder)
+	output := outputOf(t, func(t testing.TB) {
+		etcd := shared.Use(t)
+		put(etcd.URL, "the-key", "v")
+		t.Fatal(etcd.TimelineURL())
+	})
+	wantText(t, output, "/page#token=")
+	wantText(t, savedPage(t, output, filepath.Join(folder, t.Name()+".html")), "the-key")
+}
