@@ -46,17 +46,17 @@ class Language:
 
     def write(self, statements: Iterable[Statement]) -> list[str]:
         """Return a line for each statement.  Raises :class:`KeyError` for an unknown or missing name."""
-        lines, declared = [], set[str]()
+        lines, declared, statements = [], set[str](), list(statements)
         for each in statements:
             if isinstance(each, Invocation):
-                lines.append(self._invoke(each, declared))
+                lines.append(self._invoke(each, declared, is_alone=len(statements) == 1))
             elif isinstance(each, str):
                 lines.append(self.comment.format(each))
             else:
                 lines.append(self.sleep.format(self._literal(Kind.SECONDS, each), ms=round(each * 1000)))
         return lines
 
-    def _invoke(self, invocation: Invocation, declared: set[str]) -> str:
+    def _invoke(self, invocation: Invocation, declared: set[str], *, is_alone: bool) -> str:
         command = {each.name: each for each in commands_for(invocation.target)}[invocation.name]
         receiver, values = "etcd", dict(invocation.arguments)
         positional: _Given = {}
@@ -78,7 +78,8 @@ class Language:
         line = self.statement.format(
             call=f"{receiver}.{self._call(method, positional, options, invocation.target)}"
         )
-        if name := _VARIABLES.get(command.result):
+        # A single line declares nothing.  Go rejects an unused variable, and a test may paste two such lines.
+        if not is_alone and (name := _VARIABLES.get(command.result)):
             start = self.assignment if name in declared else self.declaration
             line = start.format(name=name, type=name.title()) + line
             declared.add(name)
