@@ -57,7 +57,6 @@ def play(etcd: Etcd, tab: Page) -> None:
     tab.get_by_label("In a test").wait_for()
     write("worker-2", 12, "running")
     write("worker-1", 12, "running")
-    tab.get_by_role("button", name="Follow").click()
     tab.locator(".row.call", has_text="fault").click()
     tab.get_by_label("Selected entry").get_by_role("button", name="jobs/12").click()
     tab.get_by_label("Keys", exact=True).get_by_text("by worker-1").wait_for()

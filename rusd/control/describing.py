@@ -66,6 +66,8 @@ class Style:
     """Whether to show the error that a client received although its call was applied."""
     success: str = "succeeded"
     """The word for a transaction whose comparisons held."""
+    operation_first: bool = False
+    """Whether a transaction or an event begins with its operations, for lines that may be cut off."""
 
 
 _NO_VALUES, _WITH_VALUES = Style(values=False), Style()
@@ -217,7 +219,8 @@ def _txn(txn: Any, style: Style, depth: int) -> str:
     if not txn.compare:
         return success
     condition = _listed(txn.compare, lambda compare: _comparison(compare, style), " and ")
-    return f"if {condition}: {success}" + (f"; else {_listed(txn.failure, operation)}" if txn.failure else "")
+    text = f"{success} if {condition}" if style.operation_first else f"if {condition}: {success}"
+    return text + (f"; else {_listed(txn.failure, operation)}" if txn.failure else "")
 
 
 def _comparison(compare: Any, style: Style) -> str:
@@ -304,7 +307,8 @@ def _events(entry: Entry, style: Style) -> str:
         return f"put {_pair(each.kv.key, each.kv.value, _NO_VALUES if entry.cut_bytes else style)}"
 
     rest = f", … ({entry.cut_bytes} bytes)" if entry.cut_bytes else ""
-    return f"event for watch {style.show_counter(response.watch_id)}: {_listed(response.events, event)}{rest}"
+    watch, events = f"watch {style.show_counter(response.watch_id)}", _listed(response.events, event) + rest
+    return f"event: {events} ({watch})" if style.operation_first else f"event for {watch}: {events}"
 
 
 # -- formatting helpers

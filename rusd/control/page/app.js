@@ -56,7 +56,8 @@ class App {
     try {
       const lines = await this.source.query("lines", { command, arguments: body });
       await this.source.post(command.replaceAll("_", "-"), body);
-      this.set({ injected: [...this.injected, lines], refusal: "", refreshes: this.refreshes + 1 });
+      this.injected.push(lines);
+      this.set({ refusal: "", selected: null, isFollowing: true, refreshes: this.refreshes + 1 });
     } catch (error) {
       this.set({ refusal: error.message });
     }

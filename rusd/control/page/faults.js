@@ -36,7 +36,7 @@ export function CallFault({ app, entry }) {
   return html`
     <div class="bar single inject">
       <${Choice} label="Fault" value=${fault} onChange=${setFault} options=${Object.keys(CALL_FAULTS)} />
-      <${Choice} label="How often" value=${times} onChange=${setTimes} options=${[["1", "the next such call"], ["", "all such calls"]]} />
+      <${Choice} label="How often" value=${times} onChange=${setTimes} options=${[["1", "once"], ["", "always"]]} />
       ${entry.keys && html`<${Choice} label="Which keys" value=${scope} onChange=${setScope} options=${[...scopes.keys()]} />`}
       <span title="Faults can select only the clients that address_for has named.">by ${entry.client ?? "any client"}</span>
       <button class="last" onClick=${() => app.inject(command, body)}>Inject</button>
@@ -118,7 +118,7 @@ export function Lines({ app }) {
     ${lines.length > 0 && html`
       <section class="lines" aria-label="In a test">
         <div class="bar">
-          <h3>The same in a test</h3>
+          <h3>In a test</h3>
           <${Choice} label="Language" value=${app.language} options=${Object.keys(app.injected[0])} onChange=${(language) => app.set({ language })} />
           ${navigator.clipboard && html`<button class="last" onClick=${() => navigator.clipboard.writeText(lines.at(-1))}>Copy last line</button>`}
         </div>

@@ -116,7 +116,7 @@ function History({ app, name }) {
         <li key=${change.revision}>
           <div class="bar">
             <b class=${!change.version && "problem"}>${["Deleted", "Created"][change.version] ?? "Changed"}</b>
-            <span class="muted">at revision ${change.revision}</span>
+            <span class="muted">revision ${change.revision}</span>
             <${Cause} app=${app} name=${name} change=${change} otherwise="writer not in the timeline" />
           </div>
           ${change.version > 0 && html`<${Change} change=${change} before=${change.version > 1 && changes[index + 1]} />`}

@@ -15,6 +15,7 @@ from rusd.control.readers import Reader, Version
 
 PAGE_SIZE = 50
 _MAX_DELETED = 20
+_MAX_FOLDER_BYTES = 200
 
 
 async def listing(
@@ -29,10 +30,11 @@ async def listing(
     names = await reader.names(KeyRange(max(start, keys.key), keys.end), revision, PAGE_SIZE + 1)
     has_more = len(names) > PAGE_SIZE
     has_folders = has_more or bool(start)
+    depth = len(await _common_folder(reader, prefix, names[0], revision)) if names and has_folders else 0
     items: list[Json] = []
     while names and len(items) < PAGE_SIZE:
         name = names[0]
-        folder = name[: name.find(b"/", max(len(prefix), 1)) + 1] if has_folders else b""
+        folder = name[: name.find(b"/", depth or 1) + 1] if has_folders else b""
         if folder and (count := await reader.count(KeyRange.of_prefix(folder), revision)) > 1:
             items.append({"key": encode_key(folder), "count": count})
             start = KeyRange.of_prefix(folder).end
@@ -51,6 +53,17 @@ async def listing(
         "deleted": deleted[:_MAX_DELETED],
         "moreDeleted": len(deleted) > _MAX_DELETED,
     }
+
+
+async def _common_folder(reader: Reader, prefix: bytes, sample: bytes, revision: int) -> bytes:
+    """Extend ``prefix`` by the folders of ``sample`` that contain all the keys, such as ``/registry/``."""
+    keys = KeyRange.of_prefix(prefix)
+    while folder := sample[: sample.find(b"/", len(prefix), _MAX_FOLDER_BYTES) + 1]:
+        for outside in (KeyRange(keys.key, folder), KeyRange(KeyRange.of_prefix(folder).end, keys.end)):
+            if await reader.names(outside, revision, 1):
+                return prefix
+        prefix = folder
+    return prefix
 
 
 async def _deleted(reader: Reader, candidates: Sequence[bytes], revision: int) -> list[Json]:

@@ -4,7 +4,7 @@ import { contains } from "./bytes.js";
 
 const MAX_ENTRIES = 20_000;
 const MAX_LANES_PER_PROGRAM = 6;
-const HUES = [250, 160, 62, 335, 205, 290, 110];
+const HUES = [250, 150, 310, 85, 200, 280, 120]; // red is for errors
 const LEASE_USES = ["Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Lock/Lock", "Election/Campaign"];
 
 const idOf = ({ kind, client, peer, agent }) => ({ action: "test", lease: "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
@@ -15,6 +15,7 @@ class Client {
   first = Infinity;
   last = 0;
   program = "";
+  needsPort = true;
 
   constructor(id, { client, peer, agent }) {
     this.isBuiltIn = id === "test" || id === "etcd";
@@ -29,7 +30,7 @@ class Client {
   }
 
   get label() {
-    return this.name || `${this.owner} ${this.port}`;
+    return this.name || (this.needsPort ? `${this.owner} ${this.port}` : this.owner);
   }
 
   get isShort() {
@@ -141,22 +142,25 @@ export class Model {
   /** Give each client a lane.  If a program has many connections, the short ones share a lane, or all do. */
   #assignLanes() {
     const clients = [...this.#clients.values()].sort((a, b) => a.isBuiltIn - b.isBuiltIn || a.first - b.first);
+    const programs = new Set(clients.map((client) => client.program).filter(Boolean));
     this.lanes = [];
+    this.#hues.clear();
     for (const [owner, all] of Map.groupBy(clients, (client) => (client.name ? client.id : client.owner))) {
       let alone = all.length > MAX_LANES_PER_PROGRAM ? all.filter((client) => !client.isShort) : all;
       if (alone.length > MAX_LANES_PER_PROGRAM && all[0].program) alone = [];
       const rest = alone === all ? [] : all.filter((client) => client.isShort || alone.length === 0);
-      for (const client of alone) this.#addLane(client.id, client.label, [client]);
-      if (rest.length) this.#addLane(`*${owner}`, `${owner} ×${rest.length}`, rest);
+      for (const client of all) client.needsPort = !client.program || (all.length > 1 && alone.length > 0);
+      const family = programs.size > 1 && all[0].program && owner; // its connections have one colour
+      for (const client of alone) this.#addLane(client.id, client.label, [client], family || client.id);
+      if (rest.length) this.#addLane(`*${owner}`, `${owner} ×${rest.length}`, rest, owner);
     }
-    this.#hues = new Map(this.lanes.map((lane) => [lane.id, lane.hue]));
     this.version++;
   }
 
-  #addLane(id, label, clients) {
-    if (!this.#hues.has(id)) this.#hues.set(id, HUES[this.#hues.size % HUES.length]);
-    const lane = { id, label, clients, hue: this.#hues.get(id), index: this.lanes.length };
-    lane.colour = `oklch(0.62 ${clients[0].isBuiltIn ? 0 : 0.14} ${lane.hue})`;
+  #addLane(id, label, clients, family) {
+    if (!this.#hues.has(family)) this.#hues.set(family, HUES[this.#hues.size % HUES.length]);
+    const lane = { id, label, clients, index: this.lanes.length };
+    lane.colour = `oklch(0.62 ${clients[0].isBuiltIn ? 0 : 0.14} ${this.#hues.get(family)})`;
     for (const client of clients) client.lane = lane;
     this.lanes.push(lane);
   }

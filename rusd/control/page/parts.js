@@ -26,7 +26,7 @@ export function useQuery(app, name, body, trigger, extras = () => ({})) {
         if (!found.error) done = trigger;
         setState((before) => ({ id, result: before.id === id ? before.result : found.error?.result, ...found }));
       }
-      if (app.canInject) timer = setTimeout(() => app.canInject && read(), Math.min(500 + 20 * (performance.now() - began), 10_000));
+      if (app.canInject) timer = setTimeout(() => app.canInject && read(), Math.min(500 + 10 * (performance.now() - began), 10_000));
     };
     if (body) read();
     return () => {
@@ -45,7 +45,7 @@ export function QueryStatus({ query: { result, error } }) {
 }
 
 export const ClientName = ({ client, label = client.label }) =>
-  html`<span class="client" title=${[label, client.agent].join("\n")}><i style=${{ background: client.lane?.colour }}></i>${label}</span>`;
+  html`<span class="client" title=${[label, client.name ? "" : client.peer, client.agent].filter(Boolean).join("\n")}><i style=${{ background: client.lane?.colour }}></i>${label}</span>`;
 
 export function KeyLink({ app, name, skip = 0 }) {
   const text = showKey(name.slice(skip, 300) || name.slice(0, 300)) + (name.length > 300 ? "…" : "");

@@ -15,7 +15,7 @@ from rusd.control.timeline import implicit_lease
 
 Json = dict[str, Any]
 
-_STYLES = {False: Style(values=False), True: Style(show_value=brief_value)}
+_STYLES = {it: Style(values=it, show_value=brief_value, operation_first=True) for it in (False, True)}
 _MAX_KEYS = 256
 _MAX_KEY_BYTES = 1024
 _MAX_TEXT = 400
@@ -55,7 +55,7 @@ def row(entry: Entry, values: bool) -> Json:
         "kind": entry.kind,
         "method": entry.call,
         "request": describe_request(entry, style=style)[:_MAX_TEXT],
-        "outcome": describe_outcome(entry, style=style)[:_MAX_TEXT],
+        "outcome": describe_outcome(entry)[:_MAX_TEXT],
         "error": entry.error and entry.error.message,
         "revision": revision or max(entry.revisions, default=0),
         "faults": list(entry.faults),

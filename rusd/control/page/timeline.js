@@ -15,8 +15,8 @@ const KINDS = { write: "Writes", read: "Reads", event: "Watch events", lease: "E
 const isTrouble = (entry) => Boolean(entry.error || entry.faults);
 
 function matcher({ key: text, client, method, error }) {
-  const key = parseKey(text);
-  const hasKey = (entry) => entry.keys?.some((range) => range[0].includes(key) || contains(range, key)) || entry.leases?.includes(key);
+  const [key, lease] = [parseKey(text), text.replace(/^0+/, "")]; // etcdctl pads lease ids
+  const hasKey = (entry) => entry.keys?.some((range) => range[0].includes(key) || contains(range, key)) || entry.leases?.includes(lease);
   return (entry) =>
     (!key || hasKey(entry)) &&
     (!client || entry.who?.id === client || entry.who?.lane.id === client) &&
@@ -28,8 +28,9 @@ export function Timeline({ app }) {
   const { model, filter } = app;
   const shown = useMemo(() => model.entries.filter(matcher(filter)), [model.version, filter]);
   const missing = app.source.missing.reduce((sum, [after, until]) => sum + until - after, 0);
+  const longest = Math.max(6, ...model.lanes.slice(0, MAX_LANES).map((lane) => lane.clients[0].label.length));
   return html`
-    <main>
+    <main style="--client: ${Math.min(longest, 28) * 0.52 + 1.4}rem">
       <${Filters} app=${app} />
       <${Lanes} app=${app} shown=${shown} />
       <${Rows} app=${app} shown=${shown} />
@@ -132,7 +133,7 @@ function Rows({ app, shown }) {
   useLayoutEffect(() => {
     const { scrollTop, clientHeight } = list.current;
     if (at >= 0) scrollTo(Math.min(Math.max(scrollTop, (at + 3) * ROW_PX - clientHeight), (at - 1) * ROW_PX));
-  }, [app.selected?.id, app.filter]);
+  }, [app.selected?.id, app.filter, innerHeight]);
   const onScroll = ({ target: { scrollTop, scrollHeight, clientHeight } }) => {
     if (scrollTop === anchor.current.scrollTop) return; // the page has scrolled, not the user
     remember();
@@ -162,7 +163,7 @@ function Rows({ app, shown }) {
 function Row({ app, entry }) {
   if (entry.kind === "gap") return html`<div class="row gap">${count(entry.count, "entry was", "entries were")} dropped here</div>`;
   return html`
-    <div class="row ${entry.kind} ${entry.access}" id="entry${entry.id}" role="option" aria-selected=${entry === app.selected}
+    <div class="row ${entry.kind} ${entry.writes || entry.queues ? "write" : ""}" id="entry${entry.id}" role="option" aria-selected=${entry === app.selected}
       onClick=${() => app.select(entry)}>
       <time class="muted">${entry.time.toFixed(3)}</time>
       <${ClientName} client=${entry.who} />

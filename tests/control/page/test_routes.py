@@ -71,6 +71,12 @@ def test_pages_and_folders_cover_every_key_once(server, connect):
 
 
 @everywhere
+def test_a_folder_that_has_all_keys_is_opened(server, connect):
+    put_all(connect(), [f"/registry/{kind}/{number}" for kind in ("jobs", "pods") for number in range(30)])
+    assert [item["key"] for item in listing(server)["items"]] == ["/registry/jobs/", "/registry/pods/"]
+
+
+@everywhere
 def test_a_history_continues_across_deletions_until_the_compaction(server, connect):
     client = connect()
     client.grant(2**62 + 1, 600)
