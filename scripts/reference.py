@@ -39,8 +39,8 @@ SCENARIOS = "rusd.chaos.scenarios"
 """This module's page links only to itself, because names such as ``Answer`` mean something else in it."""
 
 FIRST = (
-    "serve Server Etcd Member Cluster Held Outage Address Lease Watch Timeline Checkpoint run_test Node Ready "
-    "parse scenario Scene Wires between"
+    "serve Server Etcd Member Cluster Held Outage Address Lease Watch Timeline Checkpoint run_test Node "
+    "Ready parse scenario Scene Wires between"
 )
 """The names that most readers look for.  They come first on their page, in this order."""
 
