@@ -138,13 +138,14 @@ class Part:
     """A part of the benchmarks, which ``--only`` and ``--skip`` can select.
 
     ``measure`` starts a server, measures it once and stops it.  A ``heavy`` part takes minutes, so
-    it has fewer alternations.
+    it has fewer alternations.  Only a part that ``opens_page`` measures the subjects with an open page.
     """
 
     name: str
     summary: str
     measure: Measure
     heavy: bool = False
+    opens_page: bool = False
 
 
 @attrs.frozen
@@ -176,6 +177,8 @@ def run(
         count = heavy_alternations if part.heavy else alternations
         for number in range(1, count + 1):
             for subject in subjects if number % 2 else reversed(subjects):
+                if subject.has_open_page and not part.opens_page:
+                    continue
                 measurement = Measurement(part, number, count, subject)
                 announce(measurement)
                 try:

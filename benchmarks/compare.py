@@ -1,4 +1,4 @@
-"""Compare two commits of rusd: both do the same work on this machine, one after the other."""
+"""Compare commits of rusd: all do the same work on this machine, one after the other."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ import attrs
 
 from benchmarks.command import add_options, measure_and_show, parse, run_command, working_folder
 from benchmarks.machine import revision
-from benchmarks.servers import BenchmarkError, Subject, rusd
+from benchmarks.servers import BenchmarkError, Subject, etcd, rusd
 
 ROOT = Path(__file__).resolve().parents[1]
 HERE = "."
 """Means the working tree instead of a commit."""
+WITH_PAGE = "+page"
 
 
 def arguments(words: Sequence[str]) -> argparse.Namespace:
@@ -30,6 +31,13 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
         help=f"a commit, {HERE} for the working tree, or the absolute path of a checkout or a build",
     )
     parser.add_argument("after", help="the commit to compare with it")
+    parser.add_argument(
+        "others",
+        nargs="*",
+        default=(),
+        help="more to compare with the first; any name may be etcd, or end in"
+        f" {WITH_PAGE} for an open timeline page",
+    )
     add_options(parser)
     return parse(parser, words)
 
@@ -42,14 +50,22 @@ def main(words: Sequence[str]) -> int:
 
 def _compare(options: argparse.Namespace) -> int:
     with working_folder(options.directory) as folder:
-        subjects = [
-            checked_out(options.before, folder / "before"),
-            checked_out(options.after, folder / "after"),
-        ]
-        if subjects[0].label == subjects[1].label:
-            # Comparing a commit with itself shows how much the results vary by chance.
-            subjects[1] = attrs.evolve(subjects[1], label=f"{subjects[1].label} again")
-        return measure_and_show(options, "Benchmarks of two commits", subjects)
+        subjects = named([options.before, options.after, *options.others], folder)
+        return measure_and_show(options, "Benchmarks of commits", subjects)
+
+
+def named(names: Sequence[str], folder: Path) -> list[Subject]:
+    """Return a subject with its own label for each name.  The files of commits are written to ``folder``."""
+    subjects: dict[str, Subject] = {}
+    for number, name in enumerate(names):
+        source = name.removesuffix(WITH_PAGE)
+        subject = etcd() if name == "etcd" else checked_out(source, folder / str(number))
+        label = name
+        # Comparing a commit with itself shows how much the results vary by chance.
+        while label in subjects and label != "etcd":
+            label += " again"
+        subjects[label] = attrs.evolve(subject, label=label, has_open_page=source != name)
+    return list(subjects.values())
 
 
 def checked_out(name: str, folder: Path) -> Subject:

@@ -16,6 +16,7 @@ import attrs
 
 from benchmarks.bench import Bench, Part, milliseconds
 from benchmarks.go_tests import run_suite
+from benchmarks.page import Tab, open_tab
 from benchmarks.readings import Reading
 from benchmarks.servers import BenchmarkError, Subject, cpu_seconds
 from benchmarks.start import launch_until_healthy
@@ -35,23 +36,40 @@ class _Servers:
 
     urls: Sequence[str]
     pids: Sequence[int]
+    timeline_url: str = ""
 
     def cpu_ms(self) -> float:
         return sum(map(cpu_seconds, self.pids)) * 1e3
 
+    def shown_in(self, tab: Tab | None) -> contextlib.AbstractContextManager[None]:
+        if tab is None:
+            return contextlib.nullcontext()
+        if not self.timeline_url:
+            raise BenchmarkError("this rusd has no timeline page; choose a newer commit")
+        return tab.showing(self.timeline_url, self.urls[0])
+
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
     """Measure the start, the load of a typical test, and an idle cluster."""
+    with open_tab() if subject.has_open_page else contextlib.nullcontext() as tab:
+        if tab:
+            bench.settle()  # the browser is still busy after its start
+        yield from _measure(bench, subject, tab)
+
+
+def _measure(bench: Bench, subject: Subject, tab: Tab | None) -> Iterator[Reading]:
     start = _etcd if subject.label == "etcd" else _rusd_cluster
     for members, row in ONE_CLIENT.items():
-        with start(bench, subject, members, ()) as servers:
+        with start(bench, subject, members, ()) as servers, servers.shown_in(tab):
             before = servers.cpu_ms()
-            yield milliseconds(TABLE, START[members], CPU, before)
+            yield milliseconds(TABLE, START[members], CPU, None if tab else before)
             flags = [f"-endpoints={','.join(servers.urls)}", f"-keys={bench.sizes.test_keys}"]
             (seconds,) = run_suite(bench, subject, "TestOneCallAtATime", flags).seconds
+            if tab:
+                tab.wait_for(f"key/{bench.sizes.test_keys - 1}")
             yield milliseconds(TABLE, row, TIME, seconds * 1e3)
             yield milliseconds(TABLE, row, CPU, servers.cpu_ms() - before)
-    with start(bench, subject, 3, _FAST_TIMERS) as servers:
+    with start(bench, subject, 3, _FAST_TIMERS) as servers, servers.shown_in(tab):
         bench.settle()
         before, began = servers.cpu_ms(), time.monotonic()
         bench.settle()
@@ -76,9 +94,14 @@ def _rusd_cluster(_bench: Bench, subject: Subject, members: int, flags: Sequence
             assert process.stdout is not None
             if not (line := process.stdout.readline()):
                 raise BenchmarkError(f"rusd cluster exited with status {process.wait()}")
-            yield _Servers(json.loads(line)["client_urls"], [process.pid])
+            ready = json.loads(line)
+            yield _Servers(ready["client_urls"], [process.pid], ready.get("timeline_url", ""))
         finally:
             process.kill()
 
 
-PARTS = (Part("kit", "the test kit's servers: their start, one call at a time, and idling", measure),)
+PARTS = (
+    Part(
+        "kit", "the test kit's servers: their start, one call at a time, and idling", measure, opens_page=True
+    ),
+)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,8 @@ from benchmarks.readings import Series
 from benchmarks.report import significant
 from benchmarks.servers import BenchmarkError
 
-COLOURS = ("#999999", "#0072b2", "#d55e00")  # distinct for colour-blind readers (palette of Okabe and Ito)
+# Distinct for colour-blind readers (palette of Okabe and Ito).
+COLOURS = ("#999999", "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00")
 OPERATIONS = ("PUT", "GET", "TXN compare-and-swap", "DELETE", "cluster: PUT", "cluster: GET")
 MEASURES = {RATE: "calls per second (more is better)", CPU: "µs of server CPU per call (less is better)"}
 WIDTH_INCHES = 8.5
@@ -96,7 +98,7 @@ def _in_words(row: str) -> str:
 
 def _panel(axis: Any, rows: Mapping[str, Series], subjects: Sequence[str]) -> None:
     height = 0.8 / len(subjects)
-    for number, (subject, colour) in enumerate(zip(subjects, COLOURS, strict=False)):
+    for number, (subject, colour) in enumerate(zip(subjects, cycle(COLOURS))):
         for position, series in enumerate(rows.values()):
             values = [value for value in series.values.get(subject, ()) if value is not None]
             if not values:

@@ -34,13 +34,14 @@ class Subject:
     """A server program to measure: etcd, or one build of rusd.
 
     ``command`` is the start of its command line, and ``environment`` is added to this process's environment.
-    ``revision`` identifies its source code.
+    ``revision`` identifies its source code.  With ``has_open_page``, a browser shows its timeline page.
     """
 
     label: str
     command: tuple[str, ...]
     environment: Mapping[str, str] = attrs.Factory(dict)
     revision: str = ""
+    has_open_page: bool = False
 
 
 def etcd() -> Subject:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import benchmarks.__main__ as command
-from benchmarks import compare, machine, summary
+from benchmarks import compare, kit, machine, summary
 from benchmarks.bench import SHAPES, Bench, Measurement, Part, Shape, rate, run
 from benchmarks.command import alternation_counts, working_folder
 from benchmarks.control_plane import find_programs
@@ -102,6 +102,20 @@ def test_a_comparison_uses_a_folder_as_it_is(tmp_path: Path) -> None:
     assert subject.environment["PYTHONPATH"] == str(command.ROOT)
 
 
+def test_an_open_page_is_measured_only_by_parts_that_open_it(tmp_path: Path) -> None:
+    def part(name: str, opens_page: bool) -> Part:
+        return Part(name, "", lambda *_: [rate("Calls", name, "calls", 1.0)], opens_page=opens_page)
+
+    root = str(command.ROOT)
+    subjects = compare.named([root, f"{root}+page", root], tmp_path)
+    bench = Bench(Generator(tmp_path / "load"), tmp_path)
+    *_, series = run(bench, [part("kit", True), part("put", False)], subjects, 1, 1, print, print)
+    assert {one.row: list(one.values) for one in series} == {
+        "kit": [root, f"{root}+page", f"{root} again"],
+        "put": [root, f"{root} again"],
+    }
+
+
 @pytest.mark.full
 def test_the_error_for_an_unknown_commit_names_it(tmp_path: Path) -> None:
     program("git")
@@ -179,6 +193,17 @@ def test_a_quick_run_measures_rusd(tmp_path: Path, capsys: pytest.CaptureFixture
     assert readings["idle", ""]["rusd"][0] > 1
     assert "| PUT 4x64 |" in capsys.readouterr().out
     assert [path.name for path in tmp_path.iterdir()] == ["readings.json"]
+
+
+@pytest.mark.long
+def test_a_quick_run_measures_the_kit_with_its_page_open(tmp_path: Path) -> None:
+    program("go")
+    program("chromium")
+    written = tmp_path / "readings.json"
+    words = [".", ".+page", "--quick", "--only=kit", f"--json={written}", f"--directory={tmp_path}"]
+    assert compare.main(words) == 0
+    rows = {one["row"] for one in json.loads(written.read_text())["readings"] if one["values"][".+page"][0]}
+    assert rows == {*kit.ONE_CLIENT.values(), kit.IDLE}
 
 
 @pytest.mark.long
