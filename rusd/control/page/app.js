@@ -18,7 +18,7 @@ class App {
   prefix = "";
   key = null; // the key whose history is shown
   skipped = { Watches: 0, Leases: 0 };
-  injected = []; // each fault's line for a test, by language
+  injected = []; // each fault's arguments, and its line for a test in each language
   language = "Python";
   refusal = "";
   refreshes = 0; // increasing this repeats all queries
@@ -56,7 +56,7 @@ class App {
     try {
       const lines = await this.source.query("lines", { command, arguments: body });
       await this.source.post(command.replaceAll("_", "-"), body);
-      this.injected.push(lines);
+      this.injected.push({ given, lines });
       this.set({ refusal: "", selected: null, isFollowing: true, refreshes: this.refreshes + 1 });
     } catch (error) {
       this.set({ refusal: error.message });

@@ -2,7 +2,7 @@
 
 import { html, useState } from "../../web/vendor/preact.js";
 import { selecting, showKey, showRange } from "./bytes.js";
-import { Choice } from "./parts.js";
+import { Choice, FaultButton } from "./parts.js";
 
 const ERRORS = ["request timed out", "no leader", "leader changed", "too many requests"];
 const CALL_FAULTS = {
@@ -36,7 +36,10 @@ export function CallFault({ app, entry }) {
   return html`
     <div class="bar single inject">
       <${Choice} label="Fault" value=${fault} onChange=${setFault} options=${Object.keys(CALL_FAULTS)} />
-      <${Choice} label="How often" value=${times} onChange=${setTimes} options=${[["1", "once"], ["", "always"]]} />
+      <${Choice} label="How often" value=${times} onChange=${setTimes} options=${[
+        ["1", "once"],
+        ["", "always"],
+      ]} />
       ${entry.keys && html`<${Choice} label="Which keys" value=${scope} onChange=${setScope} options=${[...scopes.keys()]} />`}
       <span title="Faults can select only the clients that address_for has named.">by ${entry.client ?? "any client"}</span>
       <button class="last" onClick=${() => app.inject(command, body)}>Inject</button>
@@ -51,22 +54,29 @@ export function ExpireButton({ app, id, keys, text }) {
     const owners = key && (await app.source.query("history", { key, revision: 0, hints: [] }).catch(() => null));
     await app.inject("expire_leases", owners?.changes?.[0]?.lease === id ? { key } : { lease }); // the key may have a new lease by now
   };
-  return app.canInject && html`<button class="last" onClick=${expire}>${text}</button>`;
+  return app.canInject && html`<${FaultButton} onClick=${expire}>${text}<//>`;
 }
 
 export function Faults({ app }) {
   const { members, canRestart } = app.model.summary;
   const [kind, setKind] = useState("refused");
   const [client, setClient] = useState("");
-  const names = app.model.lanes.map((lane) => lane.clients[0]).filter((each) => each.name && !each.isBuiltIn).map((each) => each.name);
+  const names = app.model.lanes
+    .map((lane) => lane.clients[0])
+    .filter((each) => each.name && !each.isBuiltIn)
+    .map((each) => each.name);
   if (!app.canInject) return html`<p class="muted">The server has stopped.</p>`;
   return html`
     <h3>Outage</h3>
     <div class="bar">
-      <${Choice} label="Kind of outage" value=${kind} onChange=${setKind} options=${Object.keys(OUTAGES).filter((each) => canRestart || each !== "down")} />
+      <${Choice} label="Kind of outage" value=${kind} onChange=${setKind}
+        options=${Object.keys(OUTAGES).filter((each) => canRestart || each !== "down")} />
       ${names.length > 0 && kind !== "down" && html`
-        <${Choice} label="Affected client" value=${client} onChange=${setClient} options=${[["", "for all clients"], ...names.map((name) => [name, `for ${name}`])]} />`}
-      <button class="last" onClick=${() => app.inject("outage", { kind, client: (kind !== "down" && client) || null })}>Start outage</button>
+        <${Choice} label="Affected client" value=${client} onChange=${setClient}
+          options=${[["", "for all clients"], ...names.map((name) => [name, `for ${name}`])]} />`}
+      <button class="last" onClick=${() => app.inject("outage", { kind, client: (kind !== "down" && client) || null })}>
+        Start outage
+      </button>
     </div>
     <p class="muted">${OUTAGES[kind]}</p>
     ${canRestart && html`
@@ -75,13 +85,16 @@ export function Faults({ app }) {
         ${members.map((member) => html`
           <li key=${member.number} class="bar">
             ${member.name} <span class="tag ${{ leader: "strong", running: "" }[member.state] ?? "fault"}">${member.state}</span>
-            <button class="last" disabled=${member.state === "stopped"}
-              onClick=${() => (members.length > 1 ? app.inject("kill", { member: member.number }) : app.inject("outage", { kind: "down" }))}>Kill</button>
+            <button class="last" disabled=${member.state === "stopped"} onClick=${() => kill(app, member)}>Kill</button>
             <button onClick=${() => restart(app, member)}>Restart</button>
           </li>`)}
       </ul>`}
     <h3>Other faults</h3>
     <p class="muted">To fail or delay calls, select one in the timeline. To break a watch or expire a lease, open its tab.</p>`;
+}
+
+function kill(app, { number }) {
+  return app.model.summary.members.length > 1 ? app.inject("kill", { member: number }) : app.inject("outage", { kind: "down" });
 }
 
 function restart(app, { number }) {
@@ -92,8 +105,15 @@ function restart(app, { number }) {
 export function ActiveFaults({ app }) {
   const { faults, members, isDown } = app.model.summary;
   const broken = isDown ? [] : members.filter((each) => each.state === "stopped" || each.state === "paused");
-  const cut = members.filter((each) => each.isCutOff).map((each) => each.name).join(", ");
-  const texts = [...faults, ...broken.map((each) => `${each.name || "the server"} is ${each.state}`), ...(cut ? [`cut links at ${cut}`] : [])];
+  const cut = members
+    .filter((each) => each.isCutOff)
+    .map((each) => each.name)
+    .join(", ");
+  const texts = [
+    ...faults,
+    ...broken.map((each) => `${each.name || "the server"} is ${each.state}`),
+    ...(cut ? [`cut links at ${cut}`] : []),
+  ];
   const clear = async () => {
     for (const { number } of broken.filter((each) => each.state === "paused")) await app.inject("resume", { member: number });
     if (faults.length) await app.inject("clear_faults");
@@ -107,21 +127,27 @@ export function ActiveFaults({ app }) {
       ${app.saved && "Still active when saved:"}
       ${texts.slice(0, 6).map((text) => html`<span class="tag fault" title=${text}>${text}</span>`)}
       ${texts.length > 6 && html`<span title=${texts.slice(6).join("\n")}>and ${texts.length - 6} more</span>`}
-      ${app.canInject && html`<button onClick=${() => clear().catch((error) => app.set({ refusal: error.message }))}>Clear faults</button>`}
+      ${app.canInject && html`
+        <button onClick=${() => clear().catch((error) => app.set({ refusal: error.message }))}>Clear faults</button>`}
     </div>`;
 }
 
 export function Lines({ app }) {
-  const lines = app.injected.map((each) => each[app.language]);
+  const lines = app.injected.map((each) => each.lines[app.language]);
+  const { lease, watch } = app.injected.at(-1)?.given ?? {};
   return html`
     <p class="problem" role="alert">${app.refusal}</p>
     ${lines.length > 0 && html`
       <section class="lines" aria-label="In a test">
         <div class="bar">
           <h3>In a test</h3>
-          <${Choice} label="Language" value=${app.language} options=${Object.keys(app.injected[0])} onChange=${(language) => app.set({ language })} />
-          ${navigator.clipboard && html`<button class="last" onClick=${() => navigator.clipboard.writeText(lines.at(-1))}>Copy last line</button>`}
+          <${Choice} label="Language" value=${app.language}
+            options=${Object.keys(app.injected[0].lines)} onChange=${(language) => app.set({ language })} />
+          ${navigator.clipboard && html`
+            <button class="last" onClick=${() => navigator.clipboard.writeText(lines.at(-1))}>Copy last line</button>`}
         </div>
         <div class="latest" tabindex="0" aria-live="polite"><pre>${lines.map((line) => html`<span>${line}</span>`)}</pre></div>
+        ${(lease || watch) && html`
+          <p class="muted">This id differs in each run. A test gets it from <code>${lease ? "leases" : "watches"}</code>.</p>`}
       </section>`}`;
 }

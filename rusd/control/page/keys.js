@@ -3,7 +3,7 @@
 import { html, useMemo, useState } from "../../web/vendor/preact.js";
 import { contains, parseKey, showKey } from "./bytes.js";
 import { ExpireButton } from "./faults.js";
-import { ClientName, KeyLink, QueryStatus, count, useQuery } from "./parts.js";
+import { ClientName, KeyLink, Link, QueryStatus, count, useQuery } from "./parts.js";
 import { NO_FILTER } from "./timeline.js";
 
 const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
@@ -20,11 +20,10 @@ export function Keys({ app }) {
         onInput=${(event) => app.set({ prefix: event.target.value })} />
       <button disabled=${!prefix} onClick=${() => app.set({ prefix: folderOf(prefix.slice(0, -1)) })}>Up</button>
     </div>
-    ${revision > 0 && html`
-      <p class="note">
-        As of revision ${revision}, at the selected entry.${" "}
-        <button class="plain link" onClick=${() => app.set({ selected: null })}>Show the latest</button>
-      </p>`}
+    <p class="note bar">
+      ${revision ? html`<b>As of revision ${revision}</b>` : "The latest keys. Click one for its history."}
+      ${revision > 0 && html`<${Link} isLast onClick=${() => app.set({ selected: null })}>Show the latest<//>`}
+    </p>
     <${Listing} key=${prefix} app=${app} prefix=${parseKey(prefix)} revision=${revision} />`;
 }
 
@@ -35,24 +34,24 @@ function Listing({ app, prefix, revision }) {
   const { items = [], deleted = [], next, moreDeleted, isPartial } = query.result ?? {};
   const isWhole = !next && starts.length === 1 && !isPartial;
   const skip = folderOf(prefix).length;
+  const folderItem = (item) => html`
+    <li key=${`/${item.key}`} class="bar">
+      <${Link} onClick=${() => app.set({ prefix: showKey(item.key) })}><code><b>${showKey(item.key.slice(skip))}</b></code><//>
+      <span class="muted last">${count(item.count, "key")}</span>
+    </li>`;
+  const keyItem = (item) => html`
+    <li key=${`=${item.key}`}>
+      <div class="bar">
+        <${KeyLink} app=${app} name=${item.key} skip=${skip} />
+        ${item.lease && html`<${LeaseTag} item=${item} others=${isWhole && folderOf(item.key).startsWith(prefix) ? items : []} />`}
+      </div>
+      <div class="bar single"><code class="value">${item.value}</code><${Cause} app=${app} name=${item.key} change=${item} /></div>
+    </li>`;
   return html`
     <${QueryStatus} query=${query} />
     ${isPartial && html`<p class="note">Keys may be missing, because the file has only part of the history.</p>`}
     ${query.result && items.length === 0 && html`<p class="muted">There are no ${prefix && "such "}keys.</p>`}
-    <ul class="items">
-      ${items.map((item) => (item.count ? html`
-        <li key=${`/${item.key}`} class="bar">
-          <button class="plain link" onClick=${() => app.set({ prefix: showKey(item.key) })}><code><b>${showKey(item.key.slice(skip))}</b></code></button>
-          <span class="muted last">${count(item.count, "key")}</span>
-        </li>` : html`
-        <li key=${`=${item.key}`}>
-          <div class="bar">
-            <${KeyLink} app=${app} name=${item.key} skip=${skip} />
-            ${item.lease && html`<${LeaseTag} item=${item} others=${isWhole && folderOf(item.key).startsWith(prefix) ? items : []} />`}
-          </div>
-          <div class="bar single"><code class="value">${item.value}</code><${Cause} app=${app} name=${item.key} change=${item} /></div>
-        </li>`))}
-    </ul>
+    <ul class="items">${items.map((item) => (item.count ? folderItem(item) : keyItem(item)))}</ul>
     <div class="bar">
       ${starts.length > 1 && html`<button onClick=${() => setStarts(starts.slice(0, -1))}>Previous</button>`}
       ${next && html`<button onClick=${() => setStarts([...starts, next])}>Next</button>`}
@@ -60,8 +59,11 @@ function Listing({ app, prefix, revision }) {
     ${deleted.length > 0 && html`
       <h3>Deleted keys</h3>
       <ul class="items">
-        ${deleted.map((item) => html`
-          <li key=${item.key} class="bar"><${KeyLink} app=${app} name=${item.key} skip=${skip} /><${Cause} app=${app} name=${item.key} change=${item} /></li>`)}
+        ${deleted.toSorted((a, b) => (a.key < b.key ? -1 : 1)).map((item) => html`
+          <li key=${item.key} class="bar">
+            <${KeyLink} app=${app} name=${item.key} skip=${skip} />
+            <${Cause} app=${app} name=${item.key} change=${item} />
+          </li>`)}
       </ul>`}
     ${moreDeleted && html`<p class="muted">There are more. Type a longer prefix to see them.</p>`}`;
 }
@@ -88,16 +90,22 @@ function Cause({ app, name, change, otherwise, entry = app.model.causeOf(name, c
   if (!entry) return otherwise && html`<span class="muted last">${otherwise}</span>`;
   const ended = entry.revision === change.revision ? "its lease ended" : "probably, its lease ended";
   return html`
-    <button class="plain link last" onClick=${() => app.set({ selected: entry, isFollowing: false, filter: NO_FILTER })}>
-      ${entry.kind === "lease" ? ended : html`${entry.method === "Lease/LeaseRevoke" && "lease revoked "}by <${ClientName} client=${entry.who} />`}
-    </button>`;
+    <${Link} isLast onClick=${() => app.set({ selected: entry, isFollowing: false, filter: NO_FILTER })}>
+      ${entry.kind === "lease" ? ended : html`
+        ${entry.method === "Lease/LeaseRevoke" && "lease revoked "}by <${ClientName} client=${entry.who} />`}
+    <//>`;
 }
 
 function History({ app, name }) {
   const [from, setFrom] = useState(0);
   const wrote = (entry) => entry.queues?.includes(name) || entry.writes?.some((range) => contains(range, name));
   const isHint = (entry) => entry.revision <= (from || Infinity) && wrote(entry);
-  const hints = () => ({ hints: app.model.entries.filter(isHint).map((entry) => entry.revision).slice(-100) });
+  const hints = () => ({
+    hints: app.model.entries
+      .filter(isHint)
+      .map((entry) => entry.revision)
+      .slice(-100),
+  });
   const query = useQuery(app, "history", { key: name, revision: from }, from || app.model.summary.now, hints);
   const { changes = [], writes = [], end } = query.result ?? {};
   const lease = !from && changes[0]?.version > 0 && changes[0].lease;
@@ -111,7 +119,8 @@ function History({ app, name }) {
     <${QueryStatus} query=${query} />
     ${query.result?.writes && html`<p class="note">The server has stopped, so only the writes in the timeline are shown.</p>`}
     <ol class="items">
-      ${writes.map((entry) => html`<li class="bar"><code>${entry.request}</code><${Cause} app=${app} entry=${entry} change=${entry} /></li>`)}
+      ${writes.map((entry) => html`
+        <li class="bar"><code>${entry.request}</code><${Cause} app=${app} entry=${entry} change=${entry} /></li>`)}
       ${changes.map((change, index) => html`
         <li key=${change.revision}>
           <div class="bar">
@@ -134,18 +143,23 @@ function History({ app, name }) {
 const focusOnce = (element) => element?.focus(); // because the link that had the focus is gone
 
 function Change({ change, before }) {
-  const lines = useMemo(() => before?.text && diff(before.text.split("\n"), change.text.split("\n")), [change.text, before?.text]);
+  const lines = useMemo(
+    () => before?.text && diff(before.text.split("\n"), change.text.split("\n")),
+    [change.text, before?.text],
+  );
   const whole = html`<pre>${change.text ?? change.value}</pre>`;
   return html`
-    ${change.lease !== (before?.lease ?? "") && html`<p class="muted">${change.lease ? `with lease ${change.lease}` : "no longer leased"}</p>`}
+    ${change.lease !== (before?.lease ?? "") && html`
+      <p class="muted">${change.lease ? `with lease ${change.lease}` : "no longer leased"}</p>`}
     ${lines?.length === 0 && html`<p class="muted">No visible change to the value.</p>`}
-    ${lines ? html`<pre>${lines}</pre>${(lines.length !== 2 || change.text.includes("\n")) && html`<details><summary>Whole value</summary>${whole}</details>`}` : whole}`;
+    ${lines ? html`<pre>${lines}</pre>${(lines.length !== 2 || change.text.includes("\n")) && html`
+      <details><summary>Whole value</summary>${whole}</details>`}` : whole}`;
 }
 
 /** Return the removed and the added lines.  This is greedy, so the result is correct but not always minimal. */
 function diff(old, lines) {
   const changed = [];
-  for (let i = 0, j = 0; i < old.length || j < lines.length; ) {
+  for (let i = 0, j = 0; i < old.length || j < lines.length;) {
     const [inNew, inOld] = [lines.indexOf(old[i], j) - j, old.indexOf(lines[j], i) - i];
     if (inNew === 0) [i, j] = [i + 1, j + 1];
     else if (i < old.length && (inNew < 0 || (inOld > 0 && inOld <= inNew))) changed.push(html`<del>− ${old[i++]}</del>`);

@@ -7,7 +7,8 @@ const MAX_LANES_PER_PROGRAM = 6;
 const HUES = [250, 150, 310, 85, 200, 280, 120]; // red is for errors
 const LEASE_USES = ["Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Lock/Lock", "Election/Campaign"];
 
-const idOf = ({ kind, client, peer, agent }) => ({ action: "test", lease: "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
+const idOf = ({ kind, client, peer, agent }) =>
+  ({ action: "test", lease: "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
 
 /** A named client, a connection, the test, or etcd itself. */
 class Client {
@@ -104,7 +105,9 @@ export class Model {
     const ends = this.#about(`lease ${lease}`).filter((entry) => entry.revision >= revision);
     const revocation = ends.find((entry) => entry.method === "Lease/LeaseRevoke" && entry.revision === revision);
     // The proxy notices an expiry only later.
-    return revocation ?? ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || !this.summary.canRestart));
+    return (
+      revocation ?? ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || !this.summary.canRestart))
+    );
   }
 
   #about(name) {

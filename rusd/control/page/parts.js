@@ -21,12 +21,16 @@ export function useQuery(app, name, body, trigger, extras = () => ({})) {
     const read = async () => {
       const [began, { trigger, extras }] = [performance.now(), latest.current];
       if (trigger !== done) {
-        const found = await app.source.query(name, { ...body, ...extras() }).then((result) => ({ result }), (error) => ({ error }));
+        const found = await app.source.query(name, { ...body, ...extras() }).then(
+          (result) => ({ result }),
+          (error) => ({ error }),
+        );
         if (!isWanted) return;
         if (!found.error) done = trigger;
         setState((before) => ({ id, result: before.id === id ? before.result : found.error?.result, ...found }));
       }
-      if (app.canInject) timer = setTimeout(() => app.canInject && read(), Math.min(500 + 10 * (performance.now() - began), 10_000));
+      if (app.canInject)
+        timer = setTimeout(() => app.canInject && read(), Math.min(500 + 10 * (performance.now() - began), 10_000));
     };
     if (body) read();
     return () => {
@@ -45,17 +49,25 @@ export function QueryStatus({ query: { result, error } }) {
 }
 
 export const ClientName = ({ client, label = client.label }) =>
-  html`<span class="client" title=${[label, client.name ? "" : client.peer, client.agent].filter(Boolean).join("\n")}><i style=${{ background: client.lane?.colour }}></i>${label}</span>`;
+  html`<span class="client" title=${[label, client.name ? "" : client.peer, client.agent].filter(Boolean).join("\n")}>
+    <i style=${{ background: client.lane?.colour }}></i>${label}</span>`;
+
+export const Link = ({ isLast, ...rest }) => html`<button class="plain link ${isLast ? "last" : ""}" ...${rest} />`;
+
+/** A button that ignores the second click of a double click, because another item may have moved under it. */
+export const FaultButton = ({ onClick, ...rest }) =>
+  html`<button class="last" onClick=${(event) => event.detail < 2 && onClick()} ...${rest} />`;
 
 export function KeyLink({ app, name, skip = 0 }) {
   const text = showKey(name.slice(skip, 300) || name.slice(0, 300)) + (name.length > 300 ? "…" : "");
-  return html`<button class="plain link" onClick=${() => app.set({ tab: "Keys", key: name })}><code>${text}</code></button>`;
+  return html`<${Link} onClick=${() => app.set({ tab: "Keys", key: name })}><code>${text}</code><//>`;
 }
 
 /** A labelled menu.  `options` are pairs of a value and its text, or plain texts. */
 export function Choice({ label, value, options, onChange }) {
   return html`
     <select aria-label=${label} value=${value} onChange=${(event) => onChange(event.target.value)}>
-      ${options.map((each) => (Array.isArray(each) ? each : [each, each])).map(([id, text]) => html`<option key=${id} value=${id}>${text}</option>`)}
+      ${options.map((each) => (Array.isArray(each) ? each : [each, each])).map(([id, text]) => html`
+        <option key=${id} value=${id}>${text}</option>`)}
     </select>`;
 }

@@ -52,14 +52,15 @@ export class LiveSource {
   /** Poll until the server stops. */
   async run() {
     this.hasStopped = false;
-    for (let failures = 0; !this.hasStopped; ) {
+    for (let failures = 0; !this.hasStopped;) {
       let pause = POLL_MS;
       try {
         pause = await this.#poll();
         [this.problem, failures] = ["", 0];
       } catch (error) {
         if (error.name === "TimeoutError") this.problem = "The server is not responding.";
-        else if (error.status === 401 && this.#last === null) this.#stop("The token is missing or wrong. Open the whole URL, including #token=….");
+        else if (error.status === 401 && this.#last === null)
+          this.#stop("The token is missing or wrong. Open the whole URL, including #token=….");
         else if (++failures === ATTEMPTS) this.#stop("The server has stopped. The page keeps what it has received.");
       }
       this.onChange();

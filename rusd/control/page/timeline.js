@@ -3,20 +3,22 @@
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../web/vendor/preact.js";
 import { contains, parseKey } from "./bytes.js";
 import { CallFault } from "./faults.js";
-import { Choice, ClientName, KeyLink, QueryStatus, count, useQuery } from "./parts.js";
+import { Choice, ClientName, KeyLink, Link, QueryStatus, count, useQuery } from "./parts.js";
 
 export const NO_FILTER = { key: "", client: "", method: "", error: "" };
 
 const ROW_PX = 24;
 const LANE_PX = 20;
 const MAX_LANES = 200;
+const TITLES = { event: "Watch event", lease: "Ended lease", action: "Test action" };
 const KINDS = { write: "Writes", read: "Reads", event: "Watch events", lease: "Ended leases", action: "Test actions" };
 
 const isTrouble = (entry) => Boolean(entry.error || entry.faults);
 
 function matcher({ key: text, client, method, error }) {
   const [key, lease] = [parseKey(text), text.replace(/^0+/, "")]; // etcdctl pads lease ids
-  const hasKey = (entry) => entry.keys?.some((range) => range[0].includes(key) || contains(range, key)) || entry.leases?.includes(lease);
+  const hasKey = (entry) =>
+    entry.keys?.some((range) => range[0].includes(key) || contains(range, key)) || entry.leases?.includes(lease);
   return (entry) =>
     (!key || hasKey(entry)) &&
     (!client || entry.who?.id === client || entry.who?.lane.id === client) &&
@@ -36,13 +38,18 @@ export function Timeline({ app }) {
       <${Rows} app=${app} shown=${shown} />
       <p class="extent muted">
         <span id="extent">
-          ${count(shown.reduce((sum, entry) => sum + Boolean(entry.who), 0), "entry", "entries")}
+          ${count(
+            shown.reduce((sum, entry) => sum + Boolean(entry.who), 0),
+            "entry",
+            "entries",
+          )}
           ${missing > 0 && `, ${missing.toLocaleString("en")} more to load`}
           ${model.lost > 0 && html`, <b class="problem">${model.lost.toLocaleString("en")} dropped</b>`}
         </span>
-        ${Object.values(filter).some(Boolean) && html`<button class="plain link" onClick=${() => app.set({ filter: NO_FILTER })}>Remove filters</button>`}
+        ${Object.values(filter).some(Boolean) && html`
+          <${Link} onClick=${() => app.set({ filter: NO_FILTER })}>Remove filters<//>`}
         ${!app.isFollowing && app.canInject && html`
-          <button class="plain link" onClick=${() => app.set({ isFollowing: true, selected: null })}>Follow new entries</button>`}
+          <${Link} onClick=${() => app.set({ isFollowing: true, selected: null })}>Follow new entries<//>`}
       </p>
       ${app.selected && html`<${Details} key=${app.selected.id} app=${app} entry=${app.selected} />`}
     </main>`;
@@ -59,7 +66,8 @@ function Filters({ app }) {
     <div class="filters" role="search">
       <input type="search" aria-label="Filter by key" placeholder="Filter by key or lease id" value=${filter.key}
         onInput=${(event) => change("key")(event.target.value)} />
-      <${Choice} label="Filter by client" value=${filter.client} onChange=${change("client")} options=${[["", "All clients"], ...clients]} />
+      <${Choice} label="Filter by client" value=${filter.client} onChange=${change("client")}
+        options=${[["", "All clients"], ...clients]} />
       <${Choice} label="Filter by method" value=${filter.method} onChange=${change("method")}
         options=${[["", "All methods"], ...Object.entries(KINDS), ...methods]} />
       <${Choice} label="Filter by error" value=${filter.error} onChange=${change("error")}
@@ -92,6 +100,9 @@ function Lanes({ app, shown }) {
     pen.fillStyle = "gray";
     if (selected) pen.fillRect(xOf(selected, width), 0, 1, height);
   }, [shown, selected, innerWidth]);
+  useLayoutEffect(() => {
+    canvas.current.previousSibling.children[selected?.who.lane.index]?.scrollIntoView({ block: "nearest" });
+  }, [selected?.id]);
   const selectNearest = ({ offsetX, offsetY, target: { clientWidth } }) => {
     const distance = (entry) => Math.abs(xOf(entry, clientWidth) - offsetX);
     const own = shown.filter((entry) => entry.who?.lane.index === Math.floor(offsetY / LANE_PX));
@@ -108,7 +119,12 @@ function Lanes({ app, shown }) {
       </div>
       <canvas ref=${canvas} style=${{ height: lanes.length * LANE_PX }} onClick=${selectNearest}></canvas>
     </div>
-    <p class="axis muted"><span>${start.toFixed(1)} s</span><span>tall marks are writes, red ones are errors or faults</span><span>${end.toFixed(1)} s</span></p>`;
+    <p class="axis muted">
+      <span>${count(model.lanes.length, "lane")}</span>
+      <span>${start.toFixed(1)} s</span>
+      <span>tall: a write, red: failed or hit by a fault</span>
+      <span>${end.toFixed(1)} s</span>
+    </p>`;
 }
 
 /** The list of entries.  Only the visible rows exist. */
@@ -156,14 +172,17 @@ function Rows({ app, shown }) {
       <div style=${{ height: shown.length * ROW_PX, paddingTop: first * ROW_PX }}>
         ${shown.slice(first, first + size).map((entry) => html`<${Row} key=${entry.id} app=${app} entry=${entry} />`)}
       </div>
-      ${shown.length === 0 && html`<p class="muted">${app.model.entries.length ? "No entry matches the filters." : "No client has made a call."}</p>`}
+      ${shown.length === 0 && html`
+        <p class="muted">${app.model.entries.length ? "No entry matches the filters." : "No client has made a call."}</p>`}
     </div>`;
 }
 
 function Row({ app, entry }) {
-  if (entry.kind === "gap") return html`<div class="row gap">${count(entry.count, "entry was", "entries were")} dropped here</div>`;
+  if (entry.kind === "gap")
+    return html`<div class="row gap">${count(entry.count, "entry was", "entries were")} dropped here</div>`;
   return html`
-    <div class="row ${entry.kind} ${entry.writes || entry.queues ? "write" : ""}" id="entry${entry.id}" role="option" aria-selected=${entry === app.selected}
+    <div class="row ${entry.kind} ${entry.writes || entry.queues ? "write" : ""}" id="entry${entry.id}"
+      role="option" aria-selected=${entry === app.selected}
       onClick=${() => app.select(entry)}>
       <time class="muted">${entry.time.toFixed(3)}</time>
       <${ClientName} client=${entry.who} />
@@ -181,13 +200,13 @@ function Details({ app, entry }) {
   return html`
     <section class="details" aria-label="Selected entry">
       <div class="bar">
-        <h2>${entry.kind === "call" ? entry.method : { event: "Watch event", lease: "Ended lease", action: "Test action" }[entry.kind]}</h2>
-        <button class="plain link" title="Show only this client" onClick=${() => app.set({ filter: { ...NO_FILTER, client: entry.who.id } })}>
+        <h2>${entry.kind === "call" ? entry.method : TITLES[entry.kind]}</h2>
+        <${Link} title="Show only this client" onClick=${() => app.set({ filter: { ...NO_FILTER, client: entry.who.id } })}>
           <${ClientName} client=${entry.who} />
-        </button>
+        <//>
         <span class="muted">${entry.member && app.model.summary.members.length > 1 && `at ${entry.member}`}</span>
         ${keys.map(([key]) => html`<${KeyLink} app=${app} name=${key} />`)}
-        <button class="plain link last" onClick=${() => app.set({ selected: null })}>Close</button>
+        <${Link} isLast onClick=${() => app.set({ selected: null })}>Close<//>
       </div>
       ${entry.faults && html`<p class="problem">Injected fault: ${entry.faults.join("; ")}</p>`}
       ${entry.method && fetched.error && !texts && html`<${QueryStatus} query=${fetched} />`}

@@ -1,6 +1,7 @@
 """The timeline page in Chromium."""
 
 import re
+from contextlib import ExitStack
 
 import pytest
 
@@ -108,6 +109,16 @@ def test_breaking_a_watch_spares_another_client_with_the_same_keys(tab, server, 
         press(find(tab, ".items li", "tidy"), "Break")
         find(tab, ".lines", "watch=", 'prefix="a/", client="tidy"')
         assert server.watches() == []
+
+
+def test_a_clients_repeated_watches_come_first_even_on_separate_connections(tab, server):
+    client = JsonClient(server.address_for("router").endpoint)
+    with ExitStack() as stack:
+        for key in (b"a", b"z", b"z"):
+            stack.enter_context(client.open("watch", {"create_request": {"key": key}}))
+        tab.goto(server.timeline_url)
+        press(tab, "Watches")
+        find(tab, ".items li:first-child", "z", "1 of 2 watches", "router")
 
 
 @pytest.mark.parametrize("kind", ["server", "cluster"])
