@@ -125,7 +125,7 @@ def describe_outcome(entry: Entry, values: bool = False, *, style: Style | None 
     A ``style`` overrides ``values``.
     """
     style = style or _plain(values)
-    revision = f"revision {style.show_counter(entry.revision)}" if entry.revision else ""
+    revision = f"revision {style.show_counter(number)}" if (number := entry.revision) else ""
     if entry.kind != "call":
         return revision
     error_text = "" if entry.error is None else json.dumps(entry.error.message.removeprefix("etcdserver: "))

@@ -35,6 +35,7 @@ class Entry:
     * ``is_hindered``: whether the call was held or delayed, or arrived during an outage
     * ``is_proxied``: whether the call goes through the proxy
     * ``cut_bytes``: the original size of a response that was too large to store in full, otherwise 0
+    * ``parsed``: a cache for :attr:`response`, which is set only while the timeline page formats the entry
     """
 
     kind: Literal["call", "event", "lease", "action"]
@@ -61,6 +62,7 @@ class Entry:
     agent: bytes | None = attrs.field(default=None, kw_only=True)
     keys: KeyRange | None = attrs.field(default=None, kw_only=True)
     revisions: Sequence[int] = attrs.field(default=(), kw_only=True)
+    parsed: Any = attrs.field(default=None, init=False, repr=False)
     _gave_up: bool = False
     _revision: int = 0
     _settled: trio.Event | None = attrs.field(default=None, repr=False)
@@ -76,8 +78,8 @@ class Entry:
 
         The chunks of a streamed range are merged into one message.
         """
-        if self.call is None or self.payload is None:
-            return None
+        if (parsed := self.parsed) is not None or self.call is None or self.payload is None:
+            return parsed
         kind = response_type(self.call)
         try:
             return parse(kind, self.payload)

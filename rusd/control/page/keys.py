@@ -10,7 +10,7 @@ import trio
 from rusd.api.services import errors
 from rusd.control.calls import KeyRange
 from rusd.control.page.messages import brief_value, full_value, hidden_value
-from rusd.control.page.rows import Json, encode_key
+from rusd.control.page.rows import MAX_RESPONSE_BYTES, Json, encode_key
 from rusd.control.readers import Reader, Version
 
 PAGE_SIZE = 50
@@ -32,7 +32,8 @@ async def listing(
     has_folders = has_more or bool(start)
     depth = len(await _common_folder(reader, prefix, names[0], revision)) if names and has_folders else 0
     items: list[Json] = []
-    while names and len(items) < PAGE_SIZE:
+    while names and not _is_full(items, PAGE_SIZE):
+        await trio.lowlevel.checkpoint()
         name = names[0]
         folder = name[: name.find(b"/", depth or 1) + 1] if has_folders else b""
         if folder and (count := await reader.count(KeyRange.of_prefix(folder), revision)) > 1:
@@ -47,12 +48,11 @@ async def listing(
             names = await reader.names(KeyRange(start, keys.end), revision, PAGE_SIZE + 1)
             has_more = len(names) > PAGE_SIZE
     deleted = await _deleted(reader, [*written, *reader.deleted(keys, _MAX_DELETED + 1)], revision)
-    return {
-        "items": items,
-        "next": encode_key(start) if names else "",
-        "deleted": deleted[:_MAX_DELETED],
-        "moreDeleted": len(deleted) > _MAX_DELETED,
-    }
+    return {"items": items, "next": encode_key(start) if names else "", **deleted}
+
+
+def _is_full(items: Sequence[Json], limit: int) -> bool:
+    return len(items) >= limit or sum(len(item["key"]) for item in items) > MAX_RESPONSE_BYTES
 
 
 async def _common_folder(reader: Reader, prefix: bytes, sample: bytes, revision: int) -> bytes:
@@ -66,8 +66,8 @@ async def _common_folder(reader: Reader, prefix: bytes, sample: bytes, revision:
     return prefix
 
 
-async def _deleted(reader: Reader, candidates: Sequence[bytes], revision: int) -> list[Json]:
-    found = []
+async def _deleted(reader: Reader, candidates: Sequence[bytes], revision: int) -> Json:
+    found: list[Json] = []
     for key in dict.fromkeys(candidates):
         version = await reader.get(key, revision)
         if version is None and reader.is_remote:
@@ -75,7 +75,9 @@ async def _deleted(reader: Reader, candidates: Sequence[bytes], revision: int) -
         elif version is not None and not version.version:
             before = await reader.get(key, version.mod_revision - 1)
             found.append({"key": encode_key(key), "revision": version.mod_revision, "lease": _lease(before)})
-    return found
+        if _is_full(found[:-1], _MAX_DELETED):
+            return {"deleted": found[:-1], "moreDeleted": True}
+    return {"deleted": found}
 
 
 async def history(

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import codecs
 import json
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -22,6 +23,7 @@ _BRIEF_BYTES = 100
 _DUMPED_BYTES = 256
 _MAX_DECODED_BYTES = 100_000
 _MAX_ITEMS = 20
+_SECRET = re.compile(rb'"kind"\s*:\s*"Secret"')
 _HEX_FIELDS = ("ID", "lease", "member_id", "memberID", "leader", "targetID")
 
 
@@ -70,6 +72,8 @@ def format_message(message: Message, values: bool) -> str:
 def _lines(message: Message, values: bool, indent: str) -> Iterator[str]:
     for field, content in message.ListFields():
         items = content if is_repeated(field) else [content]
+        if isinstance(content, Mapping):
+            items = [content.GetEntryClass()(key=key, value=content[key]) for key in content]  # type: ignore[attr-defined]
         for item in items[:_MAX_ITEMS]:
             if field.name == "header":
                 yield f"{indent}header.revision: {item.revision}"
@@ -97,7 +101,7 @@ def _scalar(field: FieldDescriptor, value: Any, values: bool) -> str:
 
 
 def _is_json_secret(value: bytes) -> bool:
-    return value.startswith(b"{") and (b'"kind":"Secret"' in value or b'"kind": "Secret"' in value)
+    return value.startswith(b"{") and b"Secret" in value and bool(_SECRET.search(value))
 
 
 def _as_text(value: bytes, max_bytes: int) -> str | None:
@@ -113,13 +117,20 @@ def _indented(value: bytes) -> str | None:
     """Return the start of a JSON or Kubernetes object with one field per line, so that diffs are short."""
     if len(value) <= _MAX_DECODED_BYTES and value.startswith((b"{", b"[", kubernetes.PROTOBUF)):
         with suppress(ValueError, RecursionError):
-            content = kubernetes.decode(value) if value.startswith(kubernetes.PROTOBUF) else json.loads(value)
+            is_protobuf = value.startswith(kubernetes.PROTOBUF)
+            content = kubernetes.decode(value) if is_protobuf else json.loads(value, parse_float=_exact_float)
             text = ""
             for piece in json.JSONEncoder(ensure_ascii=False, indent=2).iterencode(_tidied(content)):
                 if len(text := text + piece) > MAX_CHARACTERS:
                     break
             return text.encode(errors="backslashreplace").decode() if content else None
     return None
+
+
+def _exact_float(text: str) -> float:
+    if repr(number := float(text)) != text:
+        raise ValueError(f"{text} would be shown as {number}")
+    return number
 
 
 def _tidied(content: Any) -> Any:

@@ -28,6 +28,7 @@ from rusd.rpc.net import HttpResponse
 
 _MAX_ROWS = 400
 _MAX_ITEMS = 100
+_BYTES_PER_RANGE = 50
 _STEP_SECONDS = 0.002
 
 
@@ -81,15 +82,21 @@ class PageRoutes:
         first = max(after, last - _MAX_ROWS)
         if until is None:
             timeline.last_shown = last
-        entries = [each for number in range(first, last) if (each := timeline.find(number + 1))]
-        entries += [each for each in map(timeline.find, pending or ()) if each and each.is_done][:_MAX_ROWS]
-        found, deadline = [], trio.current_time() + _STEP_SECONDS
-        for entry in entries:
-            found.append(rows.row(entry, values=True))
+        entries = [each for each in map(timeline.find, pending or ()) if each and each.is_done][:_MAX_ROWS]
+        found, room, deadline = [], rows.MAX_RESPONSE_BYTES, trio.current_time() + _STEP_SECONDS
+        # Each entry is paired with the result's ``from`` if the response is full before that entry.
+        newest = [(number, each) for number in range(last, first, -1) if (each := timeline.find(number))]
+        for number, entry in [(last, each) for each in entries] + newest:
+            if room < 0:
+                first = number
+                break
+            found.append(row := await rows.row(entry, values=True))
+            room -= sum(len(key) + len(end) + _BYTES_PER_RANGE for key, end in row.get("keys", ()))
             if trio.current_time() > deadline:
                 await trio.lowlevel.checkpoint()
                 deadline = trio.current_time() + _STEP_SECONDS
-        return {"summary": summary, "from": first, "entries": found}
+        await trio.lowlevel.checkpoint()  # encoding the result takes a whole step
+        return {"summary": summary, "from": first, "entries": found[::-1]}
 
     def _details(self, number: int) -> Json:
         if (entry := self._timeline.find(number)) is None:

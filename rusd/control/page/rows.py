@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import copy
 from itertools import islice
 from typing import Any
+
+import trio
 
 from rusd.control.calls import KeyRange
 from rusd.control.describing import Style, describe_outcome, describe_request
@@ -15,10 +18,14 @@ from rusd.control.timeline import implicit_lease
 
 Json = dict[str, Any]
 
+MAX_KEY_BYTES = 1024
+MAX_RESPONSE_BYTES = 200_000
+"""A response ends early once its keys reach this size, because it is encoded in one step."""
+
 _STYLES = {it: Style(values=it, show_value=brief_value, operation_first=True) for it in (False, True)}
 _MAX_KEYS = 256
-_MAX_KEY_BYTES = 1024
 _MAX_TEXT = 400
+_LARGE_TXN_BYTES = 20_000
 
 
 def encode_key(key: bytes) -> str:
@@ -28,9 +35,9 @@ def encode_key(key: bytes) -> str:
 
 def encode_range(keys: KeyRange) -> tuple[str, str]:
     """Return a range's start and end.  A huge key is replaced by a prefix."""
-    if len(keys.key) > _MAX_KEY_BYTES:
-        keys = KeyRange.of_prefix(keys.key[:_MAX_KEY_BYTES])
-    return encode_key(keys.key), encode_key(keys.end[:_MAX_KEY_BYTES])
+    if len(keys.key) > MAX_KEY_BYTES:
+        keys = KeyRange.of_prefix(keys.key[:MAX_KEY_BYTES])
+    return encode_key(keys.key), encode_key(keys.end[:MAX_KEY_BYTES])
 
 
 def caller(entry: Entry) -> Json:
@@ -43,11 +50,22 @@ def caller(entry: Entry) -> Json:
     }
 
 
-def row(entry: Entry, values: bool) -> Json:
+async def row(entry: Entry, values: bool) -> Json:
     """Return what the page needs to list and filter an entry.  Empty fields are left out.
 
     ``writes`` are the keys that the entry has changed, and ``revisions`` are the revisions that it created.
+    With ``unsure``, the call may have changed nothing, and then the revision is that of an earlier change.
     """
+    entry.parsed = entry.response
+    try:
+        if entry.size > _LARGE_TXN_BYTES and entry.call == "KV/Txn":  # it may have thousands of operations
+            return await trio.to_thread.run_sync(_row, copy(entry), values)
+        return _row(entry, values)
+    finally:
+        entry.parsed = None
+
+
+def _row(entry: Entry, values: bool) -> Json:
     style, revision = _STYLES[values], entry.revision
     fields = caller(entry) | {
         "id": entry.id,
@@ -56,7 +74,7 @@ def row(entry: Entry, values: bool) -> Json:
         "method": entry.call,
         "request": describe_request(entry, style=style)[:_MAX_TEXT],
         "outcome": describe_outcome(entry)[:_MAX_TEXT],
-        "error": entry.error and entry.error.message,
+        "error": entry.error and entry.error.message[:_MAX_TEXT],
         "revision": revision or max(entry.revisions, default=0),
         "faults": list(entry.faults),
         "pending": not entry.is_done,
@@ -104,9 +122,13 @@ def _call_fields(entry: Entry, revision: int) -> Json:
         "leases": [f"{lease:x}" for lease in leases[:_MAX_KEYS] if lease],
     }
     if call in QUEUEING:  # its key is written long before it gets a response
-        fields["queues"] = [encode_key(call.request.name) + f"/{lease}" for lease in fields["leases"]]
+        if entry.applied or not (entry.error and entry.faults):
+            name = encode_key(call.request.name[:MAX_KEY_BYTES])
+            fields["queues"] = [f"{name}/{lease}" for lease in fields["leases"]]
     elif response is not None and access.writes:
         fields |= {"writes": _ranges(_written(entry, response)), "revisions": [revision]}
+        is_cut_txn = call == "KV/Txn" and entry.cut_bytes > 0
+        fields["unsure"] = is_cut_txn or call in ("Lock/Unlock", "Election/Resign")
     elif call.is_range and call.request.revision > 0 and entry.applied:
         fields["revision"] = call.request.revision
     if entry.error is None and entry.gave_up:

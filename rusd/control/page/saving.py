@@ -18,6 +18,7 @@ _MAX_ITEMS = 1000
 
 _MAX_CHANGES = 20_000
 _MAX_CHANGES_PER_KEY = 500
+_MAX_HISTORY_CHARACTERS = 20_000_000
 
 
 async def saved_page(state: State, title: str, values: bool, since: int) -> AsyncGenerator[str, None]:
@@ -35,10 +36,14 @@ async def saved_page(state: State, title: str, values: bool, since: int) -> Asyn
     yield start + '{"entries":['
     used: dict[bytes, list[int]] = {}  # the revisions at which each key was written, most recent key first
     for index, entry in enumerate(reversed(entries)):
-        row = rows.row(entry, values) | {"details": rows.details(entry, values)}
+        row = await rows.row(entry, values) | {"details": rows.details(entry, values)}
         for key, range_end in row.get("keys", ()):
-            if key and not range_end:
-                used.setdefault(key.encode("latin-1"), []).extend(row.get("revisions", ()))
+            if (
+                not range_end
+                and (name := key.encode("latin-1"))
+                and (len(used) <= _MAX_ITEMS or name in used)
+            ):
+                used.setdefault(name, []).extend(row.get("revisions", ()))
         yield "," * bool(index) + script_json(row)
         await trio.lowlevel.checkpoint()
     histories: list[str] = []
@@ -61,6 +66,8 @@ async def _add_histories(
         existing = await reader.names(everything, revision, _MAX_ITEMS + 1)
         names = list(dict.fromkeys([*used, *existing, *reader.deleted(everything, _MAX_ITEMS + 1)]))
         for key in names[:_MAX_ITEMS]:
+            if sum(map(len, histories)) > _MAX_HISTORY_CHARACTERS:
+                return False
             limit = min(_MAX_CHANGES // min(len(names), _MAX_ITEMS), _MAX_CHANGES_PER_KEY)
             history = await keys.history(reader, key, revision, used.get(key, ()), values=values, limit=limit)
             histories.append(script_json({"key": rows.encode_key(key), **history}))

@@ -12,7 +12,7 @@ import trio
 from rusd.control.calls import KeyRange
 from rusd.control.data import Data
 from rusd.control.faults import Faults
-from rusd.control.page.rows import Json, caller, encode_key, encode_range
+from rusd.control.page.rows import MAX_KEY_BYTES, Json, caller, encode_key, encode_range
 from rusd.control.readers import Reader
 from rusd.control.status import Status
 
@@ -84,7 +84,7 @@ class State:
         groups: dict[object, Json] = {}
         total = 0
         for total, (watch, call) in enumerate(self.faults.watches_with_calls(), 1):
-            if (group := groups.get(name := (call.peer, watch.key, watch.range_end))) is None:
+            if (group := groups.get(name := (call.member, call.peer, watch.key, watch.range_end))) is None:
                 keys = encode_range(KeyRange(watch.key, watch.range_end))
                 group = caller(call) | {
                     "id": watch.id,
@@ -98,7 +98,9 @@ class State:
             group["events"] += watch.events
             if not total % _WATCHES_PER_STEP:
                 await trio.lowlevel.checkpoint()
-        items = sorted(groups.values(), key=lambda group: (-group["count"], group["keys"]))
+        items = sorted(groups.values(), key=lambda group: group["keys"][0])
+        await trio.lowlevel.checkpoint()
+        items.sort(key=lambda group: -group["count"])
         return {"items": items[skip : skip + limit], "total": total, "hasMore": len(items) > skip + limit}
 
     async def leases(self, skip: int, limit: int) -> Json:
@@ -110,7 +112,7 @@ class State:
                 "id": f"{lease.id:x}",
                 "ttl": lease.ttl,
                 "granted": lease.granted_ttl,
-                "keys": list(map(encode_key, lease.keys)),
+                "keys": [encode_key(key) for key in lease.keys if len(key) <= MAX_KEY_BYTES],
                 "count": lease.key_count,
                 "client": self.faults.timeline.owner_of(lease.id),
             }

@@ -3,10 +3,13 @@
 import base64
 import os
 import urllib.request
+from contextlib import suppress
 
+import grpc
 import pytest
 
-from etcdpb import rpc_pb2
+from etcdpb import rpc_pb2, v3lock_pb2
+from rusd.control.methods import METHODS, is_stream, path_of
 from rusd.control.page.messages import brief_value, full_value
 from rusd.environment.system import IS_LINUX
 from tests.control.page.queries import api_of, query, saved_data, saved_html
@@ -172,3 +175,67 @@ def test_a_local_connection_is_traced_to_its_process(server, connect):
 )
 def test_values_are_shown_sensibly(value, brief, full):
     assert (brief_value(value), full_value(value)) == (brief, full)
+
+
+@pytest.mark.parametrize("value", [b'{"version":1.10}', b"[1e999]", b"[1700000000.123456789]"])
+def test_numbers_are_shown_as_they_are_stored(value):
+    assert full_value(value) == value.decode()
+
+
+def test_a_secret_is_hidden_however_it_is_formatted():
+    value = b'{\n  "kind" : "Secret", "metadata" : {}, "data" : {"a" : "hunter2"}}'
+    assert "hunter2" not in brief_value(value) + full_value(value)
+
+
+def test_a_call_of_every_unary_method_can_be_saved(server):
+    methods = [name for name in METHODS if not is_stream(name)]
+    methods.remove("Election/Campaign")  # it would wait for the lock that has the same name
+    with grpc.insecure_channel(server.endpoint) as channel:
+        for name in methods:
+            with suppress(grpc.RpcError):
+                channel.unary_unary(path_of(name))(b"", timeout=60)
+    details = {each["method"]: each["details"] for each in saved_data(server)["entries"] if "method" in each}
+    assert sorted(details) == sorted(methods)
+    assert "SERVING" in details["Health/List"]["response"]  # its response has a map
+
+
+def test_lock_calls_that_may_have_written_nothing_are_marked(server, connect):
+    client, request = connect(), v3lock_pb2.LockRequest(name=b"lock", lease=7)
+    client.grant(7, 600)
+    server.fail("Lock/Lock", "no leader")
+    client.call("Lock/Lock", request)
+    client.ok("Lock/Unlock", v3lock_pb2.UnlockRequest(key=client.ok("Lock/Lock", request).key))
+    refused, locked, unlocked = query(server, "entries", after=0)["entries"][-3:]
+    assert (refused.get("queues"), locked["queues"], unlocked["unsure"]) == (None, ["lock/7"], True)
+
+
+def test_large_transactions_arrive_in_several_responses(server, connect):
+    client = connect()
+    revisions = [put_all(client, [f"{number:0900}" for number in range(128)]) for _ in range(5)]
+    batches = [query(server, "entries", after=0)]
+    while batches[0]["from"]:
+        batches.insert(0, query(server, "entries", after=0, until=batches[0]["from"]))
+    assert len(batches) == 3
+    assert [each["revision"] for batch in batches for each in batch["entries"]] == revisions
+
+
+def test_huge_keys_shorten_a_page(server, connect):
+    client, keys = connect(), [letter * 150_000 for letter in "abc"]
+    client.grant(7, 600)
+    for key in keys:
+        client.put(key.encode(), b"", lease=7)
+    pages = [first := listing(server), listing(server, start=first["next"])]
+    assert [[item["key"][0] for item in page["items"]] for page in pages] == [["a", "b"], ["c"]]
+    (lease,) = query(server, "leases", skip=0)["items"]
+    assert (lease["keys"], lease["count"]) == ([], 3)
+    server.expire_leases()
+    page = listing(server)
+    assert (len(page["deleted"]), page["moreDeleted"]) == (2, True)
+
+
+@pytest.mark.full
+def test_the_size_of_the_saved_histories_is_limited(server):
+    for letter in b"abcde":
+        server.put(bytes([letter]) + bytes(1_000_000), "")  # JSON needs six characters for each null byte
+    data = saved_data(server)
+    assert (len(data["keys"]), data["hasAllKeys"]) == (4, False)
