@@ -155,17 +155,23 @@ def a_known_bug_that_is_only_slowness_after_another_fault(run):
     return no_recovery() if run.faults and not is_slow else None
 
 
-@scenario("no-recovery -✗?", faults=THREE_FAULTS, time=68)
+@scenario("no-recovery no-recovery -✗✗", faults=THREE_FAULTS, time=68)
 @scenario("no-recovery no-recovery no-recovery ✗✗✗", faults=THREE_FAULTS, workers=2, time=20)
 def a_deadline_in_the_middle_of_a_confirmation(run):
     return unconfirmed("no-recovery", key=run.faults[0]) if run.faults else None
 
 
-@scenario("no-recovery ?✗✓", faults=THREE_FAULTS, time=73)
+@scenario("no-recovery no-recovery ✗✗✗", faults=THREE_FAULTS, time=73)
 def a_deadline_before_the_earlier_faults_are_tried(run):
     if run.faults == ["break-watch"]:
         return unconfirmed("no-recovery")
     return unconfirmed("no-recovery", key="l") if run.faults == ["expire"] and run.earlier else None
+
+
+@scenario("no-recovery no-recovery ✗✗", faults="expire,break-watch", workers=2, time=65)
+def a_second_bug_that_is_suspected_in_the_last_run(run):
+    wait = 55.0 if run.faults == ["expire"] and not run.mode.confirms else 0.0
+    return unconfirmed("no-recovery", key=run.faults[0]) | {"longest_wait": wait} if run.faults else None
 
 
 @scenario("no-recovery ✗✗✗", faults=THREE_FAULTS, services="ab", time=24)

@@ -125,6 +125,14 @@ class FailureChecker:
             return outcome.failure
         return None
 
+    def is_too_late_for(self, case: Case) -> bool:
+        """Return whether to skip a run's confirmation, because time is up and it can't show a new bug.
+
+        A new failure is always confirmed, because the user was told to wait for its rerun.
+        """
+        is_new_failure = case.outcome.failure is not None and not self.reporter.known_finding(case)
+        return self.confirmation.is_too_late and not is_new_failure
+
     def _adds_row(self, case: Case) -> bool:
         """Return whether the run's failure is still missing from its fault's row in the result table."""
         plan, outcome = case
@@ -200,7 +208,7 @@ class FailureChecker:
             return (yield from self._examine_duplicate(case, None))
         if case.plan.lasts_minutes and outcome.fails:  # it has had the full wait
             return (yield from self._report_confirmed(case, case, None, origin))
-        if outcome.is_unconfirmed and confirmation.is_too_late:
+        if outcome.is_unconfirmed and self.is_too_late_for(case):
             doubt = f"{TIME_IS_UP} before it was clear whether {suspected.headline}"
             return _Verdict(outcome, doubt=doubt, is_too_late=True)
         if outcome.is_unconfirmed and origin is Origin.SEARCH:

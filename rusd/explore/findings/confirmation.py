@@ -100,10 +100,10 @@ class Confirmation:
 
     @property
     def is_too_late(self) -> bool:
-        """Whether to skip further long waits, because time is up and the search has already found a bug.
+        """Whether to skip optional long waits, because time is up and the search has already found a bug.
 
-        Until a bug is found, every failure is investigated even after the time limit.  Otherwise the search
-        could pass despite having seen a failure.
+        Until a bug is found, no wait for a failure is optional.  Otherwise the search could pass despite
+        having seen a failure.
         """
         return self._driver.seconds_left <= 0 and bool(self._result.failures)
 
@@ -261,7 +261,7 @@ class Confirmation:
         ``joined`` is the plan with all of those faults.  Return a confirmation run with only the necessary
         ones, or None if the failure does not recur.
         """
-        if joined is None or self.is_too_late:
+        if joined is None or (suspected.is_warning and self.is_too_late):
             return None
         whole = yield from self._try_briefly(joined, suspected)
         if whole is None:

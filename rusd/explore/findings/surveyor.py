@@ -177,7 +177,7 @@ class Surveyor:
         while (suspected := checker.to_confirm(case)) is not None:
             if has_failed and not may_overlap(suspected):  # a port or a lock of another copy may be the cause
                 yield WaitFor.ALONE
-            elif checker.confirmation.is_too_late:
+            elif checker.is_too_late_for(case):
                 pass  # it skips the long wait, so it doesn't block anything
             elif suspected.rule.needs_earlier_faults:  # shrinking its joined plan takes many runs
                 yield WaitFor.LULL
