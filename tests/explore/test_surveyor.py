@@ -1,9 +1,10 @@
 """What a search of services shows while it runs, and what its table claims."""
 
 import io
+import json
 import shlex
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cache
 from types import SimpleNamespace
 
@@ -22,9 +23,10 @@ from rusd.explore.frontends.script import player
 from rusd.explore.programs.remarks import redirected_to
 from rusd.explore.schedules.coverage import Stop
 from rusd.explore.waits import LAZY_SAMPLE_SECONDS
-from tests.explore.programs import EtcdError, follower, get, put, wait_forever
+from tests.explore.programs import ERRORS, EtcdError, follower, get, post, put, wait_forever
 from tests.explore.simulated import (
     SimulatedHost,
+    connect,
     pause,
     result_of,
     verdicts,
@@ -120,6 +122,35 @@ def test_on_an_overloaded_machine_one_clash_does_not_stop_the_workers(failures, 
     assert verdicts(search.result) == [("no-recovery", False)]
     assert any(mode.confirms for mode in search.started) != stays_alone
     assert any("one run at a time" in each for each in remarks) == stays_alone
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("has_conflict", [False, True])
+def test_a_service_that_retries_its_login_has_not_clashed_with_a_copy(has_conflict):
+    modes, remarks = [], []
+
+    def log_in(address):
+        login = json.dumps({"name": address.user, "password": address.password})
+        while True:
+            with suppress(KeyError, *ERRORS), closing(connect(address.host, address.port, 0.5)) as connection:
+                connection.request("POST", "/v3/auth/authenticate", login)
+                return json.load(connection.getresponse())["token"]
+            pause(5)
+
+    def serve(address):
+        token = log_in(address)
+        if has_conflict and len(modes) > 1 and not remarks:
+            pause(1000)  # it waits for the other copy's lock
+        if modes[-1].reference:  # as if the response came too late on a busy machine
+            pause(5)
+            token = log_in(address)
+        post(address, "kv/range", token, key="aw==")
+        wait_forever(address)
+
+    with redirected_to(remarks.append):
+        search = Search(serve, faults="lost", auth=True, runs=3, before=modes.append, in_background=True)
+    assert (search.result.failures, search.result.coverage.inconclusive) == ([], 0)
+    assert any("one run at a time" in each for each in remarks) == has_conflict
 
 
 def test_after_a_signal_an_unconfirmed_failure_is_printed_with_its_replay_command():

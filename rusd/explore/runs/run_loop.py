@@ -395,7 +395,10 @@ class RunLoop:
     def _is_move_missing(self, moves: Moves) -> bool:
         """Return whether a move that the plan expects is missing from ``moves``."""
         present = {move.name for move in self._with_early_arrivals(moves)}
-        if (expected := self._expected_now) is not None:  # the run loop adds these two kinds later
+        if (expected := self._expected_now) is not None:
+            if present - expected and not any(each.usage.has_called for each in self._clients.values()):
+                return False  # a service retries its login, which could time out again if it were held
+            # The run loop adds these two kinds later.
             return any(name.label not in (LEASES_LABEL, IDLE_LABEL) for name in expected - present)
         wanted = self._scheduler.wanted(moves) if moves else None
         return wanted is not None and wanted not in present

@@ -155,12 +155,28 @@ class WaitConditions:
         has_taken_all = bool(self._script.plan.deviations) and not left
         if self._steps.history.faults or self._script.serial_order or has_taken_all:
             return False
+        if self._awaits_explored_call():
+            return True
         needs_idle_service = bool(left) and left[0].hits_idle_service
         if self._judge.is_warming_up(trio.current_time(), needs_rare=not needs_idle_service):
             return True
         if not left:
             return any(map(self._awaits_work_loop, self._lifecycle.services))
         return needs_idle_service and self._is_slow_to_start()
+
+    def _awaits_explored_call(self) -> bool:
+        """Return whether the services have only prepared for their work so far, and may still begin it.
+
+        Example: on a busy machine, a service's login times out, and it tries again 5 s later.  A run that
+        ended in that pause would count as a failed start, for which the search blames other copies.
+        """
+        if any(client.usage.has_called for client in self._steps.clients):
+            return False
+        seconds = trio.current_time() - (self._first_idle_at or self._began)
+        return seconds < self._script.limits.fault and any(
+            each.incarnation.is_live and (each.usage.has_logged_in or each.name in self._script.steady_states)
+            for each in self._lifecycle.services
+        )
 
     def _awaits_work_loop(self, service: Client) -> bool:
         """Return whether a service has so far made one of its periodic calls only during startup.
