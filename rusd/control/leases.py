@@ -66,7 +66,7 @@ class LeaseSelection:
         keys, client = self.calls.keys, self.calls.client
         return "".join(
             (
-                "" if self.lease is None else f" with the id {self.lease}",
+                "" if self.lease is None else f" with the id {self.lease} ({self.lease:x} in hex)",
                 "" if keys is None else f" with {'a key in' if keys.end else 'the key'} {keys}",
                 "" if client is None else f" of {show(client.encode())}",
             )

@@ -67,9 +67,10 @@ class App {
 function Page({ app }) {
   const { model, source, saved } = app;
   app.redraw = useState()[1];
+  const leaseSeconds = model.isProxied && app.tab !== "Leases" ? 10 : 0.5; // the proxy needs a call for each lease
   const queries = {
     Watches: useQuery(app, "watches", { skip: app.skipped.Watches }, model.summary.now),
-    Leases: useQuery(app, "leases", { skip: app.skipped.Leases }, model.summary.now),
+    Leases: useQuery(app, "leases", { skip: app.skipped.Leases }, Math.floor(model.summary.now / leaseSeconds)),
   };
   const programs = useQuery(app, "programs", {}, model.connections).result;
   useEffect(() => {

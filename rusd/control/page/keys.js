@@ -11,9 +11,9 @@ const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 export function Keys({ app }) {
   if (app.key !== null) return html`<${History} key=${app.key} app=${app} name=${app.key} />`;
   const { selected, model, prefix } = app;
-  // A call that failed has no revision, so it gets that of the latest entry before it.
-  const earlier = (entry) => entry.number < selected.number && entry.kind !== "event" && entry.revision;
-  const revision = (selected && (selected.revision ?? model.entries.findLast(earlier)?.revision)) || 0;
+  // A call that failed has no revision, so it gets the highest one before it.  A lock's revision may be much later.
+  const earlier = () => model.entries.filter((entry) => entry.number < selected.number && !entry.queues);
+  const revision = selected ? (selected.revision ?? Math.max(0, ...earlier().map((entry) => entry.revision ?? 0))) : 0;
   return html`
     <div class="bar">
       <input type="search" aria-label="Prefix" placeholder="Keys with the prefix…" value=${prefix}
@@ -43,7 +43,8 @@ function Listing({ app, prefix, revision }) {
     <li key=${`=${item.key}`}>
       <div class="bar">
         <${KeyLink} app=${app} name=${item.key} skip=${skip} />
-        ${item.lease && html`<${LeaseTag} item=${item} others=${isWhole && folderOf(item.key).startsWith(prefix) ? items : []} />`}
+        ${item.lease && html`
+          <${LeaseTag} app=${app} item=${item} others=${isWhole && folderOf(item.key).startsWith(prefix) ? items : []} />`}
       </div>
       <div class="bar single"><code class="value">${item.value}</code><${Cause} app=${app} name=${item.key} change=${item} /></div>
     </li>`;
@@ -78,21 +79,26 @@ function recentlyWritten(entries, prefix, revision) {
 }
 
 /** In etcd's locks and elections, each client writes NAME/LEASE, and the oldest of these keys wins. */
-function LeaseTag({ item, others }) {
+function LeaseTag({ app, item, others }) {
   const queue = others.filter((each) => each.key === folderOf(item.key) + each.lease).sort((a, b) => a.created - b.created);
-  const position = queue.indexOf(item);
+  const cause = app.model.causeOf(item.key, item);
+  const position = cause?.method === "KV/Put" ? -1 : queue.indexOf(item); // some registries have such names too
   const text = position < 0 ? "leased" : position === 0 ? "holds the lock or leads" : `waiting, no. ${position}`;
-  return html`<span class="tag last ${position === 0 && "strong"}" title="lease ${item.lease}">${text}</span>`;
+  return html`
+    <span class="tag last ${position === 0 ? "strong" : ""}" title="lease ${item.lease}">
+      ${position >= 0 && !cause && "probably "}${text}
+    </span>`;
 }
 
 /** Who made a change.  A click selects that entry. */
 function Cause({ app, name, change, otherwise, entry = app.model.causeOf(name, change) }) {
   if (!entry) return otherwise && html`<span class="muted last">${otherwise}</span>`;
+  const how = entry.method === "Lease/LeaseRevoke" ? "lease revoked " : entry.unsure && app.model.isProxied && "probably ";
   const ended = entry.revision === change.revision ? "its lease ended" : "probably, its lease ended";
   return html`
     <${Link} isLast onClick=${() => app.set({ selected: entry, isFollowing: false, filter: NO_FILTER })}>
       ${entry.kind === "lease" ? ended : html`
-        ${entry.method === "Lease/LeaseRevoke" && "lease revoked "}by <${ClientName} client=${entry.who} />`}
+        ${how}by <${ClientName} client=${entry.who} />`}
     <//>`;
 }
 

@@ -45,6 +45,7 @@ export class Model {
   summary = { now: 0, last: 0, faults: [], members: [] };
   version = 0; // increases when the entries or the lanes change
   lost = 0;
+  isProxied = false;
   connections = 0; // how many have been seen
   #byId = new Map();
   #clients = new Map();
@@ -57,6 +58,7 @@ export class Model {
     if (entries.length === 0) return;
     for (const entry of entries) {
       const [known, who] = [this.#byId.get(entry.id), this.#register(entry)];
+      this.isProxied ||= Boolean(entry.proxied);
       if (known) this.#remove(known); // a call has finished, or has continued after a hold
       this.#byId.set(entry.id, Object.assign(entry, { who }));
       for (const name of this.#namesOf(entry)) this.#causes.set(name, (this.#causes.get(name) ?? new Set()).add(entry));
@@ -99,14 +101,17 @@ export class Model {
 
   /** Return the entry that made a change to a key, if the timeline has it. */
   causeOf(key, { revision, version, lease }) {
-    const write = this.#about(revision).find((entry) => entry.writes.some((range) => contains(range, key)));
+    const writes = this.#about(revision).filter((entry) => entry.writes.some((range) => contains(range, key)));
+    const write = writes.findLast((entry) => !entry.unsure); // revisions repeat after a backup is restored
     if (write) return write;
-    if (version) return this.#about(`queue ${key}`).find((entry) => entry.pending || !(entry.revision < revision));
+    if (version) return this.#about(`queue ${key}`).find((entry) => entry.pending || !(entry.revision < revision)) ?? writes[0];
     const ends = this.#about(`lease ${lease}`).filter((entry) => entry.revision >= revision);
+    // An unlock succeeds even if the lease's end has already deleted the key.
+    if (writes[0] && !ends.some((entry) => entry.kind === "lease" && entry.number < writes[0].number)) return writes[0];
     const revocation = ends.find((entry) => entry.method === "Lease/LeaseRevoke" && entry.revision === revision);
     // The proxy notices an expiry only later.
     return (
-      revocation ?? ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || !this.summary.canRestart))
+      revocation ?? ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || this.isProxied))
     );
   }
 

@@ -78,6 +78,7 @@ def _row(entry: Entry, values: bool) -> Json:
         "revision": revision or max(entry.revisions, default=0),
         "faults": list(entry.faults),
         "pending": not entry.is_done,
+        "proxied": entry.is_proxied,
     }
     if entry.kind == "event":
         fields |= _event_fields(entry)

@@ -45,7 +45,7 @@ export class LiveSource {
   #recall(id, name, { key }) {
     const result = this.#results.get(id);
     if (result || name !== "history") throw Object.assign(new Error("the server has stopped"), { result });
-    const writes = this.model.entries.filter((entry) => entry.writes?.some((range) => contains(range, key)));
+    const writes = this.model.entries.filter((entry) => entry.revisions && entry.writes?.some((range) => contains(range, key)));
     return { writes: writes.reverse().slice(0, 50) };
   }
 

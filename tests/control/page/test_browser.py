@@ -98,6 +98,23 @@ def test_expiring_the_holders_lease_passes_a_lock_on(tab, server, connect):
     find(tab, ".lines", f"etcd.expire_leases(lease={LEASE})")
 
 
+def test_a_late_unlock_is_not_blamed_and_a_registry_is_not_a_lock(tab, server, connect):
+    alice = connect("alice")
+    for lease in (5, 6):
+        alice.grant(lease, 600)
+    alice.put(b"services/6", b"", lease=6)
+    alice.ok("Lock/Lock", v3lock_pb2.LockRequest(name=b"lock", lease=5))
+    server.expire_leases(lease=5)
+    alice.ok("Lock/Unlock", v3lock_pb2.UnlockRequest(key=b"lock/5"))
+    alice.get(b"x", revision=2)
+    alice.call("KV/Put", rpc_pb2.PutRequest(key=b"x", lease=5))
+    tab.goto(server.timeline_url)
+    find(tab, ".row", "put x").click()
+    find(
+        tab, ".panel", "As of revision 4", "services/6", "leased", "Deleted keys", "lock/5", "its lease ended"
+    )
+
+
 def test_breaking_a_watch_spares_another_client_with_the_same_keys(tab, server, connect):
     with connect().watch() as leaking, connect("tidy").watch() as tidy:
         for stream in (leaking, leaking, leaking, tidy):
