@@ -42,7 +42,7 @@ class LeaseState(NamedTuple):
 
 
 class Reader(Protocol):
-    """Reads a server's state.  The methods raise :class:`ValueError` with etcd's error message."""
+    """Reads a server's state.  Revision 0 is the latest.  Errors are :class:`ValueError` with etcd's text."""
 
     is_remote: bool
     """Whether the server is behind the proxy, so that clients can also reach it without being recorded."""
@@ -100,7 +100,7 @@ class LocalReader:
         return found[:limit]
 
     async def count(self, keys: KeyRange, revision: int) -> int:
-        if revision == self._store().current_revision:
+        if revision in (0, self._store().current_revision):
             return self._store().count(keys.key, keys.end)
         total = 0
         start: bytes | None = keys.key
@@ -114,17 +114,18 @@ class LocalReader:
     ) -> tuple[list[Record], bytes | None]:
         await trio.lowlevel.checkpoint()
         store = self._store(revision)
+        revision = revision or store.current_revision
         return store.index.page(key, end, revision, size, is_newest=revision == store.current_revision)
 
     async def get(self, key: bytes, revision: int) -> Version | None:
         changes = self._store().index.histories.get(key)
-        return None if changes is None else newest_at(changes, revision)
+        return None if changes is None else newest_at(changes, revision or self._store().current_revision)
 
     def deleted(self, keys: KeyRange, limit: int) -> list[bytes]:
         return list(islice(takewhile(keys.contains, self._store().index.deleted.irange(keys.key)), limit))
 
     async def history(self, key: bytes, revision: int, hints: Sequence[int]) -> AsyncGenerator[Version, None]:
-        while (version := await self.get(key, revision)) is not None:
+        while revision and (version := await self.get(key, revision)) is not None:
             yield version
             revision = version.mod_revision - 1
 

@@ -51,7 +51,7 @@ function Listing({ app, prefix, revision }) {
   return html`
     <${QueryStatus} query=${query} />
     ${isPartial && html`<p class="note">Keys may be missing, because the file has only part of the history.</p>`}
-    ${query.result && items.length === 0 && html`<p class="muted">There are no ${prefix && "such "}keys.</p>`}
+    ${query.result && isWhole && items.length === 0 && html`<p class="muted">There are no ${prefix && "such "}keys.</p>`}
     <ul class="items">${items.map((item) => (item.count ? folderItem(item) : keyItem(item)))}</ul>
     <div class="bar">
       ${starts.length > 1 && html`<button onClick=${() => setStarts(starts.slice(0, -1))}>Previous</button>`}

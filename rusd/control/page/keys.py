@@ -23,9 +23,9 @@ async def listing(
 ) -> Json:
     """List a page of the keys with ``prefix``, from ``start`` on.  If there are many, list their folders.
 
-    Deleted keys are listed separately, beginning with those among the recently ``written`` keys.
+    Deleted keys are listed separately, beginning with those among the recently ``written`` keys.  With
+    ``revision`` 0, each step reads the latest state, because counting keys at a past revision takes O(n).
     """
-    revision = revision or (await reader.revisions())[0]
     keys = KeyRange.of_prefix(prefix)
     names = await reader.names(KeyRange(max(start, keys.key), keys.end), revision, PAGE_SIZE + 1)
     has_more = len(names) > PAGE_SIZE
@@ -40,7 +40,7 @@ async def listing(
             items.append({"key": encode_key(folder), "count": count})
             start = KeyRange.of_prefix(folder).end
         else:
-            if version := await reader.get(name, revision):
+            if (version := await reader.get(name, revision)) and version.version:
                 items.append({"key": encode_key(name), **_change(version, values=True)})
             start = name + b"\0"
         names = [each for each in names if each >= start]

@@ -6,6 +6,7 @@ const POLL_MS = 400;
 const BUSY_POLL_MS = 1000; // while clients call faster than the page can follow
 const TIMEOUT_MS = 15_000;
 const KEPT_RESULTS = 200;
+const KEYS_PER_PAGE = 50;
 const ATTEMPTS = 3; // few, because another server may get the port
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
@@ -113,16 +114,17 @@ export class SavedSource {
     model.add(saved.entries, saved.summary);
   }
 
-  async query(name, { key, prefix, revision } = {}) {
-    if (name === "keys") return this.#listing(prefix, revision || Infinity);
+  async query(name, { key, prefix, start, revision } = {}) {
+    if (name === "keys") return this.#listing(prefix, start, revision || Infinity);
     const found = name === "history" ? this.saved.keys.find((each) => each.key === key) : this.saved[name];
     if (!found) throw new Error("this is not in the saved file");
     return found;
   }
 
-  #listing(prefix, revision) {
+  #listing(prefix, start, revision) {
     const listing = { items: [], deleted: [], isPartial: !this.saved.hasAllKeys };
-    for (const { key, changes, end } of this.saved.keys.filter((each) => each.key.startsWith(prefix))) {
+    for (const { key, changes, end } of this.saved.keys.filter((each) => each.key.startsWith(prefix) && each.key >= start)) {
+      if (listing.items.length + listing.deleted.length === KEYS_PER_PAGE) return { ...listing, next: key };
       const change = changes.find((each) => each.revision <= revision);
       if (change) listing[change.version ? "items" : "deleted"].push({ key, ...change });
       else if (end && revision < Infinity) listing.isPartial = true;

@@ -236,6 +236,14 @@ def test_a_saved_page_works_offline_and_has_no_controls(tab, server, connect, tm
     assert tab.get_by_role("button", name=re.compile("Inject|Faults")).count() == 0
 
 
+def test_a_saved_page_lists_its_keys_in_pages(tab, server, tmp_path):
+    for number in range(51):
+        server.put(f"k{number:02}", "")
+    open_saved(tab, server, tmp_path)
+    press(find(tab, ".panel", "k49"), "Next")
+    find(tab, ".items li:only-child", "k50")
+
+
 def test_a_full_timeline_says_how_many_entries_were_dropped(tab, server, tmp_path):
     in_loop(server, lambda: [server.timeline.action(f"step {number}") for number in range(10_005)])
     for load in (lambda: tab.goto(server.timeline_url), lambda: open_saved(tab, server, tmp_path)):
