@@ -23,7 +23,7 @@ from rusd.isolation import caller_environment
 from rusd.testing import etcdctl
 from rusd.testing.browser import OPEN_HELP, opened_page
 from rusd.testing.etcd_binary import VARIABLE, chosen_etcd
-from rusd.testing.run.job import FAILED, Job, RunError, is_in_foreground
+from rusd.testing.run.job import FAILED, FETCH_SECONDS, OPENING_SECONDS, Job, RunError, is_in_foreground
 from rusd.testing.run.programs import (
     ETCD_VARIABLES,
     has_started_etcd,
@@ -135,25 +135,26 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
     for warning in job.warnings:
         _say(warning)
     variables = _environment(options, cluster_variables, programs)
-    if not options.open:
-        return _run_commands(job, options, variables, programs)
-    with opened_page(cluster_variables["RUSD_TIMELINE_URL"]) as has_browser:
-        status = _run_commands(job, options, variables, programs)
-        if is_in_foreground() and not job.interruption:
-            ending = f"the command ended with {describe_status(status)}"
-            job.wait_for_enter(
-                lambda: _say(f"{ending}. Press Enter or Ctrl-C to stop the server and its page.")
-            )
-        else:
-            with contextlib.suppress(RunError):  # the status stays the command's
-                job.wait_for_page(is_opening=has_browser and not job.interruption)
-    return status
-
-
-def _run_commands(job: Job, options: argparse.Namespace, variables: Mapping[str, str], programs: Path) -> int:
     if options.setup:
         _set_up(job, options.setup, variables)
         job.take_calls(0)
+    if not options.open:
+        return _run_command(job, options, variables, programs)
+    with opened_page(cluster_variables["RUSD_TIMELINE_URL"]) as has_browser:
+        status = _run_command(job, options, variables, programs)
+        ending = f"the command ended with {describe_status(status)}"
+        with contextlib.suppress(RunError):  # the status stays the command's
+            if is_in_foreground() and not job.interruption:
+                job.wait_for_enter(lambda: _say(f"{ending}. Press Enter or Ctrl-C to stop the server."))
+            elif job.take_page_poll():
+                job.wait_for_page(FETCH_SECONDS)
+            elif has_browser and not job.interruption:
+                _say(f"{ending}. Waiting up to {OPENING_SECONDS:g} s for the browser.")
+                job.wait_for_page(OPENING_SECONDS)
+    return status
+
+
+def _run_command(job: Job, options: argparse.Namespace, variables: Mapping[str, str], programs: Path) -> int:
     began = time.monotonic()
     status = job.run(options.command, variables)
     is_long = time.monotonic() - began > MOMENT_SECONDS and status >= 0 and not job.interruption

@@ -29,8 +29,12 @@ STOP_SECONDS = 5.0
 """The time between SIGTERM and SIGKILL."""
 POLL_SECONDS = 0.02
 SAVE_SECONDS = 60.0
-OPENING_SECONDS, FETCH_SECONDS, DETAILS_SECONDS = 5.0, 2.0, 0.5
-"""How long the timeline page has to open, to fetch the last entries, and then to update its other views."""
+OPENING_SECONDS = 30.0
+"""How long a browser has to start and load the timeline page."""
+FETCH_SECONDS = 3.0
+"""How long a page that is already open has to fetch the last entries."""
+PAGE_POLLS = 3
+"""A page gets the last entries with its first poll, and updates its other views before the third."""
 
 
 class RunError(Exception):
@@ -126,9 +130,7 @@ class Job:
             return ""
         self.supervisor.link.send(save=title)
         message = self.supervisor.link.receive(SAVE_SECONDS) or {}
-        return str(
-            message.get("saved", "the timeline page was not saved, because the server did not respond")
-        )
+        return str(message.get("saved", "timeline page not saved: the server did not respond"))
 
     def wait_for_enter(self, prompt: Callable[[], None]) -> None:
         """Call ``prompt``, and wait for a line from the terminal, or for a signal such as Ctrl-C."""
@@ -138,19 +140,16 @@ class Job:
             if self._pause(None, 0):
                 termios.tcflush(0, termios.TCIFLUSH)  # or the shell would run the line
 
-    def wait_for_page(self, *, is_opening: bool) -> None:
-        """Give a page that is open, or that ``is_opening``, a few seconds to fetch the last entries."""
-        began, last = time.monotonic(), None
-        while self._pause(POLL_SECONDS):
-            self.supervisor.link.send(shown=True)
-            message = self._receive()
-            shown, last = message.get("shown"), last or message.get("last", 0)
-            if shown is not None and shown >= last:
-                self._pause(DETAILS_SECONDS)
-                return
-            limit = FETCH_SECONDS if shown is not None else OPENING_SECONDS if is_opening else 0
-            if time.monotonic() - began > limit:
-                return
+    def take_page_poll(self) -> bool:
+        """Return whether a timeline page has polled since this method was last called."""
+        self.supervisor.link.send(polled=True)
+        return bool(self._receive().get("polled"))
+
+    def wait_for_page(self, seconds: float) -> None:
+        """Wait up to ``seconds`` for a page to fetch the last entries."""
+        deadline, polls = time.monotonic() + seconds, 0
+        while polls < PAGE_POLLS and time.monotonic() < deadline and self._pause(POLL_SECONDS):
+            polls += self.take_page_poll()
 
     def _pause(self, seconds: float | None, *inputs: int) -> bool:
         """Wait for ``seconds``, or for input.  Return false if a signal such as Ctrl-C arrives first."""

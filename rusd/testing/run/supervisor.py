@@ -5,7 +5,7 @@ The two processes exchange JSON lines.  The supervisor first sends ``{"variables
 ``{"pid": …}`` for each command that starts, and answers ``{"calls": N}`` with the last N calls since the
 previous such request.  ``{"stopped": PID}`` means that ``rusd run`` is suspending along with its command, and
 ``{"stopped": 0}`` means that it has resumed.  ``{"close": true}`` makes the supervisor stop its server.
-``{"save": TITLE}`` saves the timeline page, and ``{"shown": true}`` asks how far a live page has read.
+``{"save": TITLE}`` saves the timeline page, and ``{"polled": true}`` asks whether a live page has polled.
 """
 
 from __future__ import annotations
@@ -128,8 +128,9 @@ def _supervise(link: Link, options: argparse.Namespace, folder: Path, process_tr
             cluster = None
         elif cluster and "save" in message:
             link.send(saved=PageFolder().save(cluster, message["save"]))
-        elif cluster and "shown" in message:
-            link.send(shown=cluster.timeline.last_shown, last=cluster.timeline.last_number)
+        elif cluster and "polled" in message:
+            shown, cluster.timeline.last_shown = cluster.timeline.last_shown, None
+            link.send(polled=shown is not None)
         elif cluster and "calls" in message:
             lines = _last_calls(cluster, message["calls"], last_number) if options.verbose else []
             last_number = cluster.timeline.last_number

@@ -13,6 +13,7 @@ import socket
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
+from http.client import HTTPException
 
 import pytest
 
@@ -490,20 +491,27 @@ def test_a_failed_run_saves_its_page_without_the_arguments(run, variables, tmp_p
 
 def test_a_page_that_opens_after_the_command_gets_its_calls(start, variables, tmp_path) -> None:
     variables["RUSD_TIMELINE_DIR"] = "pages"
-    code = "call('kv/put', key='YQ=='); print(os.getpid(), os.environ['RUSD_TIMELINE_URL'])"
+    code = "call('kv/put', key='YQ=='); print(os.environ['RUSD_TIMELINE_URL'])"
     with fake_browser(tmp_path) as browser:
         variables["BROWSER"] = browser.command
         # The outer run ends all processes that the inner one leaves.
         with start(NO_SERVER, *RUN, "--open", *client(code)) as process:
-            pid, url = process.stdout.readline().split()
-            eventually(lambda: not living([int(pid)]), "the command exits")
+            url = process.stdout.readline().strip()
+            assert process.stderr.readline() == f"timeline page: {url}\n"
+            assert "Waiting up to" in process.stderr.readline()
             browser.check_opened(url)
             assert len(poll(url)["entries"]) == 1
-            output, errors = process.communicate("", DEADLINE)
+            with pytest.raises((OSError, HTTPException)):
+                eventually(lambda: not poll(url), "the server stops")
+            output, _ = process.communicate("", DEADLINE)
         assert (process.returncode, output) == (0, "")
-        assert errors.startswith(f"timeline page: {url}\n")
         assert living([browser.pid])
     assert not (tmp_path / "pages").exists()
+
+
+def test_a_failed_setup_opens_no_page(run, variables) -> None:
+    variables["BROWSER"] = "none"
+    assert run("--open", "--setup=false", "true")[2] == "rusd run: --setup failed with exit status 1\n"
 
 
 @pytest.mark.parametrize("keys", ["\n", "\x03"], ids=["enter", "ctrl-c"])
