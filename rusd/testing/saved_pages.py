@@ -31,9 +31,9 @@ class PageFolder:
                 page = server.saved_page(title or name, self._values, since)
                 return f"timeline page: {self._write(name, page.encode(errors='replace'))}"
         except OSError as error:
-            return f"the timeline page was not saved ({error}); set {FOLDER_VARIABLE} to a writable folder"
+            return f"timeline page not saved: {error}; set {FOLDER_VARIABLE} to a writable folder"
         except Exception as error:  # it must not hide the test's failure
-            return f"the timeline page was not saved ({error!r}); use the text timeline instead"
+            return f"timeline page not saved: {error!r}; use the text timeline instead"
 
     def _write(self, name: str, page: bytes) -> str:
         os.makedirs(self._path, exist_ok=True)

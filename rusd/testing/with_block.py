@@ -49,7 +49,8 @@ class WithBlock(Faulty):
             try:
                 self.check_faults()
             except UnmetFaultError as unmet:
-                error = unmet
+                self._save_if_failed(unmet, caller)
+                raise  # even if a client has triggered the fault while the page was being saved
         kind = type(error).__name__  # by name, because the test may use neither pytest nor unittest
         if kind == "Failed" or (isinstance(error, Exception) and kind != "SkipTest"):
             function = caller.f_code.co_name

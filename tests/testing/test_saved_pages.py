@@ -9,6 +9,7 @@ from unittest import SkipTest
 import pytest
 
 from rusd.testing import Etcd
+from tests.support.client import Client
 from tests.support.installed_pytest import run_pytest
 
 TESTS = """
@@ -100,8 +101,21 @@ def test_only_a_failed_block_saves_a_page(tmp_path, monkeypatch, capsys) -> None
     assert "hunter2" in second.read_text()
 
 
+def test_a_call_during_the_save_does_not_make_the_block_pass(tmp_path, monkeypatch) -> None:
+    class WithLateCall(Etcd):
+        def saved_page(self, *_arguments):
+            with Client(self.endpoint) as client, pytest.raises(AssertionError, match="no leader"):
+                client.put(b"late", b"1")
+            return "the page"
+
+    monkeypatch.setenv("RUSD_TIMELINE_DIR", str(tmp_path))
+    with pytest.raises(AssertionError, match="no leader"), WithLateCall() as etcd:
+        etcd.fail("write", "no leader")
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["the page"]
+
+
 def test_a_bad_folder_does_not_hide_the_failure(monkeypatch, capsys) -> None:
     monkeypatch.setenv("RUSD_TIMELINE_DIR", __file__)
     with pytest.raises(KeyError):
         block(KeyError)
-    assert re.fullmatch(".*not saved.* to a writable folder\n", capsys.readouterr().err)
+    assert re.fullmatch("timeline page not saved: .* to a writable folder\n", capsys.readouterr().err)
