@@ -81,8 +81,8 @@ class Timeline:
         """The number of the newest entry that was dropped because the timeline was full."""
         self.last_cleared = 0
         """The :attr:`last_number` at the latest :meth:`clear`."""
-        self.last_shown: int | None = None
-        """The :attr:`last_number` at a timeline page's latest poll, or None if no page has been opened."""
+        self.was_shown = False
+        """Set whenever a timeline page that has all the older entries polls for new ones."""
         self.compacted_refusals = 0
         """How many calls and watches have failed because their revision was compacted."""
 

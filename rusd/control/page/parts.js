@@ -17,7 +17,7 @@ export function useQuery(app, name, body, trigger, extras = () => ({})) {
   const latest = useRef();
   latest.current = { trigger, extras };
   useEffect(() => {
-    let [timer, isWanted, done] = [0, true, NaN];
+    let [timer, isWanted, done, shown] = [0, true, NaN, ""];
     const read = async () => {
       const [began, { trigger, extras }] = [performance.now(), latest.current];
       if (trigger !== done) {
@@ -27,7 +27,9 @@ export function useQuery(app, name, body, trigger, extras = () => ({})) {
         );
         if (!isWanted) return;
         if (!found.error) done = trigger;
-        setState((before) => ({ id, result: before.id === id ? before.result : found.error?.result, ...found }));
+        const text = JSON.stringify([found.result, found.error?.message]);
+        if (text !== shown) setState((before) => ({ id, result: before.id === id ? before.result : found.error?.result, ...found }));
+        shown = text;
       }
       if (app.canInject)
         timer = setTimeout(() => app.canInject && read(), Math.min(500 + 10 * (performance.now() - began), 10_000));

@@ -72,7 +72,9 @@ class PageRoutes:
         headers, _, _ = await trio.to_thread.run_sync(template)
         return HttpResponse(200, headers, body(), is_finite=True)
 
-    async def _entries(self, after: int, until: int | None = None, pending: list[int] | None = None) -> Json:
+    async def _entries(
+        self, after: int, until: int | None = None, pending: list[int] | None = None, is_behind: bool = False
+    ) -> Json:
         """Return the newest entries with ``after < number <= until``, and the ``pending`` ones if finished.
 
         The result covers the numbers above ``from``.  The page asks for the older ones when it has time.
@@ -80,8 +82,7 @@ class PageRoutes:
         timeline, summary = self._timeline, self._state.summary()
         last = timeline.last_number if until is None else min(until, timeline.last_number)
         first = max(after, last - _MAX_ROWS)
-        if until is None:
-            timeline.last_shown = last
+        timeline.was_shown |= until is None and not is_behind
         entries = [each for each in map(timeline.find, pending or ()) if each and each.is_done][:_MAX_ROWS]
         found, room, deadline = [], rows.MAX_RESPONSE_BYTES, trio.current_time() + _STEP_SECONDS
         # Each entry is paired with the result's ``from`` if the response is full before that entry.

@@ -3,7 +3,8 @@
 import { contains } from "./bytes.js";
 
 const POLL_MS = 400;
-const BUSY_POLL_MS = 1000; // while clients call faster than the page can follow
+const BUSY_POLL_MS = 1000; // fewer, larger updates take less time from a busy server
+const BUSY_ENTRIES = 100;
 const TIMEOUT_MS = 15_000;
 const KEPT_RESULTS = 200;
 const KEYS_PER_PAGE = 50;
@@ -77,20 +78,21 @@ export class LiveSource {
   /** Fetch the newest entries, and older ones if the server has time.  Return how long to pause. */
   async #poll() {
     const [began, isFirst] = [performance.now(), this.#last === null];
-    const batch = await this.query("entries", { after: this.#last ?? 0, pending: this.model.pendingNumbers() });
+    const request = { after: this.#last ?? 0, pending: this.model.pendingNumbers(), is_behind: this.missing.length > 0 };
+    const batch = await this.query("entries", request);
     if (batch.summary.now < this.model.summary.now) throw new Error("another server has this address now");
     const after = this.#last ?? batch.summary.cleared;
     const arrived = isFirst ? 0 : batch.summary.last - after;
     this.#last = batch.summary.last;
     this.#add(batch, after, this.#last);
-    if (batch.from > after && !isFirst) return BUSY_POLL_MS;
-    if (this.missing.length === 0) return POLL_MS;
+    const pause = arrived > BUSY_ENTRIES ? BUSY_POLL_MS : POLL_MS;
+    if (this.missing.length === 0 || (batch.from > after && !isFirst)) return pause;
     if (isFirst) return 0;
     const [older, until] = this.missing.at(-1);
     const rest = await this.query("entries", { after: older, until });
     this.missing.pop();
     this.#add(rest, older, until);
-    return arrived > 20 ? POLL_MS : Math.min(performance.now() - began, POLL_MS);
+    return arrived > BUSY_ENTRIES / 5 ? pause : Math.min(performance.now() - began, POLL_MS);
   }
 
   #add({ summary, entries, from }, after, until) {

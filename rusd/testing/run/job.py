@@ -31,7 +31,7 @@ POLL_SECONDS = 0.02
 SAVE_SECONDS = 60.0
 OPENING_SECONDS = 30.0
 """How long a browser has to start and load the timeline page."""
-FETCH_SECONDS = 3.0
+FETCH_SECONDS = 6.0
 """How long a page that is already open has to fetch the last entries."""
 PAGE_POLLS = 3
 """A page gets the last entries with its first poll, and updates its other views before the third."""

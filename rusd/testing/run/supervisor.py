@@ -129,8 +129,8 @@ def _supervise(link: Link, options: argparse.Namespace, folder: Path, process_tr
         elif cluster and "save" in message:
             link.send(saved=PageFolder().save(cluster, message["save"]))
         elif cluster and "polled" in message:
-            shown, cluster.timeline.last_shown = cluster.timeline.last_shown, None
-            link.send(polled=shown is not None)
+            shown, cluster.timeline.was_shown = cluster.timeline.was_shown, False
+            link.send(polled=shown)
         elif cluster and "calls" in message:
             lines = _last_calls(cluster, message["calls"], last_number) if options.verbose else []
             last_number = cluster.timeline.last_number

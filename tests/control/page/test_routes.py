@@ -13,6 +13,7 @@ from rusd.control.methods import METHODS, is_stream, path_of
 from rusd.control.page.messages import brief_value, full_value
 from rusd.environment.system import IS_LINUX
 from tests.control.page.queries import api_of, query, saved_data, saved_html
+from tests.control.targets import in_loop
 from tests.support.client import server_stream
 
 everywhere = pytest.mark.parametrize(
@@ -94,6 +95,21 @@ def test_a_history_continues_across_deletions_until_the_compaction(server, conne
     assert not history["end"]
     server.compact()
     assert query(server, "history", key="k", revision=0, hints=[created])["end"] == "compacted"
+
+
+def test_a_page_that_is_still_loading_has_not_shown_the_timeline(server):
+    query(server, "entries", after=0, is_behind=True)
+    assert not server.timeline.was_shown
+    query(server, "entries", after=0)
+    assert server.timeline.was_shown
+
+
+def test_a_stalled_page_blocks_neither_clients_nor_other_pages(server, connect):
+    client, api = connect(), api_of(server)
+    in_loop(server, lambda: [server.timeline.action("x" * 400) for _ in range(10_000)])
+    with urllib.request.urlopen(urllib.request.Request(f"{api.url}/timeline.html", headers=api.headers)):
+        client.put(b"k", b"v")
+        assert query(server, "entries", after=10_000)["entries"][0]["request"] == "put k = v"
 
 
 def test_only_calls_with_an_effect_count_as_writers(server, connect):
