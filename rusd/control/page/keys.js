@@ -125,7 +125,7 @@ function History({ app, name }) {
     <${QueryStatus} query=${query} />
     ${query.result?.writes && html`<p class="note">The server has stopped, so only the writes in the timeline are shown.</p>`}
     <ol class="items">
-      ${writes.map((entry) => html`
+      ${writes.flatMap((id) => app.model.find(id) ?? []).map((entry) => html`
         <li class="bar"><code>${entry.request}</code><${Cause} app=${app} entry=${entry} change=${entry} /></li>`)}
       ${changes.map((change, index) => html`
         <li key=${change.revision}>

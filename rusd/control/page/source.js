@@ -48,7 +48,7 @@ export class LiveSource {
     const result = this.#results.get(id);
     if (result || name !== "history") throw Object.assign(new Error("the server has stopped"), { result });
     const writes = this.model.entries.filter((entry) => entry.revisions && entry.writes?.some((range) => contains(range, key)));
-    return { writes: writes.reverse().slice(0, 50) };
+    return { writes: writes.slice(-50).map((entry) => entry.id).reverse() };
   }
 
   /** Poll until the server stops. */
