@@ -27,6 +27,7 @@ from rusd.environment.system.clients import connected_programs
 from rusd.rpc.net import HttpResponse
 
 _MAX_ROWS = 400
+_ROWS_ON_SCREEN = 60
 _MAX_ITEMS = 100
 _BYTES_PER_RANGE = 50
 _STEP_SECONDS = 0.002
@@ -81,7 +82,9 @@ class PageRoutes:
         """
         timeline, summary = self._timeline, self._state.summary()
         last = timeline.last_number if until is None else min(until, timeline.last_number)
-        first = max(after, last - _MAX_ROWS)
+        # A page that can't keep up gets only enough to fill the screen, so that clients don't wait for it.
+        is_flooded = until is None and last - after > _MAX_ROWS
+        first = max(after, last - (_ROWS_ON_SCREEN if is_flooded else _MAX_ROWS))
         timeline.was_shown |= until is None and not is_behind
         entries = [each for each in map(timeline.find, pending or ()) if each and each.is_done][:_MAX_ROWS]
         found, room, deadline = [], rows.MAX_RESPONSE_BYTES, trio.current_time() + _STEP_SECONDS

@@ -104,6 +104,14 @@ def test_a_page_that_is_still_loading_has_not_shown_the_timeline(server):
     assert server.timeline.was_shown
 
 
+def test_a_flooded_page_gets_the_newest_entries_first_and_the_rest_on_request(server):
+    in_loop(server, lambda: [server.timeline.action("step") for _ in range(450)])
+    newest = query(server, "entries", after=0)
+    rest = query(server, "entries", after=0, until=newest["from"])
+    assert len(newest["entries"]) < len(rest["entries"])
+    assert sorted(each["number"] for each in newest["entries"] + rest["entries"]) == list(range(1, 451))
+
+
 def test_a_stalled_page_blocks_neither_clients_nor_other_pages(server, connect):
     client, api = connect(), api_of(server)
     in_loop(server, lambda: [server.timeline.action("x" * 400) for _ in range(10_000)])
