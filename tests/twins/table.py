@@ -337,10 +337,10 @@ WITHOUT_A_REAL_CAUSE = {
 NOT_FAULTS = {
     # They only read or wait.
     "address_for", "calls_matching", "check_faults", "checkpoint", "copy_log_to", "get", "items", "leases",
-    "wait_for_call", "wait_for_call_async",
+    "wait_for_call", "wait_for_call_async", "watches",
     # They set up a test, or clean up after it.
     "clear_calls", "clear_faults", "configure", "explore", "ignore_hint", "take_hints",
     # They are for the kit's own code.
     "copy_disk", "follows", "hand_over", "known_voters", "launch", "plan_crash", "restart_with", "start",
-    "start_soon", "stop", "unmet", "wait_serving",
+    "start_soon", "stop", "unmet", "wait_serving", "make_routes", "saved_page", "status",
 }  # fmt: skip
