@@ -333,11 +333,9 @@ class FaultyWatchStream(FaultyStream):
 
     def is_selected(self, selection: Selection) -> bool:
         """Return whether the stream belongs to the selected client and watches the selected keys."""
-        if selection.watch is not None:
-            return bool(self._selected_watches(selection))
-        if selection.keys is None:
+        if selection.keys is None and selection.watch is None:
             return selection.client in (None, self.client)
-        return any(selection.covers(self.client, keys) for keys in self.watches)
+        return bool(self._selected_watches(selection))
 
     def has_held_events(self, selection: Selection) -> bool:
         """Return whether any matching watch has held events."""

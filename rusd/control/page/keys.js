@@ -1,8 +1,9 @@
 // The keys by prefix, and a key's history.
 
 import { html, useMemo, useState } from "../../web/vendor/preact.js";
-import { contains, parseKey, showKey } from "./bytes.js";
+import { parseKey, showKey } from "./bytes.js";
 import { ExpireButton } from "./faults.js";
+import { writesKey } from "./model.js";
 import { ClientName, KeyLink, Link, QueryStatus, count, useQuery } from "./parts.js";
 import { NO_FILTER } from "./timeline.js";
 
@@ -104,7 +105,7 @@ function Cause({ app, name, change, otherwise, entry = app.model.causeOf(name, c
 
 function History({ app, name }) {
   const [from, setFrom] = useState(0);
-  const wrote = (entry) => entry.queues?.includes(name) || entry.writes?.some((range) => contains(range, name));
+  const wrote = (entry) => entry.queues?.includes(name) || writesKey(entry, name);
   const isHint = (entry) => entry.revision <= (from || Infinity) && wrote(entry);
   const hints = () => ({
     hints: app.model.entries

@@ -7,6 +7,8 @@ const MAX_LANES_PER_PROGRAM = 6;
 const HUES = [250, 150, 310, 85, 200, 280, 120]; // red is for errors
 const LEASE_USES = ["Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Lock/Lock", "Election/Campaign"];
 
+export const writesKey = (entry, key) => entry.writes?.some((range) => contains(range, key));
+
 const idOf = ({ kind, client, peer, agent }) =>
   ({ action: "test", lease: "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
 
@@ -101,7 +103,7 @@ export class Model {
 
   /** Return the entry that made a change to a key, if the timeline has it. */
   causeOf(key, { revision, version, lease }) {
-    const writes = this.#about(revision).filter((entry) => entry.writes.some((range) => contains(range, key)));
+    const writes = this.#about(revision).filter((entry) => writesKey(entry, key));
     const write = writes.findLast((entry) => !entry.unsure); // revisions repeat after a backup is restored
     if (write) return write;
     if (version) return this.#about(`queue ${key}`).find((entry) => entry.pending || !(entry.revision < revision)) ?? writes[0];

@@ -17,7 +17,7 @@ from rusd.control.commands import commands_for
 from rusd.control.declarations import Target
 from rusd.control.handles import Handles
 from rusd.control.page import keys, rows, template
-from rusd.control.page.rows import Json
+from rusd.control.page.rows import Json, decode_key
 from rusd.control.page.saving import saved_page
 from rusd.control.page.state import State
 from rusd.control.requests import error_response
@@ -111,13 +111,13 @@ class PageRoutes:
         return await trio.to_thread.run_sync(connected_programs, limiter=self._one_thread)
 
     async def _keys(self, prefix: str, start: str, revision: int, written: list[str]) -> Json:
-        recent = [_decode_key(key) for key in written[: keys.PAGE_SIZE]]
+        recent = [decode_key(key) for key in written[: keys.PAGE_SIZE]]
         async with self._state.reader() as reader:
-            return await keys.listing(reader, _decode_key(prefix), _decode_key(start), revision, recent)
+            return await keys.listing(reader, decode_key(prefix), decode_key(start), revision, recent)
 
     async def _history(self, key: str, revision: int, hints: list[int]) -> Json:
         async with self._state.reader() as reader:
-            return await keys.history(reader, _decode_key(key), revision, hints[:_MAX_ITEMS], values=True)
+            return await keys.history(reader, decode_key(key), revision, hints[:_MAX_ITEMS], values=True)
 
     async def _watches(self, skip: int) -> Json:
         return await self._state.watches(skip, _MAX_ITEMS)
@@ -134,7 +134,3 @@ class PageRoutes:
                 invocation = Invocation(command, values, target)
                 return {name: "\n".join(language.write([invocation])) for name, language in LANGUAGES.items()}
         raise ValueError(f"there is no command {command!r}")
-
-
-def _decode_key(key: str) -> bytes:
-    return key.encode("latin-1")

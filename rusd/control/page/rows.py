@@ -33,6 +33,11 @@ def encode_key(key: bytes) -> str:
     return key.decode("latin-1")
 
 
+def decode_key(key: str) -> bytes:
+    """The inverse of :func:`encode_key`."""
+    return key.encode("latin-1")
+
+
 def encode_range(keys: KeyRange) -> tuple[str, str]:
     """Return a range's start and end.  A huge key is replaced by a prefix."""
     if len(keys.key) > MAX_KEY_BYTES:

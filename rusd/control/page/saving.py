@@ -38,11 +38,7 @@ async def saved_page(state: State, title: str, values: bool, since: int) -> Asyn
     for index, entry in enumerate(reversed(entries)):
         row = await rows.row(entry, values) | {"details": rows.details(entry, values)}
         for key, range_end in row.get("keys", ()):
-            if (
-                not range_end
-                and (name := key.encode("latin-1"))
-                and (len(used) <= _MAX_ITEMS or name in used)
-            ):
+            if not range_end and (name := rows.decode_key(key)) and (len(used) <= _MAX_ITEMS or name in used):
                 used.setdefault(name, []).extend(row.get("revisions", ()))
         yield "," * bool(index) + script_json(row)
         await trio.lowlevel.checkpoint()

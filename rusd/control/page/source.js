@@ -1,6 +1,6 @@
 // The two sources of the page's data.  Both fill a Model, and respond to the queries of routes.py.
 
-import { contains } from "./bytes.js";
+import { writesKey } from "./model.js";
 
 const POLL_MS = 400;
 const BUSY_POLL_MS = 1000; // fewer, larger updates take less time from a busy server
@@ -47,7 +47,7 @@ export class LiveSource {
   #recall(id, name, { key }) {
     const result = this.#results.get(id);
     if (result || name !== "history") throw Object.assign(new Error("the server has stopped"), { result });
-    const writes = this.model.entries.filter((entry) => entry.revisions && entry.writes?.some((range) => contains(range, key)));
+    const writes = this.model.entries.filter((entry) => entry.revisions && writesKey(entry, key));
     return { writes: writes.slice(-50).map((entry) => entry.id).reverse() };
   }
 
