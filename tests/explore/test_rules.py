@@ -15,7 +15,7 @@ from rusd.explore.rules.leaders import two_leaders
 from rusd.explore.rules.mistakes import MistakeReader, find_mistakes, missed_events
 from rusd.explore.rules.recovery import keeps_exiting, missing_steady_states
 from rusd.explore.rules.retries import endless_retries, missing_backoff
-from rusd.explore.rules.steady_states import have_own_steady_states, steady_states_of
+from rusd.explore.rules.steady_states import Activity, SteadyState, have_own_steady_states, steady_states_of
 from rusd.explore.runs.judge import Judge, Reference, Waits
 from tests.explore.histories import HistoryBuilder, failures, keys, steady_state
 
@@ -298,6 +298,36 @@ def test_a_key_with_another_number_in_each_run_is_one_bug_and_is_named_as_in_the
     )
     assert first.signature == second.signature
     assert first.brief == f"does not write {stem}45153 again"
+
+
+@pytest.mark.parametrize(
+    ("verb", "brief", "location"),
+    [
+        ("watch", "does not watch inbox/host:1001 again", "a watches inbox/host:41909"),
+        ("read", "does not read inbox/host:2002 again", "a reads inbox/host:41909"),
+        ("write", "does not write inbox/host:3003 again", "a writes inbox/host:41909"),
+    ],
+)
+def test_every_missing_activity_is_named_as_in_the_trace(verb, brief, location):
+    builder = HistoryBuilder("a")
+    builder.watch("a", "inbox/host:1001")
+    builder.get("a", "inbox/host:2002")
+    builder.put("a", "inbox/host:3003")
+    builder.inject("a", "break-watch")
+    usual = SteadyState((Activity(verb, keys("inbox/host:41909")),))
+    (failure,) = failures(missing_steady_states(builder.history, {"a": usual}))
+    assert (failure.brief, failure.location) == (brief, location)
+
+
+def test_a_key_that_was_never_written_is_named_as_in_its_failed_put():
+    builder = HistoryBuilder("a")
+    builder.grant("a", 7)
+    request = rpc_pb2.PutRequest(key=b"nodes/host:45153", lease=7)
+    builder.call("a", "KV/Put", request, error=errors.TIMEOUT(), fault="lost")
+    builder.get("a", "nodes/host:50000")
+    usual = steady_state(keep="nodes/host:41909", renews=True)
+    (failure,) = failures(missing_steady_states(builder.history, {"a": usual}))
+    assert failure.brief == "does not write nodes/host:45153"
 
 
 def test_another_keys_long_lease_does_not_postpone_the_verdict():

@@ -28,7 +28,7 @@ def missing_calls(service: RecoveryState) -> Iterator[UnconfirmedFailure]:
     verb = max(each.verb for each in missing)  # prefer "write", which is more informative than "read"
     lost = [each for each in missing if each.verb == verb]
     what, has_begun = listed(each.keys for each in lost), any(map(calls.has_begun, lost))
-    brief = f"does not {verb} {what} again" if has_begun else f"does not {verb} {what}"
+    brief = f"does not {verb} {service.names_in_this_run(lost)}" + (" again" if has_begun else "")
     advice = advice_for(service, lost[0])
     failure = service.failure(brief, f"{verb}s {what}", lost, advice, is_warning=not has_begun)
     yield UnconfirmedFailure(failure, service.due(lost, service.noticed_at))

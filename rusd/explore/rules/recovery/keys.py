@@ -59,7 +59,7 @@ def _lost_to_previous_process(service: RecoveryState, lost: Sequence[Activity]) 
     knows nothing about the old lease.
     """
     what = listed(each.keys for each in lost)
-    shown = _names_in_this_run(service, lost)
+    shown = service.names_in_this_run(lost)
     brief = f"loses {shown} to a late put from its previous process, and does not write it again"
     failure = service.failure(brief, f"keeps {what}", lost, Advice.OWN_KEY, is_warning=True)
     return UnconfirmedFailure(failure, service.due(lost, service.over_at))
@@ -85,7 +85,8 @@ def _never_written(service: RecoveryState, missing: Sequence[Activity]) -> Itera
     if service.peers or not (service.steady_state.renews or service.renewals):
         return
     what, advice = listed(each.keys for each in missing), advice_for(service, missing[0])
-    failure = service.failure(f"does not write {what}", f"keeps {what}", missing, advice, is_warning=True)
+    brief = f"does not write {service.names_in_this_run(missing)}"
+    failure = service.failure(brief, f"keeps {what}", missing, advice, is_warning=True)
     yield UnconfirmedFailure(failure, service.due(missing, service.over_at))
 
 
@@ -98,27 +99,13 @@ def _never_written_again(service: RecoveryState, lost: Sequence[Activity]) -> Co
             f"{service.name} would notice losing {what} only at its next renewal; give it a shorter lease"
         )
         return Unprovable(service.over_at, reason)
-    shown = _names_in_this_run(service, lost)
+    shown = service.names_in_this_run(lost)
     brief = f"does not write {shown} again" + (" or renew its lease" if may_expire else "")
     is_warning = may_expire or _is_standby(service, lost)
     failure = service.failure(
         brief, f"keeps {what}", lost, advice_for(service, lost[0]), is_warning=is_warning
     )
     return UnconfirmedFailure(failure, max(service.due(lost, service.over_at), can_know_at))
-
-
-def _names_in_this_run(service: RecoveryState, lost: Sequence[Activity]) -> str:
-    """List the lost keys as the trace shows them.  In the control run, a key may have had another port."""
-    own = {
-        pattern(change.key): KeyRange(change.key)
-        for call in service.calls
-        for change in call.changes
-        if change.lease
-    }
-    return listed(
-        each.keys if each.keys.key in service.last_changes else own.get(pattern(each.keys.key), each.keys)
-        for each in lost
-    )
 
 
 def _can_know_at(service: RecoveryState, lost: Sequence[Activity]) -> float | None:

@@ -15,10 +15,12 @@ from rusd.explore.rules.retries import is_hopeless
 from rusd.explore.rules.steady_states import (
     Activity,
     SteadyState,
+    Verb,
     covers,
     done_by,
     have_own_steady_states,
     last_holding,
+    listed,
     name_of,
     renewal_periods,
     ttls_of,
@@ -205,6 +207,21 @@ class RecoveryState:
         is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= 1
         return is_steady or reads[-1] - self.over_at >= LATE_READ_SECONDS
 
+    def names_in_this_run(self, activities: Sequence[Activity]) -> str:
+        """List the activities' keys as the trace shows them, because a key may contain a random port.
+
+        Keys that this run never used are named as in the control run.
+        """
+        verbs = {each.verb for each in activities}
+        used = dict.fromkeys(
+            (verb, keys) for verb in verbs for call in self.calls for keys in _used(call, verb)
+        )
+        own = {name_of(verb, keys): keys for verb, keys in used}
+        return listed(
+            each.keys if (each.verb, each.keys) in used else own.get(each.name, each.keys)
+            for each in activities
+        )
+
     def failure(
         self, brief: str, location: str, missing: Sequence[Activity], advice: Advice, *, is_warning: bool
     ) -> Failure:
@@ -218,6 +235,18 @@ class RecoveryState:
         return Failure.of(
             RULE, self.name, brief, location=location, is_warning=is_warning, claims=claims, advice=advice
         )
+
+
+def _used(call: Call, verb: Verb) -> Sequence[KeyRange]:
+    """Return the keys that a call watched, read, wrote or kept with a lease, or tried to."""
+    access = call.call.access
+    if verb in ("watch", "read"):
+        return access.reads if (call.call == WATCH) == (verb == "watch") else ()
+    if verb == "keep" and not access.leases:
+        return ()
+    if not call.changes:
+        return access.writes
+    return [KeyRange(each.key) for each in call.changes if not each.is_deletion]
 
 
 def changes_since(history: History, index: int) -> Iterator[Change]:

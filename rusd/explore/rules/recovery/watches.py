@@ -33,7 +33,8 @@ def missing_watches(service: RecoveryState) -> Iterator[UnconfirmedFailure]:
     is_lost = has_ended_watches or any(_has_closed(service, each.keys) for each in missing)
     if not is_lost and service.peers:  # another service may have been quicker to take that role
         return
-    brief = f"does not watch {what} again" if is_lost else f"does not start watching {what}"
+    shown = service.names_in_this_run(missing)
+    brief = f"does not watch {shown} again" if is_lost else f"does not start watching {shown}"
     advice = advice_for(service, missing[0])
     failure = service.failure(brief, f"watches {what}", missing, advice, is_warning=not is_lost)
     yield UnconfirmedFailure(failure, service.due(missing, service.noticed_at))
