@@ -93,13 +93,12 @@ def _never_written(service: RecoveryState, missing: Sequence[Activity]) -> Itera
 def _never_written_again(service: RecoveryState, lost: Sequence[Activity]) -> Concern:
     """Return the concern for keys whose lease ended.  A key that is never renewed may be meant to expire."""
     what, may_expire = listed(each.keys for each in lost), lost[0].may_expire
-    can_know_at = _can_know_at(service, lost)
+    shown, can_know_at = service.names_in_this_run(lost), _can_know_at(service, lost)
     if can_know_at is None:
         reason = (
-            f"{service.name} would notice losing {what} only at its next renewal; give it a shorter lease"
+            f"{service.name} would notice losing {shown} only at its next renewal; give it a shorter lease"
         )
         return Unprovable(service.over_at, reason)
-    shown = service.names_in_this_run(lost)
     brief = f"does not write {shown} again" + (" or renew its lease" if may_expire else "")
     is_warning = may_expire or _is_standby(service, lost)
     failure = service.failure(
