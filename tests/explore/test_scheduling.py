@@ -174,6 +174,23 @@ def a_second_bug_that_is_suspected_in_the_last_run(run):
     return unconfirmed("no-recovery", key=run.faults[0]) | {"longest_wait": wait} if run.faults else None
 
 
+@scenario("endless-retry ?✗✗", faults=THREE_FAULTS, workers=3, time=20)
+def a_backlog_of_one_failure_at_the_deadline(run):
+    """Only the reruns show that these schedules have the bug that is already known."""
+    if run.faults == ["break-watch"] or (run.faults and run.mode.confirms):
+        return unconfirmed("endless-retry")
+    return unconfirmed("busy-loop") if run.faults else None
+
+
+@scenario("no-recovery ✗✓", faults="break-watch,compact", workers=2, time=40)
+def a_late_failure_that_a_longer_control_run_refutes(run):
+    if run.mode.observes:
+        return {"reference": reference("kl" if run.mode.observes < 70 else "k", seconds=run.mode.observes)}
+    if run.faults == ["compact"] and len(run.mode.reference.steady_states["a"].activities) > 1:
+        return no_recovery(key="l", age=80)
+    return no_recovery() if run.faults == ["break-watch"] else None
+
+
 @scenario("no-recovery ✗✗✗", faults=THREE_FAULTS, services="ab", time=24)
 def a_deadline_before_a_joined_plan_is_shrunk(run):
     return unconfirmed("no-recovery") if len(run.earlier) == 5 else None
@@ -246,6 +263,14 @@ def an_unconfirmed_failure_that_turns_out_to_be_a_known_bug(run):
     if run.faults == ["expire"] and not run.mode.confirms:
         return unconfirmed("no-recovery", key="l")
     return unconfirmed("endless-retry") if run.faults else None
+
+
+@scenario("no-recovery bad-error-path ✗✗", faults="break-watch,break-renewals")
+@scenario("no-recovery bad-error-path ✗✗", faults="break-watch,break-renewals", workers=2)
+def a_known_bug_that_turns_out_to_be_another_bug(run):
+    if run.faults == ["break-renewals"] and (run.mode.confirms or run.repetition):
+        return failure()
+    return no_recovery() if run.faults else None
 
 
 # -- copies of the program that interfere with each other

@@ -128,10 +128,16 @@ class FailureChecker:
     def is_too_late_for(self, case: Case) -> bool:
         """Return whether to skip a run's confirmation, because time is up and it can't show a new bug.
 
-        A new failure is always confirmed, because the user was told to wait for its rerun.
+        A new failure always gets one rerun, because the user was told to wait for it.  Its other schedules
+        don't, because there may be dozens, and each would add a long wait.
         """
-        is_new_failure = case.outcome.failure is not None and not self.reporter.known_finding(case)
-        return self.confirmation.is_too_late and not is_new_failure
+        if not self.confirmation.is_too_late:
+            return False
+        failure = case.outcome.failure
+        if failure is None or self.reporter.known_finding(case):
+            return True
+        pending = self.reporter.pending_confirmation(failure)
+        return pending is not None and pending.has_had_rerun
 
     def _adds_row(self, case: Case) -> bool:
         """Return whether the run's failure is still missing from its fault's row in the result table."""
@@ -205,7 +211,7 @@ class FailureChecker:
         outcome, confirmation = case.outcome, self.confirmation
         suspected = self.to_confirm(case)
         if suspected is None:
-            return (yield from self._examine_duplicate(case, None))
+            return (yield from self._examine_duplicate(case, None, origin))
         if case.plan.lasts_minutes and outcome.fails:  # it has had the full wait
             return (yield from self._report_confirmed(case, case, None, origin))
         if outcome.is_unconfirmed and self.is_too_late_for(case):
@@ -223,11 +229,13 @@ class FailureChecker:
             simpler = yield from confirmation.simplify(case, suspected, purpose)
         made = (yield from confirmation.run_in_background(simpler, suspected)) if purpose else None
         if self.reporter.known_finding(simpler):  # another failure may have been confirmed meanwhile
-            verdict = yield from self._examine_duplicate(simpler, made)
+            verdict = yield from self._examine_duplicate(simpler, made, origin)
             return verdict if simpler.plan == case.plan else attrs.evolve(verdict, outcome=outcome)
 
         # Rerun with the full wait.  If that passes, the failure is withdrawn.
         rerun = yield from self._run_confirmation(simpler, suspected, made, joined)
+        if (pending := self.reporter.pending_confirmation(suspected)) is not None:
+            pending.has_had_rerun = True
         if not rerun.outcome.fails:
             is_supported = self.control.agrees_with(suspected)
             return _verdict_without_failure(outcome, suspected, rerun.outcome, is_supported=is_supported)
@@ -302,7 +310,7 @@ class FailureChecker:
         rerun = yield from self.confirmation.run_again(smaller, failure)
         return Case(smaller.plan, rerun) if fails_alike(rerun, failure) else case
 
-    def _examine_duplicate(self, case: Case, made: Outcome | None) -> Work[_Verdict]:
+    def _examine_duplicate(self, case: Case, made: Outcome | None, origin: Origin) -> Work[_Verdict]:
         """Record another occurrence of a failure that was already reported.
 
         The failure is confirmed again only once per kind of fault, so that it can be shown in that fault's
@@ -318,6 +326,9 @@ class FailureChecker:
                 again = yield from self.confirmation.run_again(case, failure, made)
                 if again.failure is None or not again.fails:
                     return _Verdict(again, doubt=again.doubt)
+                if not fails_alike(again, failure) and not self.reporter.known_finding(Case(plan, again)):
+                    # The longer wait has revealed another bug, which needs a trace of its own.
+                    return (yield from self._examine_failure(Case(plan, again), None, origin, None))
                 rerun = again.failure
             self.result.mark(failure, plan, outcome.execution, known, rerun)
         return _Verdict(outcome, has_failed=not known.is_warning)

@@ -237,7 +237,7 @@ class Confirmation:
                     self._listener.confirming(f"{failure.kind}: {failure.headline}", seconds)
             if is_supported := (yield from self._control.supports(_shown_by(outcome))):
                 return outcome
-            if is_supported is None or self.is_too_late:
+            if is_supported is None or (outcome.failure is None and self.is_too_late):
                 break
         headline = _shown_by(outcome)[0].headline
         doubt = f"{UNSETTLED} {headline}, because the runs without faults differ or end early"

@@ -105,6 +105,10 @@ class Reporter:
         if is_new:
             self.listener.suspected(unconfirmed_failures[key])
 
+    def pending_confirmation(self, failure: Failure) -> PendingConfirmation | None:
+        """Return the record of an announced failure, unless all of its schedules have a verdict."""
+        return self._result.unconfirmed_failures.get(self._result.copies.signature(failure))
+
     def settle(self, plan: Plan, refutation: str) -> None:
         """Record whether the failure that ``plan`` showed turned out to be real.
 
@@ -141,9 +145,7 @@ class Reporter:
         result.add(finding, aliases, case.plan, outcome.hints - self._usual_hints)
         result.mark(failure, case.plan, outcome.execution, finding)
         self.show_steady_states()
-        unconfirmed = (
-            result.unconfirmed_failures.get(result.copies.signature(suspected)) if suspected else None
-        )
+        unconfirmed = self.pending_confirmation(suspected) if suspected else None
         if unconfirmed is not None:
             unconfirmed.is_confirmed = True
         if finding not in result.accepted and not result.shown_instead_of(finding):

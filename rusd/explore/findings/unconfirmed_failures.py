@@ -24,6 +24,8 @@ class PendingConfirmation:
     awaited: str
     commands: dict[Plan, str] = attrs.Factory(dict)
     is_confirmed: bool = False
+    has_had_rerun: bool = False
+    """Whether one of its schedules has had the rerun that the user was told to wait for."""
 
     @property
     def title(self) -> str:
