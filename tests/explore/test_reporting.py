@@ -5,18 +5,23 @@ from types import SimpleNamespace
 
 import pytest
 
-from rusd.control.calls import KeyRange
+from rusd.api.services import errors as etcd_errors
+from rusd.control.calls import KeyRange, SeenCall
+from rusd.control.methods import RENEWAL
+from rusd.control.timeline import Entry
 from rusd.environment.system.sharing import UNKNOWN, Resource
 from rusd.explore.findings.error_output import errors_after_fault
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.narrator import resumed_calls
 from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import run_exploration
-from rusd.explore.history import FaultBegan, History, Printed
+from rusd.explore.history import Call, FaultBegan, History, Printed
 from rusd.explore.programs.actors import CommandActor
 from rusd.explore.rules.failure import Claim, Failure
 from rusd.explore.schedules.schedule import Plan
+from tests.explore.histories import HistoryBuilder
 from tests.explore.programs import follower, put, wait_forever
 from tests.explore.scripted import World
 from tests.explore.simulated import explore, result_of, signs
@@ -87,6 +92,25 @@ def test_other_output_does_not_hide_the_error(errors, output, first, last):
     assert lines[0].startswith(first)
     assert lines[-1].startswith(last)
     assert len(lines) < 30
+
+
+def test_repeated_messages_are_shown_in_the_order_of_their_timestamps():
+    history = History("a")
+    history.add(FaultBegan("a", 1, "lost", ("a",)))
+    history.add(Printed("a", 2, (), "12:01 retrying\n12:02 giving up\n12:03 retrying\n"))
+    assert errors_after_fault(history) == {"a": ["12:01 retrying", "12:02 giving up"]}
+
+
+def test_a_call_does_not_count_as_resumed_before_the_fault_has_taken_effect():
+    builder = HistoryBuilder("a", pace=1)
+    builder.inject("a", "break-renewals")
+    builder.put("a", "nodes/1")
+    renewal = Entry("call", "a", call=SeenCall(RENEWAL, b""), error=etcd_errors.NO_LEADER())
+    builder.add(Call, "a", renewal, 0, fault="break-renewals")
+    builder.grant("a", 7)
+    builder.put("a", "nodes/1")
+    resumed = [(line.text, line.outcome) for line in resumed_calls(builder.history)]
+    assert resumed == [("grant", "after 1.0 s"), ("put nodes/1", "after 2.0 s")]
 
 
 def test_a_long_stack_loses_the_frames_of_the_standard_library_first():

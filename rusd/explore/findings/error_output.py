@@ -38,8 +38,10 @@ def errors_after_fault(history: History) -> dict[str, list[str]]:
 def _new_messages(before: str, after: str) -> list[str]:
     """Return the messages in ``after`` without repetitions, so that a periodic log line hides nothing."""
     usual = {_NUMBER.sub("", each) for each in _MESSAGE.findall(before)}
-    latest = {_NUMBER.sub("", each): each for each in _MESSAGE.findall(after)}
-    return [message for shape, message in latest.items() if shape not in usual]
+    first: dict[str, str] = {}
+    for message in _MESSAGE.findall(after):
+        first.setdefault(_NUMBER.sub("", message), message)
+    return [message for shape, message in first.items() if shape not in usual]
 
 
 def _has_crash(messages: list[str]) -> bool:

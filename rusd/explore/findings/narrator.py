@@ -53,7 +53,10 @@ def resumed_calls(history: History) -> list[Line]:
         return []
     last = history.faults[-1]
     later = history.records[history.records.index(last) :]
-    ended = max(each.at for each in later if each is last or (isinstance(each, Incident) and not each.actor))
+    # A fault may take effect later than it begins, for example at the next renewal.
+    hits = (each.at for each in later if isinstance(each, Call) and each.fault and not each.is_answered)
+    ends = (each.at for each in later if isinstance(each, Incident) and not each.actor)
+    ended = max([next(hits, last.at), *ends])
     firsts: dict[Hashable, Call] = {}
     for call in (each for each in later if isinstance(each, Call) and each.actor in history.services):
         if call.at >= ended and call.is_answered and not is_hopeless(call):
