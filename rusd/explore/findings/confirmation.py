@@ -60,6 +60,8 @@ class Confirmation:
         self._mode = Mode(outlasts_deadline=True)
         self._passed: set[Plan] = set()
         self._in_background: set[tuple[Plan, str]] = set()  # (plan, rule) of each confirmation run
+        self.partly_shrunk: set[Plan] = set()
+        """The plans that may have unnecessary deviations, because time ran out while they were shrunk."""
 
     @property
     def mode(self) -> Mode:
@@ -276,11 +278,12 @@ class Confirmation:
 
     def shrink(self, case: Case, failure: Failure, purpose: Purpose | None = None) -> Work[Case]:
         """Remove every deviation that is not needed to reproduce ``failure`` in a run with short waits."""
-        smallest = case
+        smallest, has_skipped = case, False
 
         def still_fails(plan: Plan) -> Work[bool]:
-            nonlocal smallest
+            nonlocal smallest, has_skipped
             if len(plan.deviations) > _MAX_IN_OVERTIME and self._driver.seconds_left <= 0:
+                has_skipped = True
                 return False
             self._note("shrinking")
             found = None if plan in self._passed else (yield from self._try_briefly(plan, failure, purpose))
@@ -293,6 +296,8 @@ class Confirmation:
         is_in_loop = len(plan.deviations) > 1 and plan.deviations[-1].is_in_loop
         if is_in_loop and (direct := self._result.targets.direct.get(Target.of(plan.deviations[-1]))):
             yield from still_fails(Plan((direct,), timers=plan.timers))
+        if has_skipped and len(smallest.plan.deviations) > _MAX_IN_OVERTIME + 1:
+            self.partly_shrunk.add(smallest.plan)
         return smallest
 
     def repeat(self, case: Case) -> Work[int]:

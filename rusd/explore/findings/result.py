@@ -26,6 +26,9 @@ from rusd.explore.schedules.names import EVENT_LABEL
 from rusd.explore.schedules.schedule import Deviation, Plan
 from rusd.explore.schedules.targets import Cell, Targets
 
+_MAX_CONDITIONS = 2
+"""The maximum number of later faults that a row names.  The trace shows all of them."""
+
 
 @attrs.frozen
 class _Known:
@@ -534,6 +537,8 @@ def _trace_note(finding: Finding, title: str) -> str:
 def _condition(execution: Execution) -> str:
     """Describe the faults after the first one, as a condition such as "if put k fails"."""
     later = [(FORMS[step.fault], step.move.text) for step in execution.steps if step.fault][1:]
+    if len(later) > _MAX_CONDITIONS:
+        return f"after {len(later)} more faults, "
     conditions = [f"if {call} fails" if kind.times_out else f"if {kind.title}" for kind, call in later]
     return f"{' and '.join(conditions)} afterwards, " if conditions else ""
 
