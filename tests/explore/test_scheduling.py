@@ -267,9 +267,18 @@ def an_unconfirmed_failure_that_turns_out_to_be_a_known_bug(run):
 
 @scenario("no-recovery bad-error-path ✗✗", faults="break-watch,break-renewals")
 @scenario("no-recovery bad-error-path ✗✗", faults="break-watch,break-renewals", workers=2)
+@scenario("no-recovery bad-error-path ✗✗✗", faults="break-watch,outage,break-renewals")
 def a_known_bug_that_turns_out_to_be_another_bug(run):
-    if run.faults == ["break-renewals"] and (run.mode.confirms or run.repetition):
+    if run.faults not in ([], ["break-watch"]) and (run.mode.confirms or run.repetition):
         return failure()
+    return no_recovery() if run.faults else None
+
+
+@scenario("no-recovery two-leaders ✗✗", faults="break-watch,break-renewals")
+def a_known_bug_whose_rerun_shows_a_rare_bug(run):
+    """That rerun has had the full wait, so a second one that passes would refute nothing."""
+    if run.faults == ["break-renewals"] and run.mode.confirms:
+        return unconfirmed("two-leaders") if run.mode.confirms == "no-recovery" else None
     return no_recovery() if run.faults else None
 
 

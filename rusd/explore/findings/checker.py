@@ -323,13 +323,15 @@ class FailureChecker:
         if self._adds_row(case):
             rerun = None
             if outcome.is_unconfirmed:
-                again = yield from self.confirmation.run_again(case, failure, made)
-                if again.failure is None or not again.fails:
-                    return _Verdict(again, doubt=again.doubt)
-                if not fails_alike(again, failure) and not self.reporter.known_finding(Case(plan, again)):
-                    # The longer wait has revealed another bug, which needs a trace of its own.
-                    return (yield from self._examine_failure(Case(plan, again), None, origin, None))
-                rerun = again.failure
+                again = Case(plan, (yield from self.confirmation.run_again(case, failure, made)))
+                again = yield from self._wait_for_missed_event(again, failure)
+                if not again.outcome.fails:
+                    return _Verdict(again.outcome, doubt=again.outcome.doubt)
+                # The longer wait may have revealed another bug, which needs its own trace.
+                revealed = self.reporter.known_finding(again)
+                if revealed is None and not fails_alike(again.outcome, failure):
+                    return (yield from self._report_confirmed(case, again, None, origin))
+                known, rerun = revealed or known, again.outcome.failure
             self.result.mark(failure, plan, outcome.execution, known, rerun)
         return _Verdict(outcome, has_failed=not known.is_warning)
 
