@@ -1,5 +1,6 @@
 """What a search says about its gaps, and what a trace or a replay shows besides the calls."""
 
+import contextlib
 import re
 from types import SimpleNamespace
 
@@ -10,6 +11,7 @@ from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.methods import RENEWAL
 from rusd.control.timeline import Entry
 from rusd.environment.system.sharing import UNKNOWN, Resource
+from rusd.explore import ExploreError
 from rusd.explore.findings.error_output import errors_after_fault
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.memory import Memory
@@ -20,11 +22,12 @@ from rusd.explore.frontends.script import run_exploration
 from rusd.explore.history import Call, FaultBegan, History, Printed
 from rusd.explore.programs.actors import CommandActor
 from rusd.explore.rules.failure import Claim, Failure
+from rusd.explore.schedules.keys import label_of
 from rusd.explore.schedules.schedule import Plan
 from tests.explore.histories import HistoryBuilder
 from tests.explore.programs import follower, put, wait_forever
 from tests.explore.scripted import World
-from tests.explore.simulated import explore, result_of, signs
+from tests.explore.simulated import explore, now, result_of, signs, sleep
 
 PYTHON = 'Traceback (most recent call last):\n  File "a.py", line 9\nKeyError\n'
 JAVA = "java.lang.IllegalStateException\n" + "".join(f"\tat A.f(A.java:{line})\n" for line in range(99))
@@ -153,3 +156,22 @@ def test_a_replay_shows_its_steps_during_the_run_and_says_what_recovered():
     assert rows.count("Replaying.") == 1
     assert re.search(r"\[break-watch\]\n.* s  a  watch k .*\nthe run ends$", "\n".join(rows))
     assert re.search(r"The services recovered.*\n  a  watch k +→ after 0\.\d s", describe_result(result))
+
+
+def test_a_run_stops_waiting_for_a_periodic_call_that_an_outage_has_discarded():
+    def starter(address):
+        with contextlib.suppress(Exception):
+            put(address, "k", "0")
+        wait_forever(address)
+
+    def writer(address):
+        began = now()
+        while True:
+            with contextlib.suppress(Exception):
+                put(address, "k", "1")
+            assert now() - began < 600, "the run does not end"
+            sleep(1)
+
+    name = label_of("KV/Put", b"k")
+    with pytest.raises(ExploreError, match="does not match the program's calls"):
+        result_of(services=[starter, writer], replay=f"a.{name}.1=outage.refused,b.{name}.1=lost")

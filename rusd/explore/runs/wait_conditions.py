@@ -217,12 +217,12 @@ class WaitConditions:
         series = deviation.at.series
         if self._injection_points.was_made(deviation.at):
             return False
+        made_at = self._injection_points.last_made_before(deviation.at)
         if series not in self._script.periodic:
             # A loop also has calls that no steady state lists, such as grants.  A token doesn't say which.
             may_repeat = deviation.is_in_loop or not deviation.call
-            until = self._injection_points.last_made_at(series) + self._script.limits.fault
-            return may_repeat and trio.current_time() < until
-        since = max(self._injection_points.last_made_at(series), self._last_fault_at)
+            return may_repeat and trio.current_time() < made_at + self._script.limits.fault
+        since = max(made_at, self._last_fault_at)
         return trio.current_time() < since + 1.5 * self._script.periodic[series] + LINGER_SECONDS
 
     def _awaits_injection_point(self, left: Sequence[Deviation]) -> bool:
