@@ -12,7 +12,17 @@ from pathlib import Path
 from tests.support.prepare import CACHE, installing
 from tests.support.tools import missing, program
 
-RELEASES = ("f5bf907", "4e9f0d8", "480ce26", "26797c24", "c390aa74", "c0b53e0a", "7b9174bf", "e07ab007")
+RELEASES = (
+    "f5bf907",
+    "4e9f0d8",
+    "480ce26",
+    "26797c24",
+    "c390aa74",
+    "c0b53e0a",
+    "7b9174bf",
+    "e07ab007",
+    "2c2abfef",
+)
 """The released commits, oldest first."""
 
 _ROOT = Path(__file__).parents[2]
