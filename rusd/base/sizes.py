@@ -21,6 +21,8 @@ class Sizes:
     """How many records are processed between time budget checks.  That takes less than a millisecond."""
     turn_records: int = 1024
     """The time budget for one slice of a long job, in records: one to three milliseconds."""
+    apply_records: int = 1024
+    """The time budget for one slice of applying entries, in records.  It is enough for 256 small entries."""
     sort_run: int = 4096
     """How many items are sorted in one step.  That takes one or two milliseconds."""
     sample_every: int = 64
@@ -34,6 +36,8 @@ class Sizes:
     """A response with more bytes than this is large, unless it has only one record."""
     part_bytes: int = 256 << 10
     """The approximate size of the parts in which a large response is sent."""
+    stream_keys: int = 1000
+    """The maximum number of keys in a chunk of a streamed range, because it is encoded in one slice."""
 
     # -- the history of the keys
 
@@ -46,7 +50,7 @@ class Sizes:
     chunk_records: int = 1000
     """The number of small records per snapshot chunk.  Encoding them takes one or two milliseconds."""
     compaction_records: int = 256
-    """How many records a compaction removes per time slice when a defragmentation is waiting for it."""
+    """How many records a compaction examines per time slice."""
     garbage_bytes: int = 2 << 20
     """Compacted records up to this size may wait for their removal, however small the store is."""
     max_garbage_bytes: int = 32 << 20
@@ -64,6 +68,12 @@ class Sizes:
     """The log size at which a small state gets a snapshot, however few entries the log has."""
     short_log_bytes: int = 1 << 20
     """A log up to this size may be read in one piece at startup.  A longer one is replayed in steps."""
+    snapshot_sync_bytes: int = 16 << 20
+    """How much of a snapshot is written between syncs.  Longer syncs would delay the log's syncs."""
+    received_batch_bytes: int = 4 << 20
+    """How much of a received snapshot is written and synced at a time.  Two batches are held in memory."""
+    backup_records: int = 128
+    """How many records of a backup are collected or written between time budget checks."""
     small_put_bytes: int = 512
     """The average put size, in bytes, above which values count as large when deciding to take a snapshot.
 
@@ -87,6 +97,12 @@ class Sizes:
     """Roughly how many bytes a watch stream sends per time slice."""
     pump_microseconds: int = 4_000
     """Roughly how long watch streams are served in each event loop iteration."""
+    long_publication: int = 50_000
+    """A revision is published in steps if its number of changes times the number of watchers exceeds this."""
+    unsent_deliveries: int = 1 << 17
+    """The maximum number of deliveries that wait for slow streams.  Each uses about 150 bytes."""
+    unsent_bytes: int = 16 << 20
+    """The maximum total size of the changes that wait for slow streams."""
     many_events: int = 500
     """The maximum number of changes in one revision that are delivered directly to a watcher.
 

@@ -281,6 +281,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         request_timeout=inputs.request_timeout,
         before_answers=flusher.expect,
         member_urls=lambda: {member.id: member.peer_urls for member in machine.members.all()},
+        apply_budget=machine.sizes.apply_records,
         lanes=serial_queues,
     )
     # A single poller reads from all connections, so that the replica can handle simultaneous messages from
@@ -369,6 +370,7 @@ def _has_started(core: Core, machine: StateMachine, member_id: int) -> bool:
 def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObserver:
     """Create the components that react to state changes, and register the observer that notifies them."""
     config, machine = inputs.config, inputs.member.machine
+    sizes = machine.sizes
     compactor = Compactor(
         inputs.environment.clock,
         inputs.log,
@@ -381,7 +383,9 @@ def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObse
         compactor.add(job)
     machine.observer = observer = ServerObserver(
         machine,
-        hub=WatchHub(machine.store, sizes=machine.sizes),
+        hub=WatchHub(
+            machine.store, max_deliveries=sizes.unsent_deliveries, max_bytes=sizes.unsent_bytes, sizes=sizes
+        ),
         lessor=Lessor(
             machine.leases,
             checkpoints="LeaseCheckpoint" in config.enabled_features,

@@ -14,9 +14,9 @@ from trio.testing import MockClock
 
 from etcdpb import rusd_pb2
 from etcdpb.rpc_pb2 import CompactionRequest, MemberAddRequest
+from rusd.base.sizes import SIZES
 from rusd.environment.memory import disk_error
 from rusd.member.replica import PeerError
-from rusd.member.replica.transfers import BATCH_BYTES
 from rusd.member.storage.snapshot import SnapshotName
 from rusd.raft import Message
 from rusd.store.state import RequestKind
@@ -188,7 +188,7 @@ async def test_a_member_with_a_full_disk_makes_room_for_the_next_try(autojump_cl
 async def test_a_disk_error_in_one_batch_of_a_large_snapshot_fails_the_transfer(
     operation: Operation, autojump_clock: MockClock
 ) -> None:
-    value = bytes(BATCH_BYTES // 4)
+    value = bytes(SIZES.received_batch_bytes // 4)
     async with forgetful_cluster("a", "b", "c") as cluster:
         leader, absent = await leave_behind(cluster, running=True)
         for number in range(9):

@@ -69,9 +69,6 @@ PINNED_PAUSE_SECONDS = 0.01
 FIRST_CHUNK_KEYS = 10
 """The number of keys in the first chunk of a streamed range."""
 
-MAX_CHUNK_KEYS = 1000
-"""The maximum number of keys per chunk, because each chunk is encoded in one time slice."""
-
 _OPERATION_BYTES: Final = 256
 """The memory used by a decoded operation or comparison, which can be as small as six bytes on the wire."""
 
@@ -270,7 +267,10 @@ class KVService:
 
     def _chunks(self, request: RangeRequest, responses: Responses, revision: int) -> _RangeChunks:
         target_bytes = self._context.limits.max_request_bytes
-        return _RangeChunks(responses, self._header, revision, target_bytes, keys_only=request.keys_only)
+        max_keys = self._sizes.stream_keys
+        return _RangeChunks(
+            responses, self._header, revision, target_bytes, max_keys=max_keys, keys_only=request.keys_only
+        )
 
     # -- writes ----------------------------------------------------------------------
 
@@ -438,7 +438,14 @@ class _RangeChunks:
     """
 
     def __init__(
-        self, responses: Responses, header: HeaderWriter, revision: int, target_bytes: int, *, keys_only: bool
+        self,
+        responses: Responses,
+        header: HeaderWriter,
+        revision: int,
+        target_bytes: int,
+        *,
+        max_keys: int,
+        keys_only: bool,
     ) -> None:
         self.size = FIRST_CHUNK_KEYS
         self.sent = 0
@@ -446,6 +453,7 @@ class _RangeChunks:
         self._header = header
         self._revision = revision
         self._target_bytes = target_bytes
+        self._max_keys = max_keys
         self._keys_only = keys_only
 
     async def send(self, records: Sequence[Record], *, total: int | None = None, more: bool = False) -> None:
@@ -455,7 +463,7 @@ class _RangeChunks:
         response = range_response(header, result)
         self.sent += len(records)
         if len(response) < self._target_bytes // 2:
-            self.size = min(self.size * 2, MAX_CHUNK_KEYS)
+            self.size = min(self.size * 2, self._max_keys)
         elif len(response) > self._target_bytes * 2:
             self.size = max(1, self.size // 2)
         await self._responses.send(length_delimited(_RANGE_STREAM_RESPONSE, response))

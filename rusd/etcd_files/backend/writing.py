@@ -31,7 +31,6 @@ _PAGE_COST: Final = 4
 _SLICE_COST: Final = 16
 """The fixed cost per slice, excluding its records.  A large value gets its own slice."""
 
-_SLICE_RECORDS: Final = 128
 _LONG_FIELD_BYTES: Final = 16_387
 """The size below which an encoded field's length prefix, which follows its tag, is one or two bytes long."""
 _KEY_BYTES: Final = 17
@@ -82,7 +81,7 @@ class Contents:
                 if turn.left <= 0:
                     yield
         dump, last = state.dump, 0
-        while records := dump.take(_SLICE_RECORDS):
+        while records := dump.take(turn.sizes.backup_records):
             self.history.append(records)
             last = records[-1].mod_revision
             turn.left -= len(records) / 4 + _SLICE_COST

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from rusd.base.sizes import SIZES
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Environment
 from rusd.member.replica.apply_loop import ResponseCallbacks
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     from rusd.store.state import RequestKind
     from rusd.store.state.proposal import AnyRequest
 
-APPLY_BUDGET: Final = 1024
+APPLY_BUDGET: Final = SIZES.apply_records
 """How much work is done in one time slice while entries are applied.
 
 One unit is about the time that it takes to change one key (:mod:`rusd.base.steps`).  A small entry

@@ -59,12 +59,6 @@ if TYPE_CHECKING:
 RETRY_SECONDS = 10.0
 """How long to wait before retrying a failed snapshot."""
 
-SYNC_BYTES = 16 * 1024 * 1024
-"""The number of bytes written to a snapshot file between syncs.
-
-A larger value would make each sync take longer, which would delay log syncs.
-"""
-
 MAX_REST_SECONDS = 0.02
 """The maximum pause between snapshot chunks.
 
@@ -409,7 +403,7 @@ class Snapshotter:
             is_urgent = is_urgent or self._next_shrinking.wanted.is_set() or self._has_much_garbage()
             if not is_urgent and not self.writing.statistics().tasks_waiting:
                 await self._clock.sleep_until(ended + min(2 * (ended - began), MAX_REST_SECONDS))
-            if writer.bytes_written - synced >= SYNC_BYTES:
+            if writer.bytes_written - synced >= self._work.sizes.snapshot_sync_bytes:
                 synced = writer.bytes_written
                 await self._sync(writer.sync)
         await self._sync(writer.finish)

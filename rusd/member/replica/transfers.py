@@ -59,9 +59,6 @@ if TYPE_CHECKING:
     from rusd.store.mvcc import Dump, Store
     from rusd.store.state import StateMachine
 
-BATCH_BYTES = 4 * 1024 * 1024
-"""The batch size for writing and syncing a received snapshot in a thread.  Two batches are held in memory."""
-
 STALL_TIMEOUT_SECONDS = 30.0
 """How long the leader keeps entries for a follower that stalls after receiving a snapshot."""
 
@@ -349,7 +346,7 @@ class SnapshotTransfers:
         name = SnapshotName(snapshot.index, snapshot.term)
         create = partial(self._data_dir.write_snapshot, name, header, reach=self._reach_in_receiving)
         async with new_snapshot_file(self._threads, create) as writer:
-            file = _FileInThread(writer, self._threads, self._sync)
+            file = _FileInThread(writer, self._threads, self._sync, self._work.sizes.received_batch_bytes)
             await with_background(file.run, partial(self._take_chunks, chunks, loading, file, message.term))
         return loading
 
@@ -435,8 +432,13 @@ class _FileInThread:
     """
 
     def __init__(
-        self, writer: SnapshotWriter, threads: Threads, sync: Callable[[Callable[[], None]], Awaitable[None]]
+        self,
+        writer: SnapshotWriter,
+        threads: Threads,
+        sync: Callable[[Callable[[], None]], Awaitable[None]],
+        max_batch_bytes: int,
     ) -> None:
+        self._max_batch_bytes = max_batch_bytes
         self._writer = writer
         self._threads = threads
         self._sync = sync
@@ -459,7 +461,7 @@ class _FileInThread:
         """Add a chunk to the file.  Waits if the disk is too slow."""
         self._batch.append(chunk)
         self._batch_bytes += len(chunk)
-        if self._batch_bytes >= BATCH_BYTES:
+        if self._batch_bytes >= self._max_batch_bytes:
             await self.flush()
 
     async def flush(self) -> None:

@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from rusd.environment import Clock
     from rusd.store.mvcc import Compaction
 
-STEP_RECORDS = 256
-"""The number of records that a compaction examines per time slice.  Each record is examined four times."""
-
 
 class Compactor:
     """Removes old revisions, ``batch`` records at a time, with a ``pause`` in seconds after each full batch.
@@ -99,7 +96,7 @@ class Compactor:
                 await trio.sleep(PINNED_PAUSE_SECONDS)
             async with self._work.turn():
                 began = self._clock.monotonic()
-                job.step(min(STEP_RECORDS, end - job.examined))
+                job.step(min(self._work.sizes.compaction_records, end - job.examined))
                 busy += self._clock.monotonic() - began
         self.batch_ms.observe(busy * 1000)
         await self._pass("compactAfterCommitBatch")

@@ -31,9 +31,6 @@ from rusd.store.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 DEFAULT_MAX_RESPONSE_BYTES: Final = 1572864 + (512 << 10)
 """The size at which responses are split into fragments: etcd's default ``max-request-bytes`` plus 512 kB."""
 
-LONG_PUBLICATION: Final = 50_000
-"""A revision is published in steps if its number of changes times the number of watchers exceeds this."""
-
 
 class WatchHub:
     """Tracks a server's watch streams and distributes new revisions to them.
@@ -109,7 +106,7 @@ class WatchHub:
 
     def is_long(self, changes: int) -> bool:
         """Return whether a revision with this number of changes should be published in steps."""
-        return changes * self.watcher_count > LONG_PUBLICATION and changes > 1
+        return changes * self.watcher_count > self.sizes.long_publication and changes > 1
 
     def publish_steps(
         self, revision: int, records: Sequence[Record], turn: TimeBudget

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from rusd.base.sizes import SIZES
 from rusd.base.values import frozen
 from rusd.store.watch.encoding import Event
 from rusd.store.watch.watcher import Watcher
@@ -20,11 +21,8 @@ from rusd.store.watch.watcher import Watcher
 if TYPE_CHECKING:
     from rusd.store.watch.stream import WatchStream
 
-MAX_DELIVERIES: Final = 1 << 17
-"""The maximum number of unsent deliveries.  Each uses about 150 bytes."""
-
-MAX_BYTES: Final = 16 << 20
-"""The maximum total size of the changes in unsent publications."""
+MAX_DELIVERIES: Final = SIZES.unsent_deliveries
+MAX_BYTES: Final = SIZES.unsent_bytes
 
 Delivery = tuple[Watcher, Sequence[Event]]
 """A watcher and its matching events from one revision."""
