@@ -7,6 +7,7 @@ no real time.
 
 from __future__ import annotations
 
+import contextvars
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
@@ -16,16 +17,17 @@ import attrs
 import trio
 
 import rusd
+from rusd.base.sizes import SIZES, Sizes
 from rusd.control import LeaseClock
 from rusd.control.crash_points import CrashPoints
 from rusd.environment import Environment, Hooks
 from rusd.member.replica import Replica
 from rusd.member.storage import WalFailedError
+from rusd.raft import Node
 from rusd.server.components import Components
 from rusd.server.listeners import StartError
 from rusd.store.state import StateMachine
 from rusd.testing import (
-    FaultDisk,
     InlineThreads,
     ListSink,
     MemoryDisk,
@@ -40,6 +42,8 @@ from rusd.testing.machine import Machine as BareMachine
 from rusd.testing.machine import Machines
 from tests.support.calls import Calls, connected
 from tests.support.clocks import require_mock_clock
+from tests.support.disks import SmallDisk
+from tests.support.task_order import HOST
 
 NEVER = 300.0
 """A test fails as hanging after this many simulated seconds."""
@@ -62,14 +66,23 @@ class _MachineClock(TrioClock):
         self._paused += seconds
 
 
-class _BusyDisk(Hooks):
-    """Makes a server run each sync in a thread, as it does while other work is using the disk."""
+class _MachineHooks(Hooks):
+    """Applies the settings of ``machine`` to one server."""
 
-    def __init__(self) -> None:
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._syncs_in_thread = machine.syncs_in_thread
         self._busy = ExitStack()
 
+    def choose_sizes(self, sizes: Sizes) -> Sizes:
+        return self._machine.sizes
+
+    def choose_node(self, node_class: type[Node]) -> type[Node]:
+        return self._machine.node_class
+
     def observe(self, replica: Any) -> None:
-        self._busy.enter_context(replica.disk_shared())
+        if self._syncs_in_thread:  # as the server does while other work is using the disk
+            self._busy.enter_context(replica.disk_shared())
 
 
 class Machine(BareMachine, Calls):
@@ -80,7 +93,8 @@ class Machine(BareMachine, Calls):
 
     Faults that a test schedules on ``disk`` hit the running server, or else the next one.  By default, a
     server syncs its log in the event loop, which takes no time.  If ``syncs_in_thread`` is set before the
-    start, it syncs in a thread.  Each call in a thread takes ``thread_seconds()``.
+    start, it syncs in a thread.  Each call in a thread takes ``thread_seconds()``.  ``sizes``,
+    ``node_class`` and ``after_slice`` also apply from the next start (see :class:`rusd.Environment`).
 
     With ``frozen_time``, time passes for leases only when the test advances ``lease_clock``.
     """
@@ -99,8 +113,11 @@ class Machine(BareMachine, Calls):
         self.port = port
         self.sink = ListSink()
         self._memory = MemoryDisk()
-        self.disk = FaultDisk(self._memory)
+        self.disk = SmallDisk(self._memory)
         self.syncs_in_thread = False
+        self.sizes: Sizes = SIZES
+        self.node_class: type[Node] = Node
+        self.after_slice: Callable[[], None] = lambda: None
         self.points: CrashPoints | None = None
         self.thread_seconds: Callable[[], float] = lambda: 0.0
         self.client = None
@@ -139,7 +156,9 @@ class Machine(BareMachine, Calls):
         self._clock, self.lease_clock, self.environment = self._make_environment()
         defaults = member_settings(self.name, f"http://127.0.0.1:{self.port}", self.peer_url)
         defaults |= {"data_dir": "/data", "log_level": "info"}
-        self.launch(nursery, local_config(**(defaults | settings)), self.environment)
+        context = contextvars.copy_context()  # the server's tasks inherit it
+        context.run(HOST.set, self)
+        context.run(self.launch, nursery, local_config(**(defaults | settings)), self.environment)
 
     async def _while_serving(self, server: rusd.Server) -> None:
         async with connected(server, self.environment) as calls:
@@ -169,7 +188,7 @@ class Machine(BareMachine, Calls):
         self._clock.pause(seconds)
 
     def _replace_disk(self, disk: MemoryDisk) -> None:
-        self._memory, self.disk = disk, FaultDisk(disk)
+        self._memory, self.disk = disk, SmallDisk(disk, self.disk.capacity)
 
     def _thread_seconds(self) -> float:
         return self.thread_seconds()
@@ -179,13 +198,14 @@ class Machine(BareMachine, Calls):
         lease_clock = LeaseClock(clock, frozen=True)
         environment = make_environment(
             clock=clock,
-            hooks=_BusyDisk() if self.syncs_in_thread else None,
+            hooks=_MachineHooks(self),
             disk=self.disk,
             transport=self._network.machine(self.name),
             seed=self._random.getrandbits(30),
             log_sink=self.sink,
             threads=InlineThreads(self._thread_seconds),
         )
+        environment = attrs.evolve(environment, after_slice=self.after_slice)
         if self.points is not None:
             environment = attrs.evolve(environment, crash_point=self.points.reach)
         if self._frozen_time:
@@ -220,6 +240,7 @@ class Cluster(Machines[Machine]):
         self._nursery = nursery
         self._settings = settings
         self.points: dict[str, CrashPoints] = {}
+        self.prepare: Callable[[Machine], None] = lambda _machine: None
         self._frozen_time = frozen_time
         self._random = random.Random(seed)
 
@@ -236,6 +257,7 @@ class Cluster(Machines[Machine]):
             name, port, self.network, seed, scheme, frozen_time=self._frozen_time
         )
         machine.points = self.points.get(name)
+        self.prepare(machine)
         return machine
 
     async def found(self, *names: str) -> None:
@@ -334,18 +356,19 @@ async def running_cluster(
     seed: int = 0,
     frozen_time: bool = False,
     points: dict[str, CrashPoints] | None = None,
+    prepare: Callable[[Machine], None] = lambda _machine: None,
     **settings: Any,
 ) -> AsyncIterator[Cluster]:
     """Run a new cluster whose initial members have these ``names``.
 
     ``settings`` are :class:`~rusd.Config` fields for all servers.  See :class:`Machine` for ``frozen_time``.
-    ``points`` maps a machine's name to its crash points.
+    ``points`` maps a machine's name to its crash points.  ``prepare`` is called with each new machine.
     """
     require_mock_clock()
     with trio.fail_after(NEVER):
         async with trio.open_nursery() as nursery:
             cluster = Cluster(nursery, settings, network or MemoryTransport(), seed, frozen_time=frozen_time)
-            cluster.points = points or {}
+            cluster.points, cluster.prepare = points or {}, prepare
             await cluster.found(*names)
             yield cluster
             nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Run seeded cluster tests with a simulated operator: ``python -m tests.cluster.seeded 0:2000``.
+"""Run seeded tests of complete servers: ``python -m tests.cluster.seeded 0:2000``.
 
 Prints one line for each seed that fails.  With a single seed, it prints the error with the whole trace.
 """
@@ -6,37 +6,82 @@ Prints one line for each seed that fails.  With a single seed, it prints the err
 from __future__ import annotations
 
 import argparse
+import os
+import sys
 import traceback
+from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from typing import Any
 
+from tests.cluster.seeded.long_jobs import reach
+from tests.cluster.seeded.long_jobs.run import MAX_STEPS, Result, run_with_long_jobs
 from tests.cluster.seeded.run import play, run_with_administrator, run_with_operator
+
+MIN_SEEDS_FOR_REACH = 1000
+"""With this many seeds of long jobs, a possible pair that never occurred is a failure."""
 
 
 def first_cause(error: BaseException) -> BaseException:
     return first_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
+def attempt(run: Callable[..., Any], seed: int, *, shows_trace: bool) -> Result | str | None:
+    """Play one seed.  Return the text of its error, or else the result if it is a run of long jobs."""
+    try:
+        result = play(run, seed)
+    except Exception as error:
+        cause = first_cause(error)
+        if shows_trace:
+            traceback.print_exception(cause, limit=-4, chain=False)
+            if cause is not error:
+                print(*error.__notes__, sep="\n", file=sys.stderr)
+        return repr(cause)
+    return result if isinstance(result, Result) else None
+
+
+def summarise(results: list[Result]) -> bool:
+    """Print what the runs of long jobs have reached, and return whether that is enough."""
+    pairs = sum((result.pairs for result in results), Counter())
+    print(reach.table(pairs))
+    print(f"{sum(result.expired_leases for result in results)} leases expired")
+    print(f"the longest wait took {max(result.max_steps for result in results)} of {MAX_STEPS} steps")
+    print(f"fingerprint {sum(result.fingerprint for result in results) % 2**32:08x}")
+    missing = reach.unreached(pairs)
+    print(f"{len(missing)} possible pairs never occurred")
+    return not missing or len(results) < MIN_SEEDS_FOR_REACH
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.cluster.seeded", description=__doc__)
     parser.add_argument("seeds", help="a seed, or FIRST:END")
-    parser.add_argument(
-        "--rights", action="store_true", help="change only permissions, and test access during each change"
-    )
+    parser.add_argument("--processes", type=int, default=1, help="how many seeds run at once")
+    kinds = parser.add_mutually_exclusive_group()
+    for flag, run, text in (
+        ("--rights", run_with_administrator, "change only permissions, and test access during each change"),
+        ("--long-jobs", run_with_long_jobs, "run compactions, snapshots, backups and large calls together"),
+    ):
+        kinds.add_argument(flag, dest="run", action="store_const", const=run, help=text)
     options = parser.parse_args()
-    run = run_with_administrator if options.rights else run_with_operator
     first, _, end = options.seeds.partition(":")
     seeds = range(int(first), int(end or int(first) + 1))
-    failed = 0
-    for seed in seeds:
-        try:
-            play(run, seed)
-        except Exception as error:
-            failed += 1
-            if len(seeds) == 1:
-                traceback.print_exception(error)
-            print(f"seed {seed}: {first_cause(error)!r}", flush=True)
+    play_one = partial(attempt, options.run or run_with_operator, shows_trace=len(seeds) == 1)
+    failed, results = 0, []
+    with ProcessPoolExecutor(options.processes) as pool:
+        for seed, outcome in zip(seeds, pool.map(play_one, seeds), strict=True):
+            if isinstance(outcome, str):
+                failed += 1
+                print(f"seed {seed}: {outcome}", flush=True)
+            elif outcome is not None:
+                results.append(outcome)
+    has_reach = summarise(results) if results else True
     print(f"{len(seeds) - failed} of {len(seeds)} seeds pass")
-    return 1 if failed else 0
+    return 0 if has_reach and not failed else 1
 
 
 if __name__ == "__main__":
+    # A lease's keys are in sets, whose order decides where a job's steps end.
+    if os.environ.get("PYTHONHASHSEED") != "0":
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
     raise SystemExit(main())

@@ -6,8 +6,7 @@ include the code that uses Trio.  A failing run raises :class:`AssertionError`, 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -35,7 +34,7 @@ async def run_with_faults(seed: int, size: int, seconds: float) -> Keys:
     """Inject faults into a cluster of ``size`` fixed members for ``seconds`` of simulated time."""
     world = World(seed)
     keys = Keys(world, is_shared=False)
-    with _trace_on_failure(world):
+    with world.trace_on_failure():
         async with (
             world.running(size, snapshot_count=80, snapshot_catchup_entries=40, log_level="warn"),
             trio.open_nursery() as watchers,
@@ -64,7 +63,7 @@ async def run_with_operator(seed: int) -> Keys:
     is_strict = chance.random() < 0.2
     # As on etcd, the leader must connect to send a snapshot, which may be impossible during a switch.
     switches_tls = snapshot_count == 10_000
-    with _trace_on_failure(world), certificate_flags() as certificates:
+    with world.trace_on_failure(), certificate_flags() as certificates:
         async with (
             world.running(
                 chance.choice((1, 2, 3, 3, 3, 4, 5)),
@@ -121,7 +120,7 @@ async def run_with_administrator(seed: int) -> None:
     """
     world = World(seed)
     permissions = PermissionWorkload(world)
-    with _trace_on_failure(world):
+    with world.trace_on_failure():
         async with world.running(3, bcrypt_cost=4, log_level="warn"):
             await permissions.prepare()
             world.cluster.network.piece_bytes = world.random.randint(10, 40)
@@ -132,12 +131,3 @@ async def run_with_administrator(seed: int) -> None:
 async def _agree(world: World) -> None:
     with trio.CancelScope(shield=True), trio.fail_after(RECOVERY_SECONDS):
         await world.cluster.agree()
-
-
-@contextmanager
-def _trace_on_failure(world: World) -> Iterator[None]:
-    try:
-        yield
-    except Exception as error:
-        error.add_note("\n".join(["What happened, with the simulated time in seconds:", *world.trace]))
-        raise

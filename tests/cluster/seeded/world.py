@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
 
 import trio
@@ -58,6 +58,7 @@ class World:
         self.members: list[Machine] = []
         self.leaving: set[Machine] = set()
         """The machines that an operator has asked the cluster to remove."""
+        self.had_full_disk: set[Machine] = set()
         self.flags: Callable[[Machine], dict[str, Any]] = lambda _machine: {}
         self.root = Login("root")
         self.trace: list[str] = []
@@ -92,6 +93,15 @@ class World:
     def log(self, event: str) -> None:
         """Add a line to the trace that a failed run prints."""
         self.trace.append(f"{trio.current_time():7.3f} {event}")
+
+    @contextmanager
+    def trace_on_failure(self) -> Iterator[None]:
+        """Add the trace to any error, as a note."""
+        try:
+            yield
+        except Exception as error:
+            error.add_note("\n".join(["What happened, with the simulated time in seconds:", *self.trace]))
+            raise
 
     async def pause(self, max_seconds: float) -> None:
         await trio.sleep(self.random.uniform(0, max_seconds))
@@ -143,6 +153,8 @@ class World:
             failure = failure.exceptions[0]
         if isinstance(failure, RemovedError):
             return machine in self.leaving
+        if "no space left on device" in str(failure).lower():
+            return machine in self.had_full_disk
         # A joining member exits if no other member responds, or if they have a different member list.
         reasons = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with current")
         return isinstance(failure, StartError) and machine.server is None and str(failure).startswith(reasons)

@@ -1,0 +1,354 @@
+"""Clients that make long calls, and have the oracle check each response."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import attrs
+import trio
+from google.protobuf.message import Message
+
+from etcdpb import rpc_pb2
+from rusd.base.logs import make_logger
+from rusd.rpc.grpc import Code, StatusError
+from rusd.rpc.net import connect
+from rusd.rpc.net.client import DEFAULT_LIMITS
+from rusd.store.state import StateMachine
+from rusd.testing import ListSink, TrioClock, make_environment
+from tests.cluster.seeded.long_jobs.model import COMPACTED, FUTURE, NO_LEASE
+from tests.cluster.seeded.long_jobs.oracle import Oracle
+from tests.cluster.seeded.long_jobs.plan import Plan
+from tests.cluster.seeded.long_jobs.reach import Reach
+from tests.cluster.seeded.long_jobs.requests import ALL, MAX_PUTS, Requests
+from tests.cluster.seeded.long_jobs.watches import Watches
+from tests.cluster.seeded.world import NO_LOGIN, World, log_in, metadata
+from tests.support.calls import ConnectedCalls, Stream
+from tests.support.cluster import Machine
+
+_SMALL_WINDOW = attrs.evolve(DEFAULT_LIMITS, stream_window=8192)
+
+_TRANSIENT = (
+    *NO_LOGIN,
+    "request timed out",
+    "no leader",
+    "leader changed",
+    "too many requests",
+    "server stopped",
+    "context deadline exceeded",
+    "no space left on device",
+)
+"""Parts of the errors that a fault can cause."""
+
+
+class Connection(ConnectedCalls):
+    """A connection to ``machine``.  The client awaits ``pace()`` before each message that it reads."""
+
+    def __init__(self, client: Any, machine: Machine, user: str, pace: Callable[[], Awaitable[None]]) -> None:
+        super().__init__(client)
+        self.machine = machine
+        self.server_ended = machine.ended
+        self._user = user  # empty without access control
+        self._token = ""
+        self._pace = pace
+
+    async def ask(self, name: str, request: Message) -> Any:
+        """Make a unary call.  It has no deadline, because that would hide a job that is stuck."""
+        return await self.call(name, request, metadata=await self._metadata())
+
+    @asynccontextmanager
+    async def stream(self, name: str, request: Message | None = None) -> AsyncIterator[Stream]:
+        async with self.open(name, request, metadata=await self._metadata()) as stream:
+            yield stream
+
+    async def _metadata(self) -> list[tuple[str, bytes]]:
+        if self._user and not self._token:
+            self._token = await log_in(self, self._user)
+        return metadata(self._token)
+
+    async def receive(self, stream: Stream) -> Any:
+        await self._pace()
+        return await stream.receive()
+
+
+class Client:
+    """Runs one kind of job again and again.  ``finished`` is when the last successful job began."""
+
+    def __init__(self, job: str, *, is_steady: bool = False, is_stalled: bool = False) -> None:
+        self.job = job
+        self.is_steady = is_steady
+        self.is_stalled = is_stalled
+        self.machine: Machine | None = None
+        self.finished = -math.inf
+        self.error = ""
+
+    def __str__(self) -> str:
+        where = self.machine.name if self.machine else "no member"
+        return f"{self.job} at {where}" + (f" (its last error: {self.error})" if self.error else "")
+
+
+class Jobs:
+    """The jobs that clients run.  Each is a method that takes a :class:`Connection`."""
+
+    def __init__(self, world: World, plan: Plan, oracle: Oracle, reach: Reach) -> None:
+        self._world = world
+        self._random = world.random
+        self._plan = plan
+        self._oracle = oracle
+        self._reach = reach
+        self._requests = Requests(world.random, plan.keys, plan.value_bytes)
+        self._lease_ids = itertools.count(1)
+        self._bulk_puts = world.random.randint(8, 20)
+        self.last_backup: tuple[StateMachine, int] | None = None
+        """The state in the last backup, and the index of its last entry."""
+
+    async def _write(self, connection: Connection, name: str, request: Message) -> bool:
+        """Make a write, check its response or its error, and return whether it succeeded."""
+        start = self._oracle.start()
+        try:
+            response = await connection.ask(name, request)
+        except StatusError as error:
+            if error.message not in (COMPACTED, FUTURE, NO_LEASE):
+                raise
+            response = error.message
+        self._oracle.check_write(start, request, response)
+        return not isinstance(response, str)
+
+    def _past_revision(self) -> int:
+        """Return a revision that clients have seen.  It may have been compacted a moment ago."""
+        newest = self._oracle.seen_revision
+        return self._random.randint(min(newest, max(1, self._oracle.model.compacted - 1)), newest)
+
+    def _any_revision(self) -> int:
+        return self._past_revision() if self._random.random() < 0.4 else 0
+
+    # -- writes -----------------------------------------------------------------------
+
+    async def fill(self, connection: Connection) -> None:
+        """Put all keys."""
+        for first in range(0, self._plan.keys, MAX_PUTS):
+            numbers = range(first, min(first + MAX_PUTS, self._plan.keys))
+            await self._write(connection, "KV/Txn", self._requests.puts(numbers))
+
+    async def put(self, connection: Connection) -> None:
+        for _ in range(5):
+            await self._write(connection, "KV/Put", self._requests.put(self._requests.span(1).start))
+
+    async def bulk(self, connection: Connection) -> None:
+        """Put the same number of keys each time, as an import does."""
+        first = self._random.randint(0, self._plan.keys - self._bulk_puts)
+        await self._write(connection, "KV/Txn", self._requests.puts(range(first, first + self._bulk_puts)))
+
+    async def write(self, connection: Connection) -> None:
+        await self._write(connection, "KV/Txn", self._requests.mixed_txn(self._oracle.seen_revision))
+
+    async def delete(self, connection: Connection) -> None:
+        """Delete many keys, and put them back.  Sometimes compact in between, as for a full database."""
+        span = self._requests.span(MAX_PUTS)
+        await self._write(connection, "KV/DeleteRange", self._requests.delete(span))
+        if self._random.random() < 0.5:
+            await self._write(connection, "KV/Put", self._requests.put(span.start))
+            request = rpc_pb2.CompactionRequest(revision=self._oracle.seen_revision)
+            await self._write(connection, "KV/Compact", request)
+        await self._write(connection, "KV/Txn", self._requests.puts(span))
+
+    async def lease(self, connection: Connection) -> None:
+        """Attach many keys to a new lease and list them.  Then revoke it, or let it expire."""
+        lease = next(self._lease_ids)
+        await self._write(connection, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=1))
+        await self._write(connection, "KV/Txn", self._requests.puts(self._requests.span(60), lease))
+        start, request = self._oracle.start(), rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
+        self._oracle.check_leased(start, await connection.ask("Lease/LeaseTimeToLive", request))
+        if self._random.random() < 0.5:
+            await self._write(connection, "Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+
+    async def compact(self, connection: Connection) -> None:
+        revision = max(self._past_revision(), self._oracle.seen_revision - self._random.randint(0, 10))
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=self._random.random() < 0.5)
+        if await self._write(connection, "KV/Compact", request) and request.physical:
+            unfinished = [job.revision for job in connection.machine.state.store.compactions]
+            assert revision not in unfinished, f"a physical compaction at {revision} returned early"
+
+    # -- reads ------------------------------------------------------------------------
+
+    async def read(self, connection: Connection) -> None:
+        """Read a large range, or several in a transaction."""
+        start = self._oracle.start()
+        if self._random.random() < 0.3:
+            txn = self._requests.read_txn(start.revision)
+            self._oracle.check_read(start, txn, await connection.ask("KV/Txn", txn))
+            return
+        request = self._requests.range(self._any_revision())
+        request.serializable = not request.revision and self._random.random() < 0.4
+        async with self._unless_compacted(request, request.revision or math.inf):
+            self._oracle.check_read(start, request, await connection.ask("KV/Range", request))
+
+    async def read_all(self, connection: Connection) -> None:
+        start, request = self._oracle.start(), rpc_pb2.RangeRequest(**ALL)
+        self._oracle.check_read(start, request, await connection.ask("KV/Range", request))
+
+    async def stream(self, connection: Connection) -> None:
+        start, request = self._oracle.start(), self._requests.streamed_range(self._any_revision())
+        request.serializable = not request.revision and self._random.random() < 0.4
+        revision = request.revision or connection.machine.state.store.current_revision
+        whole = rpc_pb2.RangeResponse()
+        async with (
+            self._unless_compacted(request, revision),
+            connection.stream("KV/RangeStream", request) as stream,
+        ):
+            while (response := await connection.receive(stream)) is not None:
+                whole.MergeFrom(response.range_response)
+            self._oracle.check_read(start, request, whole)
+
+    @asynccontextmanager
+    async def _unless_compacted(self, request: Message, revision: float) -> AsyncIterator[None]:
+        try:
+            yield
+        except StatusError as error:
+            if error.message != COMPACTED:
+                raise
+            self._oracle.check_compacted(request, revision)
+
+    async def watch(self, connection: Connection) -> None:
+        """Open some watches, and read until they have all events from the next second or so."""
+        model, replaced = self._oracle.model, self._reach.replaced[connection.machine]
+        snapshots = len(replaced)
+        watches = Watches(model, lambda: self._plan.drops_unsent_events or len(replaced) > snapshots)
+        async with connection.stream("Watch/Watch") as stream:
+            for watch_id in range(1, self._random.randint(2, 4)):
+                request = self._requests.watch(watch_id, self._any_revision())
+                watches.add(request)
+                await stream.send(rpc_pb2.WatchRequest(create_request=request))
+                with trio.move_on_after(self._random.uniform(0, 0.5)):
+                    while True:
+                        await self._next_response(connection, stream, watches)
+                await stream.send(rpc_pb2.WatchRequest(progress_request={}))
+            last_revision = model.revision
+            while watches.expects_more(last_revision):
+                await self._next_response(connection, stream, watches)
+
+    async def _next_response(self, connection: Connection, stream: Stream, watches: Watches) -> None:
+        response = await connection.receive(stream)
+        if response.cancel_reason:
+            raise StatusError(Code.CANCELLED, response.cancel_reason)
+        watches.check(response)
+
+    # -- maintenance ------------------------------------------------------------------
+
+    async def hash(self, connection: Connection) -> None:
+        if self._random.random() < 0.15:  # only members can be compared by this one
+            await connection.ask("Maintenance/Hash", rpc_pb2.HashRequest())
+            return
+        store = connection.machine.state.store
+        revision = self._random.choice((0, 0, max(0, store.compact_revision), store.current_revision))
+        request = rpc_pb2.HashKVRequest(revision=revision)
+        async with self._unless_compacted(request, revision or math.inf):
+            self._oracle.check_hash(request, await connection.ask("Maintenance/HashKV", request))
+
+    async def backup(self, connection: Connection) -> None:
+        applied, blobs = connection.machine.replica.applied_index, []
+        async with connection.stream("Maintenance/Snapshot", rpc_pb2.SnapshotRequest()) as stream:
+            while (response := await connection.receive(stream)) is not None:
+                blobs.append(response.blob)
+        self.last_backup = self._oracle.restore(b"".join(blobs), applied)
+
+    async def defragment(self, connection: Connection) -> None:
+        compacted = connection.machine.state.store.compact_revision
+        await connection.ask("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+        unfinished = [job.revision for job in connection.machine.state.store.compactions]
+        assert compacted not in unfinished, f"a defragmentation overtook the compaction at {compacted}"
+
+
+class Clients:
+    """Runs the clients of ``plan``.  New jobs avoid the machines in ``unhealthy``."""
+
+    def __init__(self, world: World, plan: Plan, jobs: Jobs, reach: Reach) -> None:
+        self._world = world
+        self._random = world.random
+        self._plan = plan
+        self._jobs = jobs
+        self._reach = reach
+        self._environment = make_environment(clock=TrioClock(), transport=world.cluster.network, seed=0)
+        self._resumed = trio.Event()
+        self.unhealthy: set[Machine] = set()
+        self.may_cancel = True
+        self.all = [
+            *(Client(job) for job in plan.clients),
+            *(Client(job, is_steady=True) for job in plan.steady_clients),
+            *(Client(job, is_stalled=True) for job in plan.stalled_clients),
+        ]
+        self._favourite = self._random.choice(world.members)
+
+    async def run(self) -> None:
+        """Run all clients, until :meth:`stop` has been called and their last jobs have ended."""
+        async with trio.open_nursery() as nursery:
+            for client in self.all:
+                nursery.start_soon(self._keep_calling, client, name=f"client {client.job}")
+
+    def stop(self) -> None:
+        """Begin no more jobs, and let the stalled clients read on."""
+        self._resumed.set()
+
+    @asynccontextmanager
+    async def connect(self, machine: Machine, client: Client) -> AsyncIterator[Connection]:
+        is_slow = not client.is_steady and self._random.random() < 0.4
+        reads = itertools.count()
+
+        async def pace() -> None:
+            if client.is_stalled and next(reads):
+                await self._resumed.wait()
+            elif is_slow and self._random.random() < 0.2:
+                await self._world.pause(0.03 if client.job == "watch" else 0.3)
+
+        is_admin = client.job in ("compact", "delete", "hash", "backup", "defragment")
+        user = ("root" if is_admin else "alice") if self._plan.uses_access_control else ""
+        limits = _SMALL_WINDOW if is_slow or client.is_stalled else DEFAULT_LIMITS
+        log = make_logger(ListSink(), self._environment.clock)
+        async with connect(self._environment, "127.0.0.1", machine.port, log, limits) as raw:
+            yield Connection(raw, machine, user, pace)
+
+    async def _keep_calling(self, client: Client) -> None:
+        while not self._resumed.is_set():
+            await self._world.pause(0.02 if client.is_steady else 1 if client.is_stalled else 0.3)
+            healthy = [machine for machine in self._world.serving() if machine not in self.unhealthy]
+            if not healthy:
+                continue
+            is_loyal = client.is_steady and self._favourite in healthy
+            client.machine = self._favourite if is_loyal else self._random.choice(healthy)
+            with suppress(ConnectionError):
+                async with self.connect(client.machine, client) as connection:
+                    while await self._call(client, connection) and client.is_steady:
+                        if self._resumed.is_set() or client.machine in self.unhealthy:
+                            break
+
+    async def _call(self, client: Client, connection: Connection) -> bool:
+        """Run the client's job once, and return whether it succeeded."""
+        machine, began = connection.machine, trio.current_time()
+        cancels = self.may_cancel and not client.is_steady and self._random.random() < 0.15
+        with trio.move_on_after(self._random.uniform(0, 0.15) if cancels else math.inf):
+            try:
+                await getattr(self._jobs, client.job)(connection)
+            except StatusError as error:
+                client.error = error.message
+                if not await _has_good_reason(error, connection):
+                    raise AssertionError(f"{client} failed") from error
+                return False
+            except AssertionError as error:
+                error.add_note(f"The client ran {client}, during: {', '.join(self._reach.jobs(machine))}")
+                raise
+            client.finished, client.error = began, ""
+            return True
+        self._reach.note("cancelled call", machine)
+        return False
+
+
+async def _has_good_reason(error: StatusError, connection: Connection) -> bool:
+    """Return whether a fault explains ``error``."""
+    if any(text in error.message.lower() for text in _TRANSIENT):
+        return True
+    with trio.move_on_after(10):  # a server closes its connections before it has ended
+        await connection.server_ended.wait()
+    return connection.server_ended.is_set()

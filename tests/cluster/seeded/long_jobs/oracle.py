@@ -1,0 +1,182 @@
+"""The safety checks: each response, backup and state is compared with the model.
+
+A failed check raises :class:`AssertionError`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import closing
+from itertools import zip_longest
+from typing import NamedTuple
+
+from google.protobuf import text_format
+from google.protobuf.message import Message
+
+from etcdpb import rpc_pb2
+from rusd.etcd_files import backend
+from rusd.etcd_files.bbolt import Database
+from rusd.etcd_files.database import HASH_BYTES, read_backend
+from rusd.raft import Node, Ready
+from rusd.store.state import StateMachine
+from tests.cluster.seeded.long_jobs.model import Model, keys_by_lease
+
+
+class Start(NamedTuple):
+    """The end of the committed log when a call began, and what clients had seen by then."""
+
+    index: int
+    revision: int
+    compacted: int
+
+
+class Oracle:
+    """Follows the committed log of members whose Raft node is a :attr:`node_class`."""
+
+    def __init__(self) -> None:
+        self.model = Model()
+        self.seen_revision = 1
+        """The highest revision in any response.  A later linearizable read must not be older."""
+        self._seen_compaction = -1
+        follow = self._follow
+
+        class FollowedNode(Node):
+            def ready(self) -> Ready:
+                return follow(self, super().ready())
+
+        self.node_class = FollowedNode
+
+    def _follow(self, node: Node, ready: Ready) -> Ready:
+        model = self.model
+        model.index = model.index or node.log.base_index  # the founding entries may be gone already
+        if node.commit_index > model.index:
+            for entry in node.log.slice(model.index + 1, node.commit_index):
+                model.apply(entry)
+        for entry in ready.committed:
+            assert model.entries.get(entry.index, entry) == entry, f"two entries {entry.index} are committed"
+        return ready
+
+    def start(self) -> Start:
+        """Call this before sending a request."""
+        return Start(self.model.index, self.seen_revision, self._seen_compaction)
+
+    def check_write(self, start: Start, request: Message, response: Message | str) -> None:
+        """Check a write's response or error message."""
+        model = self.model
+        revision = None if isinstance(response, str) else response.header.revision
+        expected = None
+        for index in range(start.index + 1, model.index + 1):
+            outcome = model.outcomes.get(index)
+            if outcome is None or outcome.request != request:
+                continue
+            expected = outcome.response
+            if expected != _without_headers(response):
+                continue
+            if revision is None:
+                return
+            is_compaction = isinstance(request, rpc_pb2.CompactionRequest)
+            # The header of a physical compaction is made when the removal has finished.
+            if revision == model.positions[index].revision or is_compaction:
+                self.seen_revision = max(self.seen_revision, revision)
+                self._seen_compaction = max(self._seen_compaction, model.positions[index].compacted)
+                return
+        assert expected is not None, f"{brief(request)} got a response, but is not in the log"
+        _require_equal(request, _without_headers(response), expected)
+        raise AssertionError(f"{brief(request)} got the wrong revision {revision}")
+
+    def check_read(self, start: Start, request: Message, response: Message) -> None:
+        """Check the response to a range or a read-only transaction."""
+        revision = response.header.revision
+        assert 1 <= revision <= self.model.revision, f"{brief(request)} got the unknown revision {revision}"
+        is_txn = isinstance(request, rpc_pb2.TxnRequest)
+        if is_txn or not request.serializable:
+            assert revision >= start.revision, f"{brief(request)} is stale: {revision} < {start.revision}"
+            assert is_txn or not 0 < request.revision < start.compacted, f"{brief(request)} is compacted"
+        expected = self.model.read_txn(request, revision) if is_txn else self.model.range(request, revision)
+        _require_equal(request, _without_headers(response), expected)
+        self.seen_revision = max(self.seen_revision, revision)
+
+    def check_compacted(self, request: Message, revision: int) -> None:
+        """Check that a read at ``revision`` may fail as compacted."""
+        assert revision < self.model.compacted, f"{brief(request)} failed, but {revision} is not compacted"
+
+    def check_hash(self, request: rpc_pb2.HashKVRequest, response: rpc_pb2.HashKVResponse) -> None:
+        revision, compacted = response.hash_revision, response.compact_revision
+        assert revision == (request.revision or response.header.revision), "another revision was hashed"
+        assert response.hash == self.model.hash(revision, compacted), (
+            f"the hash of revision {revision}, compacted at {compacted}, is wrong"
+        )
+
+    def check_leased(self, start: Start, response: rpc_pb2.LeaseTimeToLiveResponse) -> None:
+        """Check a lease's keys.  As in etcd, concurrent changes may or may not be visible."""
+        model, listed = self.model, set(response.keys)
+        leased = [model.leased(response.ID, each) for each in range(start.revision, model.revision + 1)]
+        missing, extra = set.intersection(*leased) - listed, listed - set.union(*leased)
+        assert not missing, f"lease {response.ID} is listed without {len(missing)} of its keys"
+        assert not extra, f"lease {response.ID} is listed with {len(extra)} other keys"
+
+    def restore(self, file: bytes, min_index: int) -> tuple[StateMachine, int]:
+        """Load a backup as ``rusdutl snapshot restore`` does, and check it.  Return it with its index."""
+        assert hashlib.sha256(file[:-HASH_BYTES]).digest() == file[-HASH_BYTES:], "a backup is damaged"
+        state, contents = StateMachine(), read_backend(Database(file))
+        backend.load(state, contents)
+        index = contents.summary.index
+        assert index >= min_index, f"a backup ends at entry {index}, but its member had applied {min_index}"
+        self.check_state(state, index, "a backup")
+        return state, index
+
+    def check_state(self, state: StateMachine, index: int, name: str) -> None:
+        """Check the history and the leases of a state that has applied the entries up to ``index``."""
+        model, store = self.model, state.store
+        revision, compacted, leases = model.positions[index]
+        name = f"{name} at entry {index}"
+        assert (store.current_revision, store.compact_revision) == (revision, compacted), (
+            f"{name} has the wrong revisions"
+        )
+        records = []
+        with closing(store.dump()) as dump:
+            while some := dump.take():
+                records += [(record.mod_revision, record.sub, record.encoded) for record in some]
+        expected = [
+            (each.revision, each.sub, each.kv.SerializeToString())
+            for each in model.history(revision, compacted)
+        ]
+        assert records == expected, (
+            f"{name} has a wrong history of {len(records)} changes, not {len(expected)}"
+        )
+        assert {lease: state.leases.ttl(lease) for lease in state.leases.ids()} == leases, (
+            f"{name} has the wrong leases"
+        )
+        attached = keys_by_lease(model.keys_at[revision])
+        for lease in leases:
+            assert state.leases.keys(lease) == attached[lease], f"{name} has the wrong keys on lease {lease}"
+        state.check()
+
+
+def brief(message: Message | str | None) -> str:
+    """Return the beginning of a message, on one line."""
+    if not isinstance(message, Message):
+        return repr(message)
+    text = text_format.MessageToString(message, as_one_line=True)
+    return f"{type(message).__name__}({text[:160]}{'…' * (len(text) > 160)})"
+
+
+def _require_equal(request: Message, got: Message | str, expected: Message | str) -> None:
+    if got == expected:
+        return
+    if isinstance(got, rpc_pb2.RangeResponse) and got.kvs != expected.kvs:
+        wrong, right = next(pair for pair in zip_longest(got.kvs, expected.kvs) if pair[0] != pair[1])
+        raise AssertionError(
+            f"{brief(request)} returned {len(got.kvs)} of {len(expected.kvs)} keys, "
+            f"with {brief(wrong)} in place of {brief(right)}"
+        )
+    raise AssertionError(f"{brief(request)} returned {brief(got)}, not {brief(expected)}")
+
+
+def _without_headers(response: Message | str) -> Message | str:
+    """Remove the headers from ``response`` and from those inside it, and return it."""
+    if isinstance(response, Message):
+        response.ClearField("header")
+        for inner in getattr(response, "responses", ()):
+            _without_headers(getattr(inner, inner.WhichOneof("response")))
+    return response

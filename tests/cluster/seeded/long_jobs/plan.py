@@ -1,0 +1,125 @@
+"""What a seed chooses before its run: the cluster, the step sizes and the clients."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import attrs
+
+from rusd.base.sizes import SIZES, Sizes
+
+_SMALL_SIZES = {
+    "page": (2, 5, 16),
+    "turn_records": (16, 40, 100),
+    "apply_records": (8, 14, 30),
+    "sort_run": (8, 32),
+    "sample_every": (2, 4),
+    "large_records": (3, 20),
+    "large_bytes": (500, 10_000),
+    "part_bytes": (4000, 30_000),
+    "stream_keys": (10, 25),
+    "publish_at_once": (2, 10, 30),
+    "slice_bytes": (10_000, 50_000),
+    "slice_revisions": (1, 5),
+    "chunk_records": (30, 70),
+    "compaction_records": (20, 37, 90),
+    "garbage_bytes": (0, 20_000),
+    "max_garbage_bytes": (0, 50_000),
+    "hash_records": (30, 70),
+    "short_log_bytes": (0, 5000),
+    "snapshot_sync_bytes": (5000, 50_000),
+    "received_batch_bytes": (5000, 50_000),
+    "backup_records": (7, 30),
+    "many_leased_keys": (3, 20),
+    "lease_shards": (2, 5),
+    "pull_bytes": (500, 8000),
+    "pump_microseconds": (100, 1500),
+    "long_publication": (5, 60),
+    "many_events": (2, 10, 30),
+    "large_previous_bytes": (100, 3000),
+    "batch_revisions": (2, 10),
+    "queued_responses": (1, 8),
+    "batch_deliveries": (4, 30),
+    "batch_bytes": (500, 8000),
+    "held_bytes": (500, 8000),
+    "held_pieces": (2, 10),
+    "backlog_bytes": (5000, 100_000),
+    "catch_up_steps": (20, 70),
+    "excerpts_bytes": (3000, 50_000),
+    "leaving_at_once": (1, 2),
+    "piece_bytes": (300, 5000),
+}
+"""The choices for each field of ``Sizes``.  A job on a few hundred keys then takes tens of steps."""
+
+_OPTIONAL_CLIENTS = (
+    "write",
+    "delete",
+    "lease",
+    "read",
+    "stream",
+    "stream",
+    "watch",
+    "watch",
+    "hash",
+    "backup",
+    "backup",
+    "defragment",
+    "defragment",
+    "compact",
+)
+
+
+@attrs.frozen
+class Plan:
+    """One seed's choices."""
+
+    members: int
+    keys: int
+    value_bytes: int
+    sizes: Sizes
+    settings: dict[str, Any]
+    """Fields of :class:`rusd.Config`."""
+    uses_access_control: bool
+    clients: list[str]
+    """The jobs of the clients that pause between calls, change members, read slowly, and cancel."""
+    steady_clients: list[str]
+    """The jobs of the clients that call one member without a pause, so that their jobs always overlap."""
+    stalled_clients: list[str]
+    """The jobs of the clients that stop reading until the load has ended."""
+
+    @property
+    def drops_unsent_events(self) -> bool:
+        """Whether the limit on unsent events is small enough to be reached."""
+        return self.sizes.unsent_bytes != SIZES.unsent_bytes
+
+    def __str__(self) -> str:
+        return (
+            f"{self.members} members, {self.keys} keys, {self.settings}; "
+            f"clients {self.clients}, steady {self.steady_clients}, stalled {self.stalled_clients}"
+        )
+
+
+def choose_plan(chance: random.Random) -> Plan:
+    """Choose a plan.  Each seed omits some kinds of call, because one kind can hide another's bug."""
+    sizes = {name: chance.choice(small) for name, small in _SMALL_SIZES.items()}
+    for name in chance.sample([name for name in sizes if name != "apply_records"], 6):
+        del sizes[name]
+    if chance.random() < 0.25:
+        sizes |= {"unsent_bytes": chance.choice((500, 20_000)), "unsent_deliveries": chance.choice((3, 30))}
+    steady = ["bulk"] * (8 if chance.random() < 0.3 else 0) + ["hash"] * (3 if chance.random() < 0.25 else 0)
+    return Plan(
+        members=chance.choice((1, 3, 3, 3)),
+        keys=chance.randint(150, 300),
+        value_bytes=chance.choice((10, 200, 1500)),
+        sizes=Sizes(**sizes),
+        settings={
+            "snapshot_count": chance.choice((1, 10, 40, 10_000)),
+            "snapshot_catchup_entries": chance.choice((2, 10, 30)),
+            "compaction_batch_limit": chance.choice((50, 130, 1000)),
+        },
+        uses_access_control=chance.random() < 0.25,
+        clients=["put", "compact", *(job for job in _OPTIONAL_CLIENTS if chance.random() < 0.55)],
+        steady_clients=steady,
+        stalled_clients=[job for job in ("stream", "watch", "backup") if chance.random() < 0.4],
+    )

@@ -1,0 +1,104 @@
+"""Random requests on a few hundred keys, from ``k/000`` on."""
+
+from __future__ import annotations
+
+import itertools
+import random
+
+from etcdpb import rpc_pb2
+from etcdpb.rpc_pb2 import Compare, RangeRequest
+
+ALL = {"key": b"k/", "range_end": b"k0"}
+MAX_PUTS = 100
+
+
+def key(number: int) -> bytes:
+    return b"k/%03d" % number
+
+
+class Requests:
+    """Generates requests on ``keys`` keys.  A value has up to ``value_bytes`` bytes of padding."""
+
+    def __init__(self, chance: random.Random, keys: int, value_bytes: int) -> None:
+        self._random = chance
+        self.keys = keys
+        self._value_bytes = value_bytes
+        self._numbers = itertools.count(1)
+
+    def _maybe(self, probability: float) -> bool:
+        return self._random.random() < probability
+
+    def span(self, max_keys: int = 0) -> range:
+        """Return the numbers of some consecutive keys."""
+        size = self._random.randint(1, max_keys or self.keys)
+        first = self._random.randint(0, self.keys - size)
+        return range(first, first + size)
+
+    def bounds(self, span: range | None = None) -> dict[str, bytes]:
+        """Return the fields of a request that select ``span``, or else a large range."""
+        if span is None and self._maybe(0.5):
+            return ALL
+        span = span or self.span()
+        return {"key": key(span.start), "range_end": key(span.stop)}
+
+    def put(self, number: int, lease: int = 0) -> rpc_pb2.PutRequest:
+        value = b"%d" % next(self._numbers) + b"." * self._random.randint(0, self._value_bytes)
+        return rpc_pb2.PutRequest(key=key(number), value=value, lease=lease, prev_kv=self._maybe(0.2))
+
+    def puts(self, numbers: range, lease: int = 0) -> rpc_pb2.TxnRequest:
+        """Return a transaction that puts these keys, in random order."""
+        order = self._random.sample(numbers, len(numbers))
+        return rpc_pb2.TxnRequest(success=[{"request_put": self.put(number, lease)} for number in order])
+
+    def delete(self, span: range) -> rpc_pb2.DeleteRangeRequest:
+        return rpc_pb2.DeleteRangeRequest(**self.bounds(span), prev_kv=self._maybe(0.5))
+
+    def mixed_txn(self, revision: int) -> rpc_pb2.TxnRequest:
+        """Return a transaction that compares a range, and then deletes, puts and reads."""
+        span = self.span(MAX_PUTS)
+        middle = len(span) // 3
+        operations = [
+            {"request_delete_range": self.delete(range(span.start - 1, span.start + middle))},
+            {"request_txn": self.puts(span[middle:])},
+            {"request_range": self.range(0)},
+        ]
+        self._random.shuffle(operations)
+        failure = [{"request_range": self.range(0)}]
+        return rpc_pb2.TxnRequest(compare=[self._compare(revision)], success=operations, failure=failure)
+
+    def read_txn(self, revision: int) -> rpc_pb2.TxnRequest:
+        """Return a transaction that only reads."""
+        success, failure = ([{"request_range": self.range(0)} for _ in range(size)] for size in (3, 1))
+        return rpc_pb2.TxnRequest(compare=[self._compare(revision)], success=success, failure=failure)
+
+    def _compare(self, revision: int) -> Compare:
+        return Compare(**self.bounds(), target=Compare.MOD, result=Compare.LESS, mod_revision=revision + 8)
+
+    def streamed_range(self, revision: int) -> RangeRequest:
+        request = RangeRequest(
+            **self.bounds(), revision=revision, keys_only=self._maybe(0.15), count_only=self._maybe(0.1)
+        )
+        if self._maybe(0.3):
+            request.limit = self._random.randint(1, self.keys)
+        elif self._maybe(0.2):
+            request.sort_target = RangeRequest.MOD
+        return request
+
+    def range(self, revision: int) -> RangeRequest:
+        request = self.streamed_range(revision)
+        if self._maybe(0.3):
+            request.sort_target = self._random.choice(RangeRequest.SortTarget.values())
+            request.sort_order = self._random.choice((RangeRequest.ASCEND, RangeRequest.DESCEND))
+        if self._maybe(0.15):
+            request.min_mod_revision = self._random.randint(2, 100)
+        return request
+
+    def watch(self, watch_id: int, start_revision: int) -> rpc_pb2.WatchCreateRequest:
+        return rpc_pb2.WatchCreateRequest(
+            **self.bounds(),
+            watch_id=watch_id,
+            start_revision=start_revision,
+            prev_kv=self._maybe(0.4),
+            fragment=self._maybe(0.2),
+            filters=[self._random.randint(0, 1)] if self._maybe(0.2) else [],
+        )

@@ -1,0 +1,225 @@
+"""A run in which all kinds of long job overlap, on complete servers with small step sizes.
+
+It has four phases:
+
+1. Clients run jobs while faults hit the members.
+2. A minority stays out of service.  Each job on the other members must finish while the load continues.
+3. The minority returns.  It must catch up and finish its jobs, again while the load continues.
+4. The load ends.  The members are checked, also after a power loss, and the last backup is restored.
+
+:mod:`.plan` has a seed's choices, :mod:`.clients` the jobs, and :mod:`.oracle` the checks of their results.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
+from typing import NamedTuple
+
+import trio
+
+from etcdpb import rpc_pb2
+from rusd.member.storage import SnapshotMarker
+from rusd.server.bootstrap.creating import create_member, replay
+from rusd.server.bootstrap.founding import found
+from rusd.testing import local_config
+from rusd.testing.kit import member_settings
+from tests.cluster.seeded.long_jobs.clients import Client, Clients, Jobs
+from tests.cluster.seeded.long_jobs.faults import OUTAGES, MemberFaults
+from tests.cluster.seeded.long_jobs.oracle import Oracle
+from tests.cluster.seeded.long_jobs.plan import choose_plan
+from tests.cluster.seeded.long_jobs.reach import Pairs, Reach
+from tests.cluster.seeded.long_jobs.requests import ALL
+from tests.cluster.seeded.world import PASSWORD, World
+from tests.support.access import READWRITE, add_role, add_user
+from tests.support.cluster import Machine
+from tests.support.task_order import current_scheduler
+
+STEP_SECONDS = 0.002
+"""The simulated time that one iteration of the event loop takes, so that timers fire during jobs."""
+
+FAULT_SECONDS = 3.0
+
+MAX_STEPS = 15_000
+"""A job counts as starved if it doesn't finish within this many iterations of the event loop."""
+
+
+class Result(NamedTuple):
+    """What a run has reached.  ``fingerprint`` differs if anything happened in another order."""
+
+    pairs: Pairs
+    max_steps: int
+    expired_leases: int
+    fingerprint: int
+
+
+async def run_with_long_jobs(seed: int) -> Result:
+    """Play one seed.  Raises :class:`AssertionError` if a result is wrong, or a job doesn't finish."""
+    world = World(seed)
+    with world.trace_on_failure():
+        return await _Run(world).play()
+
+
+class _Run:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._plan = choose_plan(world.random)
+        self._scheduler = current_scheduler()
+        self._oracle = Oracle()
+        self._reach = Reach()
+        self._jobs = Jobs(world, self._plan, self._oracle, self._reach)
+        self._faults = MemberFaults(world, self._scheduler, self._reach)
+        self._max_steps = 0
+
+    async def play(self) -> Result:
+        world, plan, model = self._world, self._plan, self._oracle.model
+        world.log(str(plan))
+        settings = {"election_timeout": 500, "bcrypt_cost": 4, "log_level": "warn", **plan.settings}
+        async with world.running(plan.members, prepare=self._prepare, **settings):
+            clock = trio.lowlevel.current_clock()
+
+            def before_step() -> None:
+                clock.jump(STEP_SECONDS)
+                for machine in world.members:
+                    self._reach.sample(machine)
+
+            self._scheduler.before_step = before_step
+            clients = Clients(world, plan, self._jobs, self._reach)
+            await self._set_up(clients)
+            await self._run_load(clients)
+            await self._check_members(clients)
+            world.log("power loss at all members")
+            for machine in world.members:
+                await machine.crash(0.0)
+            for machine in world.members:
+                await world.start(machine)
+            await self._check_members(clients)
+            await self._check_last_backup()
+        log = b"".join(b"%d %d %d" % (index, *each[:2]) for index, each in model.positions.items())
+        fingerprint = zlib.crc32(repr((world.trace, self._scheduler.steps)).encode() + log)
+        return Result(self._reach.pairs, self._max_steps, model.expired_leases, fingerprint)
+
+    def _prepare(self, machine: Machine) -> None:
+        machine.sizes = self._plan.sizes
+        machine.node_class = self._oracle.node_class
+        machine.after_slice = self._reach.after_slice
+
+    async def _set_up(self, clients: Clients) -> None:
+        machine = self._world.members[0]
+        if self._plan.uses_access_control:
+            await add_role(machine, "app", (READWRITE, ALL["key"], ALL["range_end"]))
+            await add_user(machine, "alice", PASSWORD, ("app",))
+            await add_user(machine, "root", PASSWORD, ("root",))
+            await machine.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        async with clients.connect(machine, Client("fill")) as connection:
+            await self._jobs.fill(connection)
+
+    async def _run_load(self, clients: Clients) -> None:
+        world, chance = self._world, self._world.random
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(clients.run)
+            async with trio.open_nursery() as faults:
+                for _ in range(chance.choice((1, 1, 2))):
+                    faults.start_soon(self._faults.play, FAULT_SECONDS)
+            clients.may_cancel = False
+            async with AsyncExitStack() as outage:
+                if len(world.members) > 1:
+                    victim = chance.choice(world.members)
+                    clients.unhealthy.add(victim)
+                    await outage.enter_async_context(self._faults.inject(chance.choice(OUTAGES), victim))
+                await self._require_progress(clients)
+            if clients.unhealthy:
+                clients.unhealthy.clear()
+                await self._require_progress(clients)
+            world.log("the load ends")
+            clients.stop()
+            await self._wait_for(lambda: (task.name for task in nursery.child_tasks), clients)
+
+    # -- liveness ---------------------------------------------------------------------
+
+    async def _require_progress(self, clients: Clients) -> None:
+        """Wait until every job on a healthy member has finished, and has then run once more."""
+        world, now, index = self._world, trio.current_time(), self._oracle.model.index
+        healthy = [machine for machine in world.members if machine not in clients.unhealthy]
+        serving = [machine for machine in healthy if machine.is_serving]
+        compactions = [(machine, job) for machine in serving for job in machine.state.store.compactions]
+        replaced = [(machine, store) for machine in serving for store in self._reach.replaced[machine]]
+        servers = {machine: machine.server for machine in serving}
+
+        def unfinished() -> Iterator[str]:
+            for client in clients.all:
+                if (
+                    not client.is_stalled
+                    and client.finished < now
+                    and client.machine not in clients.unhealthy
+                ):
+                    yield str(client)
+            for machine in healthy:
+                if not machine.is_serving or machine.replica.applied_index < index:
+                    yield f"catching up at {machine.name}"
+            for machine, job in compactions:
+                if not job.done and machine.server is servers[machine]:
+                    yield f"the compaction at {job.revision} on {machine.name}"
+            for machine, store in replaced:
+                if not store.is_discarded and machine.server is servers[machine]:
+                    yield f"freeing a replaced store at {machine.name}"
+
+        await self._wait_for(unfinished, clients)
+
+    async def _wait_for(self, unfinished: Callable[[], Iterator[str]], clients: Clients) -> None:
+        """Wait until ``unfinished()`` is empty.  Fail if that takes more than ``MAX_STEPS``."""
+        world, first_step, first_index = self._world, self._scheduler.steps, self._oracle.model.index
+        deadline = trio.current_time() + 4 * MAX_STEPS * STEP_SECONDS  # an idle cluster makes few steps
+        while waiting := sorted(set(unfinished())):
+            steps, entries = self._scheduler.steps - first_step, self._oracle.model.index - first_index
+            self._max_steps = max(self._max_steps, steps)
+            assert steps < MAX_STEPS and trio.current_time() < deadline, (
+                f"not finished after {steps} steps and {entries} entries: {'; '.join(waiting)}"
+            )
+            for machine in world.members:
+                if machine not in clients.unhealthy:
+                    await world.start(machine)  # raises the error of a server that has crashed
+            await trio.sleep(0.05)
+
+    # -- the end ----------------------------------------------------------------------
+
+    async def _check_members(self, clients: Clients) -> None:
+        world, model = self._world, self._oracle.model
+
+        def unfinished() -> Iterator[str]:
+            for machine in world.members:
+                if not machine.is_serving or machine.replica.applied_index < model.index:
+                    yield f"catching up at {machine.name}"
+                elif machine.state.store.compactions or machine.state.store.pins:
+                    yield f"a compaction or a pin at {machine.name}"
+
+        await self._wait_for(unfinished, clients)
+        for machine in world.members:
+            self._oracle.check_state(machine.state, machine.replica.applied_index, machine.name)
+            machine.components.context.hub.check()
+            errors = [line for line in machine.sink.events() if line["level"] == "error"]
+            unexpected = [line for line in errors if "no space left on device" not in str(line).lower()]
+            assert not unexpected, f"{machine.name} logged {unexpected[0]}"
+
+    async def _check_last_backup(self) -> None:
+        """Start a new cluster from the last backup, as after ``rusdutl snapshot restore``."""
+        if self._jobs.last_backup is None:
+            return
+        world, model = self._world, self._oracle.model
+        state, index = self._jobs.last_backup
+        revision, compacted, _ = model.positions[index]
+        world.cluster.prepare = lambda _machine: None  # the model doesn't follow the new cluster
+        machine = world.cluster.add_machine("restored")
+        settings = member_settings(machine.name, f"http://127.0.0.1:{machine.port}", machine.peer_url)
+        member = found(local_config(**settings))
+        state.members.load((), ())
+        last = member.entries[-1]
+        marker = SnapshotMarker(last.index, last.term, replay(state, member.entries))
+        create_member("/data", state, member.identity, member.hard_state, marker, disk=machine.disk)
+        await world.cluster.start(**settings)
+        assert machine.state.auth.enabled == self._plan.uses_access_control, "a backup lost access control"
+        response = await world.root.call(
+            machine, "Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision)
+        )
+        assert response.hash == model.hash(revision, compacted), "a restored cluster has the wrong history"
