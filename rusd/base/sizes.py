@@ -46,15 +46,15 @@ class Sizes:
     slice_bytes: int = 1 << 20
     """The maximum size of a history slice, which the caller processes in one step."""
     slice_revisions: int = 64
-    """How many revisions a history cursor looks up at a time, as long as each has only one change."""
+    """How many revisions a reader of the history looks up at a time."""
     chunk_records: int = 1000
     """The number of small records per snapshot chunk.  Encoding them takes one or two milliseconds."""
     compaction_records: int = 256
     """How many records a compaction examines per time slice."""
     garbage_bytes: int = 2 << 20
-    """Compacted records up to this size may wait for their removal, however small the store is."""
+    """Compacted records up to this size are never urgent.  See :mod:`rusd.store.mvcc.garbage`."""
     max_garbage_bytes: int = 32 << 20
-    """If compacted records exceed both this and the store's size, a new compaction first removes them."""
+    """Compacted records up to this size never delay writes."""
     hash_records: int = 1000
     """How many records are hashed per time slice."""
 
@@ -104,10 +104,9 @@ class Sizes:
     unsent_bytes: int = 16 << 20
     """The maximum total size of the changes that wait for slow streams."""
     many_events: int = 500
-    """The maximum number of changes in one revision that are delivered directly to a watcher.
-
-    A watcher that matches more than this reads them from the history instead.
-    """
+    """If a watcher matches more changes of one revision than this, its response is encoded in steps."""
+    large_revisions_bytes: int = 256 << 20
+    """The memory limit for such revisions while they wait for slow streams."""
     large_previous_bytes: int = 512 << 10
     """If a revision's previous values exceed this size, they are looked up and encoded incrementally."""
     batch_revisions: int = 1000

@@ -279,6 +279,5 @@ def _apply_request(
         return _apply_request(machine, kind, request, root) and _fingerprint(machine) == before
     except STATE_ERRORS:
         return True
-    while machine.store.compactions:
-        machine.store.compactions[0].step()
+    finish(machine.store.compaction_steps(ENDLESS))
     return not getattr(request, "password", "")  # etcd 3.4 logs the password instead of its hash

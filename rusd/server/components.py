@@ -40,7 +40,6 @@ from rusd.api.metrics.histograms import call_histograms
 from rusd.api.services import Context, HeaderWriter, Limits, Quota, Services
 from rusd.api.services import errors as api_errors
 from rusd.api.services.access import Access
-from rusd.api.services.kv import finish_compaction
 from rusd.api.services.remote import Leader
 from rusd.api.services.snapshot_files import SnapshotFiles
 from rusd.api.task_tree import TaskTree
@@ -332,7 +331,6 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         last_state_bytes=member.snapshot_bytes,
         database_size=machine.database_size,
         has_much_garbage=lambda: machine.store.has_much_garbage,
-        finish_compactions=lambda: finish_compaction(machine.store.last_compaction, work),
         threads=environment.threads,
         reach=environment.reach,
         release_memory=environment.release_memory,
@@ -377,6 +375,7 @@ def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObse
         replication.work,
         batch=config.compaction_batch_limit,
         pause=config.compaction_sleep_interval,
+        between_entries=replication.replica.wait_between_entries,
         reach=inputs.environment.reach,
     )
     for job in machine.store.compactions:  # left by the replay of a long log
@@ -384,7 +383,11 @@ def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObse
     machine.observer = observer = ServerObserver(
         machine,
         hub=WatchHub(
-            machine.store, max_deliveries=sizes.unsent_deliveries, max_bytes=sizes.unsent_bytes, sizes=sizes
+            machine.store,
+            max_deliveries=sizes.unsent_deliveries,
+            max_bytes=sizes.unsent_bytes,
+            sizes=sizes,
+            discard=replication.work.discard,
         ),
         lessor=Lessor(
             machine.leases,
@@ -466,6 +469,7 @@ def _build_context(inputs: Inputs, replication: ReplicaComponents, observer: Ser
         request_timeout=inputs.request_timeout,
         call_filter=call_filter,
         wait_for_compactions=observer.compactor.wait,
+        hurry_compactions=observer.compactor.hurry,
         crash_point=environment.crash_point,
     )
 

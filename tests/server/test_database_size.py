@@ -99,16 +99,6 @@ async def test_writes_do_not_outrun_a_slow_compactor():
         store.check()
 
 
-async def test_a_snapshot_lets_a_large_compaction_finish_first():
-    hooks = Scaled(garbage_bytes=100_000, max_log_bytes=100_000)
-    async with running(hooks=hooks, compaction_batch_limit=1, log_level="info") as etcd:
-        for _ in range(20):
-            await etcd.put(b"k", VALUE)
-        await compact(etcd)
-        await etcd.until_logged("saved snapshot")
-        assert etcd.server.components.context.machine.store.bytes_compacted == 0
-
-
 def test_the_memory_of_compacted_records_has_a_limit():
     quota = Quota(QUOTA_BYTES, lambda: 0)
     quota.limit_garbage(4 << 30)

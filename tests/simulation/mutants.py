@@ -172,8 +172,8 @@ class ProgressAheadOfEvents(_Streams):
 
 
 class _DropsWhenFull(WatchStream):
-    def fall_behind(self) -> None:
-        self._release_pending()
+    def fall_behind(self, revision: int = 0) -> None:
+        self._release_pending(revision)
 
 
 class DropsEventsOfSlowStreams(_Streams):

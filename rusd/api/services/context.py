@@ -135,8 +135,8 @@ class Context:
     """The server components that the services depend on.
 
     ``request_timeout`` is in seconds.  ``wait_for_compactions`` returns when all compactions so far have
-    finished, and is None if no background task runs them.  ``crash_point`` is the environment's crash point
-    hook.
+    finished, and is None if no background task runs them.  ``hurry_compactions`` makes that task skip its
+    pauses.  ``crash_point`` is the environment's crash point hook.
     """
 
     def __init__(
@@ -160,6 +160,7 @@ class Context:
         request_timeout: float,
         call_filter: CallFilter,
         wait_for_compactions: Callable[[], Awaitable[None]] | None = None,
+        hurry_compactions: Callable[[], None] = lambda: None,
         crash_point: Callable[[str], float | None] | None = None,
     ) -> None:
         self.replica = replica
@@ -182,7 +183,17 @@ class Context:
         self.request_timeout = request_timeout
         self.call_filter = call_filter
         self.wait_for_compactions = wait_for_compactions
+        self.hurry_compactions = hurry_compactions
         self.crash_point = crash_point
+
+    async def finish_compactions(self) -> None:
+        """Wait until all compactions so far have removed their records."""
+        if self.wait_for_compactions is not None:
+            await self.wait_for_compactions()
+            return
+        job, budget = self.machine.store.last_compaction, TimeBudget(0, self.work.sizes)
+        while job is not None and not job.done:
+            await self.work.run(job.steps(budget), budget)
 
     async def pass_point(self, point: str) -> None:
         """Trigger a crash point.  A sleep injected there delays only the calling task."""

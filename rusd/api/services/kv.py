@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-import trio
 from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2
@@ -29,12 +28,10 @@ from rusd.api.services.long_message import LongMessage
 from rusd.api.services.open_deletes import needs_guards_steps, run_guarded
 from rusd.api.services.quota import put_cost, txn_cost, txn_cost_steps
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish, start
-from rusd.base.tasks.long_work import LongWork
 from rusd.base.wire import LENGTH_DELIMITED, length_delimited, tag
 from rusd.rpc.grpc import AnswerParts, Call, LongAnswer, PendingAnswer, Registry, Requests, Responses
 from rusd.store.mvcc import (
     CompactedError,
-    Compaction,
     DeleteResult,
     PutResult,
     RangeResult,
@@ -62,9 +59,6 @@ from rusd.store.mvcc.requests import (
     pieces,
 )
 from rusd.store.state import RequestKind
-
-PINNED_PAUSE_SECONDS = 0.01
-"""How long a compaction waits before rechecking whether a snapshot still needs the history."""
 
 FIRST_CHUNK_KEYS = 10
 """The number of keys in the first chunk of a streamed range."""
@@ -214,27 +208,36 @@ class KVService:
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
 
-    async def _stream_count(self, request: RangeRequest, responses: Responses) -> None:
+    async def _evaluate(self, request: RangeRequest) -> RangeResult:
         budget = TimeBudget(0, self._sizes)
-        result = await self._context.work.run(evaluate_steps(self._store, request, budget), budget)
+        return await self._context.work.run(self._evaluate_steps(request, budget), budget)
+
+    def _evaluate_steps(self, request: RangeRequest, budget: TimeBudget) -> Steps[RangeResult]:
+        """Get the store in the first step, because a snapshot can replace it until that step pins it."""
+        return (yield from evaluate_steps(self._store, request, budget))
+
+    async def _stream_count(self, request: RangeRequest, responses: Responses) -> None:
+        result = await self._evaluate(request)
         await self._chunks(request, responses, result.revision).send([], total=result.count)
 
     async def _stream_by_key(self, request: RangeRequest, responses: Responses) -> None:
-        """Read and send one chunk at a time, so that the whole range is never in memory."""
-        store, work = self._store, self._context.work
-        chunks = self._chunks(request, responses, store.current_revision)
-        at = store.check_readable(request.revision)
-        budget = TimeBudget(0, self._sizes)
-        counting = store.range_steps(request.key, request.range_end, budget, revision=at, count_only=True)
-        total = (await work.run(counting, budget)).count
+        """Read and send one chunk at a time, so that the whole range is never in memory.
+
+        The stream holds no pin, because its client can stall.  Instead, each chunk comes from the member's
+        current store.  After a snapshot, that store has the same keys at the stream's revision.
+        """
+        chunks = self._chunks(request, responses, self._store.current_revision)
+        at = self._store.check_readable(request.revision)
+        counting = RangeRequest(key=request.key, range_end=request.range_end, revision=at, count_only=True)
+        total = (await self._evaluate(counting)).count
         end = min(request.limit, total) if request.limit > 0 else total
         key: bytes | None = request.key
         records: list[Record] = []
         while key is not None:
-            async with work.turn():
-                store.check_readable(at)  # it may have been compacted by now
+            async with self._context.work.turn():
+                self._store.check_readable(at)  # it may have been compacted by now
                 size = max(1, min(chunks.size, end - chunks.sent) - len(records))
-                page, key = read_page(store, key, request.range_end, at, size)
+                page, key = read_page(self._store, key, request.range_end, at, size)
             records += page  # some of the scanned keys may not exist at that revision
             if key is None or chunks.sent + len(records) == end:
                 await chunks.send(records, total=total, more=end < total)
@@ -250,9 +253,7 @@ class KVService:
         etcd 3.7.5 sorts each chunk separately, and starts the next chunk at the last key of the sorted one.
         So if the range has more than ten keys, it skips some and sends others twice.
         """
-        work = self._context.work
-        budget = TimeBudget(0, self._sizes)
-        result = await work.run(evaluate_steps(self._store, request, budget), budget)
+        result = await self._evaluate(request)
         chunks = self._chunks(request, responses, result.revision)
         records = result.records if isinstance(result.records, list) else list(result.records)
         if len(records) > FIRST_CHUNK_KEYS:
@@ -263,7 +264,7 @@ class KVService:
                 await self._context.pass_point("beforeRangeStreamChunk")
             await chunks.send(records[chunks.sent :], total=result.count, more=result.more)
         finally:
-            work.discard(records)
+            self._context.work.discard(records)
 
     def _chunks(self, request: RangeRequest, responses: Responses, revision: int) -> _RangeChunks:
         target_bytes = self._context.limits.max_request_bytes
@@ -395,31 +396,13 @@ class KVService:
             await context.replica.propose_and_wait(RequestKind.COMPACT, request)
         except CompactedError as error:
             if request.physical:
-                await self._wait_for_compactions()
+                await context.finish_compactions()
             raise errors.from_state(error) from error
         except errors.REFUSALS as refusal:
             raise errors.from_state(refusal) from refusal
         if request.physical:
-            await self._wait_for_compactions()
+            await context.finish_compactions()
         return self._header.now()
-
-    async def _wait_for_compactions(self) -> None:
-        context = self._context
-        if context.wait_for_compactions is None:
-            await finish_compaction(self._store.last_compaction, context.work)
-        else:
-            await context.wait_for_compactions()
-
-
-async def finish_compaction(job: Compaction | None, work: LongWork) -> None:
-    """Run the compaction ``job`` to completion, with no delay between steps."""
-    while job is not None and not job.done:
-        if job.waits:
-            # A snapshot or hash is still reading the history.  Its task doesn't depend on the environment's
-            # clock, which a test may have frozen, so sleep on Trio's.
-            await trio.sleep(PINNED_PAUSE_SECONDS)
-        async with work.turn():
-            job.step(work.sizes.compaction_records)
 
 
 def is_serializable(request: TxnRequest) -> bool:

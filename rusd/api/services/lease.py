@@ -426,9 +426,9 @@ class LeaseService:
 
         As in etcd, concurrent changes may or may not be visible.
         """
-        store = self._context.machine.store
+        machine = self._context.machine  # a snapshot can replace its store between the steps
         try:
-            keys = yield from self._context.machine.leases.keys_steps(lease_id, budget)
+            keys = yield from machine.leases.keys_steps(lease_id, budget)
         except LeaseNotFoundError:  # it was revoked while the response was being built
             keys = []
         if since:
@@ -436,7 +436,7 @@ class LeaseService:
         message = LongMessage()
         message.add(encoded)
         for start in range(0, len(keys), budget.page):
-            records = map(store.get, keys[start : start + budget.page])
+            records = map(machine.store.get, keys[start : start + budget.page])
             message.add(
                 b"".join(
                     _key_field(record.key)

@@ -13,7 +13,6 @@ from rusd.api.services import errors
 from rusd.api.services.context import Answer, Context
 from rusd.api.services.downgrade import Downgrade
 from rusd.api.services.etcd_bugs import EtcdBug
-from rusd.api.services.kv import finish_compaction
 from rusd.api.services.remote import Handler
 from rusd.api.services.snapshot_files import SnapshotFiles
 from rusd.base.histogram import Histogram, doubling
@@ -134,7 +133,8 @@ class MaintenanceService:
         try:
             await trio.lowlevel.checkpoint()
             # Operators defragment right after compacting, so the compaction may not have finished.
-            await finish_compaction(context.machine.store.last_compaction, context.work)
+            context.hurry_compactions()
+            await context.finish_compactions()
             context.machine.store.index.shrink()
             await self._shrink()
         finally:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
+from rusd.store.mvcc import garbage
 from rusd.store.mvcc.requests import PutRequest, TxnRequest
 from rusd.store.state.database_size import DatabaseSize
 
@@ -81,11 +82,8 @@ class Quota:
         self._database_size.measure()
 
     def limit_garbage(self, size: int) -> None:
-        """Count ``size`` bytes of compacted records against the quota, if they threaten the server's memory.
-
-        That takes a compactor that is blocked for a long time, for example by a very slow snapshot transfer.
-        """
-        if size > 2 * max(self.limit, DEFAULT_QUOTA_BYTES):
+        """Count ``size`` bytes of compacted records against the quota, if they threaten the memory."""
+        if garbage.is_dangerous(size, max(self.limit, DEFAULT_QUOTA_BYTES)):
             self._database_size.grow_to(size)
 
     def defragment(self) -> None:

@@ -292,7 +292,7 @@ class Recipes:
             await self.range(call, count_request(prefix))  # fails without permission or a leader
             async with queue.in_use:
                 store, budget = context.machine.store, TimeBudget(0, context.work.sizes)
-                # Without a pin, a store that a snapshot replaces is emptied, and the lock would look free.
+                # Without a pin, the search would fail if a snapshot replaced the store.
                 pin = store.pin(store.current_revision)
                 try:
                     older = await context.work.run(queue.find_steps(store, create_revision, budget), budget)

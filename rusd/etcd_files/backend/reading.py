@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf.message import DecodeError
 
 from etcdpb import auth_pb2, kv_pb2, rpc_pb2, rusd_pb2
+from rusd.base.steps import ENDLESS, finish
 from rusd.etcd_files.bbolt import Database, DatabaseError
 from rusd.store.mvcc import Record, SnapshotFormatError
 from rusd.store.mvcc.record import put_record, tombstone_record
@@ -135,9 +136,8 @@ def load(machine: StateMachine, backend: Backend, *, bump_revision: int = 0) -> 
         raise DatabaseError(f"the data in this file is inconsistent: {error}") from error
     if compact_revision:
         job = machine.store.compact(compact_revision)
-        while not job.step():
-            pass
-        machine.store.compaction_hashes.clear()  # etcd has no hash for this compaction
+        job.skip_hash()  # etcd has no hash for this compaction
+        finish(job.steps(ENDLESS))
 
 
 def _with_header(header: bytes, chunks: Iterator[bytes]) -> Iterator[bytes]:

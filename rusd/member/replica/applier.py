@@ -36,17 +36,17 @@ _ANSWERED_TOGETHER: Final = frozenset({RequestKind.PUT, RequestKind.DELETE_RANGE
 Running the same step for many entries in a row makes better use of the processor's caches.  That gives 64
 clients 6 % more writes (benchmark "put").
 """
-_REFUSALS = (*STATE_ERRORS, SupersededError)
+REFUSALS = (*STATE_ERRORS, SupersededError)
 
 
 class PendingProposal:
     """A proposal made on this member that has no result yet.
 
     ``kind`` is None for a configuration change, or if the request must be decoded from the entry.  ``since``
-    is the monotonic time of the proposal, in seconds.
+    is the monotonic time of the proposal, in seconds.  ``term`` is explained in :meth:`Core.propose`.
     """
 
-    __slots__ = ("callback", "identity", "kind", "request", "since")
+    __slots__ = ("callback", "identity", "kind", "request", "since", "term")
 
     def __init__(
         self,
@@ -55,12 +55,43 @@ class PendingProposal:
         callback: Callback,
         since: float,
         identity: Identity | None = None,
+        *,
+        term: int = 0,
     ) -> None:
         self.kind = kind
         self.request = request
         self.callback = callback
         self.since = since
         self.identity = identity
+        self.term = term
+
+
+def apply_entry(
+    machine: Machine, entry: Entry, budget: TimeBudget, pending: PendingProposal | None = None
+) -> object:
+    """Apply a committed entry, and return its result, or a generator of the remaining steps.
+
+    Running members and replays of the log both call this, because their states would diverge otherwise.  If
+    ``pending`` is the entry's proposal, the entry needs no decoding.  This function or the generator raises
+    one of :data:`REFUSALS` if the entry has no effect.
+    """
+    if entry.type == _CONFIGURATION:
+        return machine.apply_configuration(decode_configuration(entry.data)[1])
+    if not entry.data:  # every leader begins its term with a blank entry
+        return None
+    if pending is not None and pending.kind is not None:
+        kind, request, identity, term = pending.kind, pending.request, pending.identity, pending.term
+    else:
+        decoded = proposal.decode(entry.data, lazily=True)
+        kind, request, identity, term = decoded.kind, decoded.request, decoded.identity, decoded.term
+    if term and term != entry.term:
+        raise SupersededError  # see ``term`` in Core.propose()
+    return machine.apply(kind, request, budget, identity)
+
+
+def begins_pair(entry: Entry) -> bool:
+    """Return whether the state after ``entry`` must stay hidden (:mod:`rusd.store.state.replacement`)."""
+    return entry.type != _CONFIGURATION and replacement.is_first_half(entry.data)
 
 
 class LongEntry:
@@ -126,6 +157,8 @@ class Applier:
         self._first_half: Entry | None = None  # the last committed entry, while it waits for the next one
         self.long_entry: LongEntry | None = None
         """The entry that is partly applied, or None."""
+        self.waiting_tasks = 0
+        """How many tasks wait for the state between two entries.  No entry begins until they have run."""
         self.installing: Snapshot | None = None
         """The snapshot from the leader that is being installed, or None.
 
@@ -159,8 +192,7 @@ class Applier:
             committed.append(self._first_half)
             self._first_half = None
         committed.extend(entries)
-        last = entries[-1]
-        if replacement.is_first_half(last.data) and last.type != _CONFIGURATION:
+        if begins_pair(entries[-1]):
             self._first_half = committed.pop()
 
     def installed(self) -> None:
@@ -194,8 +226,13 @@ class Applier:
         """
         time_budget, committed, before = self._budget, self.committed, self.applied_index
         time_budget.left = float(budget)
-        if self.long_entry is not None:
-            self._continue(self.long_entry)
+        long_entry = self.long_entry
+        if long_entry is not None:
+            self._continue(long_entry)
+        if long_entry is not None and self.long_entry is None and begins_pair(long_entry.entry):
+            time_budget.left = 1.0  # enough for the second half, which must follow in this time slice
+        elif self.waiting_tasks:
+            time_budget.left = 0.0
         try:
             while committed and time_budget.left > 0:
                 time_budget.left -= ENTRY_COST
@@ -213,27 +250,19 @@ class Applier:
             self._answer()  # so that callbacks run in log order
             self._apply_configuration(entry)
             return
-        if not entry.data:  # every leader begins its term with a blank entry
-            self.applied_index, self.applied_term = entry.index, entry.term
-            return
-        _, member, boot, number, decided_in = proposal.read_head(entry.data)
         pending = None
         late_callback: Callback | None = None
-        if member == self._member and boot == self._boot:  # this process made the proposal
-            pending = self._pending.pop(number, None)
-            if self.late_callbacks:
-                late_callback = self.late_callbacks.pop(number, None)
+        if entry.data and (self._pending or self.late_callbacks):
+            _, member, boot, number, _ = proposal.read_head(entry.data)
+            if member == self._member and boot == self._boot:  # this process made the proposal
+                pending = self._pending.pop(number, None)
+                if self.late_callbacks:
+                    late_callback = self.late_callbacks.pop(number, None)
         result: object = None
         failure: Exception | None = None
         try:
-            if decided_in and decided_in != entry.term:
-                raise SupersededError  # see ``term`` in Core.propose()
-            if pending is not None and pending.kind is not None:  # no need to decode the request
-                result = self._machine.apply(pending.kind, pending.request, self._budget, pending.identity)
-            else:
-                decoded = proposal.decode(entry.data, lazily=True)
-                result = self._machine.apply(decoded.kind, decoded.request, self._budget, decoded.identity)
-        except _REFUSALS as error:
+            result = apply_entry(self._machine, entry, self._budget, pending)
+        except REFUSALS as error:
             # The traceback would create a reference cycle, which may never be freed
             # (rusd.base.collector).
             failure = error.with_traceback(None)
@@ -248,7 +277,7 @@ class Applier:
             self._results.append((entry.index, pending.callback, result, failure))
             if pending.kind not in _ANSWERED_TOGETHER:
                 self._answer()
-        elif self._budget.left <= 0 and replacement.is_first_half(entry.data):
+        elif self._budget.left <= 0 and begins_pair(entry):
             self._budget.left = 1.0  # so that the second half is applied in this time slice
 
     def _answer(self) -> None:
@@ -267,7 +296,7 @@ class Applier:
             next(long_entry.steps)
         except StopIteration as stop:
             result = stop.value
-        except _REFUSALS as error:
+        except REFUSALS as error:
             failure = error.with_traceback(None)
         else:
             self._budget.left = 0.0
@@ -284,7 +313,7 @@ class Applier:
 
     def _apply_configuration(self, entry: Entry) -> None:
         configuration, change = decode_configuration(entry.data)
-        result = self._machine.apply_configuration(change)
+        result = apply_entry(self._machine, entry, self._budget)
         number = configuration_changes.request_number(change, self._member, self._boot)
         pending = self._pending.pop(number, None)
         if is_steps(result):  # it sleeps at a crash point

@@ -21,7 +21,7 @@ An acknowledged write is never lost, because the client gets the response only a
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -183,7 +183,7 @@ class Core:
                 raise refusal_of(error) from error
             self._redirect(error, number, EntryType.NORMAL, data)
         self._last_number = number
-        self._pending[number] = PendingProposal(kind, request, callback, now, identity)
+        self._pending[number] = PendingProposal(kind, request, callback, now, identity, term=term)
         return number
 
     def give_up(self, number: int) -> None:
@@ -556,6 +556,15 @@ class Core:
         When true, the state reflects exactly the entries up to :attr:`applied_index`.
         """
         return self._applier.long_entry is None
+
+    @contextlib.contextmanager
+    def pausing_between_entries(self) -> Iterator[None]:
+        """During the ``with`` block, let :meth:`apply` finish a partly applied entry, but begin no other."""
+        self._applier.waiting_tasks += 1
+        try:
+            yield
+        finally:
+            self._applier.waiting_tasks -= 1
 
     @property
     def has_work(self) -> bool:

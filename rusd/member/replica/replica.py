@@ -342,10 +342,12 @@ class Replica:
     async def wait_between_entries(self) -> None:
         """Wait for any partially applied entry to finish.
 
-        A large entry is applied over several time slices, with other tasks running in between.
+        A large entry is applied over several time slices, with other tasks running in between.  The next
+        entry doesn't begin until the caller has resumed, so a series of large entries can't starve it.
         """
-        while not self.core.between_entries:
-            await self._applying.progressed.park()
+        with self.core.pausing_between_entries():
+            while not self.core.between_entries:
+                await self._applying.progressed.park()
 
     # -- the disk --------------------------------------------------------------------------
 

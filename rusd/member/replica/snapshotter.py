@@ -120,8 +120,8 @@ class Snapshotter:
     size of the entries after this snapshot.  If some of them are already applied, ``last_state_bytes`` is the
     size that the state had before them.
 
-    Compactions free no memory while a snapshot is written.  So if ``has_much_garbage()`` is true, a snapshot
-    first awaits ``finish_compactions()``, and is written without pauses.
+    Compactions that begin during a snapshot wait for it.  So while ``has_much_garbage()`` is true, the
+    snapshot is written without pauses.
 
     ``database_size`` is stored with each snapshot, and reset by a defragmentation.  ``reach`` is called with
     the name of each crash point.  ``release_memory`` is called in a thread at the end of a defragmentation.
@@ -145,13 +145,12 @@ class Snapshotter:
         last_state_bytes: int | None = None,
         database_size: DatabaseSize | None = None,
         has_much_garbage: Callable[[], bool] = lambda: False,
-        finish_compactions: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        finish_compactions: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,  # no effect
         threads: Threads | None = None,
         reach: Reach = lambda _point: None,
         release_memory: Callable[[], None] | None = None,
     ) -> None:
         self._has_much_garbage = has_much_garbage
-        self._finish_compactions = finish_compactions
         self._release_memory = release_memory
         self._reach = reach
         self._pass = partial(pass_point, reach, clock)
@@ -209,8 +208,6 @@ class Snapshotter:
                 await self._shrink()
             if not self._is_due():
                 continue
-            if self._has_much_garbage():
-                await self._finish_compactions()
             try:
                 await self.take()
             except (OSError, StorageError) as error:

@@ -4,7 +4,7 @@ The leader deletes old entries from its log.  If a follower still needs a delete
 snapshot first, and then the entries after the snapshot.
 
 **Sending.**  The leader encodes its current state chunk by chunk, as fast as the follower takes the chunks.
-It writes no file first, so both members work at the same time.  Compactions free no memory until the last
+It writes no file first, so both members work at the same time.  Later compactions wait until the last
 chunk is encoded.  The leader keeps the entries after the snapshot until the follower is up to date, or
 until the follower has made no progress for :data:`STALL_TIMEOUT_SECONDS`.
 
@@ -26,7 +26,7 @@ import contextlib
 import errno
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 from google.protobuf.message import DecodeError
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from rusd.member.storage.datadir import DataDir
     from rusd.member.storage.snapshot import SnapshotWriter
     from rusd.raft import Message
-    from rusd.store.mvcc import Dump, Store
+    from rusd.store.mvcc import Dump
     from rusd.store.state import StateMachine
 
 STALL_TIMEOUT_SECONDS = 30.0
@@ -107,7 +107,6 @@ class SnapshotTransfers:
         self._due = Signal()
         self._loaded: dict[Snapshot, _LoadedSnapshot] = {}  # snapshots that are not installed yet
         self._installations = trio.lowlevel.ParkingLot()
-        self._old_states: list[tuple[Store, dict[Any, Any]]] = []
         self.sent: dict[int, TransferCounts] = {}
         """Metrics for sent snapshots, by follower id."""
         self.received: dict[int, TransferCounts] = {}
@@ -116,10 +115,7 @@ class SnapshotTransfers:
         """A histogram of sync durations for received snapshots.  Each snapshot takes several syncs."""
 
     async def run(self) -> None:
-        """Send the snapshots that were requested, and free the memory of replaced states.
-
-        Runs until cancelled.
-        """
+        """Send the snapshots that were requested.  Runs until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 await self._due.wait()
@@ -127,9 +123,6 @@ class SnapshotTransfers:
                     peer, message = self._requests.popitem()
                     self._sending.add(peer)
                     nursery.start_soon(self._bring_up_to_date, message, name=f"send a snapshot to {peer:x}")
-                for store, leases in self._old_states:
-                    nursery.start_soon(self._free, store, leases, name="free a replaced state")
-                self._old_states = []
 
     # -- sending ----------------------------------------------------------------------
 
@@ -163,7 +156,6 @@ class SnapshotTransfers:
                 error=error,
             )
             await self._pause_after_failure(peer)
-            await self._wait_for_compactions(message.term)
         finally:
             self._sending.discard(peer)
             self._node.report_snapshot(peer)
@@ -219,18 +211,6 @@ class SnapshotTransfers:
         self._pauses[peer] = min(2 * pause or self._tick_interval, LONGEST_PAUSE_SECONDS)
         if pause:
             await self._clock.sleep_until(self._clock.monotonic() + pause)
-
-    async def _wait_for_compactions(self, term: int) -> None:
-        """Wait, up to a time limit, for compactions that were delayed by a failed transfer.
-
-        Otherwise a follower that keeps failing could block them until the leader runs out of memory.
-        """
-        deadline = self._clock.monotonic() + STALL_TIMEOUT_SECONDS
-        while self._machine.store.compactions and self._leads_in(term):
-            now = self._clock.monotonic()
-            if now > deadline:
-                return
-            await self._clock.sleep_until(now + self._tick_interval)
 
     async def _wait_until_caught_up(self, peer: int, term: int) -> None:
         """Wait until the follower ``peer`` is up to date.
@@ -302,8 +282,9 @@ class SnapshotTransfers:
         for other in [other for other in self._loaded if other.index < snapshot.index]:
             del self._loaded[other]  # older snapshots are not needed any more
         self._log.info("applying snapshot", incoming_leader_snapshot_index=snapshot.index)
-        self._old_states.append(loaded.loading.adopt(self._machine))
-        self._due.set()
+        old_store, old_leases = loaded.loading.adopt(self._machine)
+        old_store.retire(self._work.discard)
+        self._work.discard(old_leases)
         self._snapshotter.installed(SnapshotName(snapshot.index, snapshot.term))
         self._machine.observer.state_replaced()
         self._replica.core.installed()
@@ -395,14 +376,6 @@ class SnapshotTransfers:
             counts.under_way -= 1
         counts.succeeded += 1
         counts.seconds.observe(self._clock.monotonic() - began)
-
-    async def _free(self, store: Store, leases: dict[Any, Any]) -> None:
-        """Free a replaced state incrementally, once no task is using it."""
-        self._work.discard(leases)
-        while store.pins or store.compactions:
-            await self._clock.sleep_until(self._clock.monotonic() + self._tick_interval)
-        for collection in store.collections():
-            self._work.discard(collection)
 
 
 class TransferCounts:

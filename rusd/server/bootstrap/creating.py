@@ -86,6 +86,5 @@ def replay(machine: StateMachine, entries: Iterable[Entry]) -> Configuration | N
         if entry.type == EntryType.CONFIGURATION:
             configuration, _ = decode_configuration(entry.data)
         finish(apply_steps(machine, entry, ENDLESS))
-    while machine.store.compactions:
-        machine.store.compactions[0].step()
+    finish(machine.store.compaction_steps(ENDLESS))
     return configuration

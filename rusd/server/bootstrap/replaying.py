@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 import attrs
 
 from rusd.base.steps import BYTES_PER_RECORD, Steps, TimeBudget, is_steps
-from rusd.member.replica.applier import ENTRY_COST
+from rusd.member.replica.applier import ENTRY_COST, REFUSALS, apply_entry, begins_pair
 from rusd.member.storage import SnapshotMarker
 from rusd.raft import Configuration, Entry, EntryType, decode_configuration
 from rusd.raft.log import DEFAULT_MAX_BYTES
 from rusd.store.mvcc import Compaction
-from rusd.store.state import STATE_ERRORS, RequestKind, StateMachine, proposal, replacement
+from rusd.store.state import RequestKind, StateMachine, proposal
 
 if TYPE_CHECKING:
     from rusd.member.storage import Recovered, Wal
@@ -78,7 +78,7 @@ def _last_applicable(wal: Wal, snapshot_index: int) -> int:
     if commit <= snapshot_index:
         return snapshot_index
     (last,) = wal.entries(commit, commit + 1)
-    return commit - 1 if last.type == EntryType.NORMAL and replacement.is_first_half(last.data) else commit
+    return commit - 1 if begins_pair(last) else commit
 
 
 def apply_steps(machine: StateMachine, entry: Entry, budget: TimeBudget) -> Steps[None]:
@@ -86,23 +86,14 @@ def apply_steps(machine: StateMachine, entry: Entry, budget: TimeBudget) -> Step
 
     Compactions are left unfinished as long as their records take little memory.
     """
-    if entry.type == EntryType.CONFIGURATION:
-        machine.apply_configuration(decode_configuration(entry.data)[1])
-        return
-    if not entry.data:
-        return
-    decoded = proposal.decode(entry.data, lazily=True)
-    if decoded.term and decoded.term != entry.term:
-        return  # decided by an earlier leader, so no longer valid
     try:
-        result = machine.apply(decoded.kind, decoded.request, budget, decoded.identity)
+        result = apply_entry(machine, entry, budget)
         if is_steps(result):
             yield
             result = yield from result
-    except STATE_ERRORS:  # a request that was refused
+    except REFUSALS:
         return
     if isinstance(result, Compaction):
         result.skip_hash()  # etcd also forgets these hashes at a restart
         if machine.store.has_much_garbage:
-            while not result.step(machine.sizes.compaction_records):
-                yield
+            yield from result.steps(budget)

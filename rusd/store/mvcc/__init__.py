@@ -13,6 +13,7 @@
 ``keys``            bulk updates of a sorted collection of keys
 ``history``         all changes in revision order
 ``compaction``      removes old changes in slices
+``garbage``         decides how urgent that removal is
 ``hashing``         etcd's HashKV
 ``snapshot``        writes the history as chunks, and loads it
 ``errors``          why requests are refused

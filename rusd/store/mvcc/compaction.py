@@ -1,56 +1,103 @@
-"""Incrementally removes the old changes that a compaction discards.
+"""Removes the old changes that a compaction discards, in steps.
 
-After ``Store.compact``, revisions before the *compact revision* can no longer be read.  This job then goes
-through all records up to that revision.  It keeps each key's newest record and drops the others.  If the
-newest record is a tombstone, it is kept only if it is exactly at the compact revision, as in etcd.
+For example, the key ``a`` has four changes, and a client compacts the store::
 
-The job waits as long as a reader has pinned a record that it would remove.
+    revision           2      3      5        7
+    change             put    put    delete   put
+    compacted at 4     -      kept   kept     kept    a read at 4 needs the put at 3
+    compacted at 5     -      -      kept     kept    a watch from 5 needs the delete
+    compacted at 6     -      -      -        kept    the key doesn't exist at 6
+
+``Store.compact(4)`` refuses reads before revision 4 at once, and queues a :class:`Compaction`.  That job then
+goes through these phases:
+
+1. ``QUEUED``: it waits for earlier compactions, and for readers that have pinned a revision before 4.
+2. ``SELECTING``: it examines the changes up to revision 4.  It removes the put at 2 from the index, and adds
+   the put at 3 to a new list.  Readers of the history still see the old list.
+3. ``COPYING``: if the old list came from a snapshot, it also has the changes at 5 and 7, which are copied.
+   Then the new list replaces the old one.
+4. ``FREEING``: it empties the old list, which frees the put at 2.
 
 etcd remembers a hash for each compaction, which covers the records before the removal.  This job
 computes the same hash.  If the previous compaction is still running, there is no hash, as in etcd.
 
-A job without a hash leaves its work to the next one, if that is already waiting.  Otherwise frequent
+A queued job without a hash leaves its work to the next one, if that is already waiting.  Otherwise frequent
 compactions of a large store would queue up forever, because each one examines all keys.
+
+:mod:`rusd.store.mvcc.garbage` decides how urgent the work is.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import enum
+from bisect import bisect_right
+from typing import TYPE_CHECKING, Final
 
-from rusd.base.steps import CHEAP
+from rusd.base.steps import CHEAP, Steps, TimeBudget
 from rusd.store.mvcc.hashing import KvHasher, remember
-from rusd.store.mvcc.history import Cursor, LostChanges, Slot
+from rusd.store.mvcc.history import Cursor, LostChanges, Slot, by_mod_revision
+from rusd.store.mvcc.index import Garbage
 from rusd.store.mvcc.record import Record
 
 if TYPE_CHECKING:
     from rusd.store.mvcc.store import Store
 
+_RECORD_COST: Final = 4
+"""The cost of examining one record.  See :mod:`rusd.base.steps`."""
+
+
+class Phase(enum.Enum):
+    """The phases of a compaction, as explained at the top of this module."""
+
+    QUEUED = enum.auto()
+    SELECTING = enum.auto()
+    COPYING = enum.auto()
+    FREEING = enum.auto()
+    DONE = enum.auto()
+
 
 class Compaction:
-    """An incremental job that removes compacted records.  ``done`` is true once all are removed."""
+    """A job that removes compacted records.  Run it with :meth:`steps`."""
 
     def __init__(self, store: Store, revision: int, previous_revision: int) -> None:
         self.revision = revision
         self.previous_revision = previous_revision
+        self.phase = Phase.QUEUED
         self.done = False
+        """Whether the phase is ``DONE``."""
         self.removed = 0
         """The number of records removed so far."""
         self.examined = 0
         """The number of records examined so far, whether kept or removed."""
         self._store = store
-        self._cursor: Cursor | None = None
-        self._base: list[Record] = []
+        self._cursor = Cursor(store.history, revision, store.sizes)
+        self._base: list[Record] = []  # the new list
         self._lost = LostChanges(revision)
-        self._rest_position: int | None = None
-        self._garbage: list[list[Slot]] | None = None
+        self._copy_position = 0  # in the old list
+        self._garbage: list[list[Slot]] = []
         self._superseded: list[Compaction] = []  # the older jobs that are done when this one is
         self._hasher = None if store.compactions else KvHasher(previous_revision, revision)
+
+    def steps(self, budget: TimeBudget, max_examined: int | None = None) -> Steps[None]:
+        """Run the older compactions and this one, until it is :attr:`done` or :attr:`waits`.
+
+        Also stops once :attr:`examined` has reached ``max_examined``.  Several of these generators may take
+        turns at one job.
+        """
+        while not self.done and not self.waits:
+            records = self._store.sizes.compaction_records
+            if max_examined is not None:
+                records = min(records, max_examined - self.examined)
+            if records <= 0:
+                return
+            if not self.step(records) and budget.spend(_RECORD_COST * records):
+                yield
 
     def step(self, budget: int = 1000) -> bool:
         """Process about ``budget`` records, but at least one, and return whether this compaction is done.
 
         Compactions run in order.  If an older one is unfinished, this advances that one instead.  It does
-        nothing while :attr:`waits` is true.  Several tasks may take turns at one job.
+        nothing while :attr:`waits` is true.
         """
         if self.done or self.waits:
             return self.done
@@ -64,8 +111,8 @@ class Compaction:
 
     @property
     def waits(self) -> bool:
-        """Whether the next record to be removed is pinned.  Don't use this after ``done`` is true."""
-        return self._store.is_pinned(self._store.compactions[0].revision)
+        """Whether the next record to be removed is pinned."""
+        return not self.done and self._store.is_pinned(self._store.compactions[0].revision)
 
     @property
     def is_overdue(self) -> bool:
@@ -76,31 +123,41 @@ class Compaction:
         """Don't compute this compaction's hash.  Call this before the first step."""
         self._hasher = None
 
+    def finish(self) -> None:
+        """End this job, and those whose work it took over.  Only a replaced store ends a job early."""
+        for job in (*self._superseded, self):
+            job.phase, job.done = Phase.DONE, True
+
+    def collections(self) -> Garbage:
+        """Return the lists of a job that ended early, so that the caller can free them in steps."""
+        return [self._base, *self._garbage]
+
     def _is_superseded(self) -> bool:
         """Return whether the next compaction can start now, and do the work of this one too."""
         jobs = self._store.compactions
-        if self._cursor is not None or self._garbage is not None or self._hasher is not None:
+        if self.phase is not Phase.QUEUED or self._hasher is not None:
             return False
         return len(jobs) > 1 and not self._store.is_pinned(jobs[1].revision)
 
     def _advance(self, budget: int) -> None:
-        if self._garbage is not None:
-            self._free(budget * CHEAP)
-        elif self._rest_position is not None:
-            self._copy_rest(budget * CHEAP)
-        else:
-            self._select_kept(budget)
+        match self.phase:
+            case Phase.QUEUED | Phase.SELECTING:
+                self.phase = self._select_kept(budget)
+            case Phase.COPYING:
+                self.phase = self._copy_newer(budget * CHEAP)
+            case Phase.FREEING:
+                self._free(budget * CHEAP)
+            case Phase.DONE:
+                raise AssertionError("a compaction was advanced after it was done")
 
-    def _select_kept(self, budget: int) -> None:
+    def _select_kept(self, budget: int) -> Phase:
         """Decide which of the next records to keep."""
         store = self._store
-        if self._cursor is None:
-            self._cursor = Cursor(store.history, self.revision, store.sizes)
         # Only hashing takes longer for large values.
         records = self._cursor.take_any_size(budget) if self._hasher is None else self._cursor.take(budget)
         if not records:
-            self._rest_position = self._cursor.base_stop
-            return
+            self._copy_position = bisect_right(store.history.base, self.revision, key=by_mod_revision)
+            return Phase.COPYING
         forget, revision = store.index.forget, self.revision
         keep = [forget(record, revision) for record in records]
         if self._hasher is not None:
@@ -113,26 +170,26 @@ class Compaction:
         store.bytes_compacted -= freed
         self.removed += len(dropped)
         self.examined += len(records)
+        return Phase.SELECTING
 
-    def _copy_rest(self, budget: int) -> None:
+    def _copy_newer(self, budget: int) -> Phase:
         """Copy the next records in ``History.base`` that are newer than the compaction.
 
         Once all of them are copied, the new list replaces ``History.base``.
         """
-        history = self._store.history
-        start = self._rest_position or 0
+        history, start = self._store.history, self._copy_position
         if start < len(history.base):
             self._base += history.base[start : start + budget]
-            self._rest_position = start + budget
-            return
+            self._copy_position = start + budget
+            return Phase.COPYING
         self._garbage = history.compacted(self.revision, self._base)
         # If the store came from a snapshot taken after this compaction, the lost changes were already gone.
         if self._lost.keys or history.lost.revision != self.revision:
             history.lost = self._lost
         self._base = []
-        self._cursor = None
         if self._hasher is not None:
             remember(self._store, self._hasher.result())
+        return Phase.FREEING
 
     def _free(self, budget: int) -> None:
         """Free some of the dropped records."""
@@ -146,9 +203,5 @@ class Compaction:
             budget -= 1
             if isinstance(slot, list):  # one transaction's changes, possibly a huge number
                 garbage.append(slot)  # type: ignore[arg-type]
-        if garbage:
-            return
-        for older in self._superseded:
-            older.done = True
-        self.done = True
-        self._store.compactions.popleft()
+        if not garbage:
+            self._store.compactions.popleft().finish()

@@ -36,5 +36,12 @@ class KeyNotFoundError(MvccError):
         self.key = key
 
 
+class DiscardedError(MvccError):
+    """A store was read after a snapshot had replaced it.  The reader should have pinned it."""
+
+    def __init__(self) -> None:
+        super().__init__("a snapshot replaced this member's data during the call; try again")
+
+
 class SnapshotFormatError(MvccError):
     """The chunks given to a :class:`~rusd.store.mvcc.snapshot.Loader` are not a valid store dump."""

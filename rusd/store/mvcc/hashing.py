@@ -120,7 +120,7 @@ class KvHasher:
 class HashKvJob:
     """Computes a HashKV in slices.  ``result`` is None until it is done.
 
-    The history is pinned until then, or until :meth:`close`.
+    Later compactions wait until then, or until :meth:`close`.
     """
 
     def __init__(self, store: Store, revision: int) -> None:
@@ -131,7 +131,7 @@ class HashKvJob:
         self._compact_revision = store.compact_revision
         self._cursor = Cursor(store.history, revision, store.sizes)
         self._hasher = KvHasher(store.compact_revision, revision)
-        self._pin: Pin | None = store.pin()
+        self._pin: Pin | None = store.pin(store.compact_revision)
 
     def step(self, budget: int = 1000) -> bool:
         """Hash up to ``budget`` records, and return whether the job is done."""

@@ -19,6 +19,7 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from rusd.base.sizes import SIZES, Sizes
+from rusd.store.mvcc.errors import DiscardedError
 from rusd.store.mvcc.keys import span
 from rusd.store.mvcc.record import Record
 
@@ -71,14 +72,15 @@ class LostChanges:
 class History:
     """The store's changes, indexed by revision.
 
-    A compaction replaces ``base`` with a new list, and never modifies it.  So an iteration in progress can
-    continue with the old list.
+    A compaction replaces ``base`` with a new list, and then empties the old one.  So a reader that pauses
+    must keep its position as a revision, as :class:`Cursor` does.
     """
 
     def __init__(self, base: list[Record], base_revision: int) -> None:
         self.base = base
         self.base_revision = base_revision
         self.lost = LostChanges(0)
+        self.is_discarded = False
         self._chunks: dict[int, list[Slot]] = {}
 
     def append(self, revision: int, records: list[Record]) -> None:
@@ -117,6 +119,8 @@ class History:
 
     def between(self, first: int, last: int) -> Iterator[tuple[int, Sequence[Record]]]:
         """Yield ``(revision, changes)`` for each non-empty revision from ``first`` to ``last``."""
+        if self.is_discarded:
+            raise DiscardedError
         if first <= self.base_revision:
             start = bisect_left(self.base, first, key=by_mod_revision)
             stop = bisect_right(self.base, last, key=by_mod_revision)
@@ -126,11 +130,13 @@ class History:
         for revision in range(max(first, self.base_revision + 1), last + 1):
             yield revision, self.above_base(revision)
 
-    def since(self, revision: int, sub: int, last: int, limit: int) -> list[Record]:
+    def since(self, revision: int, sub: int, last: int, limit: int, sizes: Sizes = SIZES) -> list[Record]:
         """Return up to ``limit`` changes, from ``(revision, sub)`` through revision ``last``.
 
         Returns fewer only if it reaches the end.
         """
+        if self.is_discarded:
+            raise DiscardedError
         found: list[Record] = []
         if revision <= self.base_revision:
             start = bisect_left(self.base, (revision, sub), key=by_revision_and_sub)
@@ -138,10 +144,16 @@ class History:
             found = self.base[start : min(stop, start + limit)]
             revision, sub = self.base_revision + 1, 0
         while revision <= last and len(found) < limit:
-            records = self.above_base(revision)  # no change is missing here, so `sub` is also the position
-            found += records[sub : sub + limit - len(found)]
-            revision += 1
-            sub = 0
+            # Each revision has a change, so no more revisions are needed than records.
+            stop = revision + min(limit - len(found), sizes.slice_revisions)
+            for slot in self.slots(revision, min(stop - 1, last)):
+                if type(slot) is list:  # no change is missing here, so `sub` is also the position
+                    found += slot[sub : sub + limit - len(found)]
+                elif not sub:
+                    found.append(slot)  # type: ignore[arg-type]
+                revision, sub = revision + 1, 0
+                if len(found) == limit:
+                    break
         return found
 
     def compacted(self, revision: int, base: list[Record]) -> list[list[Slot]]:
@@ -173,55 +185,38 @@ class History:
 class Cursor:
     """Iterates over all records up to ``last_revision``, in slices.
 
-    The store must be pinned during the iteration (``Store.pin``).  Newer changes may be added.
+    Between the slices, changes may be added, and a compaction may run.  The cursor then skips the records
+    that the compaction has removed.
     """
 
     def __init__(self, history: History, last_revision: int, sizes: Sizes = SIZES) -> None:
         self._sizes = sizes
         self._history = history
         self._last_revision = last_revision
-        self._base = history.base
-        self._base_position = 0
-        self.base_stop = bisect_right(self._base, last_revision, key=by_mod_revision)
-        self._revision = history.base_revision + 1
-        self._rest: Sequence[Record] = ()
-        self._rest_position = 0
-        self._held: list[Record] = []  # records that did not fit into the previous slice
+        self._revision = self._sub = 0  # of the next record
+        self._left_over = 0  # how many records did not fit into the last slice, so no more need be looked up
 
     def take(self, budget: int) -> list[Record]:
         """Return the next batch of records, or an empty list at the end.
 
         A batch has at most ``budget`` records and ``slice_bytes`` bytes, unless it is a single larger record.
         """
-        records = self._held or self.take_any_size(budget)
-        stop = min(budget, _fitting(records, self._sizes.slice_bytes))
-        self._held = records[stop:]
-        return records[:stop] if self._held else records
+        records = self._peek(min(budget, self._left_over or budget))
+        stop = _fitting(records, self._sizes.slice_bytes)
+        self._left_over = len(records) - stop
+        return self._advance(records[:stop])
 
     def take_any_size(self, budget: int) -> list[Record]:
-        """Like :meth:`take`, but without the limit on bytes.  Don't use both methods on one cursor."""
+        """Like :meth:`take`, but without the limit on bytes."""
+        return self._advance(self._peek(budget))
+
+    def _peek(self, budget: int) -> list[Record]:
         assert budget > 0, "an empty batch would be mistaken for the end of the history"
-        if self._base_position < self.base_stop:
-            start = self._base_position
-            self._base_position = min(start + budget, self.base_stop)
-            return self._base[start : self._base_position]
-        records: list[Record] = []
-        while len(records) < budget:
-            if self._rest_position < len(self._rest):
-                # A revision can have a million changes, and so need several slices.
-                start = self._rest_position
-                self._rest_position = start + budget - len(records)
-                records += self._rest[start : self._rest_position]
-            elif self._revision <= self._last_revision:
-                last = self._revision + min(budget - len(records), self._sizes.slice_revisions) - 1
-                for slot in self._history.slots(self._revision, min(last, self._last_revision)):
-                    self._revision += 1
-                    if type(slot) is list:
-                        self._rest, self._rest_position = slot, 0
-                        break
-                    records.append(slot)  # type: ignore[arg-type]
-            else:
-                break
+        return self._history.since(self._revision, self._sub, self._last_revision, budget, self._sizes)
+
+    def _advance(self, records: list[Record]) -> list[Record]:
+        if records:
+            self._revision, self._sub = records[-1].mod_revision, records[-1].sub + 1
         return records
 
 

@@ -21,6 +21,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from rusd.base.sorting import sort_keys_steps, sort_steps
 from rusd.base.steps import Steps, TimeBudget, discard_steps
+from rusd.store.mvcc.errors import DiscardedError
 from rusd.store.mvcc.history import by_mod_revision
 from rusd.store.mvcc.keys import (
     FROM_KEY,
@@ -86,6 +87,7 @@ class KeyIndex:
         self._keys = keys_of(self.histories)
         # The same object.  With this type, mypyc calls `get` directly, which it doesn't do for `[key]`.
         self._dict = cast("dict[bytes, KeyHistory]", self.histories)
+        self.is_discarded = False
         # Only between load() and order_steps():
         self._unordered: list[bytes] = []
         self._tombstones: list[Record] = []
@@ -218,11 +220,14 @@ class KeyIndex:
             refill(self.histories)
 
     def dismantle(self) -> Garbage:
-        """Return the index's collections so they can be freed in steps.  The index is unusable afterwards."""
+        """Return the index's collections so they can be freed in steps.  Later reads raise an error."""
+        self.is_discarded = True
         return [take_chunks(self._keys), take_chunks(self.deleted), self._dict]
 
     def get(self, key: bytes, revision: int) -> Record | None:
         """Return the record for ``key`` at ``revision``, or ``None`` if the key didn't exist then."""
+        if self.is_discarded:
+            raise DiscardedError
         history = self._dict.get(key)
         if history is None:
             return None
@@ -231,6 +236,8 @@ class KeyIndex:
 
     def get_newest(self, key: bytes) -> Record | None:
         """Return the latest record for ``key``, or ``None`` if the key doesn't exist."""
+        if self.is_discarded:
+            raise DiscardedError
         history = self._dict.get(key)
         if history is None:
             return None
@@ -244,7 +251,7 @@ class KeyIndex:
 
     def width(self, key: bytes, range_end: bytes) -> int:
         """Return the number of indexed keys in a range, including deleted ones.  O(log n)."""
-        start, stop = span(self._keys, key, range_end)
+        start, stop = self._span(key, range_end)
         return stop - start
 
     def cost(self, key: bytes, range_end: bytes, limit: int) -> int:
@@ -262,7 +269,7 @@ class KeyIndex:
         ``revision`` is the previous revision.  This takes O(log n + records), and O(log² n) for each long run
         of deleted keys between them.
         """
-        start, stop = span(self._keys, key, range_end)
+        start, stop = self._span(key, range_end)
         first, last = span(self.deleted, key, range_end)
         total = stop - start - (last - first)
         wanted = limit if 0 < limit < total else total
@@ -285,7 +292,7 @@ class KeyIndex:
 
     def at(self, key: bytes, range_end: bytes, revision: int, limit: int) -> tuple[list[Record], int]:
         """Like :meth:`newest`, but at any revision.  O(n) in the range's keys, including deleted ones."""
-        start, stop = span(self._keys, key, range_end)
+        start, stop = self._span(key, range_end)
         records = self._existing(self._keys[start:stop], revision)
         total = len(records)
         if limit > 0:
@@ -301,12 +308,17 @@ class KeyIndex:
         true, leading deleted keys are skipped without being counted.  The next key is ``None`` at the end of
         the range.
         """
-        start, stop = span(self._keys, key, range_end)
+        start, stop = self._span(key, range_end)
         if is_newest:
             first, last = span(self.deleted, key, range_end)
             start += self._deleted_run(start, first, last)
         keys = self._keys[start : min(stop, start + size)]
         return self._existing(keys, revision), keys[-1] + b"\x00" if start + size < stop else None
+
+    def _span(self, key: bytes, range_end: bytes) -> tuple[int, int]:
+        if self.is_discarded:
+            raise DiscardedError
+        return span(self._keys, key, range_end)
 
     def _deleted_run(self, start: int, first: int, last: int) -> int:
         """Return the number of consecutive deleted keys starting at position ``start``.

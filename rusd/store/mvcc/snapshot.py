@@ -1,8 +1,9 @@
 """Serialize a store's history as chunks of bytes, and load it back.
 
 A dump contains all changes up to its starting revision, in order.  It is read in slices.  Writes continue in
-the meantime, and compactions wait.  Changes that a compaction drops are left out even if they haven't been
-removed yet.  So members with the same history have the same dump.
+the meantime, and so do the compactions that came before the dump.  Later ones wait.  Changes that a
+compaction drops are left out even if they haven't been removed yet.  So members with the same history have
+the same dump.
 
 The first byte of a chunk is its kind:
 
@@ -43,7 +44,7 @@ class Dump:
         self.current_revision = store.current_revision
         self.compact_revision = store.compact_revision
         self._store = store
-        self._pin: Pin | None = store.pin()
+        self._pin: Pin | None = store.pin(store.compact_revision)
         self._cursor = Cursor(store.history, store.current_revision, store.sizes)
         self._started = False
         self._ended = False

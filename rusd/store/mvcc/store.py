@@ -11,20 +11,23 @@ only stores each key's lease id.
 Readers and the writer share one thread.  Work that would block it for too long is split into steps.  It is
 either a generator (:mod:`rusd.base.steps`) or an object with a ``step(budget)`` method.  Between the steps,
 readers see the previous revision.
+
+A reader that pauses must either pin the store (:meth:`Store.pin`), or get the member's store anew and check
+its revision after each pause.  Otherwise a compaction or a snapshot from the leader can remove what it reads.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import Steps, TimeBudget
-from rusd.store.mvcc import hashing, transaction
+from rusd.store.mvcc import garbage, hashing, transaction
 from rusd.store.mvcc.compaction import Compaction
-from rusd.store.mvcc.errors import CompactedError, FutureRevisionError
+from rusd.store.mvcc.errors import CompactedError, DiscardedError, FutureRevisionError
 from rusd.store.mvcc.hashing import HashKv, HashKvJob
 from rusd.store.mvcc.history import Cursor, History
 from rusd.store.mvcc.index import Garbage, KeyIndex
@@ -43,14 +46,16 @@ NEVER_COMPACTED: Final = -1
 
 
 class Pin:
-    """Blocks compactions from removing the pinned history until :meth:`release` is called."""
+    """Keeps a part of a store's history readable until :meth:`release` is called.  See :meth:`Store.pin`."""
 
-    def __init__(self, pinned: dict[Pin, int]) -> None:
+    def __init__(self, pinned: dict[Pin, int], on_release: Callable[[], None] | None = None) -> None:
         self._pinned = pinned
+        self._on_release = on_release
 
     def release(self) -> None:
         """Allow compactions to continue.  Safe to call twice."""
-        self._pinned.pop(self, None)
+        if self._pinned.pop(self, None) is not None and self._on_release is not None:
+            self._on_release()
 
 
 class Store:
@@ -85,7 +90,8 @@ class Store:
         # newer than current_revision, so reads must leave them out.
         self.publishing = False
         self.publish_at_once = sizes.publish_at_once
-        self.is_discarded = False  # set by collections(), after which reads would miss keys
+        self.is_discarded = False  # set by collections(), after which reads raise DiscardedError
+        self._free: Callable[[Any], None] | None = None  # set by retire()
 
     def continue_counts_of(self, former: Store) -> None:
         """Copy the metric counters from the store that this one replaces.
@@ -173,11 +179,6 @@ class Store:
         else:
             records, total = self.index.at(key, range_end, at, limit)
         return RangeResult(records, total, len(records) < total, self.current_revision)
-
-    def collections(self) -> Garbage:
-        """Return the store's collections, so that the caller can free a replaced store in steps."""
-        self.is_discarded = True
-        return [self.history.base, *self.history.chunks(), *self.index.dismantle()]
 
     def range_steps(
         self,
@@ -300,22 +301,26 @@ class Store:
 
     @property
     def has_much_garbage(self) -> bool:
-        """Whether compacted records take so much memory that removing them should not wait.
+        """Whether compacted records take so much memory that removing them should not wait."""
+        return garbage.is_much(self)
 
-        The threshold grows with the store, because a compaction also examines the records that it keeps.
-        """
-        return self.bytes_compacted > max(self.sizes.garbage_bytes, self.bytes_retained // 4)
+    def compaction_steps(self, budget: TimeBudget) -> Steps[None]:
+        """Run the unfinished compactions, until they are done or have to wait for a pin."""
+        if self.compactions:
+            yield from self.compactions[-1].steps(budget)
 
     # -- the whole state --------------------------------------------------------
 
     def pin(self, revision: int = NEVER_COMPACTED) -> Pin:
-        """Protect the history from compactions until the pin is released.
+        """Keep the history from ``revision`` on readable, even if a snapshot replaces this store.
 
-        To read a single revision, pass it as ``revision``.  Then only compactions above that revision have to
-        wait, because the others remove nothing visible at that revision.  Without this, a series of
-        overlapping reads could stop compactions forever.
+        Only compactions above ``revision`` have to wait.  A reader never pins less than the compact revision,
+        so a compaction waits only for the readers that began before it, and overlapping readers can't starve
+        it.  The default stops all compactions.  Raises :class:`DiscardedError`.
         """
-        pin = Pin(self._pinned)
+        if self.is_discarded:
+            raise DiscardedError
+        pin = Pin(self._pinned, self._discard_if_unused)
         self._pinned[pin] = revision
         return pin
 
@@ -327,6 +332,34 @@ class Store:
     def is_pinned(self, revision: int) -> bool:
         """Return whether a compaction at ``revision`` has to wait."""
         return any(pinned < revision for pinned in self._pinned.values())
+
+    def retire(self, free: Callable[[Any], None]) -> None:
+        """End the compactions of a store that a snapshot has replaced, and discard it after its last pin.
+
+        ``free`` is then called with each of its :meth:`collections`.
+        """
+        for job in self.compactions:  # they stay listed, because a pinned dump must still skip their garbage
+            job.finish()
+        self._free = free
+        self._discard_if_unused()
+
+    def _discard_if_unused(self) -> None:
+        if self._free is not None and not self._pinned:
+            for collection in self.collections():
+                self._free(collection)
+
+    def collections(self) -> Garbage:
+        """Return the store's collections, so that the caller can free them in steps.
+
+        From now on, every read raises :class:`DiscardedError`, because it would miss keys.
+        """
+        self.is_discarded = self.history.is_discarded = True
+        found: Garbage = [self.history.base, *self.history.chunks(), *self.index.dismantle()]
+        while self.compactions:
+            job = self.compactions.pop()
+            job.finish()
+            found += job.collections()
+        return found
 
     def hash_kv(self, revision: int) -> HashKvJob:
         """Start computing etcd's HashKV up to ``revision``.  0 means the current revision.

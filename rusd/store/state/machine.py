@@ -21,6 +21,7 @@ from rusd.base.values import frozen
 from rusd.store.auth.store import AuthStore
 from rusd.store.lease import LeaseStore
 from rusd.store.mvcc import Compaction, Store, apply_put, delete_steps, txn_steps
+from rusd.store.mvcc.garbage import is_too_much
 from rusd.store.mvcc.operations import PutResult, TxnResult, apply_short_branch, is_short, keys_compare
 from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest, WideTxn, pieces
 from rusd.store.state.alarms import Alarms
@@ -411,12 +412,9 @@ class StateMachine:
 
     def _compact_steps(self, revision: int, budget: TimeBudget) -> Steps[Compaction]:
         # Backpressure: the quota doesn't count compacted records, so writes must not outrun their removal.
-        store, earlier = self.store, self.store.last_compaction
-        if store.bytes_compacted > max(self.sizes.max_garbage_bytes, store.bytes_retained):
-            while earlier is not None and not earlier.done and not earlier.waits:
-                earlier.step(self.sizes.compaction_records)
-                if budget.spend(2 * self.sizes.compaction_records):
-                    yield
+        store = self.store
+        if is_too_much(store):
+            yield from store.compaction_steps(budget)
         self.database_size.measure()
         job = store.compact(revision)
         self.observer.history_compacted(job)

@@ -5,6 +5,7 @@
 * :mod:`rusd.store.watch.watcher`: one watch and its position in the history
 * :mod:`rusd.store.watch.publication`: new revisions that have not been sent yet, shared by all streams
 * :mod:`rusd.store.watch.batching`: merges these revisions into fewer responses for a slow stream
+* :mod:`rusd.store.watch.large_revision`: encodes a revision with many events in slices
 * :mod:`rusd.store.watch.catchup`: reads the history for watchers that are behind
 * :mod:`rusd.store.watch.excerpts`: caches past events for other watchers of the same range
 * :mod:`rusd.store.watch.responder`: turns events into responses
@@ -50,8 +51,8 @@ watcher gets its events from publications, and a ``CATCHING_UP`` watcher reads t
     (new)         LIVE          it starts after the current revision, or its past events can be
                                 queued immediately from the cache of excerpts
     (new)         CATCHING_UP   it needs past revisions in any other case
-    LIVE          CATCHING_UP   its stream dropped publications that it needs, a revision is too
-                                large to encode in one step, or a snapshot replaced the store
+    LIVE          CATCHING_UP   its stream dropped publications that it needs, or a snapshot
+                                replaced the store
     CATCHING_UP   LIVE          it has read the history up to the current revision
     CATCHING_UP   OVERTAKEN     a compaction removed changes that it needs; the client is notified
     any           CANCELLED     the client or the server cancels it, or the stream closes
@@ -69,8 +70,8 @@ Tests call :meth:`WatchHub.check`, which calls the other ``check()`` methods nam
 2. A stream's pending publications are in revision order, without duplicates, and still contain its
    deliveries.  A batch covers only the front of that list (``WatchStream.check``).
 3. No wake-up is lost: if a stream has output, its ``woken`` flag is set (``WatchStream.check``).
-4. A publication is kept only while a stream needs it, and the publications stay within the hub's limits
-   unless there is just one (``Recent.check``).  The excerpts (``Excerpts.check``) and the progress
+4. A publication is kept only while a stream needs it, and the small and the large ones each stay within a
+   limit unless there is just one (``Recent.check``).  The excerpts (``Excerpts.check``) and the progress
    notifications queued behind events (``WatchStream.check``) are bounded too.
 5. A catch-up holds the events of an incomplete revision only while it is partway through that revision
    (``CatchUp.check``).

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from rusd.store.watch.encoding import Event, Message
-from rusd.store.watch.publication import ProgressMark, Publication
+from rusd.store.watch.publication import Delivery, ProgressMark, Publication
 from rusd.store.watch.watcher import Watcher, WatcherState
 
 if TYPE_CHECKING:
@@ -40,12 +40,13 @@ def overdue_publications(
     response of each revision counts only if ``has_stalled`` is true, because the server applies many writes
     in one step.
 
-    A batch ends at a progress response, which must not overtake events or be overtaken by them.
+    A batch ends at a progress response, which must not overtake events or be overtaken by them.  It also ends
+    at a large revision.
     """
     publications: list[Publication] = []
     total = largest = 0
     for item in pending:
-        if isinstance(item, ProgressMark) or len(publications) == sizes.batch_revisions:
+        if isinstance(item, ProgressMark) or item.records or len(publications) == sizes.batch_revisions:
             break
         if total >= sizes.batch_deliveries and len(publications) > 1:
             break
@@ -98,11 +99,11 @@ class Batch:
         responder: Responder,
         history: History,
         header: Callable[[int], bytes],
-    ) -> Watcher | None:
+    ) -> Delivery | None:
         """Append at least one response to ``messages``, up to a total of about ``budget`` bytes.
 
-        If a watcher's next revision is too large to encode in one step, stop and return that watcher.  The
-        caller must then switch it to reading the history.
+        If a watcher's next revision is too large to encode in one step, stop and return that delivery.  The
+        caller must send it before calling this method again.
         """
         unsent, spent = self._unsent, 0
         while unsent and (spent < budget or not messages):
@@ -124,8 +125,10 @@ class Batch:
                 if size >= budget:
                     break
             if not taken:
-                unsent.pop()
-                return watcher
+                too_large = revisions.pop(0)
+                if not revisions:
+                    unsent.pop()
+                return watcher, too_large
             revision = revisions[taken - 1][0].record.mod_revision
             messages += responder.encoded(watcher, header(revision), fields)
             watcher.next = revision + 1

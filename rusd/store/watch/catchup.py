@@ -19,9 +19,6 @@ into several pieces, never into a single byte string.
 All events from a revision go in the same response, unless the client asked for fragments.  A revision can
 have a million changes, so a slice may end in the middle of one.
 
-Some watchers are here only because one revision was too large to send in one step (``Watcher.prompt``).  They
-get one response per revision, like live watchers.
-
 When the walk reaches the current revision, the watchers become live before any other task runs.
 """
 
@@ -36,7 +33,7 @@ from rusd.store.watch.encoding import STEP_BYTES, Event, Message, control_respon
 from rusd.store.watch.excerpts import Excerpts
 from rusd.store.watch.history import History, Record
 from rusd.store.watch.matching import Matcher
-from rusd.store.watch.responder import Responder
+from rusd.store.watch.responder import Responder, UnfinishedResponse
 from rusd.store.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 
 COPY_STEPS: Final = 4
@@ -44,79 +41,6 @@ COPY_STEPS: Final = 4
 
 COPIED_PER_STEP: Final = 50
 """How many cached events can be copied for the cost of one step."""
-
-
-class _Batch:
-    """One watcher's next response, holding complete revisions plus the one currently being read."""
-
-    __slots__ = (
-        "events",
-        "fields",
-        "loose_bytes",
-        "open_bytes",
-        "open_events",
-        "open_fields",
-        "open_pieces",
-        "pieces",
-        "revisions",
-        "size",
-    )
-
-    def __init__(self) -> None:
-        self.pieces: list[bytes] = []  # joined events, which come before `fields`
-        self.fields: list[bytes] = []
-        self.loose_bytes = 0  # in fields
-        self.size = 0  # of pieces and fields
-        self.events = 0
-        self.revisions = 0
-        self.open_fields: list[bytes] = []
-        self.open_bytes = 0  # in open_fields
-        self.open_events = 0  # in open_fields and open_pieces
-        self.open_pieces: list[bytes] = []  # what came before open_fields in the same revision
-
-    @property
-    def held(self) -> int:
-        """The total size of the buffered events, in bytes."""
-        return self.size + self.open_bytes + sum(map(len, self.open_pieces))
-
-    def add(self, fields: list[bytes], size: int, revisions: int, piece_bytes: int) -> None:
-        """Add the encoded events from complete revisions.  ``size`` is their total length in bytes."""
-        if self.loose_bytes + size > piece_bytes:
-            self.join()
-        self.fields += fields
-        self.loose_bytes += size
-        self.size += size
-        self.events += len(fields)
-        self.revisions += revisions
-
-    def join(self) -> None:
-        """Concatenate ``fields`` and move the result to ``pieces``."""
-        if self.fields:
-            self.pieces.append(b"".join(self.fields))
-            self.fields = []
-            self.loose_bytes = 0
-
-    def join_open(self) -> None:
-        """Concatenate ``open_fields`` and move the result to ``open_pieces``."""
-        if self.open_fields:
-            self.open_pieces.append(b"".join(self.open_fields))
-            self.open_fields = []
-            self.open_bytes = 0
-
-    def end_revision(self, piece_bytes: int) -> None:
-        """Mark the revision that was being read as complete."""
-        if self.open_pieces:
-            self.join()
-            self.join_open()
-            self.pieces += self.open_pieces
-            self.size += sum(map(len, self.open_pieces))
-            self.events += self.open_events
-            self.revisions += 1
-            self.open_pieces = []
-        else:
-            self.add(self.open_fields, self.open_bytes, 1, piece_bytes)
-            self.open_fields = []
-        self.open_bytes = self.open_events = 0
 
 
 class CatchUp:
@@ -161,16 +85,18 @@ class CatchUp:
         self._responder = responder
         self._header = header
         self._excerpts = Excerpts(sizes) if excerpts is None else excerpts
-        self._copying: dict[Watcher, _Batch] = {}  # not part of the walk.  Only the first batch has events
+        self._copying: dict[
+            Watcher, UnfinishedResponse
+        ] = {}  # not part of the walk.  Only the first batch has events
         self._read_to = 0  # this stream makes no more excerpts of earlier revisions
-        self._batches: dict[Watcher, _Batch] = {}  # the watchers taking part in the walk
+        self._batches: dict[Watcher, UnfinishedResponse] = {}  # the watchers taking part in the walk
         self._matcher: Matcher[Watcher] = Matcher()
         # The next change to be read is number `_sub` of revision `_cursor`.  A watcher whose `next` is larger
         # than the cursor ignores the changes before it.
         self._cursor = 0
         self._sub = 0
         self._open: dict[Watcher, None] = {}  # watchers with events from the revision at the cursor
-        self._newcomers: dict[Watcher, _Batch] = {}  # added while a revision was half read
+        self._newcomers: dict[Watcher, UnfinishedResponse] = {}  # added while a revision was half read
         self._grown = 0  # bytes that the walk has collected since the last _flush_or_join call
         self._room = 0  # the limit on `held` in the current slice
 
@@ -180,12 +106,9 @@ class CatchUp:
     def add(self, watcher: Watcher) -> None:
         """Add a watcher that needs the changes from ``watcher.next`` on."""
         watcher.state = WatcherState.CATCHING_UP
-        if watcher.prompt:
-            self._join_walk(watcher, _Batch())
-        else:
-            self._copying[watcher] = _Batch()
+        self._copying[watcher] = UnfinishedResponse()
 
-    def _join_walk(self, watcher: Watcher, batch: _Batch) -> None:
+    def _join_walk(self, watcher: Watcher, batch: UnfinishedResponse) -> None:
         if self._sub and self._batches:
             self._newcomers[watcher] = batch  # the walk can't rewind until the revision is complete
             return
@@ -277,7 +200,7 @@ class CatchUp:
                     self._copying[watcher] = batch  # move to the back of the queue
         return done
 
-    def _fill(self, watcher: Watcher, batch: _Batch, history: History, current: int) -> bool:
+    def _fill(self, watcher: Watcher, batch: UnfinishedResponse, history: History, current: int) -> bool:
         """Add cached events to ``batch`` until it is complete or the slice's budget is used up.
 
         Returns False if the watcher can continue only by joining the shared pass through the history.
@@ -303,7 +226,7 @@ class CatchUp:
                 break
         return True
 
-    def _is_full(self, watcher: Watcher, batch: _Batch) -> bool:
+    def _is_full(self, watcher: Watcher, batch: UnfinishedResponse) -> bool:
         if batch.revisions >= self._sizes.batch_revisions:
             return True
         return bool(batch.size >= self._sizes.batch_bytes and (watcher.buffered or self.held >= self._room))
@@ -373,29 +296,16 @@ class CatchUp:
                 self._open[watcher] = None
             field = event.field(history, watcher.prev_kv)
             size = len(field)
-            if batch.open_bytes + size > self._piece_bytes(watcher):
-                batch.join_open()
-            batch.open_fields.append(field)
-            batch.open_bytes += size
-            batch.open_events += 1
+            batch.add_event(field, self._responder.piece_bytes(watcher))
             self.held += size
             self._grown += size
             steps += 1 + size // STEP_BYTES
         return steps
 
-    def _piece_bytes(self, watcher: Watcher) -> int:
-        """Return the piece size for a large revision.  If ``fragment`` is set, each piece is one fragment."""
-        if not watcher.fragment:
-            return self._sizes.piece_bytes
-        return max(self._responder.max_response_bytes, self._sizes.piece_bytes) - self._sizes.head_bytes
-
     def _end_revision(self, next_revision: int, current: int, messages: list[Message]) -> None:
         """Complete the revision at the cursor, and continue with ``next_revision``."""
         for watcher in self._open:
-            batch = self._batches[watcher]
-            batch.end_revision(self._sizes.piece_bytes)
-            if watcher.prompt:
-                self._flush(watcher, self._cursor, messages)
+            self._batches[watcher].end_revision(self._sizes.piece_bytes)
         self._open.clear()
         self._begin_revision(next_revision)
         if self._grown >= self._sizes.held_bytes:
@@ -427,20 +337,14 @@ class CatchUp:
         """Send the complete revisions that have been collected from the history for ``watcher``."""
         self._send(watcher, self._batches[watcher], header_revision, messages)
 
-    def _send(self, watcher: Watcher, batch: _Batch, header_revision: int, messages: list[Message]) -> None:
+    def _send(
+        self, watcher: Watcher, batch: UnfinishedResponse, header_revision: int, messages: list[Message]
+    ) -> None:
         if not batch.events:
             return
-        header = self._header(header_revision)
-        if batch.pieces:
-            batch.join()
-            messages.extend(self._responder.joined(watcher, header, batch.pieces, batch.events))
-            batch.pieces = []
-        else:
-            messages.extend(self._responder.encoded(watcher, header, batch.fields))
-            batch.fields = []
         watcher.buffered = max(0, watcher.buffered - batch.revisions)
         self.held -= batch.size
-        batch.loose_bytes = batch.size = batch.events = batch.revisions = 0
+        messages += batch.take(self._responder, watcher, self._header(header_revision))
 
     def _flush_all(self, header_revision: int, messages: list[Message]) -> None:
         for watcher, batch in chain(self._batches.items(), self._newcomers.items()):

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final
 
 from rusd.base.sizes import SIZES, Sizes
-from rusd.base.steps import Steps, TimeBudget
+from rusd.base.steps import CHEAP, Steps, TimeBudget
 from rusd.store.watch.encoding import Event
 from rusd.store.watch.excerpts import Excerpts
 from rusd.store.watch.history import History, Record
@@ -31,12 +31,15 @@ from rusd.store.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 DEFAULT_MAX_RESPONSE_BYTES: Final = 1572864 + (512 << 10)
 """The size at which responses are split into fragments: etcd's default ``max-request-bytes`` plus 512 kB."""
 
+_RECORD_BYTES: Final = 200
+"""The memory that a change needs in addition to its encoded form."""
+
 
 class WatchHub:
     """Tracks a server's watch streams and distributes new revisions to them.
 
     ``history`` is the store.  When its current or compacted revision changes, :meth:`publish` or
-    :meth:`compacted` must be called before any other task runs.
+    :meth:`compacted` must be called before any other task runs.  ``discard`` frees a long list.
     """
 
     def __init__(
@@ -46,6 +49,7 @@ class WatchHub:
         max_deliveries: int = MAX_DELIVERIES,
         max_bytes: int = MAX_BYTES,
         sizes: Sizes = SIZES,
+        discard: Callable[[list[Record]], None] = list.clear,
     ) -> None:
         self.sizes = sizes
         self.history = history
@@ -57,7 +61,10 @@ class WatchHub:
         self.events_sent = 0
         self.excerpts = Excerpts(sizes)
         self._live: Matcher[Watcher] = Matcher()
+        self._discard = discard
         self._recent = Recent(max_deliveries, max_bytes)
+        # Large revisions have their own limit, or the next small one would displace them.
+        self._large = Recent(max_deliveries, sizes.large_revisions_bytes, discard)
         self._joined: dict[Watcher, None] | None = None  # became live while publish_steps() runs
 
     @property
@@ -68,7 +75,7 @@ class WatchHub:
     @property
     def pending_count(self) -> int:
         """The number of deliveries still waiting to be sent, across all streams."""
-        return self._recent.deliveries
+        return self._recent.deliveries + self._large.deliveries
 
     def open_stream(
         self,
@@ -102,7 +109,7 @@ class WatchHub:
         hits = self._hits(revision, records)
         if not hits:
             return
-        self._deliver(revision, sum([len(record.event_field) for record in records]), hits)
+        self._deliver(Publication(revision, _size_of(records), hits, self._recent), hits)
 
     def is_long(self, changes: int) -> bool:
         """Return whether a revision with this number of changes should be published in steps."""
@@ -114,55 +121,64 @@ class WatchHub:
         """Incremental version of :meth:`publish`, for revisions with many changes.
 
         The steps run before ``revision`` becomes current.  They return a callback, which must be called as
-        soon as it does, before any other task runs.  Watchers that match many of the changes then read them
-        from the history, in slices.
+        soon as it does, before any other task runs.  The streams of watchers that match many of the changes
+        then encode them in slices (:mod:`rusd.store.watch.large_revision`).
         """
-        joined: dict[Watcher, None] = {}
-        self._joined = joined
+        self._joined = {}
         found: dict[Watcher, list[Event]] = {}
-        behind: dict[Watcher, None] = {}
+        many: dict[Watcher, None] = {}
         events = size = 0
-        for record in records if self.watcher_count else ():  # new watchers are noted in `joined`
+        for record in records if self.watcher_count else ():  # new watchers are noted in `_joined`
             turn.left -= 0.5
-            for watcher, (event,) in self._hits_of_one(revision, record):
+            hits = self._hits_of_one(revision, record)
+            size += len(record.event_field) if hits else 0
+            for watcher, (event,) in hits:
                 turn.left -= 0.5
-                if watcher in behind:
+                if watcher in many:
                     continue
                 of_watcher = found.setdefault(watcher, [])
                 of_watcher.append(event)
                 events += 1
-                size += len(record.event_field)
                 if len(of_watcher) > self.sizes.many_events or events > MAX_DELIVERIES:
-                    behind[watcher] = None
+                    many[watcher] = None
                     events -= len(found.pop(watcher))
             if turn.left <= 0:
                 yield
-        return partial(self._end_publication, revision, size, found, joined, behind)
+        # A copy, because a compaction empties the store's list.  Watchers can still join, and need it too.
+        copy: list[Record] = []
+        copy_bytes = _RECORD_BYTES * len(records)
+        for start in range(0, len(records), turn.page):
+            copy += records[start : start + turn.page]
+            copy_bytes += _size_of(copy[start:])
+            if turn.spend((len(copy) - start) / CHEAP):
+                yield
+        return partial(self._end_publication, found, size, many, copy, copy_bytes)
 
     def _end_publication(
         self,
-        revision: int,
-        size: int,
         found: dict[Watcher, list[Event]],
-        joined: dict[Watcher, None],
-        behind: dict[Watcher, None],
+        found_bytes: int,
+        many: dict[Watcher, None],
+        records: list[Record],
+        records_bytes: int,
     ) -> None:
-        self._joined = None
-        self.current_revision = revision
+        joined, self._joined = self._joined or {}, None
+        self.current_revision = revision = self.current_revision + 1
         live = WatcherState.LIVE  # others were cancelled in the meantime
-        hits = [hit for hit in found.items() if hit[0].state is live and hit[0] not in joined]
-        for watcher in behind | joined:
-            if watcher.state is live and watcher.next <= revision:
-                watcher.prompt = not watcher.has_unsent
-                watcher.hit(revision)
-                watcher.stream.fall_behind()
+        hits: list[Delivery] = [hit for hit in found.items() if hit[0].state is live and hit[0] not in joined]
+        in_steps = [each for each in many | joined if each.state is live and each.next <= revision]
+        if in_steps:
+            hits += [(watcher, ()) for watcher in in_steps]
+            self._deliver(Publication(revision, records_bytes, hits, self._large, records), hits)
+            return
+        self._discard(records)
         if hits:
-            self._deliver(revision, size, hits)
+            self._deliver(Publication(revision, found_bytes, hits, self._recent), hits)
 
-    def _deliver(self, revision: int, size: int, hits: Sequence[Delivery]) -> None:
+    def _deliver(self, publication: Publication, hits: Sequence[Delivery]) -> None:
         for watcher, _ in hits:
-            watcher.hit(revision)
-        self._recent.add(Publication(revision, size, hits, self._recent))
+            watcher.hit(publication.revision)
+        (self._large if publication.records else self._recent).add(publication)
 
     def _hits(self, revision: int, records: Sequence[Record]) -> Sequence[Delivery]:
         if len(records) == 1:  # nearly always
@@ -213,7 +229,6 @@ class WatchHub:
         assert watcher.next > self.current_revision, "the watcher would miss past events"
         watcher.state = WatcherState.LIVE
         watcher.live_from = watcher.next
-        watcher.prompt = False
         watcher.buffered = 0
         if self._joined is not None:
             self._joined[watcher] = None
@@ -228,6 +243,7 @@ class WatchHub:
         assert self.current_revision == self.history.current_revision, "a revision was not published"
         self._live.check()
         self._recent.check()
+        self._large.check()
         self.excerpts.check()
         watchers = [watcher for stream in self.streams for watcher in stream.watchers.values()]
         states = [watcher.state for watcher in watchers]
@@ -239,3 +255,7 @@ class WatchHub:
             assert live == (watcher.state is WatcherState.LIVE), "live and registered watchers differ"
         for stream in self.streams:
             stream.check()
+
+
+def _size_of(records: Sequence[Record]) -> int:
+    return sum([len(record.event_field) for record in records])

@@ -10,12 +10,13 @@ oldest publication is dropped, and the streams that still need it read the store
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from rusd.base.sizes import SIZES
 from rusd.base.values import frozen
 from rusd.store.watch.encoding import Event
+from rusd.store.watch.history import Record
 from rusd.store.watch.watcher import Watcher
 
 if TYPE_CHECKING:
@@ -25,7 +26,10 @@ MAX_DELIVERIES: Final = SIZES.unsent_deliveries
 MAX_BYTES: Final = SIZES.unsent_bytes
 
 Delivery = tuple[Watcher, Sequence[Event]]
-"""A watcher and its matching events from one revision."""
+"""A watcher and its matching events from one revision.
+
+If there are no events, the watcher's stream has to find them in :attr:`Publication.records`.
+"""
 
 
 @frozen
@@ -40,11 +44,22 @@ class ProgressMark:
 
 
 class Publication:
-    """One revision's events, and the deliveries that each stream has yet to send."""
+    """One revision's events, and the deliveries that each stream has yet to send.
 
-    __slots__ = ("_count", "_recent", "deliveries", "revision", "size")
+    ``records`` has all changes of a large revision, and is None otherwise.
+    """
 
-    def __init__(self, revision: int, size: int, hits: Sequence[Delivery], recent: Recent) -> None:
+    __slots__ = ("_count", "_recent", "deliveries", "records", "revision", "size")
+
+    def __init__(
+        self,
+        revision: int,
+        size: int,
+        hits: Sequence[Delivery],
+        recent: Recent,
+        records: list[Record] | None = None,
+    ) -> None:
+        self.records = records
         self.revision = revision
         self.size = size
         self.deliveries: dict[WatchStream, list[Delivery]] = {}
@@ -76,9 +91,15 @@ class Recent:
     up would have to read the history.
     """
 
-    __slots__ = ("_by_revision", "bytes", "deliveries", "max_bytes", "max_deliveries")
+    __slots__ = ("_by_revision", "_discard", "bytes", "deliveries", "max_bytes", "max_deliveries")
 
-    def __init__(self, max_deliveries: int = MAX_DELIVERIES, max_bytes: int = MAX_BYTES) -> None:
+    def __init__(
+        self,
+        max_deliveries: int = MAX_DELIVERIES,
+        max_bytes: int = MAX_BYTES,
+        discard: Callable[[list[Record]], None] = list.clear,
+    ) -> None:
+        self._discard = discard
         self.max_deliveries = max_deliveries
         self.max_bytes = max_bytes
         self.deliveries = 0
@@ -90,13 +111,13 @@ class Recent:
         self._by_revision[publication.revision] = publication
         self.deliveries += len(publication)
         self.bytes += publication.size
-        for stream in publication.deliveries:
+        for stream in list(publication.deliveries):  # one that has fallen behind removes itself
             stream.published(publication)
         while len(self._by_revision) > 1 and self._is_full():
             oldest = next(iter(self._by_revision.values()))
             # Each of these streams drops its deliveries.  The last one to do so removes `oldest`.
             for stream in list(oldest.deliveries):
-                stream.fall_behind()
+                stream.fall_behind(oldest.revision)
 
     def _is_full(self) -> bool:
         return self.deliveries > self.max_deliveries or self.bytes > self.max_bytes
@@ -106,6 +127,8 @@ class Recent:
         del self._by_revision[publication.revision]
         self.deliveries -= len(publication)
         self.bytes -= publication.size
+        if publication.records:
+            self._discard(publication.records)
 
     def check(self) -> None:
         """Check the running totals.  Raises :class:`AssertionError` if one is wrong."""

@@ -35,6 +35,13 @@ class Responder:
         size = sum(len(record.event_field) for record in previous if record is not None)
         return size > self._hub.sizes.large_previous_bytes
 
+    def piece_bytes(self, watcher: Watcher) -> int:
+        """Return the piece size for a large revision.  If ``fragment`` is set, each piece is one fragment."""
+        sizes = self._hub.sizes
+        if not watcher.fragment:
+            return sizes.piece_bytes
+        return max(self.max_response_bytes, sizes.piece_bytes) - sizes.head_bytes
+
     def single(self, watcher: Watcher, header: Callable[[int], bytes], event: Event) -> bytes:
         """Build the response for a single-event revision.  Nearly all responses take this path."""
         hub = self._hub
@@ -68,3 +75,96 @@ class Responder:
         self._hub.events_sent += events
         if watcher.notify is _DUE:
             watcher.notify = Notify.SKIP_ONE
+
+
+class UnfinishedResponse:
+    """One watcher's next response, holding complete revisions plus the one currently being read."""
+
+    __slots__ = (
+        "events",
+        "fields",
+        "loose_bytes",
+        "open_bytes",
+        "open_events",
+        "open_fields",
+        "open_pieces",
+        "pieces",
+        "revisions",
+        "size",
+    )
+
+    def __init__(self) -> None:
+        self.pieces: list[bytes] = []  # joined events, which come before `fields`
+        self.fields: list[bytes] = []
+        self.loose_bytes = 0  # in fields
+        self.size = 0  # of pieces and fields
+        self.events = 0
+        self.revisions = 0
+        self.open_fields: list[bytes] = []
+        self.open_bytes = 0  # in open_fields
+        self.open_events = 0  # in open_fields and open_pieces
+        self.open_pieces: list[bytes] = []  # what came before open_fields in the same revision
+
+    @property
+    def held(self) -> int:
+        """The total size of the buffered events, in bytes."""
+        return self.size + self.open_bytes + sum(map(len, self.open_pieces))
+
+    def add(self, fields: list[bytes], size: int, revisions: int, piece_bytes: int) -> None:
+        """Add the encoded events from complete revisions.  ``size`` is their total length in bytes."""
+        if self.loose_bytes + size > piece_bytes:
+            self.join()
+        self.fields += fields
+        self.loose_bytes += size
+        self.size += size
+        self.events += len(fields)
+        self.revisions += revisions
+
+    def add_event(self, field: bytes, piece_bytes: int) -> None:
+        """Add an encoded event of the revision that is being read."""
+        if self.open_bytes + len(field) > piece_bytes:
+            self.join_open()
+        self.open_fields.append(field)
+        self.open_bytes += len(field)
+        self.open_events += 1
+
+    def join(self) -> None:
+        """Concatenate ``fields`` and move the result to ``pieces``."""
+        if self.fields:
+            self.pieces.append(b"".join(self.fields))
+            self.fields = []
+            self.loose_bytes = 0
+
+    def join_open(self) -> None:
+        """Concatenate ``open_fields`` and move the result to ``open_pieces``."""
+        if self.open_fields:
+            self.open_pieces.append(b"".join(self.open_fields))
+            self.open_fields = []
+            self.open_bytes = 0
+
+    def end_revision(self, piece_bytes: int) -> None:
+        """Mark the revision that was being read as complete."""
+        if self.open_pieces:
+            self.join()
+            self.join_open()
+            self.pieces += self.open_pieces
+            self.size += sum(map(len, self.open_pieces))
+            self.events += self.open_events
+            self.revisions += 1
+            self.open_pieces = []
+        else:
+            self.add(self.open_fields, self.open_bytes, 1, piece_bytes)
+            self.open_fields = []
+        self.open_bytes = self.open_events = 0
+
+    def take(self, responder: Responder, watcher: Watcher, header: bytes) -> Sequence[Message]:
+        """Remove the complete revisions, and return their messages."""
+        messages: Sequence[Message] = ()
+        if self.pieces:
+            self.join()
+            messages = responder.joined(watcher, header, self.pieces, self.events)
+        elif self.events:
+            messages = responder.encoded(watcher, header, self.fields)
+        self.pieces, self.fields = [], []
+        self.loose_bytes = self.size = self.events = self.revisions = 0
+        return messages

@@ -7,7 +7,8 @@ It returns, in this order:
    requests.  If a new watch has a short backlog that is already cached, it directly follows "created";
 2. a slice of the history, for watchers that are behind (:mod:`rusd.store.watch.catchup`);
 3. new revisions, as one response per watcher and revision.  If many responses are waiting, they are merged
-   (:mod:`rusd.store.watch.batching`).
+   (:mod:`rusd.store.watch.batching`).  A large revision takes several calls
+   (:mod:`rusd.store.watch.large_revision`).
 
 The hub stores a limited number of new revisions, and streams only hold references to them.  If a client is
 too slow, its stream *falls behind*: it drops these references, and watchers with unsent events read them from
@@ -18,7 +19,7 @@ The behaviour matches etcd's (``server/storage/mvcc/watcher.go`` and ``api/v3rpc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +27,8 @@ from rusd.store.watch.batching import Batch, overdue_publications
 from rusd.store.watch.budget import watcher_bytes
 from rusd.store.watch.catchup import CatchUp
 from rusd.store.watch.encoding import Message, control_response, message_size
+from rusd.store.watch.history import Record
+from rusd.store.watch.large_revision import LargeRevision
 from rusd.store.watch.matching import is_empty_range
 from rusd.store.watch.publication import ProgressMark, Publication
 from rusd.store.watch.responder import Responder
@@ -61,6 +64,7 @@ class WatchStream:
         "_fallen_behind",
         "_header",
         "_hub",
+        "_large",
         "_marks",
         "_next_id",
         "_offset",
@@ -103,6 +107,7 @@ class WatchStream:
         self._awaiting_tick: list[Watcher] = []  # not yet checked for periodic progress; the next is last
         self._marks = 0  # the number of progress marks in _pending
         self._batch: Batch | None = None  # covers the first publications in _pending
+        self._large: LargeRevision | None = None  # is sent before anything else from _batch or _pending
         self.has_stalled = False
         """Set by the owner when the stream is not writable.  It is reset when the stream has caught up."""
         self._fallen_behind = False
@@ -275,13 +280,14 @@ class WatchStream:
 
     @property
     def reads_history(self) -> bool:
-        """Whether :meth:`pull` will read the history, which can take a few milliseconds."""
-        return self._fallen_behind or self._catch_up is not None
+        """Whether :meth:`pull` will read the history or a large revision, which can take milliseconds."""
+        return self._fallen_behind or self._catch_up is not None or self._large is not None
 
     @property
     def unfinished_bytes(self) -> int:
-        """The size of the past events that are buffered in incomplete responses."""
-        return 0 if self._catch_up is None else self._catch_up.held
+        """The size of the events that are buffered in incomplete responses."""
+        held = 0 if self._catch_up is None else self._catch_up.held
+        return held if self._large is None else held + self._large.held
 
     def pull(self, budget_bytes: int, room_bytes: int = 0, may_batch: bool = True) -> list[Message]:
         """Return the next encoded ``WatchResponse`` messages, in order, totalling about ``budget_bytes``.
@@ -302,18 +308,20 @@ class WatchStream:
         if self._queued:
             messages += self._queued
             self._queued.clear()
-        if self._fallen_behind:
+        if self._fallen_behind and not self._pending:
             self._read_history_instead()
             self.history_steps = self._hub.sizes.catch_up_steps
         if self._catch_up:
             messages += self._take_history(budget_bytes, room_bytes)
-        if self._pending and not self._fallen_behind:
+        if self._pending and self._large is None:
             if may_batch and len(self._pending) > 1 and (self.has_stalled or len(self.watchers) > 1):
                 self._begin_batch()
             if self._batch is None:
                 self._take_pending(messages, budget_bytes)
             else:
                 self._take_batch(self._batch, messages, budget_bytes)
+        if self._large is not None:
+            self._take_large(self._large, messages, budget_bytes)
         self.woken = self.has_output
         if not self.woken:
             self.has_stalled = False
@@ -329,16 +337,24 @@ class WatchStream:
     def _take_batch(self, batch: Batch, messages: list[Message], budget: int) -> None:
         budget -= sum(map(message_size, messages))
         too_large = batch.take(messages, budget, self._responder, self._hub.history, self._header)
-        if too_large is not None:
-            too_large.prompt = True
-            self._leave_for_history(too_large)
         self.history_steps += batch.steps
         batch.steps = 0
-        if batch.is_sent:
+        if too_large is not None:
+            self._begin_large([event.record for event in too_large[1]], [too_large[0]])
+        elif batch.is_sent:
             for publication in batch.publications:
                 publication.taken_by(self)
             del self._pending[: len(batch.publications)]
             self._batch = None
+
+    def _begin_large(self, records: Sequence[Record], watchers: Sequence[Watcher]) -> None:
+        self._large = LargeRevision(records, watchers, self._hub.sizes)
+
+    def _take_large(self, large: LargeRevision, messages: list[Message], budget: int) -> None:
+        messages += large.step(self._hub.history, self._responder, self._header(large.revision), budget)
+        self.history_steps += self._hub.sizes.catch_up_steps
+        if large.is_sent:
+            self._large = None
 
     def _take_history(self, budget: int, room: int) -> list[Message]:
         assert self._catch_up is not None
@@ -366,7 +382,7 @@ class WatchStream:
                 self._report_progress(item, messages)
             else:
                 spent = self._take_publication(item, messages, spent, budget)
-                if self._offset:
+                if self._offset or self._large is not None:
                     break
                 item.taken_by(self)
             done += 1
@@ -375,7 +391,8 @@ class WatchStream:
     def _take_publication(self, item: Publication, messages: list[Message], spent: int, budget: int) -> int:
         """Append this stream's responses for one publication, and return the updated total of bytes spent.
 
-        If the budget runs out first, ``_offset`` records where the next call resumes.
+        If the budget runs out first, or a response has to be encoded in slices, ``_offset`` records where the
+        next call resumes.
         """
         revision = item.revision
         deliveries = item.deliveries[self]
@@ -391,10 +408,14 @@ class WatchStream:
                 message = self._responder.single(watcher, self._header, events[0])
                 messages.append(message)
                 spent += len(message)
-            elif self._responder.is_large(watcher, events):
-                watcher.prompt = True
-                self._leave_for_history(watcher)
-                continue
+            elif not events or self._responder.is_large(watcher, events):
+                if events:
+                    self._begin_large([event.record for event in events], [watcher])
+                else:  # these deliveries come last
+                    rest = [each for each, _ in deliveries[offset:] if each.state is _LIVE]
+                    self._begin_large(item.records or (), [each for each in rest if each.next <= revision])
+                self._offset = offset
+                return spent
             else:
                 responses = self._responder.published(watcher, self._header(revision), events)
                 messages += responses
@@ -461,15 +482,18 @@ class WatchStream:
 
     def published(self, publication: Publication) -> None:
         """Add a publication with deliveries for this stream."""
-        self._pending.append(publication)
+        if self._fallen_behind:
+            publication.taken_by(self)
+        else:
+            self._pending.append(publication)
         self._notify()
 
-    def fall_behind(self) -> None:
-        """Drop the pending publications, and have the next :meth:`pull` read the history instead.
+    def fall_behind(self, revision: int = 0) -> None:
+        """Drop the pending publications from ``revision`` on, and have :meth:`pull` read the history instead.
 
-        Called when the hub does not keep a publication that this stream needs.
+        Called when the hub does not keep a publication that this stream needs.  Earlier ones are still sent.
         """
-        self._release_pending()
+        self._release_pending(revision)
         self._fallen_behind = True
         self._notify()
 
@@ -527,18 +551,21 @@ class WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
-    def _release_pending(self) -> None:
-        for item in self._pending:
+    def _release_pending(self, first_revision: int = 0) -> None:
+        pending = self._pending
+        while pending and pending[-1].revision >= first_revision:
+            item = pending.pop()
             if isinstance(item, Publication):
                 item.taken_by(self)
-        self._pending.clear()
-        self._batch = None
-        self._offset = self._marks = 0
+            else:
+                self._marks -= 1
+        if not pending or self._batch is not None:  # otherwise the first publication is still being sent
+            self._batch = self._large = None
+            self._offset = 0
 
     def _read_history_instead(self) -> None:
         # This is done here rather than in fall_behind(), which the hub may call for thousands of streams
-        # without yielding.  Publications that arrived since then are also dropped and read from the history.
-        self._release_pending()
+        # without yielding.
         behind = (
             watcher
             for watcher in self.watchers.values()

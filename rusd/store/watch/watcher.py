@@ -59,7 +59,6 @@ class Watcher:
         "next",
         "notify",
         "prev_kv",
-        "prompt",
         "range_end",
         "start",
         "state",
@@ -82,7 +81,6 @@ class Watcher:
         self.accepts = PUTS | DELETES
         self.notify = Notify.OFF
         self.prev_kv = False
-        self.prompt = False  # catching up only because a revision was too large to send in one step
         self.buffered = 0  # after falling behind: how many revisions etcd would still send one by one
         self.fragment = False
 

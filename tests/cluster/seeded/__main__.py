@@ -6,6 +6,7 @@ Prints one line for each seed that fails.  With a single seed, it prints the err
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import sys
 import traceback
@@ -15,6 +16,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from typing import Any
 
+from rusd.testing.garbage import tune_collector
 from tests.cluster.seeded.long_jobs import reach
 from tests.cluster.seeded.long_jobs.run import MAX_STEPS, Result, run_with_long_jobs
 from tests.cluster.seeded.run import play, run_with_administrator, run_with_operator
@@ -68,6 +70,8 @@ def main() -> int:
     seeds = range(int(first), int(end or int(first) + 1))
     play_one = partial(attempt, options.run or run_with_operator, shows_trace=len(seeds) == 1)
     failed, results = 0, []
+    gc.freeze()
+    tune_collector()
     with ProcessPoolExecutor(options.processes) as pool:
         for seed, outcome in zip(seeds, pool.map(play_one, seeds), strict=True):
             if isinstance(outcome, str):

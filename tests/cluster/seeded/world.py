@@ -100,7 +100,9 @@ class World:
         try:
             yield
         except Exception as error:
-            error.add_note("\n".join(["What happened, with the simulated time in seconds:", *self.trace]))
+            exits = [f"{each.name} exited with {each.failure!r}" for each in self.members if each.failure]
+            lines = ["What happened, with the simulated time in seconds:", *self.trace, *exits]
+            error.add_note("\n".join(lines))
             raise
 
     async def pause(self, max_seconds: float) -> None:

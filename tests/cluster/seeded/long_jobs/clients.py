@@ -6,6 +6,7 @@ import itertools
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 import attrs
@@ -14,12 +15,14 @@ from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
+from rusd.base.sizes import SIZES
+from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Code, StatusError
 from rusd.rpc.net import connect
 from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.store.state import StateMachine
 from rusd.testing import ListSink, TrioClock, make_environment
-from tests.cluster.seeded.long_jobs.model import COMPACTED, FUTURE, NO_LEASE
+from tests.cluster.seeded.long_jobs.model import COMPACTED, FUTURE, NO_LEASE, Model
 from tests.cluster.seeded.long_jobs.oracle import Oracle
 from tests.cluster.seeded.long_jobs.plan import Plan
 from tests.cluster.seeded.long_jobs.reach import Reach
@@ -30,6 +33,8 @@ from tests.support.calls import ConnectedCalls, Stream
 from tests.support.cluster import Machine
 
 _SMALL_WINDOW = attrs.evolve(DEFAULT_LIMITS, stream_window=8192)
+
+_WRITERS = ("put", "bulk", "write", "delete", "lease", "compact")
 
 _TRANSIENT = (
     *NO_LOGIN,
@@ -107,9 +112,20 @@ class Jobs:
 
     async def _write(self, connection: Connection, name: str, request: Message) -> bool:
         """Make a write, check its response or its error, and return whether it succeeded."""
-        start = self._oracle.start()
+        start, patience = self._oracle.start(), trio.CancelScope()
+
+        async def give_up_if_lost() -> None:
+            """Don't wait for the server's timeout, during which there would be little load."""
+            await trio.sleep(0.3)
+            if not any(self._oracle.outcomes(start, request)):
+                patience.cancel()
+            await trio.sleep_forever()
+
         try:
-            response = await connection.ask(name, request)
+            with patience:
+                response = await with_background(give_up_if_lost, partial(connection.ask, name, request))
+            if patience.cancelled_caught:
+                raise StatusError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
         except StatusError as error:
             if error.message not in (COMPACTED, FUTURE, NO_LEASE):
                 raise
@@ -215,8 +231,15 @@ class Jobs:
     async def watch(self, connection: Connection) -> None:
         """Open some watches, and read until they have all events from the next second or so."""
         model, replaced = self._oracle.model, self._reach.replaced[connection.machine]
-        snapshots = len(replaced)
-        watches = Watches(model, lambda: self._plan.drops_unsent_events or len(replaced) > snapshots)
+        snapshots, first = len(replaced), connection.machine.state.store.current_revision
+
+        def may_lose_events() -> bool:
+            """Return whether a snapshot has arrived, or the unsent events may have exceeded their limit."""
+            changes = (change for each in range(first, model.revision + 1) for change in model.changes[each])
+            size = sum(change.kv.ByteSize() + 16 for change in changes)
+            return len(replaced) > snapshots or self._plan.drops_unsent_events or size > SIZES.unsent_bytes
+
+        watches = Watches(model, may_lose_events)
         async with connection.stream("Watch/Watch") as stream:
             for watch_id in range(1, self._random.randint(2, 4)):
                 request = self._requests.watch(watch_id, self._any_revision())
@@ -265,8 +288,9 @@ class Jobs:
 class Clients:
     """Runs the clients of ``plan``.  New jobs avoid the machines in ``unhealthy``."""
 
-    def __init__(self, world: World, plan: Plan, jobs: Jobs, reach: Reach) -> None:
+    def __init__(self, world: World, plan: Plan, jobs: Jobs, reach: Reach, model: Model) -> None:
         self._world = world
+        self._model = model
         self._random = world.random
         self._plan = plan
         self._jobs = jobs
@@ -300,6 +324,9 @@ class Clients:
         async def pace() -> None:
             if client.is_stalled and next(reads):
                 await self._resumed.wait()
+            elif is_slow and self._lags(machine):  # so that a snapshot arrives in the middle of the stream
+                with trio.move_on_after(1):
+                    await self._world.cluster.until(lambda: not self._lags(machine))
             elif is_slow and self._random.random() < 0.2:
                 await self._world.pause(0.03 if client.job == "watch" else 0.3)
 
@@ -310,14 +337,24 @@ class Clients:
         async with connect(self._environment, "127.0.0.1", machine.port, log, limits) as raw:
             yield Connection(raw, machine, user, pace)
 
+    def _lags(self, machine: Machine) -> bool:
+        """Return whether a member lacks so many entries that it may need a snapshot."""
+        return self._model.index - machine.replica.core.node.last_index > 4
+
+    def _choose_member(self, client: Client, healthy: list[Machine]) -> Machine:
+        """Send most writers to members that keep up, and most readers to those that may get a snapshot."""
+        if client.is_steady and self._favourite in healthy:
+            return self._favourite
+        preferred = [machine for machine in healthy if self._lags(machine) != (client.job in _WRITERS)]
+        return self._random.choice(preferred if preferred and self._random.random() < 0.7 else healthy)
+
     async def _keep_calling(self, client: Client) -> None:
         while not self._resumed.is_set():
             await self._world.pause(0.02 if client.is_steady else 1 if client.is_stalled else 0.3)
             healthy = [machine for machine in self._world.serving() if machine not in self.unhealthy]
             if not healthy:
                 continue
-            is_loyal = client.is_steady and self._favourite in healthy
-            client.machine = self._favourite if is_loyal else self._random.choice(healthy)
+            client.machine = self._choose_member(client, healthy)
             with suppress(ConnectionError):
                 async with self.connect(client.machine, client) as connection:
                     while await self._call(client, connection) and client.is_steady:

@@ -32,18 +32,37 @@ class MemberFaults:
             await self._world.pause(0.4)
             machine = await self._choose_victim()
             if machine not in self._victims:
-                async with self.inject(self._random.choice((*OUTAGES, "pause", "full disk")), machine):
+                async with self.inject(
+                    self._random.choice((*OUTAGES, "pause", "partition", "full disk")), machine
+                ):
                     await self._world.pause(1.0)
+
+    async def interrupt_transfers(self) -> None:
+        """Make two of five members need a snapshot.  Then stall a transfer until its sender needs one too."""
+        leader = self._world.leader()
+        first, second = self._random.sample([each for each in self._world.members if each is not leader], 2)
+        async with self.inject("partition", first), self.inject("partition", second):
+            await trio.sleep(0.8)
+        receiver = await self._find("receiving a snapshot", 1.0)
+        if receiver is not None and (leader := self._world.leader()) not in (None, receiver):
+            async with self.inject("pause", receiver):
+                async with self.inject("partition", leader):
+                    await trio.sleep(1.6)
+                await self._world.pause(1.0)
+
+    async def _find(self, job: str, seconds: float) -> Machine | None:
+        """Wait for a member that is in the middle of ``job``."""
+        with trio.move_on_after(seconds):
+            while True:
+                for machine in self._world.members:
+                    if job in self._reach.jobs(machine):
+                        return machine
+                await trio.sleep(0.005)
+        return None
 
     async def _choose_victim(self) -> Machine:
         """Prefer a member that is in the middle of some kind of job, because many jobs are brief."""
-        job = self._random.choice(JOBS)
-        for _ in range(20):
-            for machine in self._world.members:
-                if job in self._reach.jobs(machine):
-                    return machine
-            await trio.sleep(0.01)
-        return self._random.choice(self._world.members)
+        return await self._find(self._random.choice(JOBS), 0.2) or self._random.choice(self._world.members)
 
     @asynccontextmanager
     async def inject(self, fault: str, machine: Machine) -> AsyncIterator[None]:
@@ -69,6 +88,11 @@ class MemberFaults:
             self._scheduler.suspended.discard(machine)
         if fault == "partition":
             world.cluster.heal()
+        if fault in ("pause", "partition") and self._random.random() < 0.8:
+            # Otherwise the entries that wait in the network's buffers would spare the member a snapshot.
+            for other in world.members:
+                if other is not machine and other not in self._scheduler.suspended:
+                    world.cluster.network.reset_connections(machine.name, other.name)
         machine.disk.capacity = math.inf
         world.log(f"the {fault} at {machine.name} ends")
         await world.start(machine)

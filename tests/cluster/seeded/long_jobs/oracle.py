@@ -6,6 +6,7 @@ A failed check raises :class:`AssertionError`.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterator
 from contextlib import closing
 from itertools import zip_longest
 from typing import NamedTuple
@@ -60,16 +61,19 @@ class Oracle:
         """Call this before sending a request."""
         return Start(self.model.index, self.seen_revision, self._seen_compaction)
 
+    def outcomes(self, start: Start, request: Message) -> Iterator[tuple[int, Message | str]]:
+        """Yield the index and the expected response of each entry since ``start`` that has ``request``."""
+        for index in range(start.index + 1, self.model.index + 1):
+            outcome = self.model.outcomes.get(index)
+            if outcome is not None and outcome.request == request:
+                yield index, outcome.response
+
     def check_write(self, start: Start, request: Message, response: Message | str) -> None:
         """Check a write's response or error message."""
         model = self.model
         revision = None if isinstance(response, str) else response.header.revision
         expected = None
-        for index in range(start.index + 1, model.index + 1):
-            outcome = model.outcomes.get(index)
-            if outcome is None or outcome.request != request:
-                continue
-            expected = outcome.response
+        for index, expected in self.outcomes(start, request):
             if expected != _without_headers(response):
                 continue
             if revision is None:

@@ -20,7 +20,6 @@ _SMALL_SIZES = {
     "part_bytes": (4000, 30_000),
     "stream_keys": (10, 25),
     "publish_at_once": (2, 10, 30),
-    "slice_bytes": (10_000, 50_000),
     "slice_revisions": (1, 5),
     "chunk_records": (30, 70),
     "compaction_records": (20, 37, 90),
@@ -103,20 +102,28 @@ class Plan:
 def choose_plan(chance: random.Random) -> Plan:
     """Choose a plan.  Each seed omits some kinds of call, because one kind can hide another's bug."""
     sizes = {name: chance.choice(small) for name, small in _SMALL_SIZES.items()}
-    for name in chance.sample([name for name in sizes if name != "apply_records"], 6):
-        del sizes[name]
+    # A large apply budget would make the run slow, and a sort needs more than one sample of each run.
+    for name in chance.sample([name for name in sizes if name not in ("apply_records", "sample_every")], 6):
+        del sizes[name]  # it keeps its default
     if chance.random() < 0.25:
         sizes |= {"unsent_bytes": chance.choice((500, 20_000)), "unsent_deliveries": chance.choice((3, 30))}
-    steady = ["bulk"] * (8 if chance.random() < 0.3 else 0) + ["hash"] * (3 if chance.random() < 0.25 else 0)
+        sizes["large_revisions_bytes"] = chance.choice((10_000, 100_000))
+    value_bytes = chance.choice((10, 200, 2000, 2000))
+    sizes["slice_bytes"] = (value_bytes + 40) * chance.choice((15, 60))
+    steady = ["bulk"] * (8 if chance.random() < 0.22 else 0) + ["hash"] * (3 if chance.random() < 0.25 else 0)
+    if "bulk" in steady:  # otherwise the history would grow faster than the jobs can read it
+        for name in {"slice_bytes", "chunk_records", "compaction_records", "hash_records"} & sizes.keys():
+            sizes[name] *= 3
     return Plan(
-        members=chance.choice((1, 3, 3, 3)),
+        members=chance.choices((1, 3, 5), (20, 75, 5))[0],
         keys=chance.randint(150, 300),
-        value_bytes=chance.choice((10, 200, 1500)),
+        value_bytes=value_bytes,
         sizes=Sizes(**sizes),
         settings={
             "snapshot_count": chance.choice((1, 10, 40, 10_000)),
-            "snapshot_catchup_entries": chance.choice((2, 10, 30)),
+            "snapshot_catchup_entries": chance.choice((2, 5, 20)),
             "compaction_batch_limit": chance.choice((50, 130, 1000)),
+            "compaction_sleep_interval": chance.choice((0.01, 0.04)),
         },
         uses_access_control=chance.random() < 0.25,
         clients=["put", "compact", *(job for job in _OPTIONAL_CLIENTS if chance.random() < 0.55)],

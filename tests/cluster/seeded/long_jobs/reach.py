@@ -34,6 +34,7 @@ IMPOSSIBLE = {
     ("receiving a snapshot", "receiving a snapshot"),
     ("installing a snapshot", "writing a snapshot"),
     ("installing a snapshot", "receiving a snapshot"),
+    ("sending a snapshot", "receiving a snapshot"),  # a member that lacks committed entries can't lead
 }
 """Pairs of what begins and what is in progress."""
 
@@ -94,7 +95,8 @@ class Reach:
             self.replaced[machine] = []
         elif store is not machine.state.store:
             self.replaced[machine].append(store)
-            self.pairs.update(("installing a snapshot", kind) for kind in {kind for kind, _ in before})
+            interrupted = {kind for kind, _ in before} - {"receiving a snapshot"}
+            self.pairs.update(("installing a snapshot", kind) for kind in interrupted)
 
     def _current_jobs(self, machine: Machine) -> set[Job]:
         components, calls = machine.components, self._calls[machine]

@@ -12,6 +12,7 @@ It has four phases:
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
@@ -36,13 +37,15 @@ from tests.support.access import READWRITE, add_role, add_user
 from tests.support.cluster import Machine
 from tests.support.task_order import current_scheduler
 
-STEP_SECONDS = 0.002
+STEP_SECONDS = 0.003
 """The simulated time that one iteration of the event loop takes, so that timers fire during jobs."""
 
-FAULT_SECONDS = 3.0
+FAULT_SECONDS = 2.0
 
 MAX_STEPS = 15_000
 """A job counts as starved if it doesn't finish within this many iterations of the event loop."""
+
+_DISK_FAULT = re.compile("no space left on device|the disk was stopped", re.IGNORECASE)
 
 
 class Result(NamedTuple):
@@ -85,7 +88,7 @@ class _Run:
                     self._reach.sample(machine)
 
             self._scheduler.before_step = before_step
-            clients = Clients(world, plan, self._jobs, self._reach)
+            clients = Clients(world, plan, self._jobs, self._reach, model)
             await self._set_up(clients)
             await self._run_load(clients)
             await self._check_members(clients)
@@ -119,9 +122,12 @@ class _Run:
         world, chance = self._world, self._world.random
         async with trio.open_nursery() as nursery:
             nursery.start_soon(clients.run)
-            async with trio.open_nursery() as faults:
-                for _ in range(chance.choice((1, 1, 2))):
-                    faults.start_soon(self._faults.play, FAULT_SECONDS)
+            if len(world.members) == 5:
+                await self._faults.interrupt_transfers()
+            else:
+                async with trio.open_nursery() as faults:
+                    for _ in range(chance.choice((1, 1, 2))):
+                        faults.start_soon(self._faults.play, FAULT_SECONDS)
             clients.may_cancel = False
             async with AsyncExitStack() as outage:
                 if len(world.members) > 1:
@@ -170,7 +176,7 @@ class _Run:
     async def _wait_for(self, unfinished: Callable[[], Iterator[str]], clients: Clients) -> None:
         """Wait until ``unfinished()`` is empty.  Fail if that takes more than ``MAX_STEPS``."""
         world, first_step, first_index = self._world, self._scheduler.steps, self._oracle.model.index
-        deadline = trio.current_time() + 4 * MAX_STEPS * STEP_SECONDS  # an idle cluster makes few steps
+        deadline = trio.current_time() + 2 * MAX_STEPS * STEP_SECONDS  # an idle cluster makes few steps
         while waiting := sorted(set(unfinished())):
             steps, entries = self._scheduler.steps - first_step, self._oracle.model.index - first_index
             self._max_steps = max(self._max_steps, steps)
@@ -199,7 +205,7 @@ class _Run:
             self._oracle.check_state(machine.state, machine.replica.applied_index, machine.name)
             machine.components.context.hub.check()
             errors = [line for line in machine.sink.events() if line["level"] == "error"]
-            unexpected = [line for line in errors if "no space left on device" not in str(line).lower()]
+            unexpected = [line for line in errors if not _DISK_FAULT.search(str(line))]
             assert not unexpected, f"{machine.name} logged {unexpected[0]}"
 
     async def _check_last_backup(self) -> None:

@@ -1,0 +1,76 @@
+"""Encodes the responses for a revision that is too large for one time slice.
+
+The changes come from the revision's publication, not from the history.  So a compaction can neither cancel
+the watchers nor has to wait for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from rusd.base.sizes import Sizes
+from rusd.store.watch.encoding import STEP_BYTES, Event, Message
+from rusd.store.watch.history import History, Record
+from rusd.store.watch.matching import Matcher
+from rusd.store.watch.responder import Responder, UnfinishedResponse
+from rusd.store.watch.watcher import DELETES, PUTS, Watcher, WatcherState
+
+
+class LargeRevision:
+    """Builds one response for each of ``watchers``, which are live, from the ``records`` of one revision."""
+
+    def __init__(self, records: Sequence[Record], watchers: Sequence[Watcher], sizes: Sizes) -> None:
+        self.revision = records[0].mod_revision
+        self.held = 0
+        """The total size of the unfinished responses, in bytes."""
+        self._records = records
+        self._position = 0
+        self._sizes = sizes
+        self._responses: dict[Watcher, UnfinishedResponse] = {}  # the first watcher's is last
+        self._matcher: Matcher[Watcher] = Matcher()
+        self._unregistered = list(watchers)
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether all responses have been taken."""
+        return not self._responses and not self._unregistered
+
+    def step(self, history: History, responder: Responder, header: bytes, budget: int) -> list[Message]:
+        """Do the work of one time slice.  Return the finished responses, up to about ``budget`` bytes."""
+        for _ in range(min(self._sizes.leaving_at_once, len(self._unregistered))):
+            watcher = self._unregistered.pop()
+            self._responses[watcher] = UnfinishedResponse()
+            self._matcher.add(watcher.key, watcher.range_end, watcher)
+        if not self._unregistered:
+            self._collect(history, responder)
+        return self._take(responder, header, budget) if self._position == len(self._records) else []
+
+    def _collect(self, history: History, responder: Responder) -> None:
+        steps: int = self._sizes.catch_up_steps
+        for record in self._records[self._position : self._position + steps]:
+            self._position += 1
+            steps -= 1
+            event, kind = Event(record), DELETES if record.tombstone else PUTS
+            for watcher in self._matcher.find(record.key):
+                if watcher.accepts & kind:
+                    field = event.field(history, watcher.prev_kv)
+                    self._responses[watcher].add_event(field, responder.piece_bytes(watcher))
+                    self.held += len(field)
+                    steps -= 1 + len(field) // STEP_BYTES
+            if steps <= 0:
+                return
+
+    def _take(self, responder: Responder, header: bytes, budget: int) -> list[Message]:
+        messages: list[Message] = []
+        for _ in range(min(self._sizes.leaving_at_once, len(self._responses))):
+            watcher, response = self._responses.popitem()
+            size = response.held
+            self.held -= size
+            if watcher.state is WatcherState.LIVE:  # it may have been cancelled in the meantime
+                response.end_revision(self._sizes.piece_bytes)
+                messages += response.take(responder, watcher, header)
+                watcher.next = self.revision + 1
+            budget -= size
+            if budget <= 0:
+                break
+        return messages
