@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -38,6 +41,35 @@ def test_a_cluster_survives_an_operator(seed: int) -> None:
 )
 def test_no_client_sees_a_partial_change_of_permissions(seed: int) -> None:
     play(run_with_administrator, seed)
+
+
+def run_long_jobs(seeds: str, *options: str) -> str:
+    """Run these seeds in a new process, which has a fixed hash seed, and return its output."""
+    command = [sys.executable, "-m", "tests.cluster.seeded", "--long-jobs", seeds, *options]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, (
+        f"{done.stdout}{done.stderr}To see a trace, run: {' '.join(command[:4])} SEED"
+    )
+    return done.stdout
+
+
+@pytest.mark.full
+@pytest.mark.hang_seconds(600)
+@pytest.mark.parametrize("first", range(0, 48, 6))
+def test_long_jobs_are_safe_together(first: int) -> None:
+    assert "6 of 6 seeds pass" in run_long_jobs(f"{first}:{first + 6}")
+
+
+@pytest.mark.full
+@pytest.mark.hang_seconds(600)
+def test_a_seed_of_long_jobs_replays_exactly() -> None:
+    """The output has a fingerprint of each run.  With two processes, the seeds have other predecessors."""
+    assert run_long_jobs("48:51") == run_long_jobs("48:51", "--processes", "2")
+
+
+@pytest.mark.long
+def test_long_jobs_are_safe_in_every_possible_pair() -> None:
+    assert "\n0 possible pairs never occurred" in run_long_jobs("0:2000", "--processes", "2")
 
 
 @pytest.mark.long

@@ -153,10 +153,8 @@ async def test_transfers_that_fail_again_and_again_do_not_stop_compactions(autoj
     async with forgetful_cluster("a", "b", "c", compaction_batch_limit=10) as cluster:
         leader, absent = await leave_behind(cluster, running=True)
         store, began = leader.state.store, trio.Event()
-        waiting_at_each_try: list[int] = []
 
         async def stall(_message: Message, _header: bytes, _chunks: AsyncIterator[bytes]) -> None:
-            waiting_at_each_try.append(len(store.compactions))
             began.set()
             await trio.sleep(1)
             raise PeerError("the peer stopped reading the snapshot")
@@ -167,8 +165,8 @@ async def test_transfers_that_fail_again_and_again_do_not_stop_compactions(autoj
         compaction = CompactionRequest(revision=store.current_revision)
         await leader.replica.propose_and_wait(RequestKind.COMPACT, compaction)
         assert store.compactions
-        await cluster.until(lambda: len(waiting_at_each_try) == 2)
-        assert waiting_at_each_try == [0, 0]
+        with trio.fail_after(2):  # during the second try
+            await cluster.until(lambda: not store.compactions)
         assert installed(absent) == 0
 
 

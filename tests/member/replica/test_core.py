@@ -430,6 +430,21 @@ def test_an_entry_that_is_applied_in_steps_holds_back_those_behind_it(make: Make
     assert behind.outcome == (b"b", None)
 
 
+def test_no_entry_begins_while_a_task_waits_for_the_state_between_entries(make: Make) -> None:
+    replica = make().lead()
+    first, second = replica.put(b"slow"), replica.put(b"slow")
+    replica.persist()
+    replica.core.apply(100)
+    with replica.core.pausing_between_entries():
+        for _ in range(20):
+            assert replica.core.apply(100)
+        assert first.outcome is not None
+        assert replica.core.between_entries
+    while replica.core.apply(100):
+        pass
+    assert second.outcome is not None
+
+
 def test_a_refusal_in_a_later_step_is_reported(make: Make) -> None:
     replica = make().lead()
     refused, fine = replica.put(b"slow refuse"), replica.put(b"k")
