@@ -47,8 +47,8 @@ def test_an_earlier_compaction_runs_during_a_dump_and_a_hash_without_changing_th
         hashing.step(4)
 
     assert dumped(dump, advance) == dumped(quiet.dump())
-    while not compaction.step():
-        pass
+    finish(compaction.steps(ENDLESS))
+    assert compaction.done
     while not hashing.step():
         assert later.waits
     assert hashing.result == expected_hash.result

@@ -21,6 +21,7 @@ from typing import NamedTuple
 import trio
 
 from etcdpb import rpc_pb2
+from rusd.member.replica import Replica
 from rusd.member.storage import SnapshotMarker
 from rusd.server.bootstrap.creating import create_member, replay
 from rusd.server.bootstrap.founding import found
@@ -44,6 +45,9 @@ FAULT_SECONDS = 2.0
 
 MAX_STEPS = 15_000
 """A job counts as starved if it doesn't finish within this many iterations of the event loop."""
+
+MAX_ENTRIES = 20
+"""A job also counts as starved if this many entries are applied while it waits to begin."""
 
 _DISK_FAULT = re.compile("no space left on device|the disk was stopped", re.IGNORECASE)
 
@@ -74,6 +78,7 @@ class _Run:
         self._jobs = Jobs(world, self._plan, self._oracle, self._reach)
         self._faults = MemberFaults(world, self._scheduler, self._reach)
         self._max_steps = 0
+        self._overtaken = ""
 
     async def play(self) -> Result:
         world, plan, model = self._world, self._plan, self._oracle.model
@@ -107,6 +112,24 @@ class _Run:
         machine.sizes = self._plan.sizes
         machine.node_class = self._oracle.node_class
         machine.after_slice = self._reach.after_slice
+        machine.on_start = self._count_entries_that_overtake
+
+    def _count_entries_that_overtake(self, replica: Replica) -> None:
+        """Note each job that waits for the end of an entry, and is overtaken by too many others.
+
+        The limit on steps rarely notices this, because such a job gets through by chance after a while.
+        """
+        wait = replica.wait_between_entries
+
+        async def counted_wait() -> None:
+            # The members never change, so only a snapshot from the leader brings a configuration.
+            first, snapshots = replica.applied_index, replica.core.applied_configurations
+            await wait()
+            entries = replica.applied_index - first
+            if entries > MAX_ENTRIES and replica.core.applied_configurations == snapshots:
+                self._overtaken = f"{trio.lowlevel.current_task().name} waited for {entries} entries"
+
+        replica.wait_between_entries = counted_wait
 
     async def _set_up(self, clients: Clients) -> None:
         machine = self._world.members[0]
@@ -187,6 +210,7 @@ class _Run:
                 if machine not in clients.unhealthy:
                     await world.start(machine)  # raises the error of a server that has crashed
             await trio.sleep(0.05)
+        assert not self._overtaken, self._overtaken
 
     # -- the end ----------------------------------------------------------------------
 
