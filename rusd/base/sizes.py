@@ -106,7 +106,7 @@ class Sizes:
     many_events: int = 500
     """If a watcher matches more changes of one revision than this, its response is encoded in steps."""
     large_revisions_bytes: int = 256 << 20
-    """The memory limit for such revisions while they wait for slow streams."""
+    """The memory limit for unsent revisions that are encoded in steps.  Later ones may use half as much."""
     large_previous_bytes: int = 512 << 10
     """If a revision's previous values exceed this size, they are looked up and encoded incrementally."""
     batch_revisions: int = 1000

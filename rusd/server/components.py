@@ -368,7 +368,6 @@ def _has_started(core: Core, machine: StateMachine, member_id: int) -> bool:
 def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObserver:
     """Create the components that react to state changes, and register the observer that notifies them."""
     config, machine = inputs.config, inputs.member.machine
-    sizes = machine.sizes
     compactor = Compactor(
         inputs.environment.clock,
         inputs.log,
@@ -382,13 +381,7 @@ def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObse
         compactor.add(job)
     machine.observer = observer = ServerObserver(
         machine,
-        hub=WatchHub(
-            machine.store,
-            max_deliveries=sizes.unsent_deliveries,
-            max_bytes=sizes.unsent_bytes,
-            sizes=sizes,
-            discard=replication.work.discard,
-        ),
+        hub=WatchHub(machine.store, sizes=machine.sizes, discard=replication.work.discard),
         lessor=Lessor(
             machine.leases,
             checkpoints="LeaseCheckpoint" in config.enabled_features,

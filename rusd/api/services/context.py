@@ -12,7 +12,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.api.services.etcd_bugs import EtcdBug, EtcdBugs
 from rusd.base.byte_sizes import readable_size
-from rusd.base.steps import Steps, TimeBudget
+from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
 from rusd.base.tasks.serial_queue import pass_point
 from rusd.base.tasks.timeouts import finish_by
 from rusd.base.values import frozen
@@ -188,12 +188,10 @@ class Context:
 
     async def finish_compactions(self) -> None:
         """Wait until all compactions so far have removed their records."""
-        if self.wait_for_compactions is not None:
+        if self.wait_for_compactions is None:
+            finish(self.machine.store.compaction_steps(ENDLESS))
+        else:
             await self.wait_for_compactions()
-            return
-        job, budget = self.machine.store.last_compaction, TimeBudget(0, self.work.sizes)
-        while job is not None and not job.done:
-            await self.work.run(job.steps(budget), budget)
 
     async def pass_point(self, point: str) -> None:
         """Trigger a crash point.  A sleep injected there delays only the calling task."""

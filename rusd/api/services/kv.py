@@ -23,7 +23,6 @@ from rusd.api.services.encoding import (
     txn_response,
 )
 from rusd.api.services.etcd_bugs import EtcdBug
-from rusd.api.services.header import HeaderWriter
 from rusd.api.services.long_message import LongMessage
 from rusd.api.services.open_deletes import needs_guards_steps, run_guarded
 from rusd.api.services.quota import put_cost, txn_cost, txn_cost_steps
@@ -199,7 +198,9 @@ class KVService:
             since = self._check_range(call, request)
             await self._context.pass_point("beforeRangeStreamChunk")
             if request.count_only:
-                await self._stream_count(request, responses)
+                result = await self._evaluate(request)
+                chunks = _RangeChunks(self._context, request, responses, result.revision)
+                await chunks.send([], total=result.count)
             elif request.sort_target == SORT_BY_KEY:
                 await self._stream_by_key(request, responses)
             else:
@@ -216,17 +217,13 @@ class KVService:
         """Get the store in the first step, because a snapshot can replace it until that step pins it."""
         return (yield from evaluate_steps(self._store, request, budget))
 
-    async def _stream_count(self, request: RangeRequest, responses: Responses) -> None:
-        result = await self._evaluate(request)
-        await self._chunks(request, responses, result.revision).send([], total=result.count)
-
     async def _stream_by_key(self, request: RangeRequest, responses: Responses) -> None:
         """Read and send one chunk at a time, so that the whole range is never in memory.
 
         The stream holds no pin, because its client can stall.  Instead, each chunk comes from the member's
         current store.  After a snapshot, that store has the same keys at the stream's revision.
         """
-        chunks = self._chunks(request, responses, self._store.current_revision)
+        chunks = _RangeChunks(self._context, request, responses, self._store.current_revision)
         at = self._store.check_readable(request.revision)
         counting = RangeRequest(key=request.key, range_end=request.range_end, revision=at, count_only=True)
         total = (await self._evaluate(counting)).count
@@ -254,7 +251,7 @@ class KVService:
         So if the range has more than ten keys, it skips some and sends others twice.
         """
         result = await self._evaluate(request)
-        chunks = self._chunks(request, responses, result.revision)
+        chunks = _RangeChunks(self._context, request, responses, result.revision)
         records = result.records if isinstance(result.records, list) else list(result.records)
         if len(records) > FIRST_CHUNK_KEYS:
             self._context.etcd_bugs.avoided(EtcdBug.SORTED_STREAM)
@@ -265,13 +262,6 @@ class KVService:
             await chunks.send(records[chunks.sent :], total=result.count, more=result.more)
         finally:
             self._context.work.discard(records)
-
-    def _chunks(self, request: RangeRequest, responses: Responses, revision: int) -> _RangeChunks:
-        target_bytes = self._context.limits.max_request_bytes
-        max_keys = self._sizes.stream_keys
-        return _RangeChunks(
-            responses, self._header, revision, target_bytes, max_keys=max_keys, keys_only=request.keys_only
-        )
 
     # -- writes ----------------------------------------------------------------------
 
@@ -417,27 +407,18 @@ def is_serializable(request: TxnRequest) -> bool:
 class _RangeChunks:
     """Sends the responses for a streamed range.  ``size`` is the target key count for the next chunk.
 
-    The size is doubled or halved after each chunk, to keep chunks close to ``target_bytes``.
+    The size is doubled or halved after each chunk, to keep chunks close to ``--max-request-bytes``.
     """
 
-    def __init__(
-        self,
-        responses: Responses,
-        header: HeaderWriter,
-        revision: int,
-        target_bytes: int,
-        *,
-        max_keys: int,
-        keys_only: bool,
-    ) -> None:
+    def __init__(self, context: Context, request: RangeRequest, responses: Responses, revision: int) -> None:
         self.size = FIRST_CHUNK_KEYS
         self.sent = 0
         self._responses = responses
-        self._header = header
+        self._header = context.header
         self._revision = revision
-        self._target_bytes = target_bytes
-        self._max_keys = max_keys
-        self._keys_only = keys_only
+        self._target_bytes = context.limits.max_request_bytes
+        self._max_keys = context.work.sizes.stream_keys
+        self._keys_only = request.keys_only
 
     async def send(self, records: Sequence[Record], *, total: int | None = None, more: bool = False) -> None:
         """Send a chunk.  Pass ``total`` and ``more`` only for the last one, which also gets a header."""

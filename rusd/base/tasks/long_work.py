@@ -11,7 +11,6 @@ jobs.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import AsyncIterator, Callable, MutableSet
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
@@ -35,7 +34,7 @@ class LongWork:
         self.sizes = sizes
         self._after_slice = after_slice
         self._lock = trio.Lock()  # serves waiting jobs in FIFO order
-        self._garbage: deque[list[Any] | dict[Any, Any] | MutableSet[Any]] = deque()
+        self._garbage: list[list[Any] | dict[Any, Any] | MutableSet[Any]] = []
         self._dirty = Signal()
 
     @asynccontextmanager
@@ -72,5 +71,5 @@ class LongWork:
         budget = TimeBudget(0, self.sizes)
         while True:
             await self._dirty.wait()
-            while self._garbage:
-                await self.run(discard_steps([self._garbage.popleft()], budget), budget)
+            garbage, self._garbage = self._garbage, []
+            await self.run(discard_steps(garbage, budget), budget)

@@ -81,10 +81,11 @@ class Contents:
                 if turn.left <= 0:
                     yield
         dump, last = state.dump, 0
-        while records := dump.take(turn.sizes.backup_records):
-            self.history.append(records)
-            last = records[-1].mod_revision
-            turn.left -= len(records) / 4 + _SLICE_COST
+        while (records := dump.take_some(turn.sizes.backup_records)) is not None:
+            if records:
+                self.history.append(records)
+                last = records[-1].mod_revision
+            turn.left -= (len(records) or turn.sizes.backup_records) / 4 + _SLICE_COST
             if turn.left <= 0:
                 yield
         if max(last, dump.compact_revision, 1) < dump.current_revision:

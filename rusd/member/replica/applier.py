@@ -158,7 +158,7 @@ class Applier:
         self.long_entry: LongEntry | None = None
         """The entry that is partly applied, or None."""
         self.waiting_tasks = 0
-        """How many tasks wait for the state between two entries.  No entry begins until they have run."""
+        """How many tasks wait for the state between two entries.  No entry or pair begins until they run."""
         self.installing: Snapshot | None = None
         """The snapshot from the leader that is being installed, or None.
 

@@ -44,11 +44,7 @@ if TYPE_CHECKING:
     from rusd.store.state.proposal import AnyRequest
 
 APPLY_BUDGET: Final = SIZES.apply_records
-"""How much work is done in one time slice while entries are applied.
-
-One unit is about the time that it takes to change one key (:mod:`rusd.base.steps`).  A small entry
-costs four units, so the budget is enough for 256 small entries.
-"""
+"""The default time budget for one slice of applying entries, in records (:mod:`rusd.base.steps`)."""
 
 WARNING_INTERVAL_SECONDS: Final = 10.0
 """The minimum interval between warnings about invalid messages, so that a faulty peer can't flood the log."""

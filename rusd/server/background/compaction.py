@@ -106,12 +106,12 @@ class Compactor:
         busy = 0.0
         await self._pass("compactAfterAcquiredBatchTxLock")
         await self._pass("compactBeforeCommitBatch")
-        end = job.examined + self._batch
+        end = min(job.examined + self._batch, sys.maxsize)
         while not job.done and job.examined < end:
             async with self._work.turn():
                 busy += self._run_slice(job, end)
             if job.waits:
-                # A large write pins the history while it is published.  Run before the next one can begin.
+                # A large write pins the history while it is published.  Run a slice before the next entry.
                 await self._between_entries()
                 busy += self._run_slice(job, end)
             if job.waits:  # The environment's clock may be frozen in a test.

@@ -30,6 +30,7 @@ compactions of a large store would queue up forever, because each one examines a
 from __future__ import annotations
 
 import enum
+import sys
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final
 
@@ -78,19 +79,17 @@ class Compaction:
         self._superseded: list[Compaction] = []  # the older jobs that are done when this one is
         self._hasher = None if store.compactions else KvHasher(previous_revision, revision)
 
-    def steps(self, budget: TimeBudget, max_examined: int | None = None) -> Steps[None]:
+    def steps(self, budget: TimeBudget, max_examined: int = sys.maxsize) -> Steps[None]:
         """Run the older compactions and this one, until it is :attr:`done` or :attr:`waits`.
 
         Also stops once :attr:`examined` has reached ``max_examined``.  Several of these generators may take
         turns at one job.
         """
-        while not self.done and not self.waits:
-            records = self._store.sizes.compaction_records
-            if max_examined is not None:
-                records = min(records, max_examined - self.examined)
-            if records <= 0:
-                return
-            if not self.step(records) and budget.spend(_RECORD_COST * records):
+        records: int = self._store.sizes.compaction_records
+        while not self.done and not self.waits and self.examined < max_examined:
+            self.step(min(records, max_examined - self.examined))
+            # Even a step with few records can take as long as a full one, because it may hash large values.
+            if not self.done and budget.spend(_RECORD_COST * records):
                 yield
 
     def step(self, budget: int = 1000) -> bool:
@@ -111,7 +110,7 @@ class Compaction:
 
     @property
     def waits(self) -> bool:
-        """Whether the next record to be removed is pinned."""
+        """Whether the oldest unfinished compaction waits for a pin."""
         return not self.done and self._store.is_pinned(self._store.compactions[0].revision)
 
     @property
@@ -123,13 +122,10 @@ class Compaction:
         """Don't compute this compaction's hash.  Call this before the first step."""
         self._hasher = None
 
-    def finish(self) -> None:
-        """End this job, and those whose work it took over.  Only a replaced store ends a job early."""
+    def finish(self) -> Garbage:
+        """End this job and those whose work it took over, and return the lists that it still holds."""
         for job in (*self._superseded, self):
             job.phase, job.done = Phase.DONE, True
-
-    def collections(self) -> Garbage:
-        """Return the lists of a job that ended early, so that the caller can free them in steps."""
         return [self._base, *self._garbage]
 
     def _is_superseded(self) -> bool:

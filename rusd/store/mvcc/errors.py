@@ -36,11 +36,8 @@ class KeyNotFoundError(MvccError):
         self.key = key
 
 
-class DiscardedError(MvccError):
-    """A store was read after a snapshot had replaced it.  The reader should have pinned it."""
-
-    def __init__(self) -> None:
-        super().__init__("a snapshot replaced this member's data during the call; try again")
+class DiscardedError(RuntimeError):
+    """A store was read after a snapshot had replaced it.  This is a bug, because the reader must pin it."""
 
 
 class SnapshotFormatError(MvccError):

@@ -355,6 +355,8 @@ class KeyIndex:
 
     def newest_is(self, record: Record, revision: int) -> bool:
         """Return whether ``record`` is the newest change to its key at or below ``revision``."""
+        if self.is_discarded:
+            raise DiscardedError
         history = self._dict.get(record.key)
         return history is not None and newest_at(history, revision) is record
 

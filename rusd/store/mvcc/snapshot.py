@@ -55,15 +55,15 @@ class Dump:
 
         The batch's size in bytes is also limited; see :meth:`Cursor.take`.
         """
-        while (records := self._take_some(budget)) is not None:
+        while (records := self.take_some(budget)) is not None:
             if records:
                 return records
         return []
 
-    def _take_some(self, budget: int) -> list[Record] | None:
+    def take_some(self, budget: int) -> list[Record] | None:
         """Return the dump's next few records, or ``None`` at the end.
 
-        An empty list doesn't mean that the dump is finished.
+        Unlike :meth:`take`, this is always quick, because it returns an empty list for a slice of garbage.
         """
         records = self._cursor.take(budget)
         if not records:
@@ -84,7 +84,7 @@ class Dump:
             return encode_header(self.current_revision, self.compact_revision)
         if self._ended:
             return None
-        records = self._take_some(budget or self._store.sizes.chunk_records)
+        records = self.take_some(budget or self._store.sizes.chunk_records)
         if records is not None:
             self._count += len(records)
             return encode_records(records) if records else b""

@@ -12,8 +12,8 @@ Readers and the writer share one thread.  Work that would block it for too long 
 either a generator (:mod:`rusd.base.steps`) or an object with a ``step(budget)`` method.  Between the steps,
 readers see the previous revision.
 
-A reader that pauses must either pin the store (:meth:`Store.pin`), or get the member's store anew and check
-its revision after each pause.  Otherwise a compaction or a snapshot from the leader can remove what it reads.
+A reader that pauses must either pin the store (:meth:`Store.pin`), or fetch the member's store again and
+check its revision after each pause, because a compaction or a snapshot can remove what it reads.
 """
 
 from __future__ import annotations
@@ -314,9 +314,9 @@ class Store:
     def pin(self, revision: int = NEVER_COMPACTED) -> Pin:
         """Keep the history from ``revision`` on readable, even if a snapshot replaces this store.
 
-        Only compactions above ``revision`` have to wait.  A reader never pins less than the compact revision,
-        so a compaction waits only for the readers that began before it, and overlapping readers can't starve
-        it.  The default stops all compactions.  Raises :class:`DiscardedError`.
+        Only compactions above ``revision`` have to wait.  A new reader pins the compact revision or a later
+        one.  So a compaction waits only for the readers that began before it, and overlapping readers can't
+        starve it.  The default stops all compactions.  Raises :class:`DiscardedError`.
         """
         if self.is_discarded:
             raise DiscardedError
@@ -336,10 +336,11 @@ class Store:
     def retire(self, free: Callable[[Any], None]) -> None:
         """End the compactions of a store that a snapshot has replaced, and discard it after its last pin.
 
-        ``free`` is then called with each of its :meth:`collections`.
+        ``free`` is called with each of its collections, once that is no longer needed.
         """
         for job in self.compactions:  # they stay listed, because a pinned dump must still skip their garbage
-            job.finish()
+            for collection in job.finish():
+                free(collection)
         self._free = free
         self._discard_if_unused()
 
@@ -354,12 +355,8 @@ class Store:
         From now on, every read raises :class:`DiscardedError`, because it would miss keys.
         """
         self.is_discarded = self.history.is_discarded = True
-        found: Garbage = [self.history.base, *self.history.chunks(), *self.index.dismantle()]
-        while self.compactions:
-            job = self.compactions.pop()
-            job.finish()
-            found += job.collections()
-        return found
+        self.compactions.clear()  # they refer to this store
+        return [self.history.base, *self.history.chunks(), *self.index.dismantle()]
 
     def hash_kv(self, revision: int) -> HashKvJob:
         """Start computing etcd's HashKV up to ``revision``.  0 means the current revision.

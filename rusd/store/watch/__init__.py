@@ -70,8 +70,8 @@ Tests call :meth:`WatchHub.check`, which calls the other ``check()`` methods nam
 2. A stream's pending publications are in revision order, without duplicates, and still contain its
    deliveries.  A batch covers only the front of that list (``WatchStream.check``).
 3. No wake-up is lost: if a stream has output, its ``woken`` flag is set (``WatchStream.check``).
-4. A publication is kept only while a stream needs it, and the small and the large ones each stay within a
-   limit unless there is just one (``Recent.check``).  The excerpts (``Excerpts.check``) and the progress
+4. A publication is kept only while a stream needs it, and each list of publications stays within its limits
+   unless it has just one (``Recent.check``).  The excerpts (``Excerpts.check``) and the progress
    notifications queued behind events (``WatchStream.check``) are bounded too.
 5. A catch-up holds the events of an incomplete revision only while it is partway through that revision
    (``CatchUp.check``).
@@ -94,8 +94,8 @@ The store is at revision 10, and a client watches the key ``a``.  The watcher st
 2. Revision 12 puts ``a``.  The hub sets ``next`` and ``last_hit`` to 12, and wakes the stream.  ``pull``
    returns one response, sets ``next = 13``, and frees the publication.
 3. The client stops reading, and the stream becomes unwritable.  Revisions 13 to 500 put large values into
-   ``a``.  ``last_hit`` rises to 500, while ``next`` stays at 13.  Whenever the publications exceed the hub's
-   limit, the stream drops all of its pending ones.
+   ``a``.  ``last_hit`` rises to 500, while ``next`` stays at 13.  When the publications exceed the hub's
+   limit, the stream drops the one for revision 13, and all later ones.
 4. The client resumes reading.  ``pull`` switches the watcher to ``CATCHING_UP``, and each call reads one
    slice of the history, starting at revision 13.
 5. The call that finishes revision 500 makes the watcher ``LIVE`` again, with ``next = 501``.

@@ -41,7 +41,7 @@ def overdue_publications(
     in one step.
 
     A batch ends at a progress response, which must not overtake events or be overtaken by them.  It also ends
-    at a large revision.
+    at a large revision, because that is encoded in slices.
     """
     publications: list[Publication] = []
     total = largest = 0

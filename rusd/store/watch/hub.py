@@ -39,7 +39,8 @@ class WatchHub:
     """Tracks a server's watch streams and distributes new revisions to them.
 
     ``history`` is the store.  When its current or compacted revision changes, :meth:`publish` or
-    :meth:`compacted` must be called before any other task runs.  ``discard`` frees a long list.
+    :meth:`compacted` must be called before any other task runs.  ``discard`` frees a long list.  By default,
+    ``max_deliveries`` and ``max_bytes`` come from ``sizes``.
     """
 
     def __init__(
@@ -62,9 +63,13 @@ class WatchHub:
         self.excerpts = Excerpts(sizes)
         self._live: Matcher[Watcher] = Matcher()
         self._discard = discard
+        if (max_deliveries, max_bytes) == (MAX_DELIVERIES, MAX_BYTES):
+            max_deliveries, max_bytes = sizes.unsent_deliveries, sizes.unsent_bytes
         self._recent = Recent(max_deliveries, max_bytes)
-        # Large revisions have their own limit, or the next small one would displace them.
+        # A large revision has its own limit, or the next small one would displace it.  The revisions behind
+        # it get more room too, because they wait for the server, and not only for the client.
         self._large = Recent(max_deliveries, sizes.large_revisions_bytes, discard)
+        self._behind_large = Recent(4 * max_deliveries, sizes.large_revisions_bytes // 2)
         self._joined: dict[Watcher, None] | None = None  # became live while publish_steps() runs
 
     @property
@@ -75,7 +80,7 @@ class WatchHub:
     @property
     def pending_count(self) -> int:
         """The number of deliveries still waiting to be sent, across all streams."""
-        return self._recent.deliveries + self._large.deliveries
+        return self._recent.deliveries + self._large.deliveries + self._behind_large.deliveries
 
     def open_stream(
         self,
@@ -109,7 +114,7 @@ class WatchHub:
         hits = self._hits(revision, records)
         if not hits:
             return
-        self._deliver(Publication(revision, _size_of(records), hits, self._recent), hits)
+        self._deliver(revision, _size_of(records), hits)
 
     def is_long(self, changes: int) -> bool:
         """Return whether a revision with this number of changes should be published in steps."""
@@ -139,12 +144,12 @@ class WatchHub:
                 of_watcher = found.setdefault(watcher, [])
                 of_watcher.append(event)
                 events += 1
-                if len(of_watcher) > self.sizes.many_events or events > MAX_DELIVERIES:
+                if len(of_watcher) > self.sizes.many_events or events > self._recent.max_deliveries:
                     many[watcher] = None
                     events -= len(found.pop(watcher))
             if turn.left <= 0:
                 yield
-        # A copy, because a compaction empties the store's list.  Watchers can still join, and need it too.
+        # A compaction empties the store's list.  Copy it in any case, because a watcher can still join.
         copy: list[Record] = []
         copy_bytes = _RECORD_BYTES * len(records)
         for start in range(0, len(records), turn.page):
@@ -168,17 +173,21 @@ class WatchHub:
         hits: list[Delivery] = [hit for hit in found.items() if hit[0].state is live and hit[0] not in joined]
         in_steps = [each for each in many | joined if each.state is live and each.next <= revision]
         if in_steps:
-            hits += [(watcher, ()) for watcher in in_steps]
-            self._deliver(Publication(revision, records_bytes, hits, self._large, records), hits)
+            self._deliver(revision, records_bytes, hits + [(watcher, ()) for watcher in in_steps], records)
             return
-        self._discard(records)
+        if len(records) > self.sizes.page:
+            self._discard(records)
         if hits:
-            self._deliver(Publication(revision, found_bytes, hits, self._recent), hits)
+            self._deliver(revision, found_bytes, hits)
 
-    def _deliver(self, publication: Publication, hits: Sequence[Delivery]) -> None:
+    def _deliver(
+        self, revision: int, size: int, hits: Sequence[Delivery], records: list[Record] | None = None
+    ) -> None:
         for watcher, _ in hits:
-            watcher.hit(publication.revision)
-        (self._large if publication.records else self._recent).add(publication)
+            watcher.hit(revision)
+        is_delayed = self._large.deliveries or self._behind_large.deliveries
+        recent = self._large if records else self._behind_large if is_delayed else self._recent
+        recent.add(Publication(revision, size, hits, recent, records))
 
     def _hits(self, revision: int, records: Sequence[Record]) -> Sequence[Delivery]:
         if len(records) == 1:  # nearly always
@@ -202,7 +211,7 @@ class WatchHub:
         """Record that the history before ``revision`` was compacted.
 
         Watchers that still need that history find out when they read their next slice.  Unsent publications
-        stay valid, because they hold the changes themselves.
+        hold the changes themselves, so they lose only their previous values, as in etcd.
         """
         self.compact_revision = revision
         self.excerpts.clear()
@@ -242,8 +251,8 @@ class WatchHub:
         """Check the invariants of the hub and its streams.  Raises :class:`AssertionError`."""
         assert self.current_revision == self.history.current_revision, "a revision was not published"
         self._live.check()
-        self._recent.check()
-        self._large.check()
+        for recent in (self._recent, self._large, self._behind_large):
+            recent.check()
         self.excerpts.check()
         watchers = [watcher for stream in self.streams for watcher in stream.watchers.values()]
         states = [watcher.state for watcher in watchers]

@@ -1,7 +1,7 @@
 """Encodes the responses for a revision that is too large for one time slice.
 
-The changes come from the revision's publication, not from the history.  So a compaction can neither cancel
-the watchers nor has to wait for them.
+The changes come from the revision's publication, not from the history.  So a compaction doesn't cancel
+the watchers, and doesn't wait for them.
 """
 
 from __future__ import annotations
@@ -35,17 +35,22 @@ class LargeRevision:
         """Whether all responses have been taken."""
         return not self._responses and not self._unregistered
 
-    def step(self, history: History, responder: Responder, header: bytes, budget: int) -> list[Message]:
-        """Do the work of one time slice.  Return the finished responses, up to about ``budget`` bytes."""
+    def collect(self, history: History, responder: Responder, room: int) -> None:
+        """Encode the events that fit into one time slice.
+
+        If the responses outgrow ``room`` bytes, some watchers are left out.  Their ``next`` stays as it is,
+        so the stream starts another pass for them.
+        """
         for _ in range(min(self._sizes.leaving_at_once, len(self._unregistered))):
             watcher = self._unregistered.pop()
             self._responses[watcher] = UnfinishedResponse()
             self._matcher.add(watcher.key, watcher.range_end, watcher)
-        if not self._unregistered:
-            self._collect(history, responder)
-        return self._take(responder, header, budget) if self._position == len(self._records) else []
-
-    def _collect(self, history: History, responder: Responder) -> None:
+        if self._unregistered or self._position == len(self._records):
+            return
+        while self.held > max(room, self._sizes.held_bytes) and len(self._responses) > 1:
+            watcher, response = self._responses.popitem()
+            self._matcher.remove(watcher.key, watcher.range_end, watcher)
+            self.held -= response.held
         steps: int = self._sizes.catch_up_steps
         for record in self._records[self._position : self._position + steps]:
             self._position += 1
@@ -60,9 +65,11 @@ class LargeRevision:
             if steps <= 0:
                 return
 
-    def _take(self, responder: Responder, header: bytes, budget: int) -> list[Message]:
+    def take(self, responder: Responder, header: bytes, budget: int) -> list[Message]:
+        """Return about ``budget`` bytes of the responses, or none if they are not complete yet."""
         messages: list[Message] = []
-        for _ in range(min(self._sizes.leaving_at_once, len(self._responses))):
+        complete = len(self._responses) if self._position == len(self._records) else 0
+        for _ in range(min(self._sizes.leaving_at_once, complete)):
             watcher, response = self._responses.popitem()
             size = response.held
             self.held -= size

@@ -4,7 +4,7 @@ For each new revision, the hub works out once which watchers get which events.  
 :class:`Publication`, which the streams share.  It is freed when the last stream has sent its part.  So if all
 clients read fast enough, nothing piles up here.
 
-Slow clients share one server-wide limit instead of having a queue each.  When the limit is exceeded, the
+Slow clients share server-wide limits instead of having a queue each.  When a limit is exceeded, the
 oldest publication is dropped, and the streams that still need it read the store's history instead.
 """
 
@@ -46,7 +46,7 @@ class ProgressMark:
 class Publication:
     """One revision's events, and the deliveries that each stream has yet to send.
 
-    ``records`` has all changes of a large revision, and is None otherwise.
+    ``records`` has all of the revision's changes if a delivery has no events, and is None otherwise.
     """
 
     __slots__ = ("_count", "_recent", "deliveries", "records", "revision", "size")

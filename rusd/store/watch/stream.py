@@ -11,8 +11,8 @@ It returns, in this order:
    (:mod:`rusd.store.watch.large_revision`).
 
 The hub stores a limited number of new revisions, and streams only hold references to them.  If a client is
-too slow, its stream *falls behind*: it drops these references, and watchers with unsent events read them from
-the history instead.
+too slow, its stream *falls behind*: it drops these references from some revision on, and watchers with
+unsent events read them from the history instead.
 
 The behaviour matches etcd's (``server/storage/mvcc/watcher.go`` and ``api/v3rpc/watch.go``).
 """
@@ -20,7 +20,6 @@ The behaviour matches etcd's (``server/storage/mvcc/watcher.go`` and ``api/v3rpc
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from rusd.store.watch.batching import Batch, overdue_publications
@@ -65,6 +64,7 @@ class WatchStream:
         "_header",
         "_hub",
         "_large",
+        "_leaving",
         "_marks",
         "_next_id",
         "_offset",
@@ -111,6 +111,7 @@ class WatchStream:
         self.has_stalled = False
         """Set by the owner when the stream is not writable.  It is reset when the stream has caught up."""
         self._fallen_behind = False
+        self._leaving: list[Watcher] = []  # lost their events, and have yet to switch to the history
         self.woken = False
         """True from when ``wake`` is called until :meth:`pull` has returned all output."""
 
@@ -264,6 +265,7 @@ class WatchStream:
         self.watchers.clear()
         self._queued.clear()
         self._awaiting_tick.clear()
+        self._leaving.clear()
         self._release_pending()
         self._fallen_behind = False
         self._hub.streams.pop(self, None)
@@ -274,14 +276,13 @@ class WatchStream:
     @property
     def has_output(self) -> bool:
         """Whether :meth:`pull` should be called."""
-        return bool(
-            self._queued or self._pending or self._catch_up or self._fallen_behind or self._awaiting_tick
-        )
+        is_behind = self._catch_up or self._fallen_behind or self._leaving
+        return bool(self._queued or self._pending or is_behind or self._awaiting_tick)
 
     @property
     def reads_history(self) -> bool:
         """Whether :meth:`pull` will read the history or a large revision, which can take milliseconds."""
-        return self._fallen_behind or self._catch_up is not None or self._large is not None
+        return bool(self._fallen_behind or self._leaving or self._catch_up or self._large)
 
     @property
     def unfinished_bytes(self) -> int:
@@ -308,12 +309,12 @@ class WatchStream:
         if self._queued:
             messages += self._queued
             self._queued.clear()
-        if self._fallen_behind and not self._pending:
+        if self._leaving or (self._fallen_behind and not self._pending):
             self._read_history_instead()
             self.history_steps = self._hub.sizes.catch_up_steps
         if self._catch_up:
             messages += self._take_history(budget_bytes, room_bytes)
-        if self._pending and self._large is None:
+        if self._pending and self._large is None and not self._leaving:
             if may_batch and len(self._pending) > 1 and (self.has_stalled or len(self.watchers) > 1):
                 self._begin_batch()
             if self._batch is None:
@@ -321,7 +322,7 @@ class WatchStream:
             else:
                 self._take_batch(self._batch, messages, budget_bytes)
         if self._large is not None:
-            self._take_large(self._large, messages, budget_bytes)
+            self._take_large(self._large, messages, budget_bytes, room_bytes)
         self.woken = self.has_output
         if not self.woken:
             self.has_stalled = False
@@ -350,8 +351,9 @@ class WatchStream:
     def _begin_large(self, records: Sequence[Record], watchers: Sequence[Watcher]) -> None:
         self._large = LargeRevision(records, watchers, self._hub.sizes)
 
-    def _take_large(self, large: LargeRevision, messages: list[Message], budget: int) -> None:
-        messages += large.step(self._hub.history, self._responder, self._header(large.revision), budget)
+    def _take_large(self, large: LargeRevision, messages: list[Message], budget: int, room: int) -> None:
+        large.collect(self._hub.history, self._responder, room)
+        messages += large.take(self._responder, self._header(large.revision), budget)
         self.history_steps += self._hub.sizes.catch_up_steps
         if large.is_sent:
             self._large = None
@@ -424,12 +426,6 @@ class WatchStream:
         self._offset = 0
         return spent
 
-    def _leave_for_history(self, watcher: Watcher) -> None:
-        """Switch a live watcher to reading its unsent changes from the history, in slices."""
-        self._hub.leave_live(watcher)
-        watcher.buffered = self._hub.sizes.buffered_revisions
-        self._catch_up_with(watcher)
-
     def _queue_response(self, message: bytes) -> None:
         self._queued.append(message)
         self._notify()
@@ -443,7 +439,7 @@ class WatchStream:
 
     def _is_synced(self, watcher: Watcher) -> bool:
         """Return whether all of the watcher's events have been sent or are pending."""
-        if self._fallen_behind and watcher.has_unsent:
+        if (self._fallen_behind or self._leaving) and watcher.has_unsent:
             return False
         return watcher.state is WatcherState.LIVE and watcher.start <= self._hub.current_revision
 
@@ -528,7 +524,7 @@ class WatchStream:
             self._catch_up.check()
 
     def _check_unsent_events_are_pending(self, publications: list[Publication]) -> None:
-        if self._fallen_behind:  # the next pull() reads them from the history
+        if self._fallen_behind or self._leaving:  # the next pull() reads them from the history
             return
         pending = {(watcher, item.revision) for item in publications for watcher, _ in item.deliveries[self]}
         for watcher in self.watchers.values():
@@ -566,16 +562,15 @@ class WatchStream:
     def _read_history_instead(self) -> None:
         # This is done here rather than in fall_behind(), which the hub may call for thousands of streams
         # without yielding.
-        behind = (
-            watcher
-            for watcher in self.watchers.values()
-            if watcher.state is WatcherState.LIVE and watcher.has_unsent
-        )
-        at_once = self._hub.sizes.leaving_at_once
-        some = list(islice(behind, at_once + 1))
-        for watcher in some[:at_once]:
-            self._leave_for_history(watcher)
-        self._fallen_behind = len(some) > at_once
+        if not self._leaving:  # each watcher is listed once, so those that catch up can't starve the others
+            self._leaving = [watcher for watcher in reversed(self.watchers.values()) if watcher.has_unsent]
+            self._fallen_behind = False
+        for _ in range(min(self._hub.sizes.leaving_at_once, len(self._leaving))):
+            watcher = self._leaving.pop()
+            if watcher.state is _LIVE and watcher.has_unsent:
+                self._hub.leave_live(watcher)
+                watcher.buffered = self._hub.sizes.buffered_revisions
+                self._catch_up_with(watcher)
 
     def _catch_up_with(self, watcher: Watcher) -> None:
         if self._catch_up is None:

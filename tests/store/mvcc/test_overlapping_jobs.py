@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
+from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import ENDLESS, TimeBudget, finish
-from rusd.store.mvcc import Store
+from rusd.etcd_files.backend import Contents
+from rusd.store.mvcc import Record, Store
 from rusd.store.mvcc.errors import DiscardedError
 from rusd.store.mvcc.history import Cursor
 from rusd.store.mvcc.ranges import read_page
+from rusd.store.state import StateMachine
+from rusd.store.state.snapshot import cut
+from tests.support.slices import Sliced
 
 
 def compacted_store():
@@ -67,6 +74,27 @@ def test_two_generators_can_take_turns_at_one_compaction():
     store.check()
 
 
+def test_a_slice_hashes_few_large_values_even_at_the_end_of_a_batch():
+    store = Store(Sizes(slice_bytes=100))
+    for number in range(20):
+        store.put(b"%d" % number, bytes(100), 0)
+    job = store.compact(store.current_revision)
+    next(job.steps(TimeBudget(SIZES.turn_records), max_examined=10))
+    assert job.examined == 1
+
+
+def test_a_backup_skips_garbage_in_steps():
+    machine = StateMachine()
+    for _ in range(2000):
+        machine.store.put(b"k", b"", 0)
+    machine.store.compact(machine.store.current_revision)
+    with closing(cut(machine, 1, 1, (), ())) as state:
+        collecting = Sliced(lambda budget: Contents(state.summary, "").collect_steps(state, budget))
+        while not collecting.step():
+            pass
+    assert collecting.pauses >= 2000 // SIZES.backup_records
+
+
 def test_a_replaced_store_is_complete_until_its_last_pin_is_released():
     store, compaction = compacted_store()
     expected = dumped(store.dump())
@@ -75,10 +103,10 @@ def test_a_replaced_store_is_complete_until_its_last_pin_is_released():
     store.retire(freed.append)
     assert compaction.done
     assert dumped(dump) == expected
-    assert not freed
+    assert not store.is_discarded
     assert store.get(b"once0") is not None
     pin.release()
-    assert freed
+    assert store.is_discarded
     count = len(freed)
     pin.release()
     assert len(freed) == count
@@ -95,6 +123,7 @@ READS = {
     "changes": lambda store: list(store.changes(55, 60)),
     "changes since": lambda store: store.changes_since(55, 0, 60, 10),
     "cursor": lambda store: Cursor(store.history, 60).take(10),
+    "retained": lambda store: store.retained(Record(b"k", 2, 2, 0, 1, 0, b""), 50),
     "hash": lambda store: store.hash_kv(0),
     "dump": lambda store: store.dump(),
     "pin": lambda store: store.pin(),

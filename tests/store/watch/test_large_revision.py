@@ -63,7 +63,7 @@ def test_large_previous_values_do_not_expose_a_watcher_to_a_compaction(make_worl
 
 
 def test_small_revisions_do_not_displace_a_large_one(make_world):
-    world = make_world(SMALL, max_bytes=50)
+    world = make_world(attrs.evolve(SMALL, large_revisions_bytes=100))
     client = world.client()
     client.watch(b"k", b"l")
     write_all(world, b"v")
@@ -100,3 +100,32 @@ def test_a_watch_that_is_cancelled_in_the_middle_gets_no_events(make_world):
     assert cancellation.canceled
     assert summary(rest) == [(1, 2, 20)]
     assert client.stream.unfinished_bytes == 0
+
+
+def test_the_revisions_behind_a_large_one_get_more_room(make_world):
+    world = make_world(SMALL, max_bytes=50)
+    client = world.client()
+    client.watch(b"k", b"l")
+    write_all(world, b"v")
+    for _ in range(5):
+        world.compact(world.put(b"k", bytes(50)))
+    assert [count for _, _, count in summary(client.drain())] == [20, 1, 1, 1, 1, 1]
+
+
+def test_many_watchers_of_one_stream_take_turns_if_their_responses_have_no_room(make_world):
+    world = make_world(attrs.evolve(SMALL, held_bytes=1000))
+    client = world.client()
+    for _ in range(30):
+        client.watch(b"k", b"l")
+    write_all(world, b"v")
+    responses = []
+    while client.stream.has_output:
+        responses += client.pull()
+        assert client.stream.unfinished_bytes < 2000
+    assert sorted(summary(responses)) == [(number, 2, 20) for number in range(30)]
+
+
+def test_a_short_copy_is_not_queued_to_be_freed(make_world):
+    freed = []
+    write_all(make_world(discard=freed.append), b"v")
+    assert not freed

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import attrs
 import pytest
 
+from rusd.base.sizes import SIZES
 from rusd.store.watch.stream import CONGESTED_ANSWERS
 from tests.store.watch.responses import mod_revisions
 from tests.support.slices import Sliced
@@ -313,3 +315,21 @@ def test_the_check_notices_progress_that_is_ahead_of_an_event(world) -> None:
     world.put(b"k")
     with pytest.raises(AssertionError, match="overtake"):
         world.hub.check()
+
+
+@pytest.mark.parametrize("max_deliveries", [15, 1000])
+def test_all_watchers_of_a_stream_that_fell_behind_get_events_while_writes_continue(
+    make_world, max_deliveries
+) -> None:
+    world = make_world(attrs.evolve(SIZES, leaving_at_once=2), max_deliveries=max_deliveries)
+    client = world.client()
+    for _ in range(10):
+        client.watch(b"k")
+    for _ in range(110):
+        world.put(b"k")
+    served = set()
+    for _ in range(40):
+        world.put(b"k")
+        served |= {response.watch_id for response in client.pull() if response.events}
+        world.hub.check()
+    assert served == set(range(10))
