@@ -100,13 +100,16 @@ class Sizes:
     long_publication: int = 50_000
     """A revision is published in steps if its number of changes times the number of watchers exceeds this."""
     unsent_deliveries: int = 1 << 17
-    """The maximum number of deliveries that wait for slow streams.  Each uses about 150 bytes."""
+    """The maximum number of deliveries that wait for slow streams.  Each uses 150 to 700 bytes."""
     unsent_bytes: int = 16 << 20
     """The maximum total size of the changes that wait for slow streams."""
     many_events: int = 500
     """If a watcher matches more changes of one revision than this, its response is encoded in steps."""
     large_revisions_bytes: int = 256 << 20
-    """The memory limit for unsent revisions that are encoded in steps.  Later ones may use half as much."""
+    """The memory limit for unsent revisions that are encoded in steps.
+
+    While there are any, half of this takes the place of ``unsent_bytes``.
+    """
     large_previous_bytes: int = 512 << 10
     """If a revision's previous values exceed this size, they are looked up and encoded incrementally."""
     batch_revisions: int = 1000

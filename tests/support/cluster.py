@@ -81,7 +81,6 @@ class _MachineHooks(Hooks):
         return self._machine.node_class
 
     def observe(self, replica: Any) -> None:
-        self._machine.on_start(replica)
         if self._syncs_in_thread:  # as the server does while other work is using the disk
             self._busy.enter_context(replica.disk_shared())
 
@@ -96,7 +95,6 @@ class Machine(BareMachine, Calls):
     server syncs its log in the event loop, which takes no time.  If ``syncs_in_thread`` is set before the
     start, it syncs in a thread.  Each call in a thread takes ``thread_seconds()``.  ``sizes``,
     ``node_class`` and ``after_slice`` also apply from the next start (see :class:`rusd.Environment`).
-    ``on_start`` is called with each server's replica.
 
     With ``frozen_time``, time passes for leases only when the test advances ``lease_clock``.
     """
@@ -119,7 +117,6 @@ class Machine(BareMachine, Calls):
         self.syncs_in_thread = False
         self.sizes: Sizes = SIZES
         self.node_class: type[Node] = Node
-        self.on_start: Callable[[Replica], None] = lambda _replica: None
         self.after_slice: Callable[[], None] = lambda: None
         self.points: CrashPoints | None = None
         self.thread_seconds: Callable[[], float] = lambda: 0.0

@@ -69,7 +69,7 @@ class WatchHub:
         # A large revision has its own limit, or the next small one would displace it.  The revisions behind
         # it get more room too, because they wait for the server, and not only for the client.
         self._large = Recent(max_deliveries, sizes.large_revisions_bytes, discard)
-        self._behind_large = Recent(4 * max_deliveries, sizes.large_revisions_bytes // 2)
+        self._behind_large = Recent(max_deliveries, sizes.large_revisions_bytes // 2)
         self._joined: dict[Watcher, None] | None = None  # became live while publish_steps() runs
 
     @property

@@ -26,14 +26,15 @@ class LargeRevision:
         self._records = records
         self._position = 0
         self._sizes = sizes
-        self._responses: dict[Watcher, UnfinishedResponse] = {}  # the first watcher's is last
+        self._responses = {watcher: UnfinishedResponse() for watcher in reversed(watchers)}  # for popitem()
         self._matcher: Matcher[Watcher] = Matcher()
-        self._unregistered = list(watchers)
+        for watcher in watchers:
+            self._matcher.add(watcher.key, watcher.range_end, watcher)
 
     @property
     def is_sent(self) -> bool:
         """Whether all responses have been taken."""
-        return not self._responses and not self._unregistered
+        return not self._responses
 
     def collect(self, history: History, responder: Responder, room: int) -> None:
         """Encode the events that fit into one time slice.
@@ -41,11 +42,7 @@ class LargeRevision:
         If the responses outgrow ``room`` bytes, some watchers are left out.  Their ``next`` stays as it is,
         so the stream starts another pass for them.
         """
-        for _ in range(min(self._sizes.leaving_at_once, len(self._unregistered))):
-            watcher = self._unregistered.pop()
-            self._responses[watcher] = UnfinishedResponse()
-            self._matcher.add(watcher.key, watcher.range_end, watcher)
-        if self._unregistered or self._position == len(self._records):
+        if self._position == len(self._records):
             return
         while self.held > max(room, self._sizes.held_bytes) and len(self._responses) > 1:
             watcher, response = self._responses.popitem()
@@ -68,8 +65,7 @@ class LargeRevision:
     def take(self, responder: Responder, header: bytes, budget: int) -> list[Message]:
         """Return about ``budget`` bytes of the responses, or none if they are not complete yet."""
         messages: list[Message] = []
-        complete = len(self._responses) if self._position == len(self._records) else 0
-        for _ in range(min(self._sizes.leaving_at_once, complete)):
+        while self._responses and self._position == len(self._records) and budget > 0:
             watcher, response = self._responses.popitem()
             size = response.held
             self.held -= size
@@ -78,6 +74,4 @@ class LargeRevision:
                 messages += response.take(responder, watcher, header)
                 watcher.next = self.revision + 1
             budget -= size
-            if budget <= 0:
-                break
         return messages

@@ -353,7 +353,7 @@ class WatchStream:
 
     def _take_large(self, large: LargeRevision, messages: list[Message], budget: int, room: int) -> None:
         large.collect(self._hub.history, self._responder, room)
-        messages += large.take(self._responder, self._header(large.revision), budget)
+        messages += large.take(self._responder, self._header(large.revision), max(1, budget))
         self.history_steps += self._hub.sizes.catch_up_steps
         if large.is_sent:
             self._large = None
@@ -414,7 +414,8 @@ class WatchStream:
                 if events:
                     self._begin_large([event.record for event in events], [watcher])
                 else:  # these deliveries come last
-                    rest = [each for each, _ in deliveries[offset:] if each.state is _LIVE]
+                    some = deliveries[offset : offset + self._hub.sizes.leaving_at_once]
+                    rest = [each for each, _ in some if each.state is _LIVE]
                     self._begin_large(item.records or (), [each for each in rest if each.next <= revision])
                 self._offset = offset
                 return spent

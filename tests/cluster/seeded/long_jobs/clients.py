@@ -44,9 +44,9 @@ _TRANSIENT = (
     "too many requests",
     "server stopped",
     "context deadline exceeded",
-    "no space left on device",
+    "the disk was stopped",
 )
-"""Parts of the errors that a fault can cause."""
+"""Substrings of the error messages that any fault can cause."""
 
 
 class Connection(ConnectedCalls):
@@ -59,6 +59,11 @@ class Connection(ConnectedCalls):
         self._user = user  # empty without access control
         self._token = ""
         self._pace = pace
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the server has ended.  Its last responses may still arrive."""
+        return self.server_ended.is_set()
 
     async def ask(self, name: str, request: Message) -> Any:
         """Make a unary call.  It has no deadline, because that would hide a job that is stuck."""
@@ -185,8 +190,8 @@ class Jobs:
         revision = max(self._past_revision(), self._oracle.seen_revision - self._random.randint(0, 10))
         request = rpc_pb2.CompactionRequest(revision=revision, physical=self._random.random() < 0.5)
         if await self._write(connection, "KV/Compact", request) and request.physical:
-            unfinished = [job.revision for job in connection.machine.state.store.compactions]
-            assert revision not in unfinished, f"a physical compaction at {revision} returned early"
+            is_early = self._reach.is_compacting(connection.machine, revision)
+            assert connection.is_lost or not is_early, f"a physical compaction at {revision} returned early"
 
     # -- reads ------------------------------------------------------------------------
 
@@ -262,14 +267,15 @@ class Jobs:
     # -- maintenance ------------------------------------------------------------------
 
     async def hash(self, connection: Connection) -> None:
-        if self._random.random() < 0.15:  # only members can be compared by this one
+        if self._random.random() < 0.15:  # the model can't predict this hash
             await connection.ask("Maintenance/Hash", rpc_pb2.HashRequest())
             return
         store = connection.machine.state.store
-        revision = self._random.choice((0, 0, max(0, store.compact_revision), store.current_revision))
+        compacted = store.compact_revision
+        revision = self._random.choice((0, 0, max(0, compacted), store.current_revision))
         request = rpc_pb2.HashKVRequest(revision=revision)
         async with self._unless_compacted(request, revision or math.inf):
-            self._oracle.check_hash(request, await connection.ask("Maintenance/HashKV", request))
+            self._oracle.check_hash(request, await connection.ask("Maintenance/HashKV", request), compacted)
 
     async def backup(self, connection: Connection) -> None:
         applied, blobs = connection.machine.replica.applied_index, []
@@ -281,8 +287,8 @@ class Jobs:
     async def defragment(self, connection: Connection) -> None:
         compacted = connection.machine.state.store.compact_revision
         await connection.ask("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
-        unfinished = [job.revision for job in connection.machine.state.store.compactions]
-        assert compacted not in unfinished, f"a defragmentation overtook the compaction at {compacted}"
+        is_early = self._reach.is_compacting(connection.machine, compacted)
+        assert connection.is_lost or not is_early, f"a defragmentation overtook the compaction at {compacted}"
 
 
 class Clients:
@@ -313,17 +319,17 @@ class Clients:
                 nursery.start_soon(self._keep_calling, client, name=f"client {client.job}")
 
     def stop(self) -> None:
-        """Begin no more jobs, and let the stalled clients read on."""
+        """Begin no more jobs, and let the stalled clients continue reading."""
         self._resumed.set()
 
     @asynccontextmanager
     async def connect(self, machine: Machine, client: Client) -> AsyncIterator[Connection]:
         is_slow = not client.is_steady and self._random.random() < 0.4
-        reads = itertools.count()
+        reads, server_ended = itertools.count(), machine.ended
 
         async def pace() -> None:
             if client.is_stalled and next(reads):
-                await self._resumed.wait()
+                await self._world.cluster.until(lambda: self._resumed.is_set() or server_ended.is_set())
             elif is_slow and self._lags(machine):  # so that a snapshot arrives in the middle of the stream
                 with trio.move_on_after(1):
                     await self._world.cluster.until(lambda: not self._lags(machine))
@@ -345,7 +351,8 @@ class Clients:
         """Send most writers to members that keep up, and most readers to those that may get a snapshot."""
         if client.is_steady and self._favourite in healthy:
             return self._favourite
-        preferred = [machine for machine in healthy if self._lags(machine) != (client.job in _WRITERS)]
+        wants_lag = client.job not in _WRITERS
+        preferred = [machine for machine in healthy if self._lags(machine) == wants_lag]
         return self._random.choice(preferred if preferred and self._random.random() < 0.7 else healthy)
 
     async def _keep_calling(self, client: Client) -> None:
@@ -370,7 +377,7 @@ class Clients:
                 await getattr(self._jobs, client.job)(connection)
             except StatusError as error:
                 client.error = error.message
-                if not await _has_good_reason(error, connection):
+                if not await self._has_good_reason(error, connection):
                     raise AssertionError(f"{client} failed") from error
                 return False
             except AssertionError as error:
@@ -381,11 +388,13 @@ class Clients:
         self._reach.note("cancelled call", machine)
         return False
 
-
-async def _has_good_reason(error: StatusError, connection: Connection) -> bool:
-    """Return whether a fault explains ``error``."""
-    if any(text in error.message.lower() for text in _TRANSIENT):
-        return True
-    with trio.move_on_after(10):  # a server closes its connections before it has ended
-        await connection.server_ended.wait()
-    return connection.server_ended.is_set()
+    async def _has_good_reason(self, error: StatusError, connection: Connection) -> bool:
+        """Return whether a fault explains ``error``."""
+        message = error.message.lower()
+        if "no space left on device" in message:
+            return connection.machine in self._world.had_full_disk
+        if any(text in message for text in _TRANSIENT):
+            return True
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + 2):  # it may still be ending
+            await connection.server_ended.wait()
+        return connection.is_lost and error.code is Code.UNAVAILABLE

@@ -18,12 +18,14 @@ OUTAGES = ("kill", "power loss", "pause", "partition")
 
 
 class MemberFaults:
+    """Injects faults, preferably while a member is in the middle of a job."""
+
     def __init__(self, world: World, scheduler: Scheduler, reach: Reach) -> None:
         self._world = world
         self._random = world.random
         self._scheduler = scheduler
         self._reach = reach
-        self._victims: set[Machine] = set()
+        self._victims: dict[Machine, str] = {}
 
     async def play(self, seconds: float) -> None:
         """Inject one fault after another for about ``seconds``.  Several tasks may do this at once."""
@@ -36,6 +38,25 @@ class MemberFaults:
                     self._random.choice((*OUTAGES, "pause", "partition", "full disk")), machine
                 ):
                     await self._world.pause(1.0)
+                if self._random.random() < 0.5:
+                    await self._interrupt_installation()
+
+    async def _interrupt_installation(self) -> None:
+        """Break a snapshot's connection while its installation waits for a slow disk."""
+        machine = await self._find("receiving a snapshot", 0.3)
+        if machine is None:
+            return
+        self._world.log(f"the disk of {machine.name} is slow during a transfer")
+        machine.thread_seconds = lambda: 0.2 if machine.replica.core.installing else 0.0
+        with trio.move_on_after(1):
+            await self._world.cluster.until(lambda: machine.replica.core.installing is not None)
+            self._reset_connections(machine)
+        machine.thread_seconds = self._world.disk_seconds
+
+    def _reset_connections(self, machine: Machine) -> None:
+        for other in self._world.members:
+            if other is not machine and other not in self._scheduler.suspended:
+                self._world.cluster.network.reset_connections(machine.name, other.name)
 
     async def interrupt_transfers(self) -> None:
         """Make two of five members need a snapshot.  Then stall a transfer until its sender needs one too."""
@@ -69,7 +90,7 @@ class MemberFaults:
         world = self._world
         world.log(f"{fault} at {machine.name}, during: {', '.join(self._reach.jobs(machine))}")
         self._reach.note(fault, machine)
-        self._victims.add(machine)
+        self._victims[machine] = fault
         try:
             match fault:
                 case "kill" | "power loss":
@@ -86,14 +107,13 @@ class MemberFaults:
             yield
         finally:  # a suspended task can't even be cancelled
             self._scheduler.suspended.discard(machine)
-        if fault == "partition":
-            world.cluster.heal()
+        del self._victims[machine]
+        world.cluster.heal()
+        for other in [each for each, its_fault in self._victims.items() if its_fault == "partition"]:
+            world.cluster.cut(other)
         if fault in ("pause", "partition") and self._random.random() < 0.8:
             # Otherwise the entries that wait in the network's buffers would spare the member a snapshot.
-            for other in world.members:
-                if other is not machine and other not in self._scheduler.suspended:
-                    world.cluster.network.reset_connections(machine.name, other.name)
+            self._reset_connections(machine)
         machine.disk.capacity = math.inf
         world.log(f"the {fault} at {machine.name} ends")
         await world.start(machine)
-        self._victims.remove(machine)

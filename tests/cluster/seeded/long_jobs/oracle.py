@@ -104,9 +104,14 @@ class Oracle:
         """Check that a read at ``revision`` may fail as compacted."""
         assert revision < self.model.compacted, f"{brief(request)} failed, but {revision} is not compacted"
 
-    def check_hash(self, request: rpc_pb2.HashKVRequest, response: rpc_pb2.HashKVResponse) -> None:
+    def check_hash(
+        self, request: rpc_pb2.HashKVRequest, response: rpc_pb2.HashKVResponse, min_compacted: int
+    ) -> None:
+        """Check a hash from a member that had compacted at ``min_compacted`` before the call."""
         revision, compacted = response.hash_revision, response.compact_revision
         assert revision == (request.revision or response.header.revision), "another revision was hashed"
+        # The hash that a compaction has left behind has the compact revision before that one.
+        assert compacted >= min_compacted or request.revision == min_compacted, "a hash ignores a compaction"
         assert response.hash == self.model.hash(revision, compacted), (
             f"the hash of revision {revision}, compacted at {compacted}, is wrong"
         )

@@ -51,6 +51,11 @@ _SMALL_SIZES = {
 }
 """The choices for each field of ``Sizes``.  A job on a few hundred keys then takes tens of steps."""
 
+_ALWAYS_SMALL = (
+    "apply_records",  # a large budget would let so many writes through that the run would be slow
+    "sample_every",  # it must not exceed sort_run
+)
+
 _OPTIONAL_CLIENTS = (
     "write",
     "delete",
@@ -102,8 +107,7 @@ class Plan:
 def choose_plan(chance: random.Random) -> Plan:
     """Choose a plan.  Each seed omits some kinds of call, because one kind can hide another's bug."""
     sizes = {name: chance.choice(small) for name, small in _SMALL_SIZES.items()}
-    # A large apply budget would make the run slow, and a sort needs more than one sample of each run.
-    for name in chance.sample([name for name in sizes if name not in ("apply_records", "sample_every")], 6):
+    for name in chance.sample([name for name in sizes if name not in _ALWAYS_SMALL], 6):
         del sizes[name]  # it keeps its default
     if chance.random() < 0.25:
         sizes |= {"unsent_bytes": chance.choice((500, 20_000)), "unsent_deliveries": chance.choice((3, 30))}

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from itertools import product
 
 import trio
 
-from rusd.store.mvcc import Store
+from rusd.store.mvcc import Compaction, Store
 from tests.support.cluster import Machine
 from tests.support.task_order import HOST
 
@@ -26,17 +27,16 @@ JOBS = (
 EVENTS = ("installing a snapshot", "cancelled call", "kill", "power loss", "pause", "partition", "full disk")
 
 IMPOSSIBLE = {
-    ("large write", "large write"),  # entries are applied one at a time
-    ("compaction", "large write"),  # a compaction begins with its own entry
-    ("writing a snapshot", "writing a snapshot"),  # one lock lets a member write only one file at a time
-    ("writing a snapshot", "receiving a snapshot"),
-    ("receiving a snapshot", "writing a snapshot"),
-    ("receiving a snapshot", "receiving a snapshot"),
-    ("installing a snapshot", "writing a snapshot"),
-    ("installing a snapshot", "receiving a snapshot"),
-    ("sending a snapshot", "receiving a snapshot"),  # a member that lacks committed entries can't lead
+    # Entries are applied one at a time, and a compaction begins with its own entry.
+    ("large write", "large write"),
+    ("compaction", "large write"),
+    # One lock lets a member write only one snapshot file at a time.
+    *product(("writing a snapshot", "receiving a snapshot"), repeat=2),
 }
 """Pairs of what begins and what is in progress."""
+
+TOO_RARE = {("sending a snapshot", "receiving a snapshot")}
+"""The member would have to catch up from the log and win an election before its transfer times out."""
 
 _BY_TASK = {
     "snapshot stream": "backup",
@@ -62,6 +62,8 @@ class Reach:
         self.pairs: Pairs = Counter()
         self.replaced: dict[Machine, list[Store]] = defaultdict(list)
         """The stores that snapshots have replaced in each machine's current server."""
+        self._compactions: dict[Machine, list[Compaction]] = defaultdict(list)  # likewise
+        self._late: set[Job] = set()  # the jobs that began while an installation was waiting for the disk
         self._stores: dict[Machine, tuple[object, Store]] = {}
         self._jobs: dict[Machine, set[Job]] = defaultdict(set)
         self._calls: dict[Machine, dict[trio.lowlevel.Task, str]] = defaultdict(dict)
@@ -69,6 +71,10 @@ class Reach:
     def jobs(self, machine: Machine) -> list[str]:
         """Return the kinds of the jobs that are between two steps on ``machine``."""
         return sorted({kind for kind, _ in self._jobs[machine]})
+
+    def is_compacting(self, machine: Machine, revision: int) -> bool:
+        """Return whether the last server of ``machine`` has an unfinished compaction up to ``revision``."""
+        return any(job.revision <= revision and not job.done for job in self._compactions[machine])
 
     def note(self, event: str, machine: Machine) -> None:
         """Count one of :data:`EVENTS`."""
@@ -84,19 +90,23 @@ class Reach:
     def sample(self, machine: Machine) -> None:
         before = self._jobs[machine]
         now = self._jobs[machine] = self._current_jobs(machine) if machine.is_serving else set()
-        if begun := now - before:
-            ongoing = {kind for kind, _ in now & before}
-            self.pairs.update((new, kind) for new, _ in begun for kind in ongoing)
         if not machine.is_serving:
             return
         server, store = self._stores.get(machine, (None, None))
         self._stores[machine] = machine.server, machine.state.store
         if server is not machine.server:
-            self.replaced[machine] = []
+            self.replaced[machine], self._compactions[machine] = [], []
         elif store is not machine.state.store:
             self.replaced[machine].append(store)
-            interrupted = {kind for kind, _ in before} - {"receiving a snapshot"}
-            self.pairs.update(("installing a snapshot", kind) for kind in interrupted)
+            # The transfer that brought this snapshot doesn't count as another job.
+            others = [job for job in before if job[0] != "receiving a snapshot" or job in self._late]
+            self.pairs.update(("installing a snapshot", kind) for kind in {kind for kind, _ in others})
+        if begun := now - before:
+            ongoing = {kind for kind, _ in now & before}
+            self.pairs.update((new, kind) for new, _ in begun for kind in ongoing)
+            self._compactions[machine] += [job for kind, job in begun if kind == "compaction"]
+            if machine.replica.core.installing is not None:
+                self._late |= begun
 
     def _current_jobs(self, machine: Machine) -> set[Job]:
         components, calls = machine.components, self._calls[machine]
@@ -129,7 +139,7 @@ def _serves_client(task: trio.lowlevel.Task) -> bool:
 def unreached(pairs: Pairs) -> list[tuple[str, str]]:
     """Return the possible pairs that never occurred."""
     every = [(new, kind) for new in JOBS + EVENTS for kind in JOBS]
-    return [pair for pair in every if not pairs[pair] and pair not in IMPOSSIBLE]
+    return [pair for pair in every if not pairs[pair] and pair not in IMPOSSIBLE | TOO_RARE]
 
 
 def table(pairs: Pairs) -> str:

@@ -99,6 +99,7 @@ class Requests:
             watch_id=watch_id,
             start_revision=start_revision,
             prev_kv=self._maybe(0.4),
+            progress_notify=self._maybe(0.5),
             fragment=self._maybe(0.2),
             filters=[self._random.randint(0, 1)] if self._maybe(0.2) else [],
         )

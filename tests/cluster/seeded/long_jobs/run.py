@@ -15,14 +15,16 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import NamedTuple
+from unittest.mock import patch
 
 import trio
 
 from etcdpb import rpc_pb2
 from rusd.member.replica import Replica
 from rusd.member.storage import SnapshotMarker
+from rusd.rpc.grpc import StatusError
 from rusd.server.bootstrap.creating import create_member, replay
 from rusd.server.bootstrap.founding import found
 from rusd.testing import local_config
@@ -49,6 +51,12 @@ MAX_STEPS = 15_000
 MAX_ENTRIES = 20
 """A job also counts as starved if this many entries are applied while it waits to begin."""
 
+_SETTINGS = {
+    "election_timeout": 500,
+    "watch_progress_notify_interval": 0.3,
+    "bcrypt_cost": 4,
+    "log_level": "warn",
+}
 _DISK_FAULT = re.compile("no space left on device|the disk was stopped", re.IGNORECASE)
 
 
@@ -64,8 +72,9 @@ class Result(NamedTuple):
 async def run_with_long_jobs(seed: int) -> Result:
     """Play one seed.  Raises :class:`AssertionError` if a result is wrong, or a job doesn't finish."""
     world = World(seed)
-    with world.trace_on_failure():
-        return await _Run(world).play()
+    run = _Run(world)
+    with world.trace_on_failure(), run.counting_entries_that_overtake():
+        return await run.play()
 
 
 class _Run:
@@ -79,11 +88,12 @@ class _Run:
         self._faults = MemberFaults(world, self._scheduler, self._reach)
         self._max_steps = 0
         self._overtaken = ""
+        self._hashes: dict[str, int] = {}  # by the state that was hashed
 
     async def play(self) -> Result:
         world, plan, model = self._world, self._plan, self._oracle.model
         world.log(str(plan))
-        settings = {"election_timeout": 500, "bcrypt_cost": 4, "log_level": "warn", **plan.settings}
+        settings = _SETTINGS | plan.settings
         async with world.running(plan.members, prepare=self._prepare, **settings):
             clock = trio.lowlevel.current_clock()
 
@@ -112,24 +122,25 @@ class _Run:
         machine.sizes = self._plan.sizes
         machine.node_class = self._oracle.node_class
         machine.after_slice = self._reach.after_slice
-        machine.on_start = self._count_entries_that_overtake
 
-    def _count_entries_that_overtake(self, replica: Replica) -> None:
+    @contextmanager
+    def counting_entries_that_overtake(self) -> Iterator[None]:
         """Note each job that waits for the end of an entry, and is overtaken by too many others.
 
         The limit on steps rarely notices this, because such a job gets through by chance after a while.
         """
-        wait = replica.wait_between_entries
+        wait = Replica.wait_between_entries
 
-        async def counted_wait() -> None:
+        async def counted_wait(replica: Replica) -> None:
             # The members never change, so only a snapshot from the leader brings a configuration.
             first, snapshots = replica.applied_index, replica.core.applied_configurations
-            await wait()
+            await wait(replica)
             entries = replica.applied_index - first
             if entries > MAX_ENTRIES and replica.core.applied_configurations == snapshots:
                 self._overtaken = f"{trio.lowlevel.current_task().name} waited for {entries} entries"
 
-        replica.wait_between_entries = counted_wait
+        with patch.object(Replica, "wait_between_entries", counted_wait):
+            yield
 
     async def _set_up(self, clients: Clients) -> None:
         machine = self._world.members[0]
@@ -142,7 +153,7 @@ class _Run:
             await self._jobs.fill(connection)
 
     async def _run_load(self, clients: Clients) -> None:
-        world, chance = self._world, self._world.random
+        world, chance, model = self._world, self._world.random, self._oracle.model
         async with trio.open_nursery() as nursery:
             nursery.start_soon(clients.run)
             if len(world.members) == 5:
@@ -152,6 +163,7 @@ class _Run:
                     for _ in range(chance.choice((1, 1, 2))):
                         faults.start_soon(self._faults.play, FAULT_SECONDS)
             clients.may_cancel = False
+            leases = set(model.leases)
             async with AsyncExitStack() as outage:
                 if len(world.members) > 1:
                     victim = chance.choice(world.members)
@@ -161,6 +173,7 @@ class _Run:
             if clients.unhealthy:
                 clients.unhealthy.clear()
                 await self._require_progress(clients)
+            await self._wait_for(lambda: (f"lease {each}" for each in leases & model.leases.keys()), clients)
             world.log("the load ends")
             clients.stop()
             await self._wait_for(lambda: (task.name for task in nursery.child_tasks), clients)
@@ -171,10 +184,7 @@ class _Run:
         """Wait until every job on a healthy member has finished, and has then run once more."""
         world, now, index = self._world, trio.current_time(), self._oracle.model.index
         healthy = [machine for machine in world.members if machine not in clients.unhealthy]
-        serving = [machine for machine in healthy if machine.is_serving]
-        compactions = [(machine, job) for machine in serving for job in machine.state.store.compactions]
-        replaced = [(machine, store) for machine in serving for store in self._reach.replaced[machine]]
-        servers = {machine: machine.server for machine in serving}
+        compacted = self._oracle.model.compacted
 
         def unfinished() -> Iterator[str]:
             for client in clients.all:
@@ -185,16 +195,22 @@ class _Run:
                 ):
                     yield str(client)
             for machine in healthy:
-                if not machine.is_serving or machine.replica.applied_index < index:
-                    yield f"catching up at {machine.name}"
-            for machine, job in compactions:
-                if not job.done and machine.server is servers[machine]:
-                    yield f"the compaction at {job.revision} on {machine.name}"
-            for machine, store in replaced:
-                if not store.is_discarded and machine.server is servers[machine]:
-                    yield f"freeing a replaced store at {machine.name}"
+                yield from self._background_jobs(machine, index, compacted)
 
         await self._wait_for(unfinished, clients)
+
+    def _background_jobs(self, machine: Machine, index: int, compacted: int) -> Iterator[str]:
+        """Yield the work that ``machine`` has yet to do because of the entries up to ``index``."""
+        if not machine.is_serving or machine.replica.applied_index < index:
+            yield f"catching up at {machine.name}"
+            return
+        if self._reach.is_compacting(machine, compacted):
+            yield f"a compaction at {machine.name}"
+        if not all(store.is_discarded for store in self._reach.replaced[machine]):
+            yield f"freeing a replaced store at {machine.name}"
+        snapshots = machine.components.inputs.member.data_dir.snapshots()
+        if max((each.index for each in snapshots), default=0) < index - self._plan.settings["snapshot_count"]:
+            yield f"writing a snapshot at {machine.name}"
 
     async def _wait_for(self, unfinished: Callable[[], Iterator[str]], clients: Clients) -> None:
         """Wait until ``unfinished()`` is empty.  Fail if that takes more than ``MAX_STEPS``."""
@@ -219,10 +235,9 @@ class _Run:
 
         def unfinished() -> Iterator[str]:
             for machine in world.members:
-                if not machine.is_serving or machine.replica.applied_index < model.index:
-                    yield f"catching up at {machine.name}"
-                elif machine.state.store.compactions or machine.state.store.pins:
-                    yield f"a compaction or a pin at {machine.name}"
+                yield from self._background_jobs(machine, model.index, model.compacted)
+                if machine.is_serving and machine.state.store.pins:
+                    yield f"releasing a pin at {machine.name}"
 
         await self._wait_for(unfinished, clients)
         for machine in world.members:
@@ -231,6 +246,13 @@ class _Run:
             errors = [line for line in machine.sink.events() if line["level"] == "error"]
             unexpected = [line for line in errors if not _DISK_FAULT.search(str(line))]
             assert not unexpected, f"{machine.name} logged {unexpected[0]}"
+        position = model.positions[model.index]
+        for machine in world.members:
+            with suppress(StatusError):  # with access control, this needs a leader
+                response = await world.root.call(machine, "Maintenance/Hash", rpc_pb2.HashRequest())
+                if model.positions[model.index] == position:  # no lease has expired meanwhile
+                    expected = self._hashes.setdefault(repr(position), response.hash)
+                    assert response.hash == expected, f"{machine.name} has another hash of the same state"
 
     async def _check_last_backup(self) -> None:
         """Start a new cluster from the last backup, as after ``rusdutl snapshot restore``."""

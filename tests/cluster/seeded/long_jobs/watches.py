@@ -43,8 +43,8 @@ class Watches:
 
     def check(self, response: rpc_pb2.WatchResponse) -> None:
         """Check the stream's next response.  Raises :class:`AssertionError`."""
-        if response.watch_id == -1:
-            for watch in self._open.values():
+        if not (response.events or response.created or response.canceled):
+            for watch in self._open.values() if response.watch_id == -1 else [self._open[response.watch_id]]:
                 is_early = watch.next and self._is_owed(watch, response.header.revision)
                 assert not is_early, f"progress to {response.header.revision} overtook an event"
             return
