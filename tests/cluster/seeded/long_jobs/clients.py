@@ -67,14 +67,15 @@ class Connection(ConnectedCalls):
 
     async def ask(self, name: str, request: Message) -> Any:
         """Make a unary call.  It has no deadline, because that would hide a job that is stuck."""
-        return await self.call(name, request, metadata=await self._metadata())
+        return await self.call(name, request, metadata=await self.log_in())
 
     @asynccontextmanager
     async def stream(self, name: str, request: Message | None = None) -> AsyncIterator[Stream]:
-        async with self.open(name, request, metadata=await self._metadata()) as stream:
+        async with self.open(name, request, metadata=await self.log_in()) as stream:
             yield stream
 
-    async def _metadata(self) -> list[tuple[str, bytes]]:
+    async def log_in(self) -> list[tuple[str, bytes]]:
+        """Log in if that is necessary, and return the metadata for a call."""
         if self._user and not self._token:
             self._token = await log_in(self, self._user)
         return metadata(self._token)
@@ -117,6 +118,7 @@ class Jobs:
 
     async def _write(self, connection: Connection, name: str, request: Message) -> bool:
         """Make a write, check its response or its error, and return whether it succeeded."""
+        await connection.log_in()
         start, patience = self._oracle.start(), trio.CancelScope()
 
         async def give_up_if_lost() -> None:
@@ -170,7 +172,7 @@ class Jobs:
         """Delete many keys, and put them back.  Sometimes compact in between, as for a full database."""
         span = self._requests.span(MAX_PUTS)
         await self._write(connection, "KV/DeleteRange", self._requests.delete(span))
-        if self._random.random() < 0.5:
+        if self._random.random() < 0.5 and not self._plan.keeps_history:
             await self._write(connection, "KV/Put", self._requests.put(span.start))
             request = rpc_pb2.CompactionRequest(revision=self._oracle.seen_revision)
             await self._write(connection, "KV/Compact", request)
@@ -188,6 +190,8 @@ class Jobs:
 
     async def compact(self, connection: Connection) -> None:
         revision = max(self._past_revision(), self._oracle.seen_revision - self._random.randint(0, 10))
+        if self._plan.keeps_history:
+            revision = min(revision, max(1, self._oracle.model.compacted) + 1)
         request = rpc_pb2.CompactionRequest(revision=revision, physical=self._random.random() < 0.5)
         if await self._write(connection, "KV/Compact", request) and request.physical:
             is_early = self._reach.is_compacting(connection.machine, revision)

@@ -85,6 +85,8 @@ class Plan:
     settings: dict[str, Any]
     """Fields of :class:`rusd.Config`."""
     uses_access_control: bool
+    keeps_history: bool
+    """Whether compactions advance slowly, so that a stalled reader is checked instead of being cancelled."""
     clients: list[str]
     """The jobs of the clients that pause between calls, change members, read slowly, and cancel."""
     steady_clients: list[str]
@@ -130,6 +132,7 @@ def choose_plan(chance: random.Random) -> Plan:
             "compaction_sleep_interval": chance.choice((0.01, 0.04)),
         },
         uses_access_control=chance.random() < 0.25,
+        keeps_history="bulk" not in steady and chance.random() < 0.3,
         clients=["put", "compact", *(job for job in _OPTIONAL_CLIENTS if chance.random() < 0.55)],
         steady_clients=steady,
         stalled_clients=[job for job in ("stream", "watch", "backup") if chance.random() < 0.4],
