@@ -88,7 +88,10 @@ class Connection(ConnectedCalls):
 class Client:
     """Runs one kind of job again and again.  ``finished`` is when the last successful job began."""
 
-    def __init__(self, job: str, *, is_steady: bool = False, is_stalled: bool = False) -> None:
+    def __init__(
+        self, job: str, home: Machine | None = None, *, is_steady: bool = False, is_stalled: bool = False
+    ) -> None:
+        self.home = home  # the member that it calls whenever it can
         self.job = job
         self.is_steady = is_steady
         self.is_stalled = is_stalled
@@ -202,6 +205,11 @@ class Jobs:
     async def read(self, connection: Connection) -> None:
         """Read a large range, or several in a transaction."""
         start = self._oracle.start()
+        if connection.machine.replica.applied_index < start.index - 10:  # any other read would have to wait
+            request = self._requests.range(0)
+            request.serializable = True
+            self._oracle.check_read(start, request, await connection.ask("KV/Range", request))
+            return
         if self._random.random() < 0.3:
             txn = self._requests.read_txn(start.revision)
             self._oracle.check_read(start, txn, await connection.ask("KV/Txn", txn))
@@ -309,12 +317,16 @@ class Clients:
         self._resumed = trio.Event()
         self.unhealthy: set[Machine] = set()
         self.may_cancel = True
+        busiest = self._random.choice(world.members)
         self.all = [
             *(Client(job) for job in plan.clients),
-            *(Client(job, is_steady=True) for job in plan.steady_clients),
-            *(Client(job, is_stalled=True) for job in plan.stalled_clients),
+            *(Client(job, busiest, is_steady=True) for job in plan.steady_clients),
+            *(
+                Client(job, home, is_stalled=True)
+                for job in plan.stalled_clients
+                for home in (world.members if job == "watch" else [None])
+            ),
         ]
-        self._favourite = self._random.choice(world.members)
 
     async def run(self) -> None:
         """Run all clients, until :meth:`stop` has been called and their last jobs have ended."""
@@ -353,8 +365,8 @@ class Clients:
 
     def _choose_member(self, client: Client, healthy: list[Machine]) -> Machine:
         """Send most writers to members that keep up, and most readers to those that may get a snapshot."""
-        if client.is_steady and self._favourite in healthy:
-            return self._favourite
+        if client.home in healthy:
+            return client.home
         wants_lag = client.job not in _WRITERS
         preferred = [machine for machine in healthy if self._lags(machine) == wants_lag]
         return self._random.choice(preferred if preferred and self._random.random() < 0.7 else healthy)
@@ -368,9 +380,18 @@ class Clients:
             client.machine = self._choose_member(client, healthy)
             with suppress(ConnectionError):
                 async with self.connect(client.machine, client) as connection:
-                    while await self._call(client, connection) and client.is_steady:
-                        if self._resumed.is_set() or client.machine in self.unhealthy:
-                            break
+                    while await self._call(client, connection) and self._repeats(client):
+                        pass
+
+    def _repeats(self, client: Client) -> bool:
+        """Return whether ``client`` makes its next call at once.  Brief jobs must, to overlap a snapshot."""
+        if self._resumed.is_set() or client.machine in self.unhealthy:
+            return False
+        expects_snapshot = "receiving a snapshot" in self._reach.jobs(client.machine)
+        is_installing = client.machine.replica.core.installing is not None
+        return client.is_steady or (
+            client.job in ("read", "defragment") and (expects_snapshot or is_installing)
+        )
 
     async def _call(self, client: Client, connection: Connection) -> bool:
         """Run the client's job once, and return whether it succeeded."""

@@ -47,7 +47,7 @@ class MemberFaults:
         if machine is None:
             return
         self._world.log(f"the disk of {machine.name} is slow during a transfer")
-        machine.thread_seconds = lambda: 0.2 if machine.replica.core.installing else 0.0
+        machine.thread_seconds = lambda: 0.7 if machine.replica.core.installing else 0.0
         with trio.move_on_after(1):
             await self._world.cluster.until(lambda: machine.replica.core.installing is not None)
             self._reset_connections(machine)

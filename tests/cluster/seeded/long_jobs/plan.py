@@ -92,7 +92,7 @@ class Plan:
     steady_clients: list[str]
     """The jobs of the clients that call one member without a pause, so that their jobs always overlap."""
     stalled_clients: list[str]
-    """The jobs of the clients that stop reading until the load has ended."""
+    """The jobs of the clients that stop reading until the load has ended.  Each member has such a watcher."""
 
     @property
     def drops_unsent_events(self) -> bool:
@@ -132,7 +132,7 @@ def choose_plan(chance: random.Random) -> Plan:
             "compaction_sleep_interval": chance.choice((0.01, 0.04)),
         },
         uses_access_control=chance.random() < 0.25,
-        keeps_history="bulk" not in steady and chance.random() < 0.3,
+        keeps_history="bulk" not in steady and chance.random() < 0.4,
         clients=["put", "compact", *(job for job in _OPTIONAL_CLIENTS if chance.random() < 0.55)],
         steady_clients=steady,
         stalled_clients=[job for job in ("stream", "watch", "backup") if chance.random() < 0.4],
