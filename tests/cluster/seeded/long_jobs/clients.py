@@ -58,7 +58,7 @@ class Connection(ConnectedCalls):
         self.server_ended = machine.ended
         self._user = user  # empty without access control
         self._token = ""
-        self._pace = pace
+        self.pace = pace
 
     @property
     def is_lost(self) -> bool:
@@ -81,7 +81,7 @@ class Connection(ConnectedCalls):
         return metadata(self._token)
 
     async def receive(self, stream: Stream) -> Any:
-        await self._pace()
+        await self.pace()
         return await stream.receive()
 
 
@@ -266,6 +266,7 @@ class Jobs:
                     while True:
                         await self._next_response(connection, stream, watches)
                 await stream.send(rpc_pb2.WatchRequest(progress_request={}))
+            await connection.pace()  # a stalled client then has to read all that it has missed
             last_revision = model.revision
             while watches.expects_more(last_revision):
                 await self._next_response(connection, stream, watches)
