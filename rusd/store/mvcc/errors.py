@@ -36,7 +36,7 @@ class KeyNotFoundError(MvccError):
         self.key = key
 
 
-class DiscardedError(RuntimeError):
+class DiscardedError(Exception):
     """A store was read after a snapshot had replaced it.  This is a bug, because the reader must pin it."""
 
 
