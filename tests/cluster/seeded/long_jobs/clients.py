@@ -388,6 +388,8 @@ class Clients:
         """Return whether ``client`` makes its next call at once.  Brief jobs must, to overlap a snapshot."""
         if self._resumed.is_set() or client.machine in self.unhealthy:
             return False
+        if client.home not in (None, client.machine, *self.unhealthy) and client.home.is_serving:
+            return False  # load at full speed on another member would keep its home from catching up
         expects_snapshot = "receiving a snapshot" in self._reach.jobs(client.machine)
         is_installing = client.machine.replica.core.installing is not None
         return client.is_steady or (
