@@ -126,7 +126,8 @@ class Jobs:
 
         async def give_up_if_lost() -> None:
             """Don't wait for the server's timeout, during which there would be little load."""
-            await trio.sleep(0.3)
+            # With access control, a compaction waits for its member's backlog before it is proposed.
+            await trio.sleep(2 if self._plan.uses_access_control and self._plan.is_saturated else 0.3)
             if not any(self._oracle.outcomes(start, request)):
                 patience.cancel()
             await trio.sleep_forever()
@@ -164,7 +165,12 @@ class Jobs:
             await self._write(connection, "KV/Put", self._requests.put(self._requests.span(1).start))
 
     async def bulk(self, connection: Connection) -> None:
-        """Put the same number of keys each time, as an import does."""
+        """Put the same number of keys each time, as an import does.
+
+        It slows down for a member with a backlog, whose calls would otherwise time out forever.
+        """
+        if any(each.replica.core.unapplied > 100 for each in self._world.serving()):
+            await trio.sleep(0.5)
         first = self._random.randint(0, self._plan.keys - self._bulk_puts)
         await self._write(connection, "KV/Txn", self._requests.puts(range(first, first + self._bulk_puts)))
 

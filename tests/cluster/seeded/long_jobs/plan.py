@@ -99,6 +99,11 @@ class Plan:
         """Whether the limit on unsent events is small enough to be reached."""
         return self.sizes.unsent_bytes != SIZES.unsent_bytes
 
+    @property
+    def is_saturated(self) -> bool:
+        """Whether writes arrive as fast as a member can apply them."""
+        return "bulk" in self.steady_clients
+
     def __str__(self) -> str:
         return (
             f"{self.members} members, {self.keys} keys, {self.settings}; "
