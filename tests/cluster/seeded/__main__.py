@@ -18,7 +18,7 @@ from typing import Any
 
 from rusd.testing.garbage import tune_collector
 from tests.cluster.seeded.long_jobs import reach
-from tests.cluster.seeded.long_jobs.run import MAX_STEPS, Result, run_with_long_jobs
+from tests.cluster.seeded.long_jobs.run import Result, run_with_long_jobs
 from tests.cluster.seeded.run import play, run_with_administrator, run_with_operator
 
 MIN_SEEDS_FOR_REACH = 1000
@@ -48,7 +48,7 @@ def summarise(results: list[Result]) -> bool:
     pairs = sum((result.pairs for result in results), Counter())
     print(reach.table(pairs))
     print(f"{sum(result.expired_leases for result in results)} leases expired")
-    print(f"the longest wait took {max(result.max_steps for result in results)} of {MAX_STEPS} steps")
+    print(f"the longest wait took {max(result.max_steps for result in results)} steps")
     print(f"fingerprint {sum(result.fingerprint for result in results) % 2**32:08x}")
     missing = reach.unreached(pairs)
     print(f"{len(missing)} possible pairs never occurred")

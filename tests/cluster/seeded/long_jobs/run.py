@@ -155,7 +155,7 @@ class _Run:
     async def _run_load(self, clients: Clients) -> None:
         world, chance, model = self._world, self._world.random, self._oracle.model
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(clients.run)
+            nursery.start_soon(clients.run, name="the clients' last jobs")
             if len(world.members) == 5:
                 await self._faults.interrupt_transfers()
             else:
@@ -176,7 +176,8 @@ class _Run:
             await self._wait_for(lambda: (f"lease {each}" for each in leases & model.leases.keys()), clients)
             world.log("the load ends")
             clients.stop()
-            await self._wait_for(lambda: (task.name for task in nursery.child_tasks), clients)
+            # A stalled client may have to read all events of the run, through a small window.
+            await self._wait_for(lambda: (task.name for task in nursery.child_tasks), clients, 3 * MAX_STEPS)
 
     # -- liveness ---------------------------------------------------------------------
 
@@ -212,14 +213,16 @@ class _Run:
         if max((each.index for each in snapshots), default=0) < index - self._plan.settings["snapshot_count"]:
             yield f"writing a snapshot at {machine.name}"
 
-    async def _wait_for(self, unfinished: Callable[[], Iterator[str]], clients: Clients) -> None:
-        """Wait until ``unfinished()`` is empty.  Fail if that takes more than ``MAX_STEPS``."""
+    async def _wait_for(
+        self, unfinished: Callable[[], Iterator[str]], clients: Clients, max_steps: int = MAX_STEPS
+    ) -> None:
+        """Wait until ``unfinished()`` is empty.  Fail if that takes more than ``max_steps``."""
         world, first_step, first_index = self._world, self._scheduler.steps, self._oracle.model.index
-        deadline = trio.current_time() + 2 * MAX_STEPS * STEP_SECONDS  # an idle cluster makes few steps
+        deadline = trio.current_time() + 2 * max_steps * STEP_SECONDS  # an idle cluster makes few steps
         while waiting := sorted(set(unfinished())):
             steps, entries = self._scheduler.steps - first_step, self._oracle.model.index - first_index
             self._max_steps = max(self._max_steps, steps)
-            assert steps < MAX_STEPS and trio.current_time() < deadline, (
+            assert steps < max_steps and trio.current_time() < deadline, (
                 f"not finished after {steps} steps and {entries} entries: {'; '.join(waiting)}"
             )
             for machine in world.members:
