@@ -35,8 +35,14 @@ IMPOSSIBLE = {
 }
 """Pairs of what begins and what is in progress."""
 
-TOO_RARE = {("sending a snapshot", "receiving a snapshot")}
-"""The member would have to catch up from the log and win an election before its transfer times out."""
+TOO_RARE = {
+    # The member would have to catch up from the log and win an election before its transfer times out.
+    ("sending a snapshot", "receiving a snapshot"),
+    # The transfer's connection would have to break while the installation waits for the disk.
+    ("installing a snapshot", "writing a snapshot"),
+    ("installing a snapshot", "receiving a snapshot"),
+}
+"""Pairs that seem possible, but that no seed has reached.  The simulation says nothing about them."""
 
 _BY_TASK = {
     "snapshot stream": "backup",
