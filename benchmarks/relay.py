@@ -12,8 +12,8 @@ from functools import partial
 import trio
 
 from benchmarks.servers import Server
-from chaos.network.links import Network, Rule
-from chaos.network.proxy import Directory, Proxy
+from rusd.testing.network.links import Network, Rule
+from rusd.testing.network.proxy import Directory, Proxy
 
 ANY_MEMBER = -2
 """A sender that stands for all members."""

@@ -19,14 +19,14 @@ Start reading with ``runs/run``.  Each layer imports only from the layers below 
 ``faults/``, ``workloads/``
     The faults that hit the cluster, and the requests that the clients send.
 ``members/``
-    The cluster's processes, with their certificates and clocks.  :mod:`rusd.testing.process` runs them.
+    The cluster's processes, with their certificates and clocks.  :mod:`rusd.testing.process` runs them, and
+    :mod:`rusd.testing.network` connects them.
 ``programs/``
     Runs the user's application against the cluster during faults, and records its calls.
 ``clients/``
     Clients and watchers that record what they send and receive.
-``network/``, ``disks/``, ``long_history``
-    The proxies between the members.  Slow and failing disks, power cuts and damaged files.  A history that
-    is too large for memory.
+``disks/``, ``long_history``
+    Slow and failing disks, power cuts and damaged files.  A history that is too large for memory.
 ``history``, ``model``
     The record of everything that happened, and a simple model of etcd's key-value store.
 

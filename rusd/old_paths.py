@@ -27,14 +27,15 @@ MOVED = {
     "rusd.chaos.drawing": "rusd.chaos.reports.drawing",
     "rusd.chaos.file_calls": "rusd.chaos.disks.file_calls",
     "rusd.chaos.last_words": "rusd.chaos.members.exit_cause",
-    "rusd.chaos.links": "rusd.chaos.network.links",
+    "rusd.chaos.links": "rusd.testing.network.links",
     "rusd.chaos.lives": "rusd.chaos.reports.spans",
     "rusd.chaos.members.last_words": "rusd.chaos.members.exit_cause",
+    "rusd.chaos.network": "rusd.testing.network",
     "rusd.chaos.observe": "rusd.chaos.runs.observe",
     "rusd.chaos.overview": "rusd.chaos.reports.overview",
     "rusd.chaos.power": "rusd.chaos.disks.power",
     "rusd.chaos.progress": "rusd.chaos.runs.progress",
-    "rusd.chaos.proxy": "rusd.chaos.network.proxy",
+    "rusd.chaos.proxy": "rusd.testing.network.proxy",
     "rusd.chaos.recording": "rusd.chaos.reports.recording",
     "rusd.chaos.repeats": "rusd.chaos.checkers.repeats",
     "rusd.chaos.report": "rusd.chaos.reports.report",
@@ -42,7 +43,7 @@ MOVED = {
     "rusd.chaos.run": "rusd.chaos.runs.run",
     "rusd.chaos.runs.aiming": "rusd.chaos.runs.scenario_runner",
     "rusd.chaos.security": "rusd.chaos.members.security",
-    "rusd.chaos.sender": "rusd.chaos.network.sender",
+    "rusd.chaos.sender": "rusd.testing.network.sender",
     "rusd.chaos.server": "rusd.chaos.members.server",
     "rusd.chaos.session": "rusd.chaos.clients.session",
     "rusd.chaos.shown": "rusd.chaos.reports.shown",
@@ -171,7 +172,9 @@ class OldPaths:
 
     def _current(self, name: str) -> str | None:
         current = current_path(self._omitted + name) if name.startswith(self._start) else None
-        return current and current.removeprefix(self._omitted)
+        if current and current.startswith(self._omitted + self._start):  # it is still in the package
+            return current.removeprefix(self._omitted)
+        return current
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Return a spec if ``name`` is the old path of a module."""

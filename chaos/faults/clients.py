@@ -7,8 +7,9 @@ import random
 import attrs
 import trio
 
-from ..network.links import Rule
-from ..network.proxy import APPLICATION
+from rusd.testing.network.links import Rule
+from rusd.testing.network.proxy import APPLICATION
+
 from ..words import counted
 from .base import Fault, Plan, Stage, Trait, missed_unless, repeat_for
 from .network import both

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from rusd.testing.network import sender
+
 from ..disks import syscalls
 from ..members.cluster import Equipment
 from ..members.server import Server, is_rusd
-from ..network import sender
 from .base import Trait
 from .registry import names_with
 

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable
 import attrs
 import trio
 
-from ..network.links import Rule, Way
+from rusd.testing.network.links import Rule, Way
+
 from ..words import counted
 from .base import Fault, Plan, Stage, Trait, missed_unless, repeat_for
 from .processes import named

@@ -20,6 +20,8 @@ import trio
 
 from rusd import StartError
 from rusd.control.crash_points import PANIC_STATUS
+from rusd.testing.network.links import Network
+from rusd.testing.network.proxy import APPLICATION, Directory, Proxy, open_listeners
 from rusd.testing.ports import free_port, free_ports
 from rusd.testing.process import Program, ServerProcess
 
@@ -27,8 +29,6 @@ from ..clients.client import Address
 from ..disks.power import PageCache, PowerCutLoss
 from ..disks.syscalls import SyncInterceptor
 from ..history import PAUSED, RUNNING, STOPPED
-from ..network.links import Network
-from ..network.proxy import APPLICATION, Directory, Proxy, open_listeners
 from .clocks import Clocks
 from .exit_cause import find_cause
 from .security import MEMBER, Security

@@ -8,9 +8,10 @@ from collections.abc import Iterable
 
 import attrs
 
+from rusd.testing.network.links import Rule, Way
+from rusd.testing.network.proxy import Proxy
+
 from ..history import Fault, Recorder
-from ..network.links import Rule, Way
-from ..network.proxy import Proxy
 
 
 @attrs.define(eq=False)

@@ -21,6 +21,7 @@ Shared with ``rusd lab``, ``rusd chaos`` and the benchmarks:
 
 * :mod:`~rusd.testing.machine`: a cluster in one event loop
 * :mod:`~rusd.testing.process`: a server in its own process
+* :mod:`~rusd.testing.network`: TCP proxies between such processes
 """
 
 from importlib import import_module

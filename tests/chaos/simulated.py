@@ -23,8 +23,6 @@ from chaos.disks.power import PowerCutLoss
 from chaos.history import History, Life, Recorder
 from chaos.members.cluster import Cluster, Member
 from chaos.members.security import Security
-from chaos.network.links import PIECE_BYTES, Flow, Network
-from chaos.network.proxy import Directory
 from chaos.runs.run import Running, Settings, head
 from chaos.runs.scenario_runner import settings_for
 from chaos.scenarios import SCENARIOS, Scenario
@@ -34,6 +32,8 @@ from rusd.environment import Hooks
 from rusd.environment.memory_network import channel_pair
 from rusd.testing import FaultDisk, InlineThreads, MemoryDisk, MemoryTransport, TrioClock, make_environment
 from rusd.testing.member_environment import PausableChannel, PausableClock, PausableListener, Pause
+from rusd.testing.network.links import PIECE_BYTES, Flow, Network
+from rusd.testing.network.proxy import Directory
 from rusd.testing.process import this_rusd
 from tests.support.task_order import seed_task_order
 
@@ -94,7 +94,7 @@ class _World:
 
 
 class _Proxy:
-    """Carries the data between members by the rules of their links, as :mod:`chaos.network.proxy` does."""
+    """Carries the data between members by the rules of their links, as the real proxy does."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.network = Network()

@@ -169,7 +169,7 @@ def test_a_new_fault_gets_what_its_class_needs(name, equipment, intercepts, monk
     monkeypatch.setattr("chaos.disks.syscalls.available", lambda: True)
     assert (equipment_for(["new"], find_server("rusd")), intercepts_syncs(["new"])) == (equipment, intercepts)
     monkeypatch.setattr("chaos.disks.syscalls.available", lambda: False)
-    monkeypatch.setattr("chaos.network.sender.knows_owners", lambda: False)
+    monkeypatch.setattr("rusd.testing.network.sender.knows_owners", lambda: False)
     assert list(obstacles(["new", "kill"], Server("other", ("true",)), tls=True)) == ["new"]
 
 

@@ -15,9 +15,9 @@ import trio
 import trio.testing
 
 from chaos.members.cluster import running
-from chaos.network.links import Rule
-from chaos.network.proxy import APPLICATION
 from rusd.testing.event_loop import EventLoop
+from rusd.testing.network.links import Rule
+from rusd.testing.network.proxy import APPLICATION
 from rusd.testing.ports import free_port
 from rusd.testing.process import Program
 from tests.support.tools import etcd_binary

@@ -130,6 +130,6 @@ def test_a_scenario_that_cannot_work_is_left_out_by_name_and_does_not_pass(
 def test_without_proc_a_partition_with_tls_is_left_out(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("chaos.network.sender.knows_owners", lambda: False)
+    monkeypatch.setattr("rusd.testing.network.sender.knows_owners", lambda: False)
     assert main(["--tls", "--faults=partition", "--only=3"]) == NOTHING
     assert "partition is left out" in capsys.readouterr().err

@@ -6,9 +6,9 @@ import trio
 import trio.testing
 
 from chaos.history import Recorder
-from chaos.network.links import Network
-from chaos.network.proxy import Directory, Proxy
 from chaos.scenarios.wires import Wires
+from rusd.testing.network.links import Network
+from rusd.testing.network.proxy import Directory, Proxy
 
 
 async def test_held_data_drips_piece_by_piece_and_flows_when_healed() -> None:

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 import trio
 
-from chaos.network.sender import Head, read_head
 from rusd.base.logs import make_logger
 from rusd.member.peers.identity import MISMATCH_TEXT, REMOVED_TEXT
 from rusd.raft import Message, MessageType
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
+from rusd.testing.network.sender import Head, read_head
 
 
 class Endless:

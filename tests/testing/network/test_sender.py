@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.network.sender import HEAD_BYTES, PREFACE, Head, knows_owners, owner_of_port, read_head
+from rusd.testing.network.sender import HEAD_BYTES, PREFACE, Head, knows_owners, owner_of_port, read_head
 from tests.support.systems import needs_psutil
 
 HTTP1 = (

@@ -14,9 +14,9 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from chaos.history import UNKNOWN, Call, Recorder
-from chaos.network.links import Network, Rule
-from chaos.network.proxy import APPLICATION, Directory, Proxy, open_listeners
 from chaos.programs.calls import Taps
+from rusd.testing.network.links import Network, Rule
+from rusd.testing.network.proxy import APPLICATION, Directory, Proxy, open_listeners
 
 PATIENCE = 120.0
 A_WHILE = 0.1

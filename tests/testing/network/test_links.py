@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from chaos.network.links import PACKET_BYTES, PIECE_BYTES, Flow, Link, Network, Rule
+from rusd.testing.network.links import PACKET_BYTES, PIECE_BYTES, Flow, Link, Network, Rule
 
 
 async def passed(link: Link, size: int = 1) -> float:

@@ -3,7 +3,7 @@
 The members know only the addresses of the proxies, so all their traffic passes through this
 module.  On a connection between A and B, data from A to B follows the rules of the link
 A→B, and data from B to A follows the rules of B→A.  It does not matter which side opened the connection.  The
-rules are in :mod:`chaos.network.links`.
+rules are in :mod:`rusd.testing.network.links`.
 
 The proxy cannot lose, duplicate or reorder messages, because TCP does not do this either.
 The simulation in ``tests/simulation`` can.
@@ -20,8 +20,8 @@ from typing import Protocol
 import attrs
 import trio
 
-from .links import BROKEN, PIECE_BYTES, Flow, Network, Way
-from .sender import HEAD_BYTES, owner_of_port, read_head
+from rusd.testing.network.links import BROKEN, PIECE_BYTES, Flow, Network, Way
+from rusd.testing.network.sender import HEAD_BYTES, owner_of_port, read_head
 
 AHEAD_BYTES = 1024 * 1024
 HEAD_SECONDS = 5.0

@@ -1,1 +1,0 @@
-"""The network between the members.  All their traffic passes through this tool's proxies."""
