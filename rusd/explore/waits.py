@@ -32,6 +32,10 @@ MIN_CONNECT_SECONDS = 60.0
 """The minimum time allowed for the first call, however short the patience is."""
 MIN_STALL_SECONDS = 30.0
 """The minimum time allowed without progress."""
+WHOLE_RUN = 25.0
+"""How long a run may take, whatever it waits for.  Each planned fault or reordering adds ``GIVING_UP``."""
+MIN_RUN_SECONDS = 120.0
+"""The minimum time allowed for a run."""
 MAX_CALLS = 2000
 """The maximum number of calls in a run.  This is a plain count, not a multiple of the patience."""
 FALLBACK_SECONDS = 2.0

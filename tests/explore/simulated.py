@@ -67,6 +67,11 @@ def sleep(seconds):
         time.sleep(seconds)
 
 
+def compute(seconds):
+    """Keep the simulated program's thread busy."""
+    _current.thread.call(_current.thread.incarnation.compute, seconds)
+
+
 def spawn(function):
     """Call ``function`` in a new thread of the simulated program."""
     _current.thread.call(_current.thread.incarnation.spawn, function)

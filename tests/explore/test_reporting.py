@@ -1,6 +1,7 @@
 """What a search says about its gaps, and what a trace or a replay shows besides the calls."""
 
 import contextlib
+import itertools
 import re
 from types import SimpleNamespace
 
@@ -27,7 +28,7 @@ from rusd.explore.schedules.schedule import Plan
 from tests.explore.histories import HistoryBuilder
 from tests.explore.programs import follower, put, wait_forever
 from tests.explore.scripted import World
-from tests.explore.simulated import explore, now, result_of, signs, sleep
+from tests.explore.simulated import compute, connect, explore, now, result_of, signs, sleep
 
 PYTHON = 'Traceback (most recent call last):\n  File "a.py", line 9\nKeyError\n'
 JAVA = "java.lang.IllegalStateException\n" + "".join(f"\tat A.f(A.java:{line})\n" for line in range(99))
@@ -158,7 +159,7 @@ def test_a_replay_shows_its_steps_during_the_run_and_says_what_recovered():
     assert re.search(r"The services recovered.*\n  a  watch k +→ after 0\.\d s", describe_result(result))
 
 
-def test_a_run_stops_waiting_for_a_periodic_call_that_an_outage_has_discarded():
+def test_the_limit_ends_a_run_that_waits_for_a_call_that_an_outage_has_discarded():
     def starter(address):
         with contextlib.suppress(Exception):
             put(address, "k", "0")
@@ -175,3 +176,29 @@ def test_a_run_stops_waiting_for_a_periodic_call_that_an_outage_has_discarded():
     name = label_of("KV/Put", b"k")
     with pytest.raises(ExploreError, match="does not match the program's calls"):
         result_of(services=[starter, writer], replay=f"a.{name}.1=outage.refused,b.{name}.1=lost")
+
+
+@pytest.mark.parametrize(("patience", "limit"), [(1, 120), (8, 200)])
+def test_a_run_that_reaches_its_limit_has_no_verdict(patience, limit):
+    def endless(address):
+        for number in itertools.count():
+            put(address, f"k{number}", "0")
+            sleep(2)
+
+    with pytest.raises(ExploreError, match=f"did not end within {limit} s"):
+        result_of(endless, patience=patience)
+
+
+@pytest.mark.parametrize("seconds", [0, 0.4, 2])
+def test_a_service_that_exits_during_a_held_call_has_not_timed_out(seconds):
+    def service(address):
+        with contextlib.suppress(Exception):
+            put(address, "k", "1")
+            wait_forever(address)
+        for number in range(3):
+            connect(address.host, address.port).request("POST", "/v3/kv/range", f'{{"key": "YWE{number}"}}')
+        compute(seconds)
+        raise AssertionError("its own bug")
+
+    result = result_of(services=[service], replay=f"a.{label_of('KV/Put', b'k')}.1=lost")
+    assert "its own bug" in str(result.failures[0])

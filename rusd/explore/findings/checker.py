@@ -524,7 +524,7 @@ def _verdict_without_failure(
     if is_transient and not (is_supported and _happened_by_chance(suspected, rerun)):
         return _Verdict(rerun)
     doubt = rerun.doubt or _NOT_AGAIN + suspected.headline
-    is_unsettled = rerun.cutoff is Cutoff.UNSETTLED
+    is_unsettled = rerun.cutoff in (Cutoff.UNSETTLED, Cutoff.RUN_LIMIT)
     return _Verdict(first, doubt=doubt, is_transient=is_transient, is_unsettled=is_unsettled)
 
 

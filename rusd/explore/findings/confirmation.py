@@ -210,7 +210,8 @@ class Confirmation:
                 case.pinned, lambda: self.confirming_mode(suspected), made
             )
             made = None
-            if outcome.fails or outcome.cutoff is Cutoff.UNSETTLED or shows(outcome, suspected):
+            is_undecided = outcome.cutoff in (Cutoff.UNSETTLED, Cutoff.RUN_LIMIT)
+            if outcome.fails or is_undecided or shows(outcome, suspected):
                 break
             rests_on_wait = case.outcome.is_unconfirmed or case.outcome.failure is None
             if rests_on_wait and outcome.failure is None and outcome.has_deviated:

@@ -177,6 +177,8 @@ class Exploration:
             is_faithful = outcome.has_deviated and outcome.misplaced is None
             if outcome.fails or (is_faithful and not outcome.has_induced_timeout):
                 break
+            if outcome.cutoff is Cutoff.RUN_LIMIT:  # another try would take as long
+                break
             if not is_faithful:
                 remark(f"Trying again, because {_OTHER_ORDER}.")
             outcome = yield from checker.confirmation.run_with_trace(plan)
@@ -212,7 +214,9 @@ class Exploration:
                 return
             raise ExploreError("time ran out during the first run; give the search more time")
         if first.overrun:
-            raise ExploreError(f"{first.overrun}. An actor must exit; otherwise, run it as a service")
+            has_actors = bool({*first.execution.actors} - {*first.services})
+            advice = ". An actor must exit; otherwise, run it as a service" * has_actors
+            raise ExploreError(first.overrun + advice)
         if is_survey:
             self._listener.estimate(first, first.options.runs, budget)
             self._survey(first, checker)

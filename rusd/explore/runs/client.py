@@ -68,6 +68,10 @@ class Offer:
     The categories are reads, writes, and all other calls.
     """
     is_in_loop: bool = False
+    kept_working: bool | None = None
+    """Whether the actor was awake in every sample while this call was held.  None before the first sample."""
+    deadline: float = math.inf
+    """The Trio time at which the client gives up, if it has sent a timeout with the call."""
 
     @property
     def signature(self) -> Hashable:
@@ -243,7 +247,10 @@ class Client:
             elif refusal := self.lasting.take_refusal(held):
                 self.refuse(held, refusal)
             elif self._filter.is_explored(held.call):
-                new.append(Offer(held, trio.current_time(), self.reaction.pause(trio.current_time())))
+                now = trio.current_time()
+                new.append(
+                    Offer(held, now, self.reaction.pause(now), deadline=now + self._seconds_left(held))
+                )
             else:
                 passed.append(held.call)
                 self.background[held.entry] = UnheldCall()
@@ -255,6 +262,10 @@ class Client:
         self.offers += new
         self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
+
+    def _seconds_left(self, held: HeldCall) -> float:
+        deadline = held.entry.source and held.entry.source.deadline
+        return deadline - self._faults.clock.monotonic() if deadline else math.inf
 
     def apply_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
         """Apply an outage to the actor's held calls, by failing or serving each one.

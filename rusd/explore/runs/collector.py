@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import trio
 
 from rusd.control.methods import QUEUEING, RENEWAL
@@ -13,7 +15,7 @@ from rusd.explore.runs.script import Observations, Script
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import actor_span
 from rusd.explore.schedules.keys import span
-from rusd.explore.waits import TIMER_SECONDS
+from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, TIMER_SECONDS
 
 
 class EventCollector:
@@ -37,6 +39,7 @@ class EventCollector:
         """Process what a client did during ``step``.  Return whether the server is still busy with it."""
         self._take_completed_calls(client, step)
         self._take_withdrawn_calls(client)
+        self._sample_for_held_calls(client)
         was_waiting = client.reaction.is_blocked and not client.offers
         new = self._take_calls(client, step)
         ending = client.actor.ending if client.incarnation.is_live else None
@@ -45,6 +48,8 @@ class EventCollector:
             self._note_activity(client, was_waiting=was_waiting, is_late_call=bool(new) and not is_settling)
         if ending is not None:
             self._note_end(client, ending)
+        elif trio.current_time() > self._seen.withdrawals.get(client.name, math.inf) + LINGER_SECONDS:
+            self._note_timeout(client)
         self._lifecycle.restart_if_due(client)
         # The program's connections may still be open after it exits.
         return ending is not None or self._has_call_in_progress(client)
@@ -83,10 +88,24 @@ class EventCollector:
 
     def _take_withdrawn_calls(self, client: Client) -> None:
         for offer in client.take_withdrawn():
-            if _has_timed_out(client, offer):
-                self._seen.has_induced_timeout = True
-                self._script.timings.has_short_timeouts |= client.is_service
+            if _has_timed_out(client, offer) and _was_awaited(offer):
+                self._note_timeout(client)
+            elif _has_timed_out(client, offer):  # unless the program is exiting, which is noticed later
+                self._seen.withdrawals.setdefault(client.name, trio.current_time())
             client.wake()
+
+    def _note_timeout(self, client: Client) -> None:
+        self._seen.has_induced_timeout = True
+        self._script.timings.has_short_timeouts |= client.is_service
+
+    def _sample_for_held_calls(self, client: Client) -> None:
+        """Record whether a client sleeps while its calls are held, as it would if it waited for them."""
+        offers = [each for each in client.offers if each.kept_working is not False and not _is_new(each)]
+        if offers and client.actor.ending is None:
+            # If some thread never sleeps, a sample doesn't show whether another one waits.
+            is_awake = self._quiet.seconds_since_asleep < BUSY_SECONDS and client.actor.sample() is None
+            for offer in offers:
+                offer.kept_working = is_awake
 
     def _take_calls(self, client: Client, step: CurrentStep | None) -> list[Offer]:
         """Return the new explored calls.  Other calls are treated as part of the current step."""
@@ -132,8 +151,11 @@ class EventCollector:
         return could_move or client.events.pending > 0
 
     def _note_end(self, client: Client, ending: Ending) -> None:
+        self._seen.withdrawals.pop(client.name, None)
         if ending.error is not None:  # it may have stopped waiting without withdrawing its call
-            self._seen.has_induced_timeout |= any(map(_was_held_long, client.offers))
+            self._seen.has_induced_timeout |= any(
+                _was_held_long(each) and _was_awaited(each) for each in client.offers
+            )
         self._quiet.note_progress()
         self._lifecycle.note_end(client, ending)
 
@@ -143,5 +165,22 @@ def _has_timed_out(client: Client, withdrawn: Offer) -> bool:
     return withdrawn.held.call != RENEWAL and (client.reaction.is_blocked or _was_held_long(withdrawn))
 
 
+def _was_awaited(offer: Offer) -> bool:
+    """Return whether a client may have waited in vain for a held call.
+
+    It has not if it was busy all the time, for example printing a stack trace before it exits.
+    """
+    has_expired = trio.current_time() > offer.deadline - TIMER_SECONDS  # the client's timer started earlier
+    return has_expired or not (offer.kept_working or _is_new(offer))
+
+
+def _is_new(offer: Offer) -> bool:
+    return _age(offer) < PAUSE_SECONDS
+
+
 def _was_held_long(offer: Offer) -> bool:
-    return trio.current_time() - offer.since > TIMER_SECONDS
+    return _age(offer) > TIMER_SECONDS
+
+
+def _age(offer: Offer) -> float:
+    return trio.current_time() - offer.since

@@ -31,7 +31,7 @@ class InjectionPointTracker:
         self._planned = {name: point for name, point in planned if not name.is_late}
         self._periodic = periodic
         self._made: set[MoveName] = set()
-        self._made_at: dict[Series, list[tuple[MoveName, float]]] = {}
+        self._made_at: dict[Series, float] = {}
         self._last: MoveName | None = None  # the last move that can be an injection point
         self._last_fault: MoveName | None = None
 
@@ -46,14 +46,9 @@ class InjectionPointTracker:
         """Return whether the named move has been made in this run."""
         return name in self._made
 
-    def last_made_before(self, name: MoveName) -> float:
-        """Return the time of the most recent move that precedes ``name`` in its series.
-
-        Later moves don't count, because the named one may never come: a fault can discard a held call.
-        """
-        moves = reversed(self._made_at.get(name.series, []))
-        earlier = (at for each, at in moves if (each.window, each.number) < (name.window, name.number))
-        return next(earlier, -math.inf)
+    def last_made_at(self, series: Series) -> float:
+        """Return the time of the most recent move in ``series``."""
+        return self._made_at.get(series, -math.inf)
 
     def note_move(self, move: Move, fault: str, now: float) -> None:
         """Record that ``move`` is being made."""
@@ -62,7 +57,7 @@ class InjectionPointTracker:
         if fault or self.counts(move) or move.name in self._planned.values():
             self._last = move.name
         self._made.add(move.name)
-        self._made_at.setdefault(move.name.series, []).append((move.name, now))
+        self._made_at[move.name.series] = now
 
     def _note_fault(self, move: Move, fault: str) -> None:
         earlier_fault, self._last_fault = self._last_fault, move.name

@@ -39,6 +39,8 @@ class Cutoff(Enum):
     TIME_UP = auto()
     TIME_UP_IN_RECOVERY = auto()
     """Time ran out while the run was waiting for a service to recover."""
+    RUN_LIMIT = auto()
+    """The run has reached its own limit, although the search has time left."""
     UNSETTLED = auto()
     """No control run has confirmed or refuted the run's failure."""
 

@@ -12,6 +12,7 @@ from rusd.explore.runs.client import Client
 from rusd.explore.runs.limits import LearnedTimings, Limits
 from rusd.explore.schedules.names import Series
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.waits import GIVING_UP, MIN_RUN_SECONDS, WHOLE_RUN
 
 
 @attrs.frozen(slots=False)
@@ -42,6 +43,12 @@ class Script:
         }
 
     @property
+    def max_seconds(self) -> float:
+        """How long the whole run may take, because it may wait for a call that never comes."""
+        patience = self.limits.fault
+        return max(WHOLE_RUN * patience, MIN_RUN_SECONDS) + GIVING_UP * patience * len(self.plan.deviations)
+
+    @property
     def longest_idle_seconds(self) -> float:
         """The longest time that a service normally goes between two periodic calls or lease renewals.
 
@@ -70,6 +77,8 @@ class Observations:
     """The actors that slept so long that the others continued without them."""
     has_induced_timeout: bool = False
     """Whether a client timed out while the explorer was holding it or another actor back."""
+    withdrawals: dict[str, float] = attrs.Factory(dict)
+    """When each busy client abandoned a held call.  That is a timeout, unless the client exits soon."""
     overrun: str = ""
     """Why the run was ended early, without a verdict."""
     unconnected: Client | None = None

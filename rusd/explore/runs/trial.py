@@ -36,6 +36,7 @@ from rusd.explore.runs.faults import CLASSES
 from rusd.explore.runs.judge import Judge, Reference
 from rusd.explore.runs.ledger import Ledger
 from rusd.explore.runs.limits import LearnedTimings
+from rusd.explore.runs.outcome import Cutoff
 from rusd.explore.runs.outcome import Mode as Mode  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.outcome import Outcome as Outcome  # noqa: PLC0414
 from rusd.explore.runs.run_loop import RunLoop
@@ -334,7 +335,8 @@ class Trial:
                     _stop_lease_clock(context, steps.ledger, nursery)
                 if self._live and history.services:
                     nursery.start_soon(self._show_live, history, self._live, name="show the trace")
-                await run_loop.run()
+                with trio.move_on_after(script.max_seconds) as limit:
+                    await run_loop.run()
                 nursery.cancel_scope.cancel()
         for client in steps.clients:
             client.release_all()
@@ -346,6 +348,9 @@ class Trial:
         outcome = self._make_outcome(run_loop, steps, judge, options, has_check=cast.has_check)
         if budget.cancelled_caught:
             outcome = outcome.cut_off(judge.suspected)
+        elif limit.cancelled_caught and judge.failure is None:
+            overrun = f"a run did not end within {script.max_seconds:g} s; more patience raises that limit"
+            outcome = attrs.evolve(outcome, cutoff=Cutoff.RUN_LIMIT, overrun=overrun)
         return outcome, _run_of(steps.clients, [fault.kind.name for fault in history.faults])
 
     async def _show_live(self, history: History, say: Callable[[str], None]) -> None:
@@ -416,7 +421,7 @@ class Trial:
             narrate(history, steady_states) if mode.has_trace else (),
             seen.timers,
             has_deviated=run_loop.has_deviated,
-            has_induced_timeout=seen.has_induced_timeout,
+            has_induced_timeout=seen.has_induced_timeout or bool(seen.withdrawals),
             overrun=seen.overrun,
             injection_points=(run_loop.injection_points.found if history.services else ())
             + run_loop.late_writes.found,

@@ -217,7 +217,7 @@ class WaitConditions:
         series = deviation.at.series
         if self._injection_points.was_made(deviation.at):
             return False
-        made_at = self._injection_points.last_made_before(deviation.at)
+        made_at = self._injection_points.last_made_at(series)
         if series not in self._script.periodic:
             # A loop also has calls that no steady state lists, such as grants.  A token doesn't say which.
             may_repeat = deviation.is_in_loop or not deviation.call
