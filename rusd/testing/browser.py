@@ -45,8 +45,12 @@ def opened_page(url: str) -> Iterator[bool]:
 def _find_browser() -> list[str]:
     """Return the command of a graphical browser, in which "%s" stands for the URL, or an empty list."""
     has_display = os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
-    default = "open" if sys.platform == "darwin" else "xdg-open" if has_display else "wslview"
-    for line in (os.environ.get("BROWSER") or default).split(os.pathsep):
+    defaults = ["xdg-open", "wslview"] if has_display else ["wslview"]
+    if sys.platform == "darwin":
+        defaults = ["open"]
+    elif os.environ.get("WSL_DISTRO_NAME"):  # it has a display, but the user's browser runs on Windows
+        defaults.reverse()
+    for line in (os.environ.get("BROWSER") or os.pathsep.join(defaults)).split(os.pathsep):
         words = [line] if shutil.which(line) else shlex.split(line)
         if words and shutil.which(words[0]) and os.path.basename(words[0]) not in _TEXT_BROWSERS:
             return words if "%s" in line else [*words, "%s"]

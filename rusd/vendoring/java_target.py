@@ -80,6 +80,11 @@ def choose_target(folder: Path, package: str, java: int | None, junit: str | Non
         notes.append(note)
     if junit == "4":  # tests that use the rule must still work when the project adds JUnit 5
         flags["--junit"] = junit
+    if kotlin := re.search(r".*/(src/[\w-]+)/kotlin/(.*)", folder.as_posix()):
+        notes.append(
+            f"Warning: Java files under {kotlin[1]}/kotlin are not compiled, so the tests would fail with "
+            f"NoClassDefFoundError. Delete this folder, and use {kotlin[1]}/java/{kotlin[2]} instead."
+        )
     if build.checks:
         notes.append(f"Exclude **/{folder.name}/** from these checks: {', '.join(sorted(build.checks))}.")
         notes.append('The page "Tests in Java" in rusd\'s manual has the lines to add.')

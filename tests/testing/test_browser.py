@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 
 from rusd.testing import Etcd, cluster_command
@@ -21,6 +23,24 @@ def test_without_a_graphical_browser_the_url_is_only_printed(browser, tmp_path, 
     with opened_page("URL") as has_started:
         assert not has_started
     assert capfd.readouterr() == ("", "timeline page: URL\n")
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has its own command")
+@pytest.mark.parametrize("installed", [["wslview"], ["wslview", "xdg-open"], ["xdg-open"]])
+def test_wsl_with_a_display_prefers_the_browser_of_windows(installed, tmp_path, monkeypatch) -> None:
+    (opened := tmp_path / "opened").touch()
+    for name in installed:
+        (tmp_path / name).write_text(f"#!/bin/sh\necho {name} >{opened}\n")
+        (tmp_path / name).chmod(0o755)
+    for name, value in {
+        "BROWSER": "",
+        "PATH": tmp_path,
+        "DISPLAY": ":0",
+        "WSL_DISTRO_NAME": "Ubuntu",
+    }.items():
+        monkeypatch.setenv(name, str(value))
+    with opened_page("URL"):
+        eventually(lambda: opened.read_text() == f"{installed[0]}\n", "the browser has started")
 
 
 @pytest.mark.full
