@@ -68,7 +68,7 @@ func newEtcd(t testing.TB, file ready, lines *budget) *Etcd {
 	t.Helper()
 	etcd := &Etcd{Credentials: file.Credentials, t: t, controlURL: file.ControlURL}
 	etcd.session = &session{controlToken: file.ControlToken, timelineURL: file.TimelineURL, budget: lines, owner: t.Name()}
-	etcd.savePageOnce = sync.OnceValue(func() string { return etcd.savePage(etcd.owner) })
+	etcd.savePageOnce = sync.OnceValue(func() string { return etcd.savePage(etcd.owner, t) })
 	etcd.Address = etcd.address(file.ClientURLs, file.Env)
 	if len(file.Members) > 0 {
 		etcd.cluster = &Cluster{Etcd: etcd}

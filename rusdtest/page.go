@@ -1,14 +1,21 @@
 package rusdtest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
+	"runtime"
+	"strings"
+	"testing"
 )
+
+const maxFailureLength = 4000
 
 var (
 	errNoPage     = errors.New("this rusd is too old for the timeline page: use a newer one")
@@ -35,7 +42,8 @@ func (launched *Server) TimelineURL() (string, error) {
 
 // savePage saves the timeline page if RUSD_TIMELINE_DIR is set, and returns the text to append to the timeline.
 // A test that passes doesn't read the variable, so its result stays in go test's cache.
-func (etcd *Etcd) savePage(test string) string {
+// failed is nil if the test is still running.
+func (etcd *Etcd) savePage(test string, failed testing.TB) string {
 	folder := os.Getenv("RUSD_TIMELINE_DIR")
 	if folder == "" {
 		return ""
@@ -45,18 +53,47 @@ func (etcd *Etcd) savePage(test string) string {
 	}
 	values := etcd.showsValues() || os.Getenv("RUSD_TIMELINE_VALUES") == "1"
 	title := url.QueryEscape(fmt.Sprintf("%.500s", test))
-	page, err := etcd.request(http.MethodGet, fmt.Sprintf("timeline.html?title=%s&values=%t", title, values), nil)
+	route := fmt.Sprintf("timeline.html?title=%s&values=%t", title, values)
+	failure := url.Values{"location": {failureLocation()}}
+	if values && failed != nil {
+		failure.Set("failure", logOf(failed))
+	}
+	page, err := etcd.request(http.MethodGet, route+"&"+failure.Encode(), nil)
+	if err != nil { // an older rusd doesn't show failures
+		page, err = etcd.request(http.MethodGet, route, nil)
+	}
 	if err != nil {
 		return fmt.Sprintf("\ntimeline page not saved: %v; check that the server is still running", err)
 	}
 	if !filepath.IsAbs(folder) {
 		folder = filepath.Join(moduleFolder(), folder)
 	}
-	path, err := writeNewPage(folder, fmt.Sprintf("%.100s", notInFileName.ReplaceAllString(test, "-")), page)
+	name := strings.TrimLeft(notInFileName.ReplaceAllString(test, "-"), ".-")
+	path, err := writeNewPage(folder, fmt.Sprintf("%.100s", cmp.Or(name, "test")), page)
 	if err != nil {
 		return fmt.Sprintf("\ntimeline page not saved: %v; set RUSD_TIMELINE_DIR to a writable folder", err)
 	}
 	return "\ntimeline page: " + path
+}
+
+// failureLocation returns the file and line of a Fatal or a panic, because a test's cleanups run on top of that call.
+func failureLocation() string {
+	callers := make([]uintptr, 256)
+	frames, isEnding := runtime.CallersFrames(callers[:runtime.Callers(0, callers)]), false
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		isEnding = isEnding || frame.Function == "runtime.Goexit" || frame.Function == "runtime.gopanic"
+		if isEnding && strings.HasSuffix(frame.File, "_test.go") {
+			return fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
+		}
+	}
+	return ""
+}
+
+// logOf returns the end of a test's log, for which package testing has no method. With -v, the log is not kept.
+func logOf(t testing.TB) (text string) {
+	defer func() { recover() }() // t may be of another type
+	log := []rune(string(reflect.ValueOf(t).Elem().FieldByName("output").Bytes()))
+	return string(log[max(len(log)-maxFailureLength, 0):])
 }
 
 // moduleFolder returns the folder of go.mod, or else the initial folder. go test runs each package in its own.

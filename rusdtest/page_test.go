@@ -66,8 +66,10 @@ func TestTheTimelinePage(t *testing.T) {
 	}), "still-held")
 	t.Setenv("RUSD_TIMELINE_VALUES", "1")
 	wantText(t, pageOf(strings.Repeat("x", 100_000), strings.Repeat("x", 100)+".html", fail), "the-value")
+	pageOf("测试", "test.html", fail)
+	pageOf("../x", "x.html", fail)
 	files, _ := os.ReadDir(folder)
-	want(t, len(files), 4)
+	want(t, len(files), 6)
 
 	t.Setenv("RUSD_TIMELINE_DIR", filepath.Join(folder, "a-b.html"))
 	wantText(t, run("a", fail), "not a directory; set RUSD_TIMELINE_DIR to a writable folder\n")
@@ -88,6 +90,23 @@ func TestAPanicSavesThePageRelativeToTheModule(t *testing.T) {
 	program.Env = append(os.Environ(), "RUSDTEST_REPORTED=panic", "RUSD_TIMELINE_DIR=pages")
 	output, _ := program.CombinedOutput()
 	wantText(t, string(output), "timeline page: "+filepath.Join(module, "pages", "TestReported.html"))
+}
+
+func TestThePageShowsTheFailure(t *testing.T) {
+	if os.Getenv("RUSDTEST_FAILS") != "" {
+		rusdtest.Start(t)
+		t.Fatal("the private reason")
+	}
+	for _, values := range []string{"0", "1"} {
+		folder := t.TempDir()
+		program := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		program.Env = append(os.Environ(), "RUSDTEST_FAILS=1", "RUSD_TIMELINE_DIR="+folder, "RUSD_TIMELINE_VALUES="+values)
+		output, _ := program.CombinedOutput()
+		page, _ := os.ReadFile(filepath.Join(folder, t.Name()+".html"))
+		location, _, _ := strings.Cut(string(output[strings.Index(string(output), "page_test.go:"):]), ": ")
+		wantText(t, string(page), `"location":"`+location+`"`)
+		want(t, strings.Contains(string(page), "the private reason"), values == "1")
+	}
 }
 
 func TestOpenWatchesAreListed(t *testing.T) {

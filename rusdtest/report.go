@@ -77,7 +77,7 @@ func (etcd *Etcd) reportBeforeTimeout() (cancel func()) {
 	timer := time.AfterFunc(left-min(timeForTimeline, left/3), func() {
 		// This is short, because the test may still fail and log its timeline again.
 		if text, err := etcd.shortTimeline(etcd.budget.share() / 5); err == nil {
-			text += etcd.savePage(name)
+			text += etcd.savePage(name, nil)
 			fmt.Fprintf(os.Stderr, "rusdtest: %s is still running shortly before -timeout; etcd timeline:\n%s\n", name, text)
 		}
 	})

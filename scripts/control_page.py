@@ -59,6 +59,8 @@ a test. Its parameters are optional:
 |---|---|
 | `title=TEXT` | The page's title, such as the name of the test. |
 | `values=true` | Include the values of keys. |
+| `location=TEXT` | The file and line at which the test failed. |
+| `failure=TEXT` | The failure's message. It may contain values, so it needs `values=true`. |
 | `since=N` | Include only the timeline entries with a number greater than `N`. |"""
 
 TARGETS = {

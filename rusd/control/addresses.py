@@ -16,7 +16,7 @@ import trio
 
 from rusd.base.values import frozen
 from rusd.control.arguments import checked_count
-from rusd.control.connections import OWN, Listeners, Origin, origin_of
+from rusd.control.connections import OWN, Connection, Listeners, Origin, origin_of
 from rusd.environment import Listener, Transport, join_address
 from rusd.environment.system.ports import reserve_fixed_port, reserve_port
 
@@ -166,9 +166,15 @@ class Addresses:
             if self._is_refused(connection.client):
                 connection.cut()
 
+    @property
+    def connections(self) -> list[Connection]:
+        """The open connections that have not been cut."""
+        connections = self._listen_address.listeners.connections if self._listen_address else ()
+        return [connection for connection in connections if not connection.is_cut]
+
     def cut_connections(self) -> None:
         """Cut all open connections, but keep listening."""
-        for connection in self._listen_address.listeners.connections if self._listen_address else ():
+        for connection in self.connections:
             connection.cut()
 
     async def listen(self) -> None:
@@ -246,6 +252,11 @@ class AddressBook:
     def names(self) -> set[str]:
         """The names of the clients that have an address anywhere in the cluster."""
         return {name for addresses in self._everywhere for name in addresses.names}
+
+    @property
+    def connections(self) -> list[Connection]:
+        """The open connections to this server, or to all members of this cluster."""
+        return [connection for addresses in self._servers for connection in addresses.connections]
 
     async def extend(self, listener: Listener, url: Url, transport: Transport) -> Listener:
         """Like :meth:`Addresses.extend`, but also open addresses for the cluster's existing clients."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 from collections import deque
 from collections.abc import Iterator
@@ -22,7 +23,7 @@ _TO_THE_END = b"\0"
 def show(data: bytes, max_bytes: int = SHOWN_BYTES) -> str:
     """Format a key or value on one line, truncated to ``max_bytes`` and quoted if it could be misread."""
     try:
-        text = data[:max_bytes].decode()
+        text, _ = codecs.utf_8_decode(data[:max_bytes], "strict", len(data) <= max_bytes)  # whole characters
     except UnicodeDecodeError:
         text = repr(data[:max_bytes])
     else:

@@ -136,7 +136,7 @@ class Connection:
         self.wait_readable = channel.wait_readable
         self._channel = channel
         self._on_close = on_close
-        self._is_cut = False
+        self.is_cut = False
         self._is_silent = False
         self._writers: set[trio.CancelScope] = set()
 
@@ -145,7 +145,7 @@ class Connection:
 
         Only the server may close it, because it must first remove the socket from its poller.
         """
-        self._is_cut = True
+        self.is_cut = True
         self._channel.stop_receiving()
         self._wake_writers()
 
@@ -155,15 +155,15 @@ class Connection:
         self._wake_writers()
 
     def try_receive(self, limit: int) -> bytes | None:
-        return b"" if self._is_cut else self._channel.try_receive(limit)
+        return b"" if self.is_cut else self._channel.try_receive(limit)
 
     def try_send(self, data: bytes) -> int:
-        if self._is_cut:
+        if self.is_cut:
             raise ConnectionResetError
         return 0 if self._is_silent else self._channel.try_send(data)
 
     async def wait_writable(self) -> None:
-        if self._is_cut:
+        if self.is_cut:
             raise ConnectionResetError
         with trio.CancelScope() as scope:
             self._writers.add(scope)

@@ -215,7 +215,7 @@ class Data:
         # A lease may have ended between the two reads.
         for key in [key for key, (_, lease) in keys.items() if lease and lease not in leases]:
             del keys[key]
-        self._faults.note("checkpoint")
+        self._faults.note("checkpoint", is_fault=False)
         whole = Checkpoint(keys, leases, exclusion)
         return whole if exclusion == Exclusion() else whole.without(exclusion)
 

@@ -18,6 +18,7 @@ from rusd.control.values import show_value
 
 if TYPE_CHECKING:
     from rusd.control.entries import Entry
+    from rusd.rpc.grpc import StatusError
 
 LISTED = 16
 """The maximum number of comparisons, operations, keys or events shown per message."""
@@ -87,6 +88,7 @@ def as_json(entry: Entry, values: bool = False) -> dict[str, Any]:
         keys = [KeyRange(event.kv.key) for event in entry.response.events]
     else:
         keys = [] if call is None else [*call.access.reads, *call.access.writes]
+    error = entry.error or entry.stream_error
     fields = {
         "client": entry.client,
         "member": entry.member,
@@ -94,9 +96,9 @@ def as_json(entry: Entry, values: bool = False) -> dict[str, Any]:
         "keys": list(dict.fromkeys(map(str, keys))),
         "lease": entry.lease and f"{entry.lease:x}",
         "request": describe_request(entry, values),
-        "outcome": describe_outcome(entry, values),
+        "outcome": _outcome_and_end(entry, values),
         "revision": entry.revision,
-        "error": entry.error and entry.error.message,
+        "error": error and error.message,
         "applied": entry.applied,
         "faults": list(entry.faults),
     }
@@ -113,7 +115,7 @@ def describe_request(entry: Entry, values: bool = False, *, style: Style | None 
     style = style or _plain(values)
     if entry.call is None:
         owner = f" of {show(entry.client.encode())}" if entry.client else ""
-        return entry.text if entry.kind == "action" else f"lease {entry.lease:x}{owner} ended"
+        return f"lease {entry.lease:x}{owner} ended" if entry.kind == "lease" else entry.text
     if entry.kind == "event":
         return _events(entry, style)
     return _operation(entry.call, entry.call.request, style, 0)
@@ -128,7 +130,7 @@ def describe_outcome(entry: Entry, values: bool = False, *, style: Style | None 
     revision = f"revision {style.show_counter(number)}" if (number := entry.revision) else ""
     if entry.kind != "call":
         return revision
-    error_text = "" if entry.error is None else json.dumps(entry.error.message.removeprefix("etcdserver: "))
+    error_text = "" if entry.error is None else quoted(entry.error)
     if not entry.applied:
         if error_text:
             return f"error {error_text}"
@@ -149,6 +151,16 @@ def describe_outcome(entry: Entry, values: bool = False, *, style: Style | None 
     return f"{applied}, but {told} {error_text}" if style.lost_response else applied
 
 
+def quoted(error: StatusError) -> str:
+    """Return an error's message in quotes, such as ``"no leader"``."""
+    return json.dumps(error.message.removeprefix("etcdserver: "))
+
+
+def _outcome_and_end(entry: Entry, values: bool) -> str:
+    end = f"the stream later ended with {quoted(entry.stream_error)}" if entry.stream_error else ""
+    return _joined("; ", describe_outcome(entry, values), end)
+
+
 def _plain(values: bool) -> Style:
     return _WITH_VALUES if values else _NO_VALUES
 
@@ -164,7 +176,7 @@ def _happening(entry: Entry, values: bool) -> str:
     else:
         request = describe_request(entry, values)
     faults = f"[{'; '.join(entry.faults)}]" if entry.faults else ""
-    return _joined("  ", _joined(" → ", request, describe_outcome(entry, values)), faults)
+    return _joined("  ", _joined(" → ", request, _outcome_and_end(entry, values)), faults)
 
 
 # -- requests

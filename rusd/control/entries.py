@@ -24,9 +24,11 @@ class Entry:
     * ``peer``, ``agent``: the address and the user agent of that call's connection
     * ``member``: the member's name, in a cluster
     * ``call``: the call; for an event, the request that created the watch
-    * ``text``: for an action, what the test did
+    * ``text``: for an action, what the test did; for an effect, what happened
+    * ``is_fault``: for an action, whether it begins or ends a fault
     * ``keys``, ``revisions``: for an action that writes, its keys and the revisions that it created
     * ``error``: the error sent to the client, or the one that etcd returned after the client had left
+    * ``stream_error``: the error that later ended the stream on which this call had succeeded
     * ``applied``: whether the server applied the call successfully
     * ``faults``: the faults injected into the call or event
     * ``is_done``: whether the call has finished
@@ -38,7 +40,7 @@ class Entry:
     * ``parsed``: a cache for :attr:`response`, which is set only while the timeline page formats the entry
     """
 
-    kind: Literal["call", "event", "lease", "action"]
+    kind: Literal["call", "event", "lease", "action", "effect"]
     client: str = ""
     member: str = ""
     call: SeenCall | None = None
@@ -62,6 +64,8 @@ class Entry:
     agent: bytes | None = attrs.field(default=None, kw_only=True)
     keys: KeyRange | None = attrs.field(default=None, kw_only=True)
     revisions: Sequence[int] = attrs.field(default=(), kw_only=True)
+    is_fault: bool = attrs.field(default=False, kw_only=True)
+    stream_error: StatusError | None = attrs.field(default=None, kw_only=True)
     parsed: Any = attrs.field(default=None, init=False, repr=False)
     _gave_up: bool = False
     _revision: int = 0

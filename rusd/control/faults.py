@@ -31,17 +31,19 @@ from rusd.control.logins import Logins
 from rusd.control.methods import RENEWAL, WATCH
 from rusd.control.outages import DOWN, REFUSED, Outage, Outages, Power
 from rusd.control.plans import Fault, PlannedFaults, checked_times
+from rusd.control.programs import Programs
 from rusd.control.renewals import renewal_streams, streams_to_notify
 from rusd.control.selection import Selection, select
 from rusd.control.streams import OpenStreams
 from rusd.control.timeline import Entry, Timeline
 from rusd.control.watches import Watch
-from rusd.environment import Clock, Hooks, Listener, Transport
+from rusd.environment import Clock, Hooks, Listener, Threads, Transport, WorkerThreads
 from rusd.rpc.grpc import Call, Method, StatusError
 from rusd.store.state.proposal import AnyRequest
 
 if TYPE_CHECKING:
     from rusd.config import Url
+    from rusd.member.replica import Replica
 
 __all__ = ["ControlHooks", "Fault", "Faults", "SeenCall"]
 
@@ -54,7 +56,7 @@ class Faults:
 
     ``clock`` times the delays.  The call log keeps up to ``most_calls`` recent calls, with up to
     ``most_call_bytes`` of request data.  Each watch stream buffers up to about ``most_event_bytes`` of held
-    events.  The timeline keeps up to ``most_entries`` entries.
+    events.  The timeline keeps up to ``most_entries`` entries.  ``threads`` runs blocking calls.
 
     For a cluster member, ``name`` is the member's name and ``shared`` is the cluster's :class:`Faults`.
     Calls are logged there too, and the cluster's faults take precedence over the member's.  All members share
@@ -75,11 +77,14 @@ class Faults:
         most_call_bytes: int = 64 << 20,
         most_event_bytes: int = 4 << 20,
         most_entries: int = 10_000,
+        threads: Threads | None = None,
     ) -> None:
         self.clock = clock
         self.timeline: Timeline = shared.timeline if shared else Timeline(clock, most_entries=most_entries)
         self.logins: Logins = Logins() if shared is None else shared.logins
         """The auth tokens issued to clients."""
+        self.programs: Programs = shared.programs if shared else Programs(threads or WorkerThreads())
+        """The local programs that the connections belong to."""
         self._name = name
         self._is_member = shared is not None
         self._ids: Iterator[int] = itertools.count(1) if shared is None else shared._ids
@@ -201,9 +206,26 @@ class Faults:
         """Describe each outage, planned fault and hold."""
         return [*map(str, self.outages.values()), *self._plans.describe()]
 
-    def note(self, action: str) -> None:
+    def note(self, action: str, *, is_fault: bool = True) -> None:
         """Record a test action in the timeline."""
-        self.timeline.action(action, self._name)
+        self.timeline.action(action, self._name, is_fault=is_fault)
+
+    async def identify_clients(self) -> None:
+        """Find the programs of the open connections, before a fault makes them reconnect or exit."""
+        await self.programs.identify(self._addresses.connections)
+
+    def note_dropped_connections(self) -> None:
+        """Record that this server's connections are about to be dropped, because it is killed."""
+        self._outages.note_dropped_connections()
+
+    def note_leader(self, term: int) -> None:
+        """Record that this member of a cluster is the leader of ``term``."""
+        if self._name:
+            self.timeline.note_leader(self._name, term)
+
+    def observe_leadership(self, replica: Replica) -> Callable[[], None] | None:
+        """Return a callback for each change of a member's ``replica``, or None for a single server."""
+        return (lambda: self.note_leader(replica.term) if replica.is_leader else None) if self._name else None
 
     @contextmanager
     def noting_write(self, action: str, keys: KeyRange) -> Iterator[list[int]]:
@@ -373,6 +395,7 @@ class Faults:
         status, selection = find_error(error), self.select(WATCH, key, prefix, client)
         if watch is not None:
             selection = attrs.evolve(selection, watch=checked_count("watch", watch, least=1))
+        await self.identify_clients()
         self.note(f'break watches{selection.details} with "{error}"')
         servers = [self] if members is None else members
         if status.message == errors.COMPACTED.text:
@@ -449,6 +472,7 @@ class Faults:
     async def cause_outage(self, kind: str, client: str | None, power: Power | None) -> Outage:
         """Begin an outage of any kind.  For "down", ``power`` kills the server, and later starts it again."""
         selection = self.select("*", client=client)
+        await self.identify_clients()
         return (
             await self._outages.take_down(selection, power)
             if kind == DOWN
@@ -584,3 +608,7 @@ class ControlHooks(Hooks):
     def observe_leases(self) -> Callable[[int, int], None]:
         """Return the callback that records ended leases in the timeline."""
         return self.faults.lease_ended
+
+    def observe(self, replica: Any) -> Callable[[], None] | None:
+        """Return the callback that records a new leader for the timeline page."""
+        return self.faults.observe_leadership(replica)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -27,6 +28,9 @@ _STORED_AS = {
     "replicationcontrollers": "controllers",
     "ingresses": "ingress",
 }
+
+_KIND_IS_SECRET = re.compile(rb"""kind["']?\s*:\s*["']?Secret\b|kind[\x46\x66]Secret""")
+"""Matches JSON and YAML, or CBOR."""
 
 _OWN_KEYS = (
     "masterleases/",
@@ -132,6 +136,13 @@ def is_secret(content: Object) -> bool:
     All of a Secret's values must be hidden, because even its annotations can contain the secret data.
     """
     return bool(content["kind"] == "Secret")
+
+
+def holds_secret(value: bytes) -> bool:
+    """Return whether a stored value may be a Secret or contain one, in any of the API server's formats."""
+    if value.startswith(PROTOBUF):
+        return b"\x06Secret" in value[:20]
+    return b"Secret" in value and bool(_KIND_IS_SECRET.search(value))
 
 
 def is_background(key: str, written: Object | None) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 from rusd.base.printable import printable
 from rusd.control import kubernetes
 from rusd.control.calls import KeyRange, inner_call
-from rusd.control.describing import LISTED, Style, as_lines, describe_outcome, describe_request
+from rusd.control.describing import LISTED, Style, as_lines, describe_outcome, describe_request, quoted
 from rusd.control.entries import Entry
 from rusd.control.kubernetes import Object
 
@@ -69,6 +69,8 @@ class _Objects:
                 if names
                 else f"the watch on {self._name(access.reads[0])} ends"
             )
+        if entry.stream_error and access.reads:
+            return f"watch {self._name(access.reads[0])} → later ended with {quoted(entry.stream_error)}"
         if write := _write_in(entry):
             text = self._write(entry, *write)
         elif not entry.faults and all(keys.key == kubernetes.COMPACTION_KEY for keys in access.writes):

@@ -17,7 +17,7 @@ from rusd.control.holds import EventHold, Hold, wait_settled
 from rusd.control.selection import Selection
 from rusd.control.streams import OpenStreams
 from rusd.control.timeline import Entry, Timeline
-from rusd.rpc.grpc import StatusError
+from rusd.rpc.grpc import Code, StatusError
 
 REFUSED = "refused"
 """Open connections are closed and new ones are refused.  The server keeps running, and leases keep ageing."""
@@ -164,6 +164,8 @@ class Outages:
         for stream in self._streams.selected(selection, endpoint):
             if kind == NO_LEADER or (kind == CUT_OFF and stream.requires_leader):
                 stream.end(errors.NO_LEADER())
+        if kind in (REFUSED, DOWN):
+            self.note_dropped_connections(selection.client)
         if kind == SILENT:
             outage.hold = Hold(outage.id, selection, self._timeline, lambda _hold: None)
         if kind in (SILENT, CUT_OFF):
@@ -171,6 +173,21 @@ class Outages:
             outage.events = EventHold(outage.id, selection, self._timeline, lambda _hold: None, watches)
         self.addresses.apply_outages()
         return outage
+
+    def note_dropped_connections(self, client: str | None = None) -> None:
+        """Record that the connections of ``client``, or of all clients, are about to be dropped.
+
+        A connection is left out if the timeline knows no call of it, because it has no lane on the page.
+        """
+        peers = {each.peer for each in self.addresses.connections if client in (None, each.client)}
+        if not peers:
+            return
+        streams = [each for each in self._streams.everywhere() if each.is_open and each.peer in peers]
+        calls = [*(entry for stream in streams for entry in stream.entries), *self._timeline]
+        for call in {each.peer: each for each in calls if each.peer in peers}.values():
+            self._timeline.note_effect("the connection is dropped", call=call)
+        for stream in streams:
+            stream.note_error(StatusError(Code.UNAVAILABLE, "connection dropped"))
 
     async def take_down(self, selection: Selection, power: Power | None) -> Outage:
         """Begin a "down" outage, and wait until the server has been killed.

@@ -21,7 +21,7 @@ from rusd.control.handles import Handles
 from rusd.control.outages import Power
 from rusd.control.requests import error_response, refusal_response, run_command
 from rusd.control.server import Commands
-from rusd.control.status import Status
+from rusd.control.status import Failure, Status
 from rusd.control.wire import JSON, Codec, encode_calls, in_parts, json_array
 from rusd.rpc.net import HttpRequest, HttpResponse
 
@@ -151,9 +151,11 @@ class Routes:
         paths = dict.fromkeys([*filter(self._implementation, self._declared), *self._commands])
         return _refusal(request, path, paths, [*_PAGES, *self._pages])
 
-    async def saved_page(self, *, title: str = "", values: bool = False, since: int = 0) -> str:
+    async def saved_page(
+        self, *, title: str = "", values: bool = False, since: int = 0, failure: Failure | None = None
+    ) -> str:
         """Return the timeline page as one HTML file, with the entries after the number ``since``."""
-        return await self._page.saved_page(title, values, since)
+        return await self._page.saved_page(title, values, since, failure or Failure())
 
     @functools.cached_property
     def _page(self) -> PageRoutes:

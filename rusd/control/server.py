@@ -231,7 +231,7 @@ class Control(Commands):
         """Back up everything that the server has acknowledged: keys, history, leases and users."""
         await trio.lowlevel.checkpoint()
         backup = Backup(self._needed_storage().copy_disk())
-        self.faults.note("back up")
+        self.faults.note("back up", is_fault=False)
         return backup
 
     async def restore_backup(self, backup: Backup) -> None:

@@ -1,6 +1,6 @@
 """Writes control commands as lines for a test in Python, Go, Node or Java.  Sans-IO.
 
-The lines follow from the commands' declarations.  They call the server or cluster ``etcd``.
+The lines follow from the commands' declarations.  They use the manual's names for a server or a cluster.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ class Language:
     """The syntax of one language's test kit.  The attributes are format strings."""
 
     comment = "// {}"
+    cluster = "cluster"
     sleep: str
     statement = "{call}"
     declaration: str
@@ -58,7 +59,8 @@ class Language:
 
     def _invoke(self, invocation: Invocation, declared: set[str], *, is_alone: bool) -> str:
         command = {each.name: each for each in commands_for(invocation.target)}[invocation.name]
-        receiver, values = "etcd", dict(invocation.arguments)
+        receiver = self.cluster if invocation.target is Target.CLUSTER else "etcd"
+        values = dict(invocation.arguments)
         positional: _Given = {}
         options: _Given = {}
         for each in command.arguments:
@@ -110,6 +112,7 @@ class Language:
 
 class _Python(Language):
     comment = "# {}"
+    cluster = "etcd_cluster"
     sleep = "time.sleep({})"
     declaration = Language.assignment
 

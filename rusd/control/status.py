@@ -1,4 +1,4 @@
-"""What the timeline page shows about a server, beyond its calls and its data."""
+"""What the timeline page shows about a server and its test, beyond the calls and the data."""
 
 from __future__ import annotations
 
@@ -17,3 +17,10 @@ class Status(NamedTuple):
     state: Literal["running", "leader", "paused", "stopped", "removed"] = "running"
     is_cut_off: bool = False
     faults: Sequence[str] = ()
+
+
+class Failure(NamedTuple):
+    """Why a test has failed, and its ``file:line``.  The message may contain values and secrets."""
+
+    message: str = ""
+    location: str = ""

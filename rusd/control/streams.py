@@ -61,6 +61,7 @@ class FaultyStream:
         self._timeline = injector.timeline
         self.name = name
         self.client, self.endpoint = origin_of(call)
+        self.peer = call.peer
         self._handler = handler
         self._call = call
         self._requests = requests
@@ -68,6 +69,8 @@ class FaultyStream:
         self._scope = trio.CancelScope()
         self._error: StatusError | None = None
         self._unanswered: deque[Entry] = deque()
+        self._latest: Entry | None = None
+        self._has_noted_error = False
 
     async def serve(self) -> None:
         """Run the handler until it or :meth:`end` ends the stream."""
@@ -83,8 +86,27 @@ class FaultyStream:
         finally:
             for entry in self._unanswered:
                 self._timeline.finish(entry, self._error)
+            if self._error is not None and not self._call.cancelled:
+                self.note_error(self._error)
         if self._error is not None:
             raise self._error.again()
+
+    @property
+    def entries(self) -> list[Entry]:
+        """This stream's entries in the timeline: its latest request, or its open watches."""
+        return [self._latest] if self._latest else []
+
+    def note_error(self, error: StatusError) -> None:
+        """Record that ``error`` ends the stream, unless the entry of a failed request already says so."""
+        succeeded = [entry for entry in self.entries if entry.applied and entry.error is None]
+        if succeeded and not self._has_noted_error:
+            self._has_noted_error, error = True, error.again()
+            for entry in succeeded:
+                entry.stream_error = error
+            self._timeline.note_effect(self._describe_end(), call=succeeded[0], error=error)
+
+    def _describe_end(self) -> str:
+        return f"the {self.name} stream ends"
 
     @property
     def is_open(self) -> bool:
@@ -122,6 +144,7 @@ class FaultyStream:
         After any hold or delay has ended, return the message's timeline entry and its faults.
         """
         entry, effect = self._injector.admit(self.name, request, self._call)
+        self._latest = entry
         if effect is None:
             return entry, None
         if effect.held is not None:
@@ -313,6 +336,16 @@ class FaultyWatchStream(FaultyStream):
     def watches(self) -> list[KeyRange]:
         """The key range of each open watch."""
         return [watch.keys for watch in self._watches.values()]
+
+    @property
+    def entries(self) -> list[Entry]:
+        return [watch.created for watch in self._watches.values()]
+
+    def _describe_end(self) -> str:
+        first, *others = self.watches
+        return (
+            f"the watches of {first} and {len(others)} more end" if others else f"the watch of {first} ends"
+        )
 
     @property
     def sent_events(self) -> list[tuple[KeyRange, int]]:

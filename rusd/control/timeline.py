@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
@@ -32,6 +32,7 @@ few events are stored too.
 """
 
 _KEPT_EVENTS = 16
+_KEPT_EFFECTS = 2000
 _KEPT_OWNERS = 1_000_000
 """The maximum number of live leases whose owners are tracked.
 
@@ -71,6 +72,13 @@ class Timeline:
         # How often each member has reported the end of a lease at a revision.
         self._ended: OrderedDict[tuple[int, int], Counter[str]] = OrderedDict()
         self._change: trio.Event | None = None
+        self._term = 0  # that of the latest leader
+        self.effects: deque[Entry] = deque(maxlen=_KEPT_EFFECTS)
+        """The latest effects of faults, such as dropped connections.  Only the page shows them, so they are
+        not entries.  Each has the ``number`` of the entry that it follows.
+        """
+        self.total_effects = 0
+        """The number of effects that were ever recorded."""
         self.last_number = 0
         """The number of the newest entry.  Pass it as ``since`` later, to get only the entries that were
         added in between.
@@ -180,10 +188,30 @@ class Timeline:
         self.last_cleared = self.last_number
         self._entries = OrderedDict()
         self._bytes = 0
+        self.effects.clear()
 
-    def action(self, text: str, member: str = "") -> None:
+    def action(self, text: str, member: str = "", *, is_fault: bool = False) -> None:
         """Record a test action, described by ``text``."""
-        self.add(Entry("action", member=member, text=text, size=len(text)))
+        self.add(Entry("action", member=member, text=text, size=len(text), is_fault=is_fault))
+
+    def note_effect(
+        self, text: str, *, member: str = "", call: Entry | None = None, error: StatusError | None = None
+    ) -> None:
+        """Record the effect of a fault on a ``member``, or on the client that made ``call``."""
+        effect = Entry(
+            "effect", member=member, text=text, error=error, number=self.last_number, time=self.now
+        )
+        if call is not None:
+            effect.client, effect.member = call.client, call.member
+            effect.peer, effect.agent = call.peer, call.agent
+        self.effects.append(effect)
+        self.total_effects += 1
+
+    def note_leader(self, member: str, term: int) -> None:
+        """Record that ``member`` is the leader of ``term``, if that is a change."""
+        if 0 < self._term < term:
+            self.note_effect(f"{member} is the new leader", member=member)
+        self._term = max(self._term, term)
 
     def add(self, entry: Entry) -> None:
         """Add ``entry`` as the newest entry.  A call that had to wait is added again when it continues."""

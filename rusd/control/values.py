@@ -18,8 +18,8 @@ def show_value(value: bytes) -> str:
     For Kubernetes Secrets and protobuf objects, only the kind and name are shown.
     """
     content = kubernetes.decode(value)
-    if content and (value.startswith(kubernetes.PROTOBUF) or kubernetes.is_secret(content)):
-        return f"<{kubernetes.name_of(content)}>"
+    if kubernetes.holds_secret(value) or (content and value.startswith(kubernetes.PROTOBUF)):
+        return f"<{kubernetes.name_of(content) if content else 'Secret'}>"
     with suppress(ValueError, RecursionError):
         if value.startswith(b"{"):
             parsed = json.loads(value)

@@ -266,8 +266,10 @@ async def _serve_control(
     from rusd.control.outages import Power
 
     async def restart() -> None:
+        await control.faults.identify_clients()
         control.faults.check_not_down()
         control.faults.note("restart")
+        control.faults.note_dropped_connections()
         await running.restart()
 
     power = Power(running.kill, running.start)

@@ -6,12 +6,14 @@ import contextlib
 import itertools
 import os
 import re
+import traceback
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rusd.testing.patched_python import real_files
 
 if TYPE_CHECKING:
+    from rusd.control.status import Failure
     from rusd.testing.with_block import WithBlock
 
 FOLDER_VARIABLE = "RUSD_TIMELINE_DIR"
@@ -24,11 +26,13 @@ class PageFolder:
         self._path = base / os.environ[FOLDER_VARIABLE]
         self._values = values or os.environ.get("RUSD_TIMELINE_VALUES") == "1"
 
-    def save(self, server: WithBlock, name: str, *, title: str = "", since: int = 0) -> str:
+    def save(
+        self, server: WithBlock, name: str, *, title: str = "", since: int = 0, failure: Failure | None = None
+    ) -> str:
         """Save the page of the test ``name``.  Return a line with the path, or with the problem."""
         try:
             with real_files():
-                page = server.saved_page(title or name, self._values, since)
+                page = server.saved_page(title or name, self._values, since, failure)
                 return f"timeline page: {self._write(name, page.encode(errors='replace'))}"
         except OSError as error:
             return f"timeline page not saved: {error}; set {FOLDER_VARIABLE} to a writable folder"
@@ -37,10 +41,21 @@ class PageFolder:
 
     def _write(self, name: str, page: bytes) -> str:
         os.makedirs(self._path, exist_ok=True)
-        stem = re.sub(r"[^A-Za-z0-9._-]+", "-", name)[:100]
+        stem = re.sub(r"[^A-Za-z0-9._-]+", "-", name).lstrip(".-")[:100] or "test"
         for number in itertools.count(1):
             path = self._path / (f"{stem}-{number}.html" if number > 1 else f"{stem}.html")
             with contextlib.suppress(FileExistsError), open(path, "xb") as file:
                 file.write(page)
                 break
         return os.path.abspath(path)
+
+
+def describe_failure(error: BaseException, file: str, root: Path = Path()) -> Failure:
+    """Return the message of ``error``, and the last line that it passed in the test's ``file``."""
+    from rusd.control.status import Failure
+
+    path = os.path.abspath(root / file)
+    frames = traceback.walk_tb(error.__traceback__)
+    lines = [line for frame, line in frames if os.path.abspath(frame.f_code.co_filename) == path]
+    message = "".join(traceback.format_exception_only(error)).rstrip()
+    return Failure(message, f"{file}:{lines[-1]}" if lines else file)

@@ -10,10 +10,11 @@ from typing import Self, TypeVar
 
 import trio
 
+from rusd.control.status import Failure
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import Faulty, UnmetFaultError
 from rusd.testing.patched_python import real_files
-from rusd.testing.saved_pages import FOLDER_VARIABLE, PageFolder
+from rusd.testing.saved_pages import FOLDER_VARIABLE, PageFolder, describe_failure
 
 T = TypeVar("T")
 
@@ -29,11 +30,12 @@ class WithBlock(Faulty):
     saves_page = True
     """Whether a block that fails saves the timeline page.  It is false if the block is not a test."""
 
-    def saved_page(self, title: str, values: bool, since: int) -> str:
+    def saved_page(self, title: str, values: bool, since: int, failure: Failure | None = None) -> str:
         """Return the timeline page as one HTML file.  After the block, the page has only the timeline."""
 
         async def render() -> str:
-            return await self.make_routes().saved_page(title=title, values=values, since=since)
+            routes = self.make_routes()
+            return await routes.saved_page(title=title, values=values, since=since, failure=failure)
 
         if self._loop.is_running:
             return self._loop.run(render)
@@ -52,10 +54,11 @@ class WithBlock(Faulty):
                 self._save_if_failed(unmet, caller)
                 raise  # even if a client has triggered the fault while the page was being saved
         kind = type(error).__name__  # by name, because the test may use neither pytest nor unittest
-        if kind == "Failed" or (isinstance(error, Exception) and kind != "SkipTest"):
+        if error is not None and (kind == "Failed" or (isinstance(error, Exception) and kind != "SkipTest")):
             function = caller.f_code.co_name
             name = function if function.isidentifier() else os.path.basename(sys.argv[0])
-            sys.stderr.write(f"{PageFolder().save(self, name)}\n")
+            failure = describe_failure(error, caller.f_code.co_filename)
+            sys.stderr.write(f"{PageFolder().save(self, name, failure=failure)}\n")
 
     async def _open(self) -> None:
         """Start everything, and wait until it is serving clients."""

@@ -208,48 +208,48 @@ from rusd.testing import Cluster, Etcd
 def pause(etcd): input(etcd.timeline_url + "\\n")
 with Etcd() as etcd:
     @SERVER
-with Cluster(3) as etcd:
+with Cluster(3) as etcd_cluster:
     @CLUSTER
-with Cluster(1) as etcd:
+with Cluster(1) as etcd_cluster:
     @STATEMENTS
-    for key in etcd.items(): print("KEY", key.hex())
-    print(etcd.timeline)"""
+    for key in etcd_cluster.items(): print("KEY", key.hex())
+    print(etcd_cluster.timeline)"""
 GO = """package main
 import ("fmt"; "testing"; "time"; "rusd/rusdtest")
 func pause(etcd interface{ TimelineURL() string }) { fmt.Println(etcd.TimelineURL()); fmt.Scanln() }
 func TestLines(t *testing.T) {
 { etcd := rusdtest.Start(t); @SERVER }
-{ etcd := rusdtest.StartCluster(t, 3, @FLAGS); @CLUSTER }
-etcd := rusdtest.StartCluster(t, 1)
+{ cluster := rusdtest.StartCluster(t, 3, @FLAGS); @CLUSTER }
+cluster := rusdtest.StartCluster(t, 1)
 @STATEMENTS
-for key := range etcd.Items("") { fmt.Printf("KEY %x\\n", key) }
-fmt.Println(etcd.Timeline())
+for key := range cluster.Items("") { fmt.Printf("KEY %x\\n", key) }
+fmt.Println(cluster.Timeline())
 }"""
 NODE = """import { readSync, writeSync } from 'node:fs';
 import { launchCluster, launchEtcd } from './index.cjs';
 function pause(etcd) { writeSync(1, `${etcd.timelineUrl}\\n`); readSync(0, Buffer.alloc(1)); }
 { const etcd = await launchEtcd(); @SERVER }
-{ const etcd = await launchCluster(3, @FLAGS); @CLUSTER }
-const etcd = await launchCluster(1);
+{ const cluster = await launchCluster(3, @FLAGS); @CLUSTER }
+const cluster = await launchCluster(1);
 @STATEMENTS
-for (const key of Object.keys(await etcd.items('', { encoding: 'hex' }))) console.log('KEY', key);
-console.log(await etcd.timeline());
-await etcd.close();"""
+for (const key of Object.keys(await cluster.items('', { encoding: 'hex' }))) console.log('KEY', key);
+console.log(await cluster.timeline());
+await cluster.close();"""
 JAVA = """import java.time.Duration; import rusd.*;
 class Lines {
 static void pause(Etcd etcd) throws Exception { System.out.println(etcd.timelineUrl()); System.in.read(); }
 public static void main(String[] arguments) throws Exception {
 { Etcd etcd = Etcd.server().start(); @SERVER }
-{ EtcdCluster etcd = EtcdCluster.of(3, @FLAGS).start(); @CLUSTER }
-EtcdCluster etcd = EtcdCluster.of(1).start();
+{ EtcdCluster cluster = EtcdCluster.of(3, @FLAGS).start(); @CLUSTER }
+EtcdCluster cluster = EtcdCluster.of(1).start();
 @STATEMENTS
-for (var key : etcd.items(new byte[0]).keySet()) {
+for (var key : cluster.items(new byte[0]).keySet()) {
     System.out.print("KEY ");
     while (key.hasRemaining()) System.out.printf("%02x", key.get());
     System.out.println();
 }
-System.out.write(etcd.timeline().getBytes("UTF-8"));
-etcd.stop();
+System.out.write(cluster.timeline().getBytes("UTF-8"));
+cluster.stop();
 }}"""
 
 
@@ -273,8 +273,10 @@ def shown() -> dict[str, list[dict[str, str]]]:
 def source_of(language: str, shown: dict[str, list[dict[str, str]]]) -> str:
     source = {"Python": PYTHON, "Go": GO, "Node": NODE, "Java": JAVA}[language]
     for name, lines in shown.items():
-        steps = "".join(f"\n    {line[language]}\n    pause(etcd);" for line in lines)
-        source = source.replace(name, "pause(etcd);" + steps)
+        pause = f"pause({'etcd' if name == '@SERVER' else LANGUAGES[language].cluster});"
+        source = source.replace(
+            name, pause + "".join(f"\n    {line[language]}\n    {pause}" for line in lines)
+        )
     source = source.replace("@FLAGS", json.dumps(QUICK_ELECTIONS)[1:-1])
     return source.replace("@STATEMENTS", "\n    ".join(LANGUAGES[language].write(STATEMENTS)))
 

@@ -1,6 +1,7 @@
 // Starts the page, and holds what the user has selected.
 
 import { html, render, useEffect, useState } from "../../web/vendor/preact.js";
+import { inBase64 } from "./bytes.js";
 import { ActiveFaults, Faults, Lines } from "./faults.js";
 import { Keys } from "./keys.js";
 import { Model } from "./model.js";
@@ -51,8 +52,7 @@ class App {
 
   /** Run a control command, and remember its line for a test. */
   async inject(command, given = {}) {
-    const body = { ...given };
-    for (const name of ["key", "prefix"]) if (name in body) Object.assign(body, { [name]: btoa(body[name]), base64: true });
+    const body = inBase64(given);
     try {
       const lines = await this.source.query("lines", { command, arguments: body });
       await this.source.post(command.replaceAll("_", "-"), body);
@@ -83,10 +83,16 @@ function Page({ app }) {
     <header>
       <h1>${saved?.title || "rusd timeline"}</h1>
       <span class="tag" id="mode">${mode}</span>
-      ${saved && !saved.values && html`<span class="muted">To include them, set <code>RUSD_TIMELINE_VALUES=1</code>.</span>`}
+      ${saved && !saved.values && html`
+        <span class="muted">To include them and the failure's message, set <code>RUSD_TIMELINE_VALUES=1</code>.</span>`}
       <span class="problem" role="alert">${source.problem}</span>
       ${source.hasStopped && html`<button onClick=${() => app.reconnect()}>Reconnect</button>`}
       <${ActiveFaults} app=${app} />
+      ${(saved?.failure.location || saved?.failure.message) && html`
+        <section class="failure note" aria-label="Failure" tabindex="0">
+          <b>Failed${saved.failure.location && ` at ${saved.failure.location}`}</b>
+          <pre>${saved.failure.message}</pre>
+        </section>`}
     </header>
     <${Timeline} app=${app} />
     <aside>

@@ -4,8 +4,9 @@ const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const utf8 = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 const escaped = (key) => key.replace(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
 
-/** Return a key as text.  Invisible characters and invalid bytes become \x00. */
-export function showKey(key) {
+/** Return a key as text.  Invisible characters and invalid bytes become \x00.  A longer key than `limit` is cut. */
+export function showKey(key, limit = Infinity) {
+  if (key.length > limit) return `${showKey(key.slice(0, limit).replace(/[\xc2-\xf4][\x80-\xbf]{0,3}$/, ""))}…`;
   key = key.replace(/\\(?=x[0-9a-f]{2})/g, "\\x5c");
   try {
     const text = decoder.decode(Uint8Array.from(key, (byte) => byte.charCodeAt(0)));
@@ -34,3 +35,10 @@ export function showRange(range) {
 
 /** Return the arguments of a command that select a range.  Any range that overlaps them matches. */
 export const selecting = (range) => (prefixOf(range) === null ? { key: range[0] || "\0" } : { prefix: prefixOf(range) });
+
+/** Return a command's arguments in the form that the control API takes for any bytes. */
+export function inBase64(given) {
+  const body = { ...given };
+  for (const name of ["key", "prefix"]) if (name in body) Object.assign(body, { [name]: btoa(body[name]), base64: true });
+  return body;
+}

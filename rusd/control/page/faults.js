@@ -1,7 +1,7 @@
 // The controls that inject faults, the active faults, and their lines for a test.
 
 import { html, useState } from "../../web/vendor/preact.js";
-import { selecting, showKey, showRange } from "./bytes.js";
+import { inBase64, selecting, showKey, showRange } from "./bytes.js";
 import { Choice, FaultButton } from "./parts.js";
 
 const ERRORS = ["request timed out", "no leader", "leader changed", "too many requests"];
@@ -46,14 +46,25 @@ export function CallFault({ app, entry }) {
     </div>`;
 }
 
-/** Selects the lease by a key if it can, because its id differs in each run of a test. */
+/** Return the arguments that select only this lease.  Its id is the last resort, because it differs in each run. */
+async function selectingLease(app, id, keys) {
+  const lease = String(id.startsWith("-") ? -BigInt(`0x${id.slice(1)}`) : BigInt(`0x${id}`));
+  const find = (given) => app.source.post("leases", inBase64(given)).catch(() => []);
+  const [own] = await find({ lease });
+  const choices = keys.slice(0, 3).map((key) => {
+    const at = Math.max(key.indexOf(id), lease.length > 9 ? key.indexOf(lease) : -1); // as in the key of a lock
+    return at < 0 ? { key } : { prefix: key.slice(0, at) };
+  });
+  if (own?.client) choices.push(...choices.map((choice) => ({ ...choice, client: own.client })), { client: own.client });
+  for (const choice of [...choices, {}]) {
+    const found = await find(choice);
+    if (found.length === 1 && String(found[0].id) === String(own?.id)) return choice;
+  }
+  return { lease };
+}
+
 export function ExpireButton({ app, id, keys, text }) {
-  const expire = async () => {
-    const key = keys.find((each) => !each.includes(id));
-    const lease = String(id.startsWith("-") ? -BigInt(`0x${id.slice(1)}`) : BigInt(`0x${id}`));
-    const owners = key && (await app.source.query("history", { key, revision: 0, hints: [] }).catch(() => null));
-    await app.inject("expire_leases", owners?.changes?.[0]?.lease === id ? { key } : { lease }); // the key may have a new lease by now
-  };
+  const expire = async () => app.inject("expire_leases", await selectingLease(app, id, keys));
   return app.canInject && html`<${FaultButton} onClick=${expire}>${text}<//>`;
 }
 

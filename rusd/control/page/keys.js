@@ -117,7 +117,7 @@ function History({ app, name }) {
   const { changes = [], writes = [], end } = query.result ?? {};
   const lease = !from && changes[0]?.version > 0 && changes[0].lease;
   return html`
-    <h2><code>${showKey(name.slice(0, 1000))}</code></h2>
+    <h2><code>${showKey(name, 1000)}</code></h2>
     <div class="bar">
       <button ref=${focusOnce} onClick=${() => app.set({ key: null })}>← Keys</button>
       <button onClick=${() => app.set({ filter: { ...NO_FILTER, key: showKey(name) } })}>Show its calls</button>

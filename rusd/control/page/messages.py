@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import codecs
 import json
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
@@ -23,13 +22,12 @@ _BRIEF_BYTES = 100
 _DUMPED_BYTES = 256
 _MAX_DECODED_BYTES = 100_000
 _MAX_ITEMS = 20
-_SECRET = re.compile(rb'"kind"\s*:\s*"Secret"')
 _HEX_FIELDS = ("ID", "lease", "member_id", "memberID", "leader", "targetID")
 
 
 def brief_value(value: bytes) -> str:
     """Return the start of a value on one line.  This is cheap, because it runs for every call."""
-    if value.startswith(kubernetes.PROTOBUF) or _is_json_secret(value):
+    if value.startswith(kubernetes.PROTOBUF) or kubernetes.holds_secret(value):
         return f"<Kubernetes object, {len(value):,} bytes>"
     if (text := _as_text(value, _BRIEF_BYTES)) is None:
         return f"<binary, {len(value):,} bytes>"
@@ -38,7 +36,7 @@ def brief_value(value: bytes) -> str:
 
 def full_value(value: bytes) -> str:
     """Return a value as text, as indented JSON, or as a hex dump."""
-    if _is_json_secret(value) or (value.startswith(kubernetes.PROTOBUF) and b"\x06Secret" in value[:20]):
+    if kubernetes.holds_secret(value):
         return f"<Kubernetes Secret, {len(value):,} bytes>"
     rest = f"\n… ({len(value):,} bytes in total)"
     if text := _indented(value):
@@ -98,10 +96,6 @@ def _scalar(field: FieldDescriptor, value: Any, values: bool) -> str:
     if isinstance(value, bytes | str):
         return show(value if isinstance(value, bytes) else value.encode())
     return f"{value:x}" if field.name in _HEX_FIELDS else json.dumps(value)
-
-
-def _is_json_secret(value: bytes) -> bool:
-    return value.startswith(b"{") and b"Secret" in value and bool(_SECRET.search(value))
 
 
 def _as_text(value: bytes, max_bytes: int) -> str | None:

@@ -3,14 +3,14 @@
 import { contains } from "./bytes.js";
 
 const MAX_ENTRIES = 20_000;
-const MAX_LANES_PER_PROGRAM = 6;
+const MAX_LANES_PER_LIBRARY = 6;
 const HUES = [250, 150, 310, 85, 200, 280, 120]; // red is for errors
 const LEASE_USES = ["Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Lock/Lock", "Election/Campaign"];
 
 export const writesKey = (entry, key) => entry.writes?.some((range) => contains(range, key));
 
 const idOf = ({ kind, client, peer, agent }) =>
-  ({ action: "test", lease: "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
+  ({ action: "test", lease: "etcd", effect: peer ? null : "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
 
 /** A named client, a connection, the test, or etcd itself. */
 class Client {
@@ -18,7 +18,6 @@ class Client {
   first = Infinity;
   last = 0;
   program = "";
-  needsPort = true;
 
   constructor(id, { client, peer, agent }) {
     this.isBuiltIn = id === "test" || id === "etcd";
@@ -33,7 +32,7 @@ class Client {
   }
 
   get label() {
-    return this.name || (this.needsPort ? `${this.owner} ${this.port}` : this.owner);
+    return this.name || this.program || `${this.owner} ${this.port}`;
   }
 
   get isShort() {
@@ -51,7 +50,6 @@ export class Model {
   connections = 0; // how many have been seen
   #byId = new Map();
   #clients = new Map();
-  #hues = new Map();
   #causes = new Map(); // the entries for each revision, lock key and lease
   #programs = {};
 
@@ -93,6 +91,13 @@ export class Model {
   clientOf(fields) {
     const id = idOf(fields);
     return this.#clients.get(id) ?? Object.assign(new Client(id, fields), { program: this.#programs[fields.peer] ?? "" });
+  }
+
+  /** Return whether an entry is an error, a fault, or the effect of a fault. */
+  isTrouble(entry) {
+    const isRevocation = (other) => other.method === "Lease/LeaseRevoke" && !other.error;
+    if (entry.kind === "lease") return ![...this.#causes.get(`lease ${entry.leases[0]}`)].some(isRevocation);
+    return Boolean(entry.error || entry.faults || entry.isFault || entry.kind === "effect");
   }
 
   /** Return the client that last renewed a lease, or that was granted it. */
@@ -149,28 +154,22 @@ export class Model {
     this.#assignLanes();
   }
 
-  /** Give each client a lane.  If a program has many connections, the short ones share a lane, or all do. */
+  /** Give each named client and each program a lane.  Of many other connections, the short ones share a lane. */
   #assignLanes() {
     const clients = [...this.#clients.values()].sort((a, b) => a.isBuiltIn - b.isBuiltIn || a.first - b.first);
-    const programs = new Set(clients.map((client) => client.program).filter(Boolean));
     this.lanes = [];
-    this.#hues.clear();
     for (const [owner, all] of Map.groupBy(clients, (client) => (client.name ? client.id : client.owner))) {
-      let alone = all.length > MAX_LANES_PER_PROGRAM ? all.filter((client) => !client.isShort) : all;
-      if (alone.length > MAX_LANES_PER_PROGRAM && all[0].program) alone = [];
-      const rest = alone === all ? [] : all.filter((client) => client.isShort || alone.length === 0);
-      for (const client of all) client.needsPort = !client.program || (all.length > 1 && alone.length > 0);
-      const family = programs.size > 1 && all[0].program && owner; // its connections have one colour
-      for (const client of alone) this.#addLane(client.id, client.label, [client], family || client.id);
-      if (rest.length) this.#addLane(`*${owner}`, `${owner} ×${rest.length}`, rest, owner);
+      const isShared = (client) => !client.name && (client.program || (all.length > MAX_LANES_PER_LIBRARY && client.isShort));
+      for (const client of all.filter((each) => !isShared(each))) this.#addLane(client.id, client.label, [client]);
+      const shared = all.filter(isShared);
+      if (shared.length) this.#addLane(`*${owner}`, shared.length > 1 ? `${owner} ×${shared.length}` : shared[0].label, shared);
     }
     this.version++;
   }
 
-  #addLane(id, label, clients, family) {
-    if (!this.#hues.has(family)) this.#hues.set(family, HUES[this.#hues.size % HUES.length]);
-    const lane = { id, label, clients, index: this.lanes.length };
-    lane.colour = `oklch(0.62 ${clients[0].isBuiltIn ? 0 : 0.14} ${this.#hues.get(family)})`;
+  #addLane(id, label, clients) {
+    const lane = { id, label, clients };
+    lane.colour = `oklch(0.62 ${clients[0].isBuiltIn ? 0 : 0.14} ${HUES[this.lanes.length % HUES.length]})`;
     for (const client of clients) client.lane = lane;
     this.lanes.push(lane);
   }

@@ -61,7 +61,7 @@ export const FaultButton = ({ onClick, ...rest }) =>
   html`<button class="last" onClick=${(event) => event.detail < 2 && onClick()} ...${rest} />`;
 
 export function KeyLink({ app, name, skip = 0 }) {
-  const text = showKey(name.slice(skip, 300) || name.slice(0, 300)) + (name.length > 300 ? "…" : "");
+  const text = showKey(name.slice(skip) || name, 300);
   return html`<${Link} onClick=${() => app.set({ tab: "Keys", key: name })}><code>${text}</code><//>`;
 }
 

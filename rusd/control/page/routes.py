@@ -22,8 +22,8 @@ from rusd.control.page.saving import saved_page
 from rusd.control.page.state import State
 from rusd.control.requests import error_response
 from rusd.control.snippets import LANGUAGES, Invocation
+from rusd.control.status import Failure
 from rusd.control.wire import Codec
-from rusd.environment.system.clients import connected_programs
 from rusd.rpc.net import HttpResponse
 
 _MAX_ROWS = 400
@@ -40,11 +40,10 @@ class PageRoutes:
         self._state = state
         self._handles = handles
         self._timeline = state.faults.timeline
-        self._one_thread = trio.CapacityLimiter(1)
         self.queries: dict[str, Callable[..., Any]] = {
             "/page/entries": self._entries,
             "/page/details": self._details,
-            "/page/programs": self._programs,
+            "/page/programs": state.faults.programs.names,
             "/page/keys": self._keys,
             "/page/history": self._history,
             "/page/watches": self._watches,
@@ -52,21 +51,22 @@ class PageRoutes:
             "/page/lines": self._lines,
         }
 
-    async def saved_page(self, title: str, values: bool, since: int) -> str:
+    async def saved_page(self, title: str, values: bool, since: int, failure: Failure) -> str:
         """Return the page with its data."""
-        return "".join([part async for part in saved_page(self._state, title, values, since)])
+        return "".join([part async for part in saved_page(self._state, title, values, since, failure)])
 
     async def respond_with_saved_page(self, query: str) -> HttpResponse:
         """Handle ``GET /timeline.html``."""
         given = dict(parse_qsl(query, keep_blank_values=True))
         title, values, since = given.pop("title", ""), given.pop("values", "false"), given.pop("since", "0")
+        failure = Failure(given.pop("failure", ""), given.pop("location", ""))
         if given or values not in ("true", "false") or not since.isdecimal() or len(since) > 20:
-            return error_response(
-                400, f"the parameters are title=TEXT, values=true and since=N, not {query!r}"
-            )
+            known = "title=TEXT, values=true, since=N, failure=TEXT and location=TEXT"
+            return error_response(400, f"the parameters are {known}, not {query!r}")
 
         async def body() -> AsyncGenerator[bytes, None]:
-            async with aclosing(saved_page(self._state, title, values == "true", int(since))) as parts:
+            page = saved_page(self._state, title, values == "true", int(since), failure)
+            async with aclosing(page) as parts:
                 async for part in parts:
                     yield part.encode(errors="replace")
 
@@ -74,11 +74,17 @@ class PageRoutes:
         return HttpResponse(200, headers, body(), is_finite=True)
 
     async def _entries(
-        self, after: int, until: int | None = None, pending: list[int] | None = None, is_behind: bool = False
+        self,
+        after: int,
+        until: int | None = None,
+        pending: list[int] | None = None,
+        is_behind: bool = False,
+        effects_after: int | None = None,
     ) -> Json:
         """Return the newest entries with ``after < number <= until``, and the ``pending`` ones if finished.
 
         The result covers the numbers above ``from``.  The page asks for the older ones when it has time.
+        ``effects_after`` is the index of the last effect that the page has.
         """
         timeline, summary = self._timeline, self._state.summary()
         last = timeline.last_number if until is None else min(until, timeline.last_number)
@@ -100,15 +106,13 @@ class PageRoutes:
                 await trio.lowlevel.checkpoint()
                 deadline = trio.current_time() + _STEP_SECONDS
         await trio.lowlevel.checkpoint()  # encoding the result takes a whole step
-        return {"summary": summary, "from": first, "entries": found[::-1]}
+        effects = [] if effects_after is None else rows.effects(timeline, effects_after, _MAX_ITEMS)
+        return {"summary": summary, "from": first, "entries": found[::-1], "effects": effects}
 
     def _details(self, number: int) -> Json:
         if (entry := self._timeline.find(number)) is None:
             raise ValueError("the server no longer has this entry")
         return rows.details(entry, values=True)
-
-    async def _programs(self) -> dict[str, str]:
-        return await trio.to_thread.run_sync(connected_programs, limiter=self._one_thread)
 
     async def _keys(self, prefix: str, start: str, revision: int, written: list[str]) -> Json:
         recent = [decode_key(key) for key in written[: keys.PAGE_SIZE]]

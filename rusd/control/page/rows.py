@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from copy import copy
 from itertools import islice
@@ -10,11 +11,11 @@ from typing import Any
 import trio
 
 from rusd.control.calls import KeyRange
-from rusd.control.describing import Style, describe_outcome, describe_request
+from rusd.control.describing import Style, describe_outcome, describe_request, quoted
 from rusd.control.entries import Entry
-from rusd.control.methods import QUEUEING
+from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.control.page.messages import brief_value, format_message
-from rusd.control.timeline import implicit_lease
+from rusd.control.timeline import Timeline, implicit_lease
 
 Json = dict[str, Any]
 
@@ -26,6 +27,7 @@ _STYLES = {it: Style(values=it, show_value=brief_value, operation_first=True) fo
 _MAX_KEYS = 256
 _MAX_TEXT = 400
 _LARGE_TXN_BYTES = 20_000
+_LAST_CHARACTER = re.compile(rb"[\xc2-\xf4][\x80-\xbf]{0,3}\Z")  # in UTF-8, where a cut may have split it
 
 
 def encode_key(key: bytes) -> str:
@@ -41,7 +43,7 @@ def decode_key(key: str) -> bytes:
 def encode_range(keys: KeyRange) -> tuple[str, str]:
     """Return a range's start and end.  A huge key is replaced by a prefix."""
     if len(keys.key) > MAX_KEY_BYTES:
-        keys = KeyRange.of_prefix(keys.key[:MAX_KEY_BYTES])
+        keys = KeyRange.of_prefix(_LAST_CHARACTER.sub(b"", keys.key[:MAX_KEY_BYTES]))
     return encode_key(keys.key), encode_key(keys.end[:MAX_KEY_BYTES])
 
 
@@ -82,6 +84,7 @@ def _row(entry: Entry, values: bool) -> Json:
         "error": entry.error and entry.error.message[:_MAX_TEXT],
         "revision": revision or max(entry.revisions, default=0),
         "faults": list(entry.faults),
+        "isFault": entry.is_fault,
         "pending": not entry.is_done,
         "proxied": entry.is_proxied,
     }
@@ -95,6 +98,20 @@ def _row(entry: Entry, values: bool) -> Json:
         keys = _ranges([entry.keys])
         fields |= {"keys": keys, "writes": keys, "revisions": list(entry.revisions)}
     return {name: value for name, value in fields.items() if value} | {"time": round(entry.time, 4)}
+
+
+def effects(timeline: Timeline, after: int = 0, limit: int | None = None) -> list[Json]:
+    """Return rows for the first ``limit`` effects of faults whose ``index`` is above ``after``."""
+    first = timeline.total_effects - len(timeline.effects) + 1
+    numbered = list(enumerate(timeline.effects, first))[max(after + 1 - first, 0) :]
+    return [_effect_row(index, effect) for index, effect in numbered[:limit]]
+
+
+def _effect_row(index: int, effect: Entry) -> Json:
+    fields = _row(effect, values=False) | {"id": f"effect{index}", "index": index}
+    if effect.error is not None:
+        fields["outcome"] = f"error {quoted(effect.error)}"[:_MAX_TEXT]
+    return fields | {"number": effect.number + 0.5}  # between two entries
 
 
 def details(entry: Entry, values: bool) -> Json:
@@ -141,6 +158,8 @@ def _call_fields(entry: Entry, revision: int) -> Json:
         fields["error"] = "the client gave up"
     elif getattr(response, "canceled", False):
         fields["error"] = "the watch was refused"
+    elif call == RENEWAL and response is not None and response.TTL <= 0:
+        fields["error"] = "the lease is gone"
     return fields
 
 

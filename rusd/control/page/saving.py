@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncGenerator
 
 import trio
 
 from rusd.control.calls import KeyRange
 from rusd.control.page import keys, rows, template
+from rusd.control.page.messages import MAX_CHARACTERS
 from rusd.control.page.rows import Json
 from rusd.control.page.state import State
-from rusd.environment.system.clients import connected_programs
+from rusd.control.status import Failure
 from rusd.web import script_json
 
 _MAX_ITEMS = 1000
@@ -18,33 +20,56 @@ _MAX_ITEMS = 1000
 
 _MAX_CHANGES = 20_000
 _MAX_CHANGES_PER_KEY = 500
-_MAX_HISTORY_CHARACTERS = 20_000_000
+
+_MAX_BYTES = 20_000_000
+"""The limit for all data.  The newest entries come first, and the keys' histories get the rest."""
+_MAX_DETAILS_BYTES = 9_000_000  # after this, entries lack their full requests and responses
+_MAX_ENTRIES_BYTES = 15_000_000
+
+_COLOURS = re.compile(r"\x1b\[[\d;]*m")
 
 
-async def saved_page(state: State, title: str, values: bool, since: int) -> AsyncGenerator[str, None]:
+async def saved_page(
+    state: State, title: str, values: bool, since: int, failure: Failure
+) -> AsyncGenerator[str, None]:
     """Yield the HTML in small parts.  It has the entries after the number ``since``."""
-    summary, entries = state.summary(), state.faults.timeline.entries(since=since)
-    data: Json = {"title": title.encode(errors="replace").decode(), "values": values, "summary": summary}
+    timeline = state.faults.timeline
+    summary, entries = state.summary(), timeline.entries(since=since)
+    data: Json = {"title": _text(title), "values": values, "summary": summary}
+    data["failure"] = {
+        "message": _text(failure.message) if values else "",
+        "location": _text(failure.location),
+    }
+    data["effects"] = [each for each in rows.effects(timeline) if not since or each["number"] > since + 1]
     data["lost"] = max(summary["dropped"] - max(since, summary["cleared"]), 0)
     data["watches"] = await state.watches(0, _MAX_ITEMS)
     try:
         data["leases"] = await state.leases(0, _MAX_ITEMS)
     except ValueError as error:
         data["problem"] = str(error)
-    data["programs"] = await trio.to_thread.run_sync(connected_programs)
+    data["programs"] = await state.faults.programs.names()
     _, start, end = await trio.to_thread.run_sync(template)
     yield start + '{"entries":['
+    size = _size(script_json(data))
     used: dict[bytes, list[int]] = {}  # the revisions at which each key was written, most recent key first
     for index, entry in enumerate(reversed(entries)):
-        row = await rows.row(entry, values) | {"details": rows.details(entry, values)}
+        if size > _MAX_ENTRIES_BYTES:
+            data |= {"lost": data["lost"] + len(entries) - index, "lostUntil": entry.number}
+            break
+        row = await rows.row(entry, values)
+        if size < _MAX_DETAILS_BYTES:
+            row["details"] = rows.details(entry, values)
         for key, range_end in row.get("keys", ()):
             if not range_end and (name := rows.decode_key(key)) and (len(used) <= _MAX_ITEMS or name in used):
                 used.setdefault(name, []).extend(row.get("revisions", ()))
-        yield "," * bool(index) + script_json(row)
+        yield (part := "," * bool(index) + script_json(row))
+        size += _size(part)
         await trio.lowlevel.checkpoint()
     histories: list[str] = []
     try:
-        data["hasAllKeys"] = "problem" not in data and await _add_histories(histories, state, used, values)
+        data["hasAllKeys"] = "problem" not in data and await _add_histories(
+            histories, state, used, values, _MAX_BYTES - size
+        )
     except ValueError as error:
         data["problem"] = str(error)
     yield '],"keys":['
@@ -54,18 +79,27 @@ async def saved_page(state: State, title: str, values: bool, since: int) -> Asyn
 
 
 async def _add_histories(
-    histories: list[str], state: State, used: dict[bytes, list[int]], values: bool
+    histories: list[str], state: State, used: dict[bytes, list[int]], values: bool, room: int
 ) -> bool:
-    """Append the history of the ``used`` keys, and then of the others.  Return whether all keys fit."""
+    """Append the history of the ``used`` keys, then of the others.  Return whether all fit in ``room``."""
     async with state.reader() as reader:
         (revision, _), everything = await reader.revisions(), KeyRange.of_prefix(b"")
         existing = await reader.names(everything, revision, _MAX_ITEMS + 1)
         names = list(dict.fromkeys([*used, *existing, *reader.deleted(everything, _MAX_ITEMS + 1)]))
         for key in names[:_MAX_ITEMS]:
-            if sum(map(len, histories)) > _MAX_HISTORY_CHARACTERS:
-                return False
             limit = min(_MAX_CHANGES // min(len(names), _MAX_ITEMS), _MAX_CHANGES_PER_KEY)
             history = await keys.history(reader, key, revision, used.get(key, ()), values=values, limit=limit)
-            histories.append(script_json({"key": rows.encode_key(key), **history}))
+            text = script_json({"key": rows.encode_key(key), **history})
+            if (room := room - _size(text)) < 0:
+                return False
+            histories.append(text)
             await trio.lowlevel.checkpoint()
     return len(names) <= _MAX_ITEMS
+
+
+def _text(text: str) -> str:
+    return _COLOURS.sub("", text)[:MAX_CHARACTERS].encode(errors="replace").decode()
+
+
+def _size(text: str) -> int:
+    return len(text.encode(errors="replace"))

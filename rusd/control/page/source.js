@@ -18,6 +18,7 @@ export class LiveSource {
   hasStopped = false;
   missing = []; // the ranges [after, until] of entries that are still to be fetched, oldest first
   #last = null;
+  #lastEffect = 0;
   #results = new Map(); // the latest ones, for when the server has stopped
 
   constructor(model, token, onChange) {
@@ -79,12 +80,13 @@ export class LiveSource {
   async #poll() {
     const [began, isFirst] = [performance.now(), this.#last === null];
     const request = { after: this.#last ?? 0, pending: this.model.pendingNumbers(), is_behind: this.missing.length > 0 };
-    const batch = await this.query("entries", request);
+    const batch = await this.query("entries", { ...request, effects_after: this.#lastEffect });
     if (batch.summary.now < this.model.summary.now) throw new Error("another server has this address now");
     const after = this.#last ?? batch.summary.cleared;
     const arrived = isFirst ? 0 : batch.summary.last - after;
     this.#last = batch.summary.last;
     this.#add(batch, after, this.#last);
+    this.#lastEffect = batch.effects.at(-1)?.index ?? this.#lastEffect;
     const pause = arrived > BUSY_ENTRIES ? BUSY_POLL_MS : POLL_MS;
     if (this.missing.length === 0 || (batch.from > after && !isFirst)) return pause;
     if (isFirst) return 0;
@@ -95,12 +97,12 @@ export class LiveSource {
     return arrived > BUSY_ENTRIES / 5 ? pause : Math.min(performance.now() - began, POLL_MS);
   }
 
-  #add({ summary, entries, from }, after, until) {
+  #add({ summary, entries, effects, from }, after, until) {
     const gone = Math.max(summary.dropped, summary.cleared);
     const end = Math.min(Math.max(from, gone), until);
     if (end > after) this.missing.push([after, end]);
     while (this.missing[0]?.[1] <= gone) this.model.addGap(...this.missing.shift());
-    this.model.add(entries, summary);
+    this.model.add([...entries, ...effects], summary);
   }
 }
 
@@ -112,8 +114,9 @@ export class SavedSource {
     this.saved = saved;
     this.problem = saved.problem && `Keys and leases may be missing, because ${saved.problem}.`;
     saved.keys.sort((a, b) => (a.key < b.key ? -1 : 1));
-    if (saved.lost) model.addGap(saved.summary.dropped - saved.lost, saved.summary.dropped);
-    model.add(saved.entries, saved.summary);
+    const until = saved.lostUntil ?? saved.summary.dropped;
+    if (saved.lost) model.addGap(until - saved.lost, until);
+    model.add([...saved.entries, ...saved.effects], saved.summary);
   }
 
   async query(name, { key, prefix, start, revision } = {}) {

@@ -10,12 +10,10 @@ export const NO_FILTER = { key: "", client: "", method: "", error: "" };
 const ROW_PX = 24;
 const LANE_PX = 20;
 const MAX_LANES = 200;
-const TITLES = { event: "Watch event", lease: "Ended lease", action: "Test action" };
+const TITLES = { event: "Watch event", lease: "Ended lease", action: "Test action", effect: "Effect of a fault" };
 const KINDS = { write: "Writes", read: "Reads", event: "Watch events", lease: "Ended leases", action: "Test actions" };
 
-const isTrouble = (entry) => Boolean(entry.error || entry.faults);
-
-function matcher({ key: text, client, method, error }) {
+function matcher(model, { key: text, client, method, error }) {
   const [key, lease] = [parseKey(text), text.replace(/^0+/, "")]; // etcdctl pads lease ids
   const hasKey = (entry) =>
     entry.keys?.some((range) => range[0].includes(key) || contains(range, key)) || entry.leases?.includes(lease);
@@ -23,12 +21,12 @@ function matcher({ key: text, client, method, error }) {
     (!key || hasKey(entry)) &&
     (!client || entry.who?.id === client || entry.who?.lane.id === client) &&
     (!method || (entry.kind === "call" ? [entry.method, entry.access] : [entry.kind]).includes(method)) &&
-    (!error || (error === "*" ? isTrouble(entry) : entry.error === error));
+    (!error || (error === "*" ? model.isTrouble(entry) : entry.error === error));
 }
 
 export function Timeline({ app }) {
   const { model, filter } = app;
-  const shown = useMemo(() => model.entries.filter(matcher(filter)), [model.version, filter]);
+  const shown = useMemo(() => model.entries.filter(matcher(model, filter)), [model.version, filter]);
   const missing = app.source.missing.reduce((sum, [after, until]) => sum + until - after, 0);
   const longest = Math.max(6, ...model.lanes.slice(0, MAX_LANES).map((lane) => lane.clients[0].label.length));
   return html`
@@ -79,7 +77,11 @@ function Filters({ app }) {
 function Lanes({ app, shown }) {
   const { model, selected, filter } = app;
   const canvas = useRef();
-  const lanes = model.lanes.slice(0, MAX_LANES);
+  const used = useMemo(() => new Set(shown.map((entry) => entry.who?.lane)), [shown]);
+  const visible = model.lanes.filter((lane) => used.has(lane) || lane.id === filter.client);
+  const lanes = visible.slice(0, MAX_LANES);
+  const indexes = new Map(lanes.map((lane, index) => [lane, index]));
+  const laneOf = (entry) => indexes.get(entry?.who?.lane);
   const start = model.entries.find((entry) => entry.who)?.time ?? 0;
   const end = Math.max(model.entries.findLast((entry) => entry.who)?.time ?? 0, start + 0.001);
   const xOf = (entry, width) => 4 + Math.round(((entry.time - start) / (end - start)) * (width - 10));
@@ -88,24 +90,24 @@ function Lanes({ app, shown }) {
     Object.assign(canvas.current, { width: width * devicePixelRatio, height: height * devicePixelRatio });
     pen.scale(devicePixelRatio, devicePixelRatio);
     const marks = new Map(); // only the most important entry of each pixel is drawn
-    const sizeOf = (entry) => (isTrouble(entry) ? 16 : entry.access === "write" || !entry.method ? 12 : 5);
-    for (const entry of shown.filter((each) => each.who)) {
-      const position = entry.who.lane.index * width + xOf(entry, width);
+    const sizeOf = (entry) => (model.isTrouble(entry) ? 16 : entry.access === "write" || !entry.method ? 12 : 5);
+    for (const entry of shown.filter((each) => laneOf(each) >= 0)) {
+      const position = laneOf(entry) * width + xOf(entry, width);
       if (!marks.has(position) || sizeOf(marks.get(position)) < sizeOf(entry)) marks.set(position, entry);
     }
     for (const entry of marks.values()) {
-      pen.fillStyle = isTrouble(entry) ? "oklch(0.62 0.22 28)" : entry.who.lane.colour;
-      pen.fillRect(xOf(entry, width) - 1, (entry.who.lane.index + 0.5) * LANE_PX - sizeOf(entry) / 2, 3, sizeOf(entry));
+      pen.fillStyle = model.isTrouble(entry) ? "oklch(0.62 0.22 28)" : entry.who.lane.colour;
+      pen.fillRect(xOf(entry, width) - 1, (laneOf(entry) + 0.5) * LANE_PX - sizeOf(entry) / 2, 3, sizeOf(entry));
     }
     pen.fillStyle = "gray";
     if (selected) pen.fillRect(xOf(selected, width), 0, 1, height);
   }, [shown, selected, innerWidth]);
   useLayoutEffect(() => {
-    canvas.current.previousSibling.children[selected?.who.lane.index]?.scrollIntoView({ block: "nearest" });
+    canvas.current.previousSibling.children[laneOf(selected)]?.scrollIntoView({ block: "nearest" });
   }, [selected?.id]);
   const selectNearest = ({ offsetX, offsetY, target: { clientWidth } }) => {
     const distance = (entry) => Math.abs(xOf(entry, clientWidth) - offsetX);
-    const own = shown.filter((entry) => entry.who?.lane.index === Math.floor(offsetY / LANE_PX));
+    const own = shown.filter((entry) => laneOf(entry) === Math.floor(offsetY / LANE_PX));
     if (own.length) app.select(own.reduce((best, entry) => (distance(entry) < distance(best) ? entry : best)));
   };
   return html`
@@ -120,9 +122,9 @@ function Lanes({ app, shown }) {
       <canvas ref=${canvas} style=${{ height: lanes.length * LANE_PX }} onClick=${selectNearest}></canvas>
     </div>
     <p class="axis muted">
-      <span>${count(model.lanes.length, "lane")}</span>
+      <span>${visible.length < model.lanes.length && `${visible.length} of `}${count(model.lanes.length, "lane")}</span>
       <span>${start.toFixed(1)} s</span>
-      <span>tall: a write, red: failed or hit by a fault</span>
+      <span>tall: a write, red: an error or a fault</span>
       <span>${end.toFixed(1)} s</span>
     </p>`;
 }
@@ -186,6 +188,7 @@ function Row({ app, entry }) {
       onClick=${() => app.select(entry)}>
       <time class="muted">${entry.time.toFixed(3)}</time>
       <${ClientName} client=${entry.who} />
+      ${app.model.summary.members.length > 1 && html`<span class="member muted">${entry.member}</span>`}
       <code class="request" title=${entry.request}>${entry.request}</code>
       ${entry.faults && html`<span class="tag fault" title=${entry.faults.join("; ")}>fault</span>`}
       <span class="outcome ${entry.error ? "problem" : "muted"}" title=${entry.outcome}>${entry.outcome}</span>

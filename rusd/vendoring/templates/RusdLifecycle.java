@@ -35,6 +35,7 @@ import org.opentest4j.TestAbortedException;
 final class RusdLifecycle {
     static final String NO_PAGE = "this rusd is too old for the timeline page: use a newer one";
     private static final int MAX_LINES = 300;
+    private static final String LIBRARIES = "(java|jdk|sun|kotlin|org[.]junit)[.].*|.*[.]RusdDynamicTests";
 
     private final int size; // 0 if this object doesn't start the server
     private final List<String> flags;
@@ -206,7 +207,7 @@ final class RusdLifecycle {
                 List<String> unmet = checksFaults ? etcd.unmet() : Collections.emptyList();
                 hasFailed |= !unmet.isEmpty();
                 if (hasFailed) {
-                    printTimeline(etcd, name);
+                    printTimeline(etcd, name, failure);
                 }
                 if (!unmet.isEmpty()) {
                     String doubt = isParallel ? " (another test that ran in parallel may have planned this fault)" : "";
@@ -250,7 +251,7 @@ final class RusdLifecycle {
         Throwable outcome = failure == null ? skip : outcome(failure);
         if (outcome != null && !isSkip(outcome) && file != null) {
             try {
-                printTimeline(etcd, name);
+                printTimeline(etcd, name, outcome);
             } catch (RuntimeException error) {
                 outcome.addSuppressed(error);
             }
@@ -328,12 +329,13 @@ final class RusdLifecycle {
 
     // ---- output
 
-    private static void printTimeline(Etcd etcd, String test) {
-        print(test, "etcd timeline:\n" + shortened(etcd.timeline()) + savePage(etcd, test.replace("()", "")));
+    private static void printTimeline(Etcd etcd, String test, Throwable failure) {
+        String timeline = shortened(etcd.timeline());
+        print(test, "etcd timeline:\n" + timeline + savePage(etcd, test.replace("()", ""), failure));
     }
 
     /** Saves the timeline page if RUSD_TIMELINE_DIR is set, and returns the text to append to the timeline. */
-    private static String savePage(Etcd etcd, String test) {
+    private static String savePage(Etcd etcd, String test, Throwable failure) {
         String folder = System.getenv().getOrDefault("RUSD_TIMELINE_DIR", "");
         if (folder.isEmpty()) {
             return "";
@@ -342,16 +344,42 @@ final class RusdLifecycle {
             return "\ntimeline page not saved: " + NO_PAGE;
         }
         boolean values = etcd.showsValues || "1".equals(System.getenv("RUSD_TIMELINE_VALUES"));
-        String name = String.format("%.100s", test.replaceAll("[^A-Za-z0-9._-]+", "-"));
+        String stem = test.replaceAll("[^A-Za-z0-9._-]+", "-").replaceFirst("^[.-]+", "");
+        String name = stem.isEmpty() ? "test" : String.format("%.100s", stem);
         try {
-            String title = URLEncoder.encode(String.format("%.500s", test), "UTF-8");
-            String page = etcd.file().request("timeline.html?title=" + title + "&values=" + values, null);
+            String route = "timeline.html?title=" + encoded(test, 500) + "&values=" + values;
+            String message = encoded(values && failure != null ? failure.toString() : "", 4000);
+            String page;
+            try {
+                page = etcd.file().request(route + "&failure=" + message + "&location=" + locationOf(failure), null);
+            } catch (IllegalStateException refusal) { // an older rusd doesn't show failures
+                page = etcd.file().request(route, null);
+            }
             return "\ntimeline page: " + writeNewPage(Paths.get(folder).toAbsolutePath(), name, page);
         } catch (IOException | InvalidPathException error) {
             return "\ntimeline page not saved: " + error.getMessage() + "; set RUSD_TIMELINE_DIR to a writable folder";
         } catch (RuntimeException error) {
             return "\ntimeline page not saved: " + error.getMessage() + "; check that the server is still running";
         }
+    }
+
+    /** Returns the first characters of a text, for use in a URL. */
+    private static String encoded(String text, int characters) throws IOException {
+        int[] kept = text.codePoints().limit(characters).toArray();
+        return URLEncoder.encode(new String(kept, 0, kept.length), "UTF-8");
+    }
+
+    /** Returns the file and line at which the method that JUnit called has failed, for use in a URL. */
+    private static String locationOf(Throwable failure) throws IOException {
+        StackTraceElement own = null;
+        for (StackTraceElement frame : failure == null ? new StackTraceElement[0] : failure.getStackTrace()) {
+            if (!frame.getClassName().matches(LIBRARIES)) {
+                own = frame;
+            } else if (own != null && frame.getClassName().matches(".*[.]reflect[.].*|.*[.]RusdDynamicTests")) {
+                break;
+            }
+        }
+        return own == null ? "" : encoded(own.getFileName() + ":" + own.getLineNumber(), 500);
     }
 
     /** Writes NAME.html, or NAME-2.html and so on if that exists, and returns the path. */

@@ -357,24 +357,36 @@ async function report(etcd, test) {
   for (const [name, text] of Object.entries(await etcd.takeHints())) test.log(`rusd: hint ${name}: ${text}`);
   const unmet = test.isSkipped ? [] : await etcd.unmet();
   test.hasFailed ||= unmet.length > 0;
-  if (test.hasFailed) test.log(`etcd timeline:\n${shortened(await etcd.timeline())}${await savePage(etcd, test.name)}`);
+  if (test.hasFailed) test.log(`etcd timeline:\n${shortened(await etcd.timeline())}${await savePage(etcd, test)}`);
   if (unmet.length > 0) throw new Error(`rusd: ${unmet.join('; ')}`);
 }
 
 /** Saves the timeline page if RUSD_TIMELINE_DIR is set, and returns the text to append to the timeline. */
-async function savePage(etcd, title = 'test') {
+async function savePage(etcd, { name: title = 'test', error: failure }) {
   if (!process.env.RUSD_TIMELINE_DIR) return '';
   if (!files.get(etcd).timeline_url) return `\ntimeline page not saved: ${NO_PAGE}`;
   const folder = path.resolve(INITIAL_FOLDER, process.env.RUSD_TIMELINE_DIR);
   const values = Boolean(etcd.showValues) || process.env.RUSD_TIMELINE_VALUES === '1';
   try {
-    const query = new URLSearchParams({ title: title.slice(0, 500), values });
-    const page = await request(files.get(etcd), `timeline.html?${query}`);
-    return `\ntimeline page: ${writeNewPage(folder, title.replace(/[^\w.-]+/g, '-').slice(0, 100), page)}`;
+    const route = `timeline.html?${new URLSearchParams({ title: cut(title, 500), values })}`;
+    const more = new URLSearchParams({ failure: values ? cut(failure?.message ?? '', 4000) : '', location: locationOf(failure) });
+    // An older rusd doesn't show failures.
+    const page = await request(files.get(etcd), `${route}&${more}`).catch(() => request(files.get(etcd), route));
+    const name = title.replace(/[^\w.-]+/g, '-').replace(/^[.-]+/, '') || 'test';
+    return `\ntimeline page: ${writeNewPage(folder, name.slice(0, 100), page)}`;
   } catch (error) {
     const advice = error.syscall ? 'set RUSD_TIMELINE_DIR to a writable folder' : 'check that the server is still running';
     return `\ntimeline page not saved: ${error.message}; ${advice}`;
   }
+}
+
+const cut = (text, characters) => [...String(text).slice(0, 2 * characters)].slice(0, characters).join('');
+
+/** Returns the file and line of the user's code that threw an error, or ''. */
+function locationOf(error) {
+  const frames = String(error?.stack).matchAll(/^\s+at (?:.* \(|async )?(?:file:\/\/)?(\/.*):(\d+):\d+\)?$/gm);
+  const [, file, line] = [...frames].find(([, each]) => !each.includes('/node_modules/') && each !== __filename) ?? [];
+  return file ? `${path.relative(INITIAL_FOLDER, file)}:${line}` : '';
 }
 
 /** Writes NAME.html, or NAME-2.html and so on if that exists, and returns the path. */
@@ -468,7 +480,7 @@ function enableNodeSkips(t) {
 const nodeCleanups = new WeakMap();
 
 /**
- * Calls `finish` with `{ name, hasFailed, isSkipped, log }` at the end of the test that has the context `t`.
+ * Calls `finish` with `{ name, hasFailed, error, isSkipped, log }` at the end of the test that has the context `t`.
  * Returns a function that skips the test. It takes an error with the reason, which the caller must then throw.
  */
 function joinTest(t, finish) {
@@ -477,7 +489,8 @@ function joinTest(t, finish) {
     const hasState = (state) => t.task?.result?.state === state;
     t.onTestFinished(() => {
       const isSkipped = hasState('skip') || t.task?.result?.pending || t.task?.pending;
-      return finish({ name: t.task?.name, hasFailed: hasState('fail') && !isSkipped, isSkipped, log: console.error });
+      const [name, error] = [t.task?.name, t.task?.result?.errors?.[0]];
+      return finish({ name, hasFailed: hasState('fail') && !isSkipped, error, isSkipped, log: console.error });
     });
     // Vitest's skip would hide an earlier failure, for example from expect.soft.
     return (error) => t.task?.result?.errors?.length || t.task?.context?.skip(error.message);
@@ -499,7 +512,7 @@ function joinTest(t, finish) {
     jestCleanups.push(() => {
       applyJestSkip(jestTest, thrown, log);
       const { name, errors, status } = jestTest;
-      return finish({ name, hasFailed: errors.length > 0, isSkipped: status === 'skip', log });
+      return finish({ name, hasFailed: errors.length > 0, error: errors.flat()[0], isSkipped: status === 'skip', log });
     });
     return (error) => skips.add((thrown = error));
   } else {
@@ -526,6 +539,7 @@ function cleanUpAfterOtherHooks(t) {
     after(async () => {
       if (number !== latest) return;
       test.hasFailed ||= t.passed === false || errors.length > 0;
+      test.error = t.error?.cause ?? t.error ?? errors[0];
       for (const error of [...errors, ...(await runCleanups(cleanups, test))]) throw error;
     });
   };

@@ -1,0 +1,43 @@
+"""Remembers which local program each connection belongs to, so that the page can give it one lane."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import trio
+
+from rusd.control.connections import Connection
+from rusd.environment import Threads
+
+
+class Programs:
+    """The programs of the latest ``max_connections`` connections.
+
+    The system knows a connection's process only while it is open, and asking takes tens of milliseconds.  So
+    it is asked when the page needs the names, and before a fault that may end connections.
+    """
+
+    def __init__(self, threads: Threads, max_connections: int = 5000) -> None:
+        self._threads = threads
+        self._max_connections = max_connections
+        self._names: dict[str, str] = {}  # "" if the system couldn't tell
+        self._one_at_a_time = trio.Lock()
+
+    async def names(self) -> dict[str, str]:
+        """Map the ``host:port`` of open and remembered connections to names like ``patroni[4711]``."""
+        from rusd.environment.system.clients import connected_programs
+
+        async with self._one_at_a_time:
+            self._remember(await self._threads.run(connected_programs))
+        return {peer: name for peer, name in self._names.items() if name}
+
+    async def identify(self, connections: Iterable[Connection]) -> None:
+        """Find the programs of ``connections``, unless they are known, or their clients have names."""
+        sockets = (each for each in connections if not each.client and each.fileno() >= 0)
+        if unknown := [each.peer for each in sockets if each.peer not in self._names]:
+            await self.names()
+            self._remember({peer: "" for peer in unknown if peer not in self._names})
+
+    def _remember(self, found: dict[str, str]) -> None:
+        older = [pair for pair in self._names.items() if pair[0] not in found]
+        self._names = dict([*older, *found.items()][-self._max_connections :])
