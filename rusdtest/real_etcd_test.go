@@ -29,7 +29,7 @@ func wantSkip(t *testing.T, test func(*testing.T)) {
 func TestARealEtcdSkipsWhatNeedsRusd(t *testing.T) {
 	rusdtest.Start(t) // its process must not be reused
 	useRealEtcd(t)
-	wantSkip(t, func(t *testing.T) { rusdtest.StartCluster(t, 3) })
+	wantSkip(t, func(t *testing.T) { rusdtest.StartCluster(t, 1).AddMember() })
 	wantSkip(t, func(t *testing.T) { rusdtest.Start(t, "--tls") })
 	_, err := rusdtest.Launch("--frozen-time")
 	want(t, errors.Is(err, rusdtest.ErrNeedsRusd), true)

@@ -12,8 +12,8 @@
 // vendor go" installs its pinned server into the user's cache, while the rusd/rusdtest module runs rusd from PATH.
 // Tests share server processes, which exit with the test program.
 //
-// If RUSD_ETCD_BINARY names a real etcd, each server is that etcd behind rusd's fault proxy. A test that needs a
-// cluster, TLS or rusd's clock is then skipped; see [ErrNeedsRusd].
+// If RUSD_ETCD_BINARY names a real etcd, each server is that etcd behind rusd's fault proxy. A test that needs
+// TLS or rusd's clock is then skipped; see [ErrNeedsRusd].
 //
 // Methods call t.Fatal instead of returning errors, so call them from the test's own goroutine. When a test ends, its
 // holds are released, and it fails if a planned error was never triggered. A failed test logs the timeline. With

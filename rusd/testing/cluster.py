@@ -26,6 +26,7 @@ from rusd.environment.memory_network import MemoryTransport
 from rusd.testing.credentials import Credentials, WithCredentials
 from rusd.testing.etcd_binary import warn_if_ignored
 from rusd.testing.event_loop import EventLoop
+from rusd.testing.faulty import check_names
 from rusd.testing.handles import Address, name_of
 from rusd.testing.member import START_SECONDS, Member
 from rusd.testing.member_environment import MAX_SLOTS, MemberSlot, peer_url, reachable
@@ -36,6 +37,7 @@ from rusd.testing.with_data import WithData
 
 if TYPE_CHECKING:
     from rusd.control.routes import Routes
+    from rusd.testing.real_cluster import RealMembers
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
@@ -61,6 +63,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
             expire.
         tls: If true, clients must use TLS, and trust :attr:`ca_file`.
         auth: If true, authentication is enabled, and clients log in with :attr:`user` and :attr:`password`.
+        etcd_binary: The path of a real etcd, which then runs as each member (docs/testing/real-etcd.md).
+            Methods and settings that need rusd raise :class:`ValueError`.
         **settings: Fields of :class:`rusd.Config`, for all members.
 
     Raises:
@@ -86,16 +90,29 @@ class Cluster(WithBlock, WithData, WithCredentials):
         frozen_time: bool | str = False,
         tls: bool | str = False,
         auth: bool | str = False,
+        etcd_binary: str = "",
         **settings: Any,
     ) -> None:
-        warn_if_ignored("Cluster")
+        if not etcd_binary:
+            warn_if_ignored("Cluster")
         size = read_size(size)
         if size < 1:
             raise ValueError(f"a cluster needs at least one member, not {size}")
         super().__init__(EventLoop())
         self._credentials = Credentials(tls=tls, auth=auth)
+        names = [_name(index) for index in range(size)]
+        if size == 1:
+            names = [settings.get("name", names[0])]
         self._network = MemoryTransport()
-        self._membership = Membership(self._network)
+        self._real: RealMembers | None = None
+        if etcd_binary:
+            from rusd.testing import real_cluster, real_member
+
+            check_names(settings)
+            if name := real_member.find_unsupported({"frozen_time": frozen_time, "tls": tls, **settings}):
+                self._refuse(name)
+            self._real = real_cluster.RealMembers(etcd_binary, names, settings)
+        self._membership = Membership(self._real or self._network)
         self._machines = self._membership.machines
         self._slots: list[MemberSlot] = []
         self._member_routes: list[Routes] = []  # empty until the control API is needed
@@ -103,9 +120,6 @@ class Cluster(WithBlock, WithData, WithCredentials):
         self._settings = settings
         self._changing = trio.Lock()  # serializes membership changes
         self._leaderless = trio.CancelScope()  # cancels the task that ends the latest lose_leader()
-        names = [_name(index) for index in range(size)]
-        if size == 1:
-            names = [settings.get("name", names[0])]
         for _ in names:
             self._make_member(names, settings)
 
@@ -118,7 +132,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             # Each member uses its reserved port, so that it can advertise it and keep it after a restart.
             url = attrs.evolve(url, port=slot.port)
             settings = {"advertise_client_urls": [reachable(url)], **settings, "listen_client_urls": [url]}
-        member = Member(
+        member = (self._real.make_member if self._real else Member)(
             self._loop,
             slot.transport,
             self._credentials.settings(slot.settings, settings),
@@ -218,6 +232,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.lose_leader(60)
                 assert not any(member.is_leader for member in etcd_cluster)
         """
+        self._require_rusd("lose_leader")
         self._loop.call(lambda: self._lose_leader(seconds))
 
     # -- data
@@ -248,6 +263,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.advance(61)
                 assert etcd_cluster.get("workers/1") is None
         """
+        self._require_rusd("advance")
         check_step(seconds)
         self._loop.run(self._advance, seconds)
 
@@ -390,6 +406,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.restart(follower)
                 assert etcd_cluster[follower].get("jobs/1") == b"done"
         """
+        if wiped:
+            self._require_rusd("a restart with an empty disk")
         if index is not None:
             self._noted("wipe and restart" if wiped else "restart", index)
             self._loop.run(self._membership.restart, index, wiped)
@@ -476,6 +494,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 assert etcd_cluster[number].get("jobs/1") == b"done"
                 assert len(etcd_cluster.urls) == 4
         """
+        self._require_rusd("add_member")
         return self._loop.run(self._add_member)
 
     def remove_member(self, index: int) -> None:
@@ -500,6 +519,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.put("jobs/1", "done")
                 assert etcd_cluster[follower].url not in etcd_cluster.urls
         """
+        self._require_rusd("remove_member")
         self._loop.run(self._remove_member, index)
 
     async def _add_member(self) -> int:
@@ -614,6 +634,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.restart(follower)
                 assert etcd_cluster[follower].get("jobs/1") == b"done"
         """
+        self._require_rusd("crash_at")
         self._loop.call(partial(self._membership.member(index).plan_crash, point, skip, power_loss))
 
     def sleep_at(
@@ -641,6 +662,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.sleep_at(follower, "walBeforeSync", 60)
                 etcd_cluster.put("jobs/1", "done")
         """
+        self._require_rusd("sleep_at")
         member = self._membership.member(index)
         set_paused = partial(self._machines.set_paused, member)
         self._loop.call(partial(member.crashes.sleep_at, point, seconds, skip, times, set_paused))
@@ -667,6 +689,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.put("jobs/1", "done")
                 assert etcd_cluster.wait_for_crash(follower) == "walAfterSync"
         """
+        self._require_rusd("wait_for_crash")
         check_seconds("timeout", timeout, may_be_endless=True)
         return self._loop.run(self._wait_for_crash, self._membership.member(index), timeout)
 
@@ -732,10 +755,15 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
     # -- helpers
 
+    def _require_rusd(self, what: str) -> None:
+        if self._real:
+            self._refuse(what)
+
     async def _find_backend(self) -> Backend:
         return await self[await self._wait_for_leader()].control.find_backend()
 
     def _note(self, action: str) -> None:
+        self._loop.run(self._faults.identify_clients)
         self._loop.call(partial(self._faults.note, action))
 
     def _noted(self, action: str, index: int) -> Member:
@@ -793,9 +821,13 @@ class Cluster(WithBlock, WithData, WithCredentials):
         self._credentials.close()
         for slot in self._slots:
             slot.close()
+        if self._real:
+            self._real.close()
 
     async def _open(self) -> None:
         self._credentials.open()
+        if self._real:
+            await self._loop.nursery.start(self._real.serve_links)
         for member in self:
             self._prepare(member)
         await self._membership.start(self._membership.numbers)

@@ -12,7 +12,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 import trio
 
@@ -25,15 +25,12 @@ from rusd.control.api import ControlPort
 from rusd.environment import LogOutputs, LogSink, real_environment
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
 from rusd.testing.browser import OPEN_HELP, opened_page
-from rusd.testing.etcd_binary import chosen_etcd
+from rusd.testing.etcd_binary import chosen_etcd, refuse
 from rusd.testing.garbage import tune_collector
 from rusd.testing.member_flags import read_settings
 from rusd.testing.on_demand import MAX_SERVERS, serve_on_demand
 from rusd.testing.served_cluster import ServedCluster
 from rusd.testing.variables import MAX_MEMBERS
-
-if TYPE_CHECKING:
-    from rusd.testing.served_etcd import ServedEtcd
 
 DESCRIPTION = """\
 Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
@@ -45,8 +42,8 @@ Other flags of `rusd --help` are passed on to all members. For example, \
 directories, peer URLs and the initial cluster are rejected. --name and client URLs need `--members 1`, \
 except for one --listen-client-urls with port 0.
 
-If RUSD_ETCD_BINARY names a real etcd, the command runs that behind the fault proxy instead, and adds \
-`etcd_binary` to the JSON. That needs `--members 1` or --on-demand. See docs/testing/real-etcd.md."""
+If RUSD_ETCD_BINARY names a real etcd, each member is a process of that etcd behind the fault proxy, and \
+the JSON also has `etcd_binary`. See docs/testing/real-etcd.md."""
 
 EPILOG = f"""\
 A test controls the cluster with POST requests to control_url. Members are numbered from 0:
@@ -111,7 +108,7 @@ def _make_checked(
     flags: Sequence[str],
     members: int,
     streams: Mapping[str, LogSink] | None = None,
-) -> ServedCluster | ServedEtcd:
+) -> ServedCluster:
     """Validate the command's arguments, and create the cluster.  ``members`` is the default size."""
     options.members = _checked_size(members if options.members is None else options.members)
     return make_cluster(options, flags, control=options.control, token=options.control_token, streams=streams)
@@ -138,7 +135,7 @@ def _prepare_for_demand(options: argparse.Namespace, flags: Sequence[str]) -> Ca
     # All servers share these, because each one buffers up to 1 MiB if its pipe is not read.
     stderr, stdout = LogOutputs(["stderr"]), LogOutputs(["stdout"])
 
-    def make(more: Sequence[str], log: LogSink) -> ServedCluster | ServedEtcd:
+    def make(more: Sequence[str], log: LogSink) -> ServedCluster:
         own, own_flags = parser.parse_known_args(more, argparse.Namespace(**defaults))
         if own.open:
             raise ValueError(_NO_PAGE)
@@ -177,15 +174,16 @@ def make_cluster(
     client_port: int = 0,
     is_quiet: bool = False,
     streams: Mapping[str, LogSink] | None = None,
-) -> ServedCluster | ServedEtcd:
+) -> ServedCluster:
     """Create a cluster from ``--members``, ``--frozen-time``, ``--tls`` and ``--auth`` in ``options``.
 
     ``flags`` are passed to the members.  ``control`` and ``token`` are the control API's address and token.
     If ``is_quiet`` is true, the API logs only errors.  See :class:`ServedCluster` for ``streams``.  Raises
-    :class:`ValueError` for invalid flags, and :class:`rusd.StartError` if a real etcd's port is in use.
+    :class:`ValueError` for invalid flags.
     """
     environment = real_environment(log_sink=streams["stderr"] if streams else None)
-    settings, warnings = read_settings(flags, options.members, tls=options.tls)
+    etcd = chosen_etcd()
+    settings, warnings = read_settings(flags, options.members, tls=options.tls, for_etcd=bool(etcd))
     if client_port and "listen_client_urls" in settings:
         raise ValueError("pass either --port or --listen-client-urls, not both")
     control, token = settings.pop("control", "") or control, settings.pop("control_token", token)
@@ -194,16 +192,17 @@ def make_cluster(
     level = "error" if is_quiet else settings.get("log_level", "info")
     log = make_logger(environment.log_sink, environment.clock, level=level)
     port = ControlPort(control, token, settings.get("host_whitelist", ()), environment, log)
-    if path := chosen_etcd():
-        from rusd.testing.served_etcd import ServedEtcd
+    if etcd:
+        from rusd.testing.real_member import find_unsupported
 
-        if client_port:
-            settings["listen_client_urls"] = f"http://127.0.0.1:{client_port}"
-        return ServedEtcd(path, port, options.members, settings, warnings)
-    return ServedCluster(port, options.members, settings, client_port, warnings, streams=streams)
+        if name := find_unsupported(settings):
+            refuse(f"--{name.replace('_', '-')}")
+    return ServedCluster(
+        port, options.members, settings, client_port, warnings, streams=streams, etcd_binary=etcd
+    )
 
 
-async def _serve(cluster: ServedCluster | ServedEtcd, options: argparse.Namespace) -> int:
+async def _serve(cluster: ServedCluster, options: argparse.Namespace) -> int:
     """Serve until SIGINT or SIGTERM arrives, and return the signal number."""
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals, contextlib.ExitStack() as stack:
         async with cluster:

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import warnings
+from typing import NoReturn
 
 VARIABLE = "RUSD_ETCD_BINARY"
 
@@ -49,6 +50,14 @@ def _check_is_etcd(path: str) -> None:
         raise ValueError(f"{VARIABLE}: cannot run {path}: {getattr(error, 'strerror', error)}") from None
     if b"(rusd " in version:
         raise ValueError(f"{VARIABLE} must name a real etcd, but {path} is rusd")
+
+
+def refuse(what: str) -> NoReturn:
+    """Raise :class:`NeedsRusdError` for a feature that a real etcd lacks."""
+    from rusd.control.requests import NeedsRusdError
+
+    reason = f"{VARIABLE} runs a real etcd" if os.environ.get(VARIABLE) else "this is a real etcd"
+    raise NeedsRusdError(f"{what} needs rusd, and {reason}")
 
 
 def warn_if_ignored(name: str) -> None:

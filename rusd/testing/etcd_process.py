@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import json
 import os
 import secrets
+import signal
 import subprocess
 import tempfile
 import threading
@@ -14,6 +17,8 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, BinaryIO, Self
 
+import trio
+
 import rusd
 from rusd.config.old_flags import GATE_FLAGS
 from rusd.testing.ports import reserve_port
@@ -21,8 +26,11 @@ from rusd.testing.process import UNKNOWN_FLAG, Program, ServerProcess
 from rusd.testing.settings import read_setting
 
 START_SECONDS = 30.0
+_STATUS_SECONDS = 2.0
 
 _KEPT_VARIABLES = ("ETCD_UNSUPPORTED_ARCH",)  # without it, etcd 3.4 refuses to run on arm64
+
+_NO_RESPONSE = (OSError, trio.BrokenResourceError, ValueError, KeyError)
 
 _CLEANER = ("/bin/sh", "-c", 'trap "" HUP INT TERM; read -r line; rm -rf "$0" || { sleep 1; rm -rf "$0"; }')
 """Removes a folder when its stdin closes, even if this process is killed, because etcd fills 128 MB.
@@ -75,6 +83,8 @@ class EtcdProcess(ServerProcess):
         path = self.program.name
         fast = {"unsafe_no_fsync": True} if _knows(path, "unsafe-no-fsync") else {}
         settings = super().settings() | fast | self._settings
+        if "log_level" in settings:  # the default logger of etcd 3.4 ignores the level
+            settings.setdefault("logger", "zap")
         if "feature_gates" in settings and not _knows(path, "feature-gates"):  # before 3.6, each was a flag
             gates = read_setting("feature_gates", settings["feature_gates"])
             flags = {flag: str(gates[gate]).lower() for flag, gate in GATE_FLAGS.items() if gate in gates}
@@ -117,6 +127,37 @@ class EtcdProcess(ServerProcess):
         self.folder.mkdir(mode=0o700)
         self.launch()
 
+    def launch_with(self, settings: dict[str, Any]) -> None:
+        """Like :meth:`begin`, but with new ``settings``.  If etcd has run before, it keeps its data."""
+        self._settings = settings
+        if self._cleaner is None:
+            self.begin()
+        else:
+            self.launch()
+        self._is_stopped = False
+
+    def signal_group(self, number: signal.Signals) -> None:
+        """Send a signal to etcd, even if a script has started it.  The watchdog is never left paused."""
+        self._is_stopped |= number == signal.SIGKILL
+        if (guard := self._guard) is not None:
+            with contextlib.suppress(OSError):
+                os.killpg(guard.pid, number)
+                os.kill(guard.pid, signal.SIGCONT)
+
+    async def raft_status(self) -> dict[str, Any] | None:
+        """Return the ``id``, ``term`` and ``lead`` of etcd's Raft node, or None if etcd doesn't respond.
+
+        ``/debug/vars`` has them in all versions, and needs no login, unlike ``Maintenance/Status``.
+        """
+        hosts = read_setting("host_whitelist", self._settings.get("host_whitelist")) or ["localhost"]
+        with trio.move_on_after(_STATUS_SECONDS), contextlib.suppress(*_NO_RESPONSE):
+            async with await trio.open_tcp_stream("127.0.0.1", self.client_port) as stream:
+                await stream.send_all(f"GET /debug/vars HTTP/1.0\r\nHost: {max(hosts)}\r\n\r\n".encode())
+                response = b"".join([part async for part in stream])
+            status: dict[str, Any] = json.loads(response.partition(b"\r\n\r\n")[2])["raft.status"]
+            return status
+        return None
+
     def wait_until_started(self) -> None:
         """After :meth:`begin`, wait until etcd serves clients."""
         self.wait_until(self._is_serving, START_SECONDS)
@@ -141,6 +182,8 @@ class EtcdProcess(ServerProcess):
         """Return etcd's exit status and last log lines if it exited unexpectedly, otherwise ""."""
         process = self.process  # another thread may replace it
         if process is None or process.poll() is None or self._is_stopped or process is not self.process:
+            return ""
+        if process.returncode == 0:  # a client has removed it from its cluster
             return ""
         return f"{self.program.name} exited with status {process.returncode}:\n{self.log_tail()}"
 

@@ -137,7 +137,7 @@ class Explorable(FaultyServer, WithData):
             port=port,
             verbose=verbose,
         )
-        clock = getattr(self, "lease_clock", None)
+        clock = None if getattr(self, "etcd_binary", "") else getattr(self, "lease_clock", None)
         context = trial.ServerContext(
             self._loop,
             self._faults,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 from urllib.parse import urlsplit
 
 import attrs
@@ -17,9 +17,11 @@ from rusd.control.arguments import Text
 from rusd.control.holds import WAIT_SECONDS
 from rusd.control.outages import Power
 from rusd.environment import RealClock
+from rusd.testing.etcd_binary import refuse
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.handles import Address, Held, Outage, name_of
 from rusd.testing.patched_python import real_files
+from rusd.testing.threads import EndingThreads
 
 if TYPE_CHECKING:
     from rusd.control.api import ControlPort
@@ -57,7 +59,9 @@ class Faulty:
         is_isolated: Callable[[], bool] = lambda: False,
     ) -> None:
         self._loop = loop
-        self._faults = Faults(RealClock(), shared=shared_faults, name=member, is_isolated=is_isolated)
+        self._faults = Faults(
+            RealClock(), shared=shared_faults, name=member, is_isolated=is_isolated, threads=EndingThreads()
+        )
         self._has_addresses = False
         self._starting_api = trio.Lock()
         self._timeline_url = ""
@@ -780,6 +784,10 @@ class Faulty:
         Implementations import the API lazily, because few tests need it.
         """
         raise NotImplementedError
+
+    def _refuse(self, what: str) -> NoReturn:
+        """Report that a real etcd can't do ``what``.  The pytest plugin skips the test instead."""
+        refuse(what)
 
     async def _serve_api(self, port: ControlPort | None = None, **options: Any) -> str:
         """Start the control API unless it is running, and return the timeline page's URL."""

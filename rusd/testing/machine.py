@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from itertools import permutations
-from typing import Generic, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 import trio
 
 import rusd
 from rusd.environment import Disk
-from rusd.environment.memory_network import MemoryTransport
 from rusd.testing.member_environment import Pause
 
 
@@ -45,10 +45,13 @@ class Machine:
         memory: Disk | None = None,
     ) -> None:
         """Start a server in the background.  The arguments are the same as for :func:`rusd.serve`."""
+        self._launch(nursery, partial(self._serve, config, environment, memory))
+
+    def _launch(self, nursery: trio.Nursery, serve: Callable[[], Awaitable[None]]) -> None:
         assert not self.is_running, f"{self.name} is already running"
         self._scope, self._settled, self.ended = trio.CancelScope(), trio.Event(), trio.Event()
         self.failure = None
-        nursery.start_soon(self._serve, config, environment, memory, name=f"server {self.name}")
+        nursery.start_soon(self._supervise, serve, name=f"server {self.name}")
 
     async def wait_serving(self) -> None:
         """Wait until the server is serving clients or has stopped.  If it failed, raise :attr:`failure`."""
@@ -61,6 +64,10 @@ class Machine:
         self._scope.cancel()
         self.standstill.end()
         await self.ended.wait()
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Pause or resume the server."""
+        (self.standstill.begin if is_paused else self.standstill.end)()
 
     async def _while_serving(self, server: rusd.Server) -> None:
         """Wake :meth:`wait_serving`, and run until cancelled.
@@ -75,10 +82,13 @@ class Machine:
         """Called after the server stops or fails to start."""
 
     async def _serve(self, config: rusd.Config, environment: rusd.Environment, memory: Disk | None) -> None:
+        async with rusd.serve(config, environment, memory=memory) as self.server:
+            await self._while_serving(self.server)
+
+    async def _supervise(self, serve: Callable[[], Awaitable[None]]) -> None:
         try:
             with self._scope:
-                async with rusd.serve(config, environment, memory=memory) as self.server:
-                    await self._while_serving(self.server)
+                await serve()
         except Exception as error:
             self.failure = error
         finally:
@@ -91,10 +101,17 @@ class Machine:
 M = TypeVar("M", bound=Machine)
 
 
+class Links(Protocol):
+    """A network that can be partitioned."""
+
+    def part(self, links: Iterable[tuple[str, str]]) -> None:
+        """Hold back the data on these one-way links between named machines, and restore all others."""
+
+
 class Machines(Generic[M]):
     """A cluster's machines, keyed by name, and the links between them.  A paused machine has no links."""
 
-    def __init__(self, network: MemoryTransport, machines: Iterable[M] = ()) -> None:
+    def __init__(self, network: Links, machines: Iterable[M] = ()) -> None:
         self.network = network
         self.machines = {machine.name: machine for machine in machines}
         self.cuts: set[frozenset[M]] = set()
@@ -133,7 +150,7 @@ class Machines(Generic[M]):
 
     def set_paused(self, machine: M, paused: bool) -> None:
         """Pause or resume a machine, like SIGSTOP and SIGCONT."""
-        (machine.standstill.begin if paused else machine.standstill.end)()
+        machine.set_paused(paused)
         self._relink()
 
     async def kill(self, machine: M) -> None:

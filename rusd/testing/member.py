@@ -20,6 +20,7 @@ from rusd.environment.memory import MemoryDisk
 from rusd.environment.system.ports import ports_kept
 from rusd.member.replica import Replica
 from rusd.server.restarts import tcp_addresses
+from rusd.server.server import RemovedError
 from rusd.store.state import members
 from rusd.testing.crashes import Crashes
 from rusd.testing.credentials import Credentials, WithCredentials
@@ -84,6 +85,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     waits for one, and raises :class:`ValueError` after 7 s.  That limit is 5 s plus twice the
     ``election_timeout`` setting.
     """
+
+    etcd_binary = ""
+    """The path of the real etcd that this member runs, or "" if it runs rusd."""
 
     def __init__(
         self,
@@ -205,6 +209,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
                 assert etcd.get("jobs/1") == b"done"
         """
         if self._restart_in_cluster is None:
+            self._loop.run(self._faults.identify_clients)
             self._loop.call(lambda: self._faults.note("restart"))
             self._loop.run(self.restart_with, None)
         else:
@@ -340,6 +345,20 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """Return whether this member recognizes ``leader`` as its leader."""
         return self.is_serving and self._replica.leader_id == leader._replica.member_id
 
+    async def refresh_leader(self) -> None:
+        """Bring :attr:`is_leader` and :meth:`follows` up to date.  Only a real etcd must be polled."""
+
+    def find_death(self) -> str:
+        """Return the reason if the server ended unexpectedly, otherwise ""."""
+        if self.failure is None or self._crashes.died_at:
+            return ""
+        # A test may remove a member, or restart it with an empty disk so that the others refuse it.
+        _, error = ExceptionGroup("", [self.failure]).split((RemovedError, rusd.StartError))
+        cause: BaseException | None = error
+        while isinstance(cause, ExceptionGroup):
+            cause = cause.exceptions[0]
+        return "" if cause is None else f"{self.name} failed with {cause!r}"
+
     async def hand_over(self, successor: Member) -> None:
         """Transfer leadership from this member to ``successor``."""
         await self._replica.leadership.transfer(successor._replica.member_id)
@@ -413,17 +432,26 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """
         try:
             self.start_soon(wiped=wiped)
-            with trio.move_on_after(START_SECONDS):
+            with trio.move_on_after(seconds := self._start_seconds()):
                 await self.wait_serving()
                 return
         except Exception as error:
             if self._crashes.died_at:  # the test planned this crash
                 return
-            raise rusd.StartError(f"{error}\n\nServer log:\n{self.log}") from error
+            log = self.log
+            raise rusd.StartError(f"{error}\n\nServer log:\n{log}" if log else str(error)) from error
         await self.stop()
         raise rusd.StartError(
-            f"the server is still not serving clients after {START_SECONDS:g} s\n\nServer log:\n{self.log}"
+            f"the server is still not serving clients after {seconds:g} s\n\nServer log:\n{self.log}"
         )
+
+    def _start_seconds(self) -> float:
+        return START_SECONDS
+
+    async def stop(self) -> None:
+        if self.is_serving:
+            self._faults.note_dropped_connections()
+        await super().stop()
 
     def start_soon(self, *, wiped: bool = False) -> None:
         """Start the server in the background.  Return immediately, even if it must wait for other members."""
@@ -466,6 +494,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     def _halt(self) -> None:
         """Block all further output to clients, and stop the server."""
         self._faults.note(f"{self.name} crashes at {self._crashes.died_at}")
+        self._faults.note_dropped_connections()
         self.standstill.begin()
         self._scope.cancel()
 
@@ -477,3 +506,4 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
                 self._disk = self._disk.crash()
         elif self.failure is not None:
             self._log.write(f"the server failed: {self.failure!r}")
+            self.timeline.note_effect(f"{self.name} has exited", member=self.name)

@@ -10,17 +10,18 @@ from typing import Any
 
 from rusd.config import FLAGS, ExitRequest, UsageError, validate
 from rusd.config.errors import Notice
-from rusd.config.old_flags import check_new_member
+from rusd.config.old_flags import WITHOUT_SUCCESSOR, check_new_member
 from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, with_current_names
 from rusd.testing.kit import local_config
 
-_PEERS = "the members communicate in memory"
+_DATA = "the members keep no data after they end"
+_PEERS = "rusd connects the members"
 _NEW_ONLY = "rusd always creates a new cluster, and --members sets its size"
 _PLAIN = "the members serve http; add --tls, or pass an https URL to --listen-client-urls"
 _PRINTS = "it does not start a server; pass it to plain `rusd`"
 
 _REFUSED = {
-    "data-dir wal-dir": "the members are in memory",
+    "data-dir wal-dir": _DATA,
     "listen-peer-urls initial-advertise-peer-urls": _PEERS,
     "initial-cluster initial-cluster-state discovery-srv discovery-endpoints discovery-token": _NEW_ONLY,
 }
@@ -31,29 +32,32 @@ _SINGLE_MEMBER_ONLY = {
     "name *-urls": "each member needs its own value, so it works only with --members 1",
 }
 _WITHOUT_EFFECT = {
-    "unsafe-no-fsync": "the members are in memory, and never wait for a disk",
     "peer-*": f"{_PEERS}, without TLS",
     "discovery-*": _NEW_ONLY,
     "auto-tls self-signed-cert-validity": "--tls generates the certificates",
     "socket-reuse-port": "rusd reserves the members' ports",
 }
+_ONLY_FOR_ETCD = {"unsafe-no-fsync": "the members are in memory, and never wait for a disk"}
 _ONLY_WITH_TLS = {"*-file client-cert-* cipher-suites tls-*": _PLAIN}
 
 _ALWAYS = {"data-dir": ":memory:", "initial-cluster-state": "new"}
 """Flag values that are accepted and ignored, because they match what members always do."""
 
 
-def read_settings(words: Sequence[str], size: int, *, tls: bool) -> tuple[dict[str, Any], list[str]]:
+def read_settings(
+    words: Sequence[str], size: int, *, tls: bool, for_etcd: bool = False
+) -> tuple[dict[str, Any], list[str]]:
     """Parse flags into :class:`rusd.Config` fields for a cluster of ``size`` members.
 
     Return the fields and a list of warnings.  Raises :class:`ValueError` for invalid or unsupported flags.
+    If ``for_etcd`` is true, the members are real etcd processes, which judge their own flags.
     """
     notices: list[Notice] = []
-    given = _read_flags(words, notices)
+    given = _read_flags(words, notices, for_etcd=for_etcd)
     urls = [url for name, value in given.items() if fnmatchcase(name, "listen-*-urls") for url in value]
     has_tls = tls or any(url.is_tls for url in urls)
     refused = _REFUSED | (_SINGLE_MEMBER_ONLY if size > 1 else {})
-    idle = _WITHOUT_EFFECT | ({} if has_tls else _ONLY_WITH_TLS)
+    idle = _WITHOUT_EFFECT | ({} if has_tls else _ONLY_WITH_TLS) | ({} if for_etcd else _ONLY_FOR_ETCD)
     settings = {}
     for name, value in given.items():
         if _ALWAYS.get(name) == value or (_reason(name, _REFUSED) and not value):
@@ -65,14 +69,14 @@ def read_settings(words: Sequence[str], size: int, *, tls: bool) -> tuple[dict[s
             notices.append(Notice("warn", f"--{name} has no effect: {reason}"))
         else:
             settings[FLAGS[name].attribute] = value
-    if given.get("feature-gates", {}).get("SetMemberLocalAddr"):
+    if given.get("feature-gates", {}).get("SetMemberLocalAddr") and not for_etcd:
         notices.append(Notice("warn", f"feature gate SetMemberLocalAddr has no effect: {_PEERS}"))
     if tls and given.get("cert-file"):
         advice = "clients must trust your own CA, not the one in ca_file and ETCDCTL_CACERT"
         notices.append(Notice("warn", f"--cert-file replaces the certificate that --tls generates: {advice}"))
     if tls and "listen-client-urls" in given and not any(url.is_tls for url in given["listen-client-urls"]):
         raise ValueError("with --tls, --listen-client-urls needs an https URL")
-    if settings:
+    if settings and not for_etcd:
         with contextlib.suppress(UsageError):  # reported when the member starts
             validate(local_config(**settings | {"name": "member"}), notices)
         settings["explicit"] = frozenset(given)
@@ -82,7 +86,7 @@ def read_settings(words: Sequence[str], size: int, *, tls: bool) -> tuple[dict[s
     ]
 
 
-def _read_flags(words: Sequence[str], notices: list[Notice]) -> dict[str, Any]:
+def _read_flags(words: Sequence[str], notices: list[Notice], *, for_etcd: bool) -> dict[str, Any]:
     """Return the values from the flags or from ``--config-file``, keyed by the flags' current names."""
     try:
         given, rest = read_arguments(words)
@@ -105,7 +109,10 @@ def _read_flags(words: Sequence[str], notices: list[Notice]) -> dict[str, Any]:
             ]
             given = yaml_file.read_settings(path, lambda name: Path(name).read_bytes(), KINDS, notices)
         check_new_member(given)
-        return with_current_names(given, notices)
+        if for_etcd:
+            dropped = [name for name in given if name in WITHOUT_SUCCESSOR]
+            notices += [Notice("warn", f"--{name} is not passed on: etcd 3.7 lacks it") for name in dropped]
+        return with_current_names(given, [] if for_etcd else notices)
     except UsageError as error:
         raise ValueError(error.message) from None
 

@@ -9,8 +9,7 @@ import trio
 
 from rusd.base.tasks.together import gather
 from rusd.control.status import Status
-from rusd.environment.memory_network import MemoryTransport
-from rusd.testing.machine import Machines
+from rusd.testing.machine import Links, Machines
 from rusd.testing.member import START_SECONDS, Member
 from rusd.testing.member_environment import listen_peer_url, peer_url
 
@@ -25,7 +24,7 @@ class Membership:
     Iteration skips removed members.  Methods that change state must run in the cluster's event loop.
     """
 
-    def __init__(self, network: MemoryTransport) -> None:
+    def __init__(self, network: Links) -> None:
         self.machines: Machines[Member] = Machines(network)
         self.all: list[Member] = []
         """All members by number, including removed ones."""
@@ -135,6 +134,7 @@ class Membership:
         member = self.all[number]
         member.faults.check_not_down()
         await self.kill(number)
+        await self._refresh_leaders()
         if wiped and len(self.numbers) > 1:
             member.configure(initial_cluster_state="existing")  # in case it was removed and added again
         await self.start([number], wait=self._will_reach_leader(number), wiped=wiped)
@@ -180,6 +180,7 @@ class Membership:
         """Wait until a majority follows one member, or the ``wanted`` one, and return its number."""
         with trio.move_on_after(START_SECONDS):
             while True:
+                await self._refresh_leaders()
                 for number in self.numbers:
                     if wanted in (None, number) and self._is_followed(number):
                         return number
@@ -209,6 +210,10 @@ class Membership:
     def is_isolated(self, number: int) -> bool:
         """Return whether a member is paused, or can't talk to a majority."""
         return self.all[number].is_paused or not self._has_majority(number)
+
+    async def _refresh_leaders(self) -> None:
+        for member in self.serving():
+            await member.refresh_leader()
 
     def _running(self) -> list[int]:
         return [number for number in self.numbers if self.all[number].is_running]

@@ -15,7 +15,6 @@ import stat
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -31,9 +30,6 @@ from rusd.testing.garbage import StoppedServers, free_data, raft_log_bytes
 from rusd.testing.member import RecentLines
 from rusd.testing.served_cluster import ServedCluster
 
-if TYPE_CHECKING:
-    from rusd.testing.served_etcd import ServedEtcd
-
 MAX_SERVERS = 64
 """The maximum number of servers running in one process.  A cluster counts as one."""
 
@@ -48,7 +44,7 @@ _KEPT_LOG_LINES = 10_000
 _INPUT = 0
 _PIPE_BYTES = 1 << 16
 
-Maker = Callable[[Sequence[str], LogSink], "ServedCluster | ServedEtcd"]
+Maker = Callable[[Sequence[str], LogSink], ServedCluster]
 """Creates a cluster from ``rusd cluster`` flags and a log sink that replaces its stderr.
 
 Raises :class:`ValueError` for invalid flags.
@@ -58,7 +54,7 @@ Raises :class:`ValueError` for invalid flags.
 class _Server:
     """The task that runs one ``cluster``.  It never raises, because that would stop the other servers."""
 
-    def __init__(self, cluster: ServedCluster | ServedEtcd, kept_log: RecentLines | None) -> None:
+    def __init__(self, cluster: ServedCluster, kept_log: RecentLines | None) -> None:
         self.cluster = cluster
         self.kept_log = kept_log
         self.failure = ""
@@ -79,8 +75,7 @@ class _Server:
             self.ended.set()
 
     def members(self) -> list[rusd.Server]:
-        members = self.cluster if isinstance(self.cluster, ServedCluster) else ()
-        return [member.server for member in members if member.server]
+        return [member.server for member in self.cluster if member.server]
 
     async def _wait_for_stop(self) -> None:
         self.settled.set()
@@ -175,8 +170,7 @@ class Servers:
 
     def _forget(self, number: int) -> None:
         if server := self._servers.pop(number, None):
-            if isinstance(server.cluster, ServedCluster):
-                server.cluster.free_calls()
+            server.cluster.free_calls()
             self._freeing += 1
             self._nursery.start_soon(self._free, server.members())
 

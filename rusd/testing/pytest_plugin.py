@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import pytest
 
@@ -22,9 +22,11 @@ from rusd.version import platform_problem
 
 if TYPE_CHECKING:
     from rusd.control.data import Checkpoint
+    from rusd.control.status import Failure
     from rusd.testing.cluster import Cluster
-    from rusd.testing.etcd import Etcd
-    from rusd.testing.real_etcd import RealEtcd
+    from rusd.testing.member import Member, RecentLines
+
+T = TypeVar("T")
 
 pytest_plugins = ["rusd.explore.frontends.plugin"]
 
@@ -40,8 +42,11 @@ SHOWN_LINES = 200
 _running = StashKey[dict[Any, int]]()
 """Maps each running server to the number of the last timeline entry from earlier tests."""
 
-_shared = StashKey[object]()
+_shared = StashKey["Member"]()
 """The server of ``etcd_session``."""
+
+_shared_log: StashKey[RecentLines] = StashKey()
+"""What that server has logged during the current test."""
 
 _resets = StashKey["_Resets"]()
 
@@ -73,8 +78,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--etcd-binary",
         metavar="PATH",
-        help="run the tests on this etcd binary instead of rusd; tests that use etcd_cluster, "
-        "advance, lose_leader, frozen_time or tls are skipped; etcd.explore searches on rusd, "
+        help="run the tests on this etcd binary instead of rusd; tests that need rusd, such as those with "
+        "frozen_time or tls, are skipped; etcd.explore searches on rusd, "
         "and replays its findings on this binary; this overrides the variable RUSD_ETCD_BINARY, which "
         "overrides etcd_binary",
     )
@@ -282,7 +287,9 @@ class _Pages:
         self._unsaved: dict[Any, int] = {}  # for a failed teardown, which is reported after servers stop
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
-    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Any, None]:
+    def pytest_runtest_makereport(
+        self, item: pytest.Item, call: pytest.CallInfo[None]
+    ) -> Generator[None, Any, None]:
         """Save the pages.  This wraps the other hooks, so that it doesn't count an expected failure."""
         report = (yield).get_result()
         is_over = report.when == "teardown"
@@ -290,15 +297,25 @@ class _Pages:
         self._unsaved = {} if is_over or report.failed else servers
         if not report.failed or NO_PAGE in stash_of(item):
             return
+        failure = _failure_of(item, call, report)
         for server, since in servers.items():
             is_shared = server is stash_of(item.config).get(_shared, None)
             is_requested = not is_shared or "etcd_session" in getattr(item, "fixturenames", ())
             if is_requested or server.timeline.last_number > since:
-                line = self._folder.save(server, item.name, title=item.nodeid, since=since)
+                line = self._folder.save(server, item.name, title=item.nodeid, since=since, failure=failure)
                 if hasattr(report.longrepr, "addsection"):  # JUnit reports include these sections
                     report.longrepr.addsection("etcd", line)
                 else:
                     report.sections.append((f"etcd {report.when}", line))
+
+
+def _failure_of(item: pytest.Item, call: pytest.CallInfo[None], report: pytest.TestReport) -> Failure:
+    from rusd.control.status import Failure
+    from rusd.testing.saved_pages import describe_failure
+
+    if call.excinfo is None:  # a test that was expected to fail has passed
+        return Failure(str(report.longrepr), item.location[0])
+    return describe_failure(call.excinfo.value, item.location[0], item.config.rootpath)
 
 
 class _Resets:
@@ -317,10 +334,10 @@ class _Resets:
             self._until_quiet = parse_seconds(str(text))
         except ValueError as error:
             raise pytest.UsageError(f"etcd_restore_until_quiet {error}") from None
-        self._saved: tuple[Etcd | RealEtcd, Checkpoint] | None = None
+        self._saved: tuple[Member, Checkpoint] | None = None
         self._has_failed = False
 
-    def save(self, server: Etcd | RealEtcd) -> None:
+    def save(self, server: Member) -> None:
         """Checkpoint the current keys and leases of ``server`` for the next restore."""
         self._saved = server, server.checkpoint(self._exclude, preset=self._preset)
 
@@ -361,7 +378,7 @@ class _Resets:
         self._has_failed = True
         try:
             server.clear_faults()  # a fixture may have planned some during teardown
-            if not getattr(server, "is_leader", True):
+            if not server.is_leader and not server.etcd_binary:
                 server.lose_leader(0)  # ends the test's own lose_leader()
             server.restore(checkpoint, until_quiet=self._until_quiet)
             self._has_failed = False
@@ -371,10 +388,13 @@ class _Resets:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Record where this test starts in the timelines of servers that it shares with earlier tests."""
-    running = stash_of(item.config)[_running]
+    """Record where this test starts in the timeline and log of a server that it shares with earlier tests."""
+    stash = stash_of(item.config)
+    running = stash[_running]
     for server in running:
         running[server] = server.timeline.test_began = server.timeline.last_number
+        if server is stash.get(_shared, None) and server.log:  # reading it fetches a real etcd's new lines
+            stash[_shared_log].clear()
 
 
 @pytest.hookimpl(trylast=True)
@@ -413,19 +433,21 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     for server, since in stash[_running].items():
         if timeline := server.timeline.text(values=stash[_shows_values], last=SHOWN_LINES, since=since):
             report.sections.append((f"Captured etcd timeline {call.when}", timeline))
-        if lines := server.log.splitlines()[-SHOWN_LINES:]:
+        log = server.log
+        if server is stash.get(_shared, None):
+            log = str(stash[_shared_log])
+        if lines := log.splitlines()[-SHOWN_LINES:]:
             report.sections.append((f"Captured etcd log {call.when}", "\n".join(lines)))
 
 
 @pytest.fixture
-def etcd(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
+def etcd(request: pytest.FixtureRequest) -> Iterator[Member]:
     """An empty :class:`~rusd.testing.Etcd` for this test alone.  Clients reach it at ``etcd.host`` and
     ``etcd.port``.
 
     The test fails if it plans an error that no call triggers.  When it fails, pytest shows the server's
     timeline and log.  With ``--etcd-binary``, the server is a real etcd behind a proxy, and tests that use
-    ``advance``, ``lose_leader``, ``frozen_time`` or ``tls`` are skipped.  The object then doesn't have the
-    rusd-only attributes, such as ``is_leader`` and ``configure``.
+    ``advance``, ``lose_leader``, ``frozen_time`` or ``tls`` are skipped.
 
     Example:
         def test_the_server_is_empty(etcd):
@@ -436,7 +458,7 @@ def etcd(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
 
 
 @pytest.fixture(scope="session")
-def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
+def etcd_session(request: pytest.FixtureRequest) -> Iterator[Member]:
     """An :class:`~rusd.testing.Etcd` shared by the whole test session.  Under pytest-xdist, each worker gets
     its own.
 
@@ -448,7 +470,11 @@ def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
             etcd_session.put("jobs/1", "done")
     """
     with _listed(request, _single) as server:
+        from rusd.testing import member
+
         stash_of(request.config)[_shared] = server
+        stash_of(request.config)[_shared_log] = log = member.RecentLines(SHOWN_LINES)
+        server.copy_log_to(log)
         if _resets in stash_of(request.config):
             stash_of(request.config)[_resets].save(server)
         yield server
@@ -458,7 +484,8 @@ def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
 def etcd_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A :class:`~rusd.testing.Cluster` of three members for this test alone.
 
-    For five members, use ``@pytest.mark.etcd(size=5)``.  With ``--etcd-binary``, the test is skipped.
+    For five members, use ``@pytest.mark.etcd(size=5)``.  With ``--etcd-binary``, the members are real etcd
+    processes.
 
     Example:
         def test_there_is_a_leader(etcd_cluster):
@@ -492,45 +519,34 @@ def _listed(
 
 
 def _cluster(config: pytest.Config, settings: dict[str, Any]) -> Cluster:
-    if etcd_binary(config):
-        _skip(config, "etcd_cluster")
     from rusd.testing.cluster import Cluster
 
+    if path := etcd_binary(config):
+        return _skipping(config, Cluster)(etcd_binary=path, **settings)
     return Cluster(**settings)
 
 
-def _single(config: pytest.Config, settings: dict[str, Any]) -> Etcd | RealEtcd:
+def _single(config: pytest.Config, settings: dict[str, Any]) -> Member:
     if "size" in settings:
         raise pytest.UsageError("members (or size) needs the etcd_cluster fixture, but this test uses etcd")
-    path = etcd_binary(config)
-    if not path:
-        from rusd.testing.etcd import Etcd
+    if path := etcd_binary(config):
+        from rusd.testing.real_etcd import RealEtcd
 
-        return Etcd(**settings)
-    from rusd.testing.real_etcd import RealEtcd, find_unsupported
+        return _skipping(config, RealEtcd)(path, **settings)
+    from rusd.testing.etcd import Etcd
 
-    if name := find_unsupported(settings):
-        _skip(config, name)
-    settings.pop("frozen_time", None)
-
-    class Uncontrolled(RealEtcd):
-        """A real etcd that skips the test if it calls a method that only rusd supports."""
-
-        def advance(self, seconds: float) -> NoReturn:
-            __tracebackhide__ = True
-            _skip(config, "etcd.advance")
-
-        def lose_leader(self, seconds: float = 0) -> NoReturn:
-            __tracebackhide__ = True
-            _skip(config, "etcd.lose_leader")
-
-    return Uncontrolled(path, **settings)
+    return Etcd(**settings)
 
 
-def _skip(config: pytest.Config, what: str) -> NoReturn:
-    __tracebackhide__ = True  # so that pytest reports the test's line
-    source = _VARIABLE if _from_variable in stash_of(config) else "--etcd-binary"
-    pytest.skip(f"{what} needs rusd, and {source} runs a real etcd")
+def _skipping(config: pytest.Config, kind: type[T]) -> type[T]:
+    """Return a subclass of ``kind`` that skips the test if it asks a real etcd for what only rusd can do."""
+
+    def skip(_server: object, what: str) -> NoReturn:
+        __tracebackhide__ = True  # so that pytest reports the test's line
+        source = _VARIABLE if _from_variable in stash_of(config) else "--etcd-binary"
+        pytest.skip(f"{what} needs rusd, and {source} runs a real etcd")
+
+    return type(kind.__name__, (kind,), {"_refuse": skip})
 
 
 def etcd_binary(config: pytest.Config) -> str:

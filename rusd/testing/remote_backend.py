@@ -59,7 +59,7 @@ class RemoteBackend:
         self._proxy = proxy
         self.last_written = 0
         if user:
-            proxy.login = rpc_pb2.AuthenticateRequest(name=user, password=password or "")
+            proxy.login.name, proxy.login.password = user, password or ""
 
     async def find(self) -> Self:
         """Return this backend, for :class:`~rusd.control.data.Data`."""

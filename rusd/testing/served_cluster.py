@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 import attrs
+import trio
 
 import rusd
 from rusd.config import Url, parse_url, parse_urls
@@ -14,7 +15,6 @@ from rusd.control.api import ControlPort
 from rusd.environment import LogOutputs, LogSink, SocketTransport
 from rusd.environment.log_outputs import path_of
 from rusd.server.ready_file import write_ready_file
-from rusd.server.server import RemovedError
 from rusd.testing.cluster import Cluster
 from rusd.testing.control_port import control_variables
 from rusd.testing.member import Member
@@ -24,12 +24,16 @@ from rusd.testing.variables import describe_port_error
 FOR_LOG = ("log_outputs", "log_level", "log_format")
 """If any of these settings is given, the members write their logs like a standalone server."""
 
+_FOR_LOG_FILES = ("log_outputs", "enable_log_rotation", "log_rotation_config_json")
+"""The settings that the cluster applies itself, because its members share the files."""
+
 
 class ServedCluster(Cluster):
     """A cluster that also serves the control API, through ``port``, in its event loop.
 
     If ``client_port`` is given, the first member listens on it.  ``warnings`` describe problems with
     ``settings``.  ``streams`` holds the log sinks that replace "stderr" and "stdout" in ``--log-outputs``.
+    With ``etcd_binary``, the members are processes of that program.
     """
 
     saves_page = False
@@ -43,8 +47,11 @@ class ServedCluster(Cluster):
         warnings: Sequence[str] = (),
         *,
         streams: Mapping[str, LogSink] | None = None,
+        etcd_binary: str = "",
     ) -> None:
-        super().__init__(size, **settings)
+        for_members = {name: value for name, value in settings.items() if name not in _FOR_LOG_FILES}
+        super().__init__(size, etcd_binary=etcd_binary, **for_members)
+        self._log_settings = {name: value for name, value in settings.items() if "log_" in name}
         self.warnings = list(warnings)
         self._streams = streams or {}
         self._log_copies: list[LogSink] = []
@@ -88,15 +95,19 @@ class ServedCluster(Cluster):
             await self._open()
             await while_serving()
             if death := self._describe_deaths():
-                raise RuntimeError(death)
+                raise OSError(death)
 
         try:
             await self._loop.serve(main)
         finally:
-            self._close()
+            if self._real:  # removing its files takes too long for the event loop
+                with trio.CancelScope(shield=True):
+                    await trio.to_thread.run_sync(self._close, limiter=trio.CapacityLimiter(1))
+            else:
+                self._close()
 
     def _describe_deaths(self) -> str:
-        return next(filter(None, map(_describe_death, self)), "")
+        return next(filter(None, (member.find_death() for member in self)), "")
 
     def free_calls(self) -> None:
         """Like :meth:`clear_calls`, for a cluster that has stopped."""
@@ -118,7 +129,7 @@ class ServedCluster(Cluster):
     async def _open(self) -> None:
         if self._client_port:
             await _check_port(self._client_port)
-        if any(name in self._settings for name in FOR_LOG):
+        if any(name in self._log_settings for name in FOR_LOG):
             self._open_log()
         await super()._open()
         await self._serve_api(self._port, pages={"/ready-file": self.describe})
@@ -129,7 +140,7 @@ class ServedCluster(Cluster):
                 self.warnings.append(f"--ready-file has no effect: {error}")
 
     def _open_log(self) -> None:
-        config = rusd.Config(**{name: value for name, value in self._settings.items() if "log_" in name})
+        config = rusd.Config(**self._log_settings)
         try:
             paths = {output: path_of(output) for output in config.log_outputs}
             others = [output for output, path in paths.items() if path not in self._streams]
@@ -143,7 +154,7 @@ class ServedCluster(Cluster):
 
     def _prepare(self, member: Member) -> None:
         super()._prepare(member)
-        if self._log_copies:
+        if self._log_copies and not member.etcd_binary:  # etcd 3.4 has no such flag
             member.configure(log_format=self._log_format)
         for sink in self._log_copies:
             member.copy_log_to(sink)
@@ -165,6 +176,7 @@ class ServedCluster(Cluster):
             "members": members,
             **self._port.describe(),
             "env": self.env,
+            "etcd_binary": self[0].etcd_binary or None,
             "ca_file": self.ca_file,
             "cert_file": self.cert_file,
             "key_file": self.key_file,
@@ -193,14 +205,3 @@ async def _check_port(port: int) -> None:
         (await SocketTransport().listen("127.0.0.1", port)).close()
     except OSError as error:
         raise rusd.StartError(describe_port_error(port, error)) from error
-
-
-def _describe_death(member: Member) -> str:
-    if member.failure is None or member.crashes.died_at:
-        return ""
-    # A test may remove a member, or restart it with an empty disk so that the others refuse it.
-    _, error = ExceptionGroup("", [member.failure]).split((RemovedError, rusd.StartError))
-    cause: BaseException | None = error
-    while isinstance(cause, ExceptionGroup):
-        cause = cause.exceptions[0]
-    return "" if cause is None else f"{member.name} failed with {cause!r}"

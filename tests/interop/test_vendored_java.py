@@ -90,15 +90,13 @@ def test_the_example_and_the_helper(tmp_path: Path) -> None:
     assert set(pages) == {"failsOnPurpose", "failsByItsTimeout", "failsByAnUnmetFault"}
     assert "key-of-failed" in pages["failsOnPurpose"]
     assert "value-of-failed" not in pages["failsOnPurpose"]
+    assert '"failure":{"message":"","location":"HelperTest.java:' in pages["failsOnPurpose"]
 
     variables["RUSD_ETCD_BINARY"] = str(etcd_binary())
     output = run([*prepare.maven(), "-Dtest=!HelperTest*"], project, must_pass=True, **variables)
     outcomes = take_outcomes(project / "target/surefire-reports")
     assert len(outcomes) == 6, output
-    assert not_passed(outcomes) == {
-        "aLeaseExpiresAfterAnHour": "skipped",
-        "aWriteSurvivesTheDeathOfTheLeader": "skipped",
-    }
+    assert not_passed(outcomes) == {"aLeaseExpiresAfterAnHour": "skipped"}
     wait_until_no_process_has("RUSD_CACHE_DIR", str(tmp_path / "cache"))
 
 
@@ -134,7 +132,9 @@ def test_the_extension_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
     (tmp_path / "pages").mkdir()
     (tmp_path / "pages/factory-fails.html").touch()
     output = run(command, tmp_path, RUSD_TIMELINE_DIR="pages", RUSD_TIMELINE_VALUES="1", **variables)
-    assert "value-of-dynamic" in saved_pages(output, tmp_path / "pages")["factory-fails-2"]
+    page = saved_pages(output, tmp_path / "pages")["factory-fails-2"]
+    assert "value-of-dynamic" in page
+    assert re.search(r'"failure":{"message":"[\w.]+Error.*?","location":"Extensions.java:', page)
     outcomes = take_outcomes(tmp_path / "reports")
     assert len(outcomes) == 14, output
     assert not_passed(outcomes) == {
@@ -144,7 +144,7 @@ def test_the_extension_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
         "factory[2]": "skipped",
         "catchesTheSkip": "skipped",
         "expectsAnotherException": "skipped",
-        "needsAClusterInItsConstructor": "skipped",
+        "needsTlsInItsConstructor": "skipped",
     }, output
     assert output.count("etcd timeline") == 3
     assert re.search(r"factory\(\) fails: etcd timeline:\n(.*\n){0,3}.*put key-of-dynamic", output)
@@ -163,7 +163,7 @@ def test_the_rule_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
         "anUnmetFault": "failure",
         "anUnmetFaultOfTheClass": "failure",
         "needsTheClock": "skipped",
-        "needsACluster": "skipped",
+        "needsTls": "skipped",
     }, output
     assert output.count("etcd timeline") == 3
     assert "put key-of-failed" in output

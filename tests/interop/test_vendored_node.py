@@ -121,6 +121,9 @@ def test_the_end_of_a_test(runner: str, project: Path, installed: dict[str, str]
     assert set(pages) == {"fails", "has-an-unmet-fault", "hangs-2"}
     assert "key-of-failed" in pages["fails"]
     assert ("value-of-failed" in pages["fails"]) == (runner == "Jest")
+    message, location = re.search(r'"failure":{"message":"(.*?)","location":"(.*?)"', pages["fails"]).groups()
+    assert bool(message) == (runner == "Jest")
+    assert re.search(r"js:\d+$", location), location
     assert any(
         f"{total}\n" in output
         for total in (

@@ -11,12 +11,17 @@ import pytest
 import rusd
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster
+from tests.support.client import eventually
+from tests.support.tools import etcd_binary
 from tests.testing.clients import Client
 
+only_rusd = pytest.mark.parametrize("cluster", ["rusd"], indirect=True)
 
-@pytest.fixture
-def cluster():
-    with Cluster(3, heartbeat_interval=20, election_timeout=200) as cluster:
+
+@pytest.fixture(params=["rusd", "etcd"])
+def cluster(request):
+    path = str(etcd_binary()) if request.param == "etcd" else ""
+    with Cluster(3, etcd_binary=path, heartbeat_interval=20, election_timeout=200) as cluster:
         yield cluster
 
 
@@ -43,6 +48,7 @@ def test_a_killed_leader_is_replaced_and_keeps_its_data_and_port(cluster: Cluste
     assert get(cluster, leader) == b"2"
 
 
+@only_rusd
 def test_a_member_without_its_data_is_refused(cluster: Cluster) -> None:
     with pytest.raises(rusd.StartError, match="has already been bootstrapped, but its data is lost"):
         cluster.restart(0, wiped=True)
@@ -130,6 +136,7 @@ def test_a_paused_member_rejects_commands_that_it_cannot_run(cluster: Cluster) -
         cluster[leader].compact()
 
 
+@only_rusd
 def test_the_latest_lose_leader_duration_wins(cluster: Cluster) -> None:
     cluster.lose_leader(0.05)
     cluster.lose_leader(3600)
@@ -141,6 +148,7 @@ def test_the_latest_lose_leader_duration_wins(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seconds", [-1, math.inf, math.nan])
+@only_rusd
 def test_an_invalid_lose_leader_duration_changes_nothing(cluster: Cluster, seconds: float) -> None:
     with pytest.raises(ValueError, match="must be a finite number of seconds"):
         cluster.lose_leader(seconds)
@@ -240,8 +248,38 @@ def test_watches_can_be_compacted_while_a_member_is_cut_off(cluster: Cluster) ->
         assert next(responses).canceled
 
 
+@only_rusd
 def test_mistakes_with_members_are_explained(cluster: Cluster) -> None:
     with pytest.raises(ValueError, match="on the cluster instead"):
         cluster[(cluster.leader + 1) % 3].advance(60)
     with pytest.raises(TypeError, match="expected a member number"):
         cluster.cut(cluster[0])  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("cluster", ["etcd"], indirect=True)
+def test_a_real_etcd_refuses_what_needs_rusd(cluster: Cluster) -> None:
+    for command in (cluster.add_member, cluster.lose_leader, cluster[0].lose_leader):
+        with pytest.raises(ValueError, match=f"{command.__name__} needs rusd"):
+            command()
+    with pytest.raises(ValueError, match="tls needs rusd"):
+        Cluster(3, etcd_binary=cluster[0].etcd_binary, tls=True)
+
+
+def test_a_lease_ends_once_although_its_member_was_killed(cluster: Cluster) -> None:
+    follower = (cluster.leader + 1) % 3
+    with Client(cluster[follower].endpoint) as client:
+        client.put(b"k", b"1", client.grant(1))
+    cluster.kill(follower)
+    eventually(lambda: "ended" in cluster.timeline, "the lease has expired")
+    cluster.restart(follower)
+    assert [entry.kind for entry in cluster.timeline].count("lease") == 1
+
+
+def test_an_outage_kills_all_members_and_a_login_survives_it() -> None:
+    with Cluster(
+        3, etcd_binary=str(etcd_binary()), auth=True, heartbeat_interval=20, election_timeout=200
+    ) as cluster:
+        cluster.put("k", "1")
+        with cluster.outage("down"):
+            assert not any(member.is_running for member in cluster)
+        assert [member.get("k") for member in cluster] == [b"1"] * 3

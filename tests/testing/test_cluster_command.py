@@ -121,7 +121,7 @@ def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
     [
         ("--members=0", "--members must be 1 to 25"),
         ("5", "use --members 5"),
-        ("--data-dir=here", "the members are in memory"),
+        ("--data-dir=here", "the members keep no data"),
         ("--sise=5", "Did you mean --members?"),
         ("--control=here", "must be HOST:PORT"),
     ],

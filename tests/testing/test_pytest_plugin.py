@@ -279,7 +279,14 @@ def test_unmet(etcd_session):
     etcd_session.fail("KV/Put", "leader changed")
 
 def test_cluster(etcd_cluster):
-    pass
+    etcd_cluster.kill(etcd_cluster.leader)
+    etcd_cluster.put("k", "v")
+
+def test_member(etcd_cluster):
+    etcd_cluster[0].lose_leader()
+
+def test_crash(etcd_cluster):
+    etcd_cluster.sleep_at(0, "walBeforeSync", 0)
 
 @pytest.mark.etcd(frozen_time=True)
 def test_time(etcd):
@@ -291,15 +298,36 @@ def test_advance(etcd):
 def test_leader(etcd):
     etcd.lose_leader()
 """
-    assert "1 failed, 6 passed" in run(project, test).output
+    assert "1 failed, 8 passed" in run(project, test).output
     result = run(project, test, f"--etcd-binary={binary}", "-rs")
     assert "pytest_plugin.py" not in result.output  # skips name the line of the test
-    assert "1 failed, 2 passed, 4 skipped" in result.output
+    assert "1 failed, 3 passed, 5 skipped" in result.output
     assert (
         'KV/Put was to fail with "etcdserver: leader changed", but no matching call arrived' in result.output
     )
-    for what in ("etcd_cluster", "frozen_time", "etcd.advance", "etcd.lose_leader"):
+    for what in ("sleep_at", "frozen_time", "advance", "lose_leader"):
         assert f"{what} needs rusd, and --etcd-binary runs a real etcd" in result.output
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_real", [False, True])
+def test_a_shared_server_shows_only_the_log_of_the_failed_test(project: Path, is_real: bool) -> None:
+    test = """
+import urllib.request
+
+def add_role(etcd, name):
+    urllib.request.urlopen(etcd.url + "/v3/auth/role/add", b'{"name": "%b-role"}' % name).close()
+
+def test_first(etcd_session):
+    add_role(etcd_session, b"earlier")
+
+def test_second(etcd_session):
+    add_role(etcd_session, b"own")
+    assert False
+"""
+    output = run(project, test, *[f"--etcd-binary={etcd_binary()}"] * is_real).output
+    assert "own-role" in output.partition("Captured etcd log")[2]
+    assert "earlier-role" not in output
 
 
 def test_the_plugin_works_with_the_pluggy_of_older_pytest_versions(

@@ -9,6 +9,7 @@ from unittest import SkipTest
 import pytest
 
 from rusd.testing import Etcd
+from rusd.testing.saved_pages import PageFolder
 from tests.support.client import Client
 from tests.support.installed_pytest import run_pytest
 
@@ -74,6 +75,10 @@ def test_pytest_saves_a_page_for_each_server_of_a_failed_test(tmp_path) -> None:
         assert f"key-{name}" in pages[f"test_{name}"]
     assert "key-earlier" not in pages["test_shared"]
     assert "hunter2" in pages["test_shared"]
+    assert (
+        '"failure":{"message":"AssertionError: assert False","location":"test_it.py:22"}'
+        in pages["test_shared"]
+    )
 
 
 def block(error=None, *, has_fault=False):
@@ -99,6 +104,25 @@ def test_only_a_failed_block_saves_a_page(tmp_path, monkeypatch, capsys) -> None
     assert "the-key" in first.read_text()
     assert "hunter2" not in first.read_text()
     assert "hunter2" in second.read_text()
+
+
+@pytest.mark.parametrize("values", ["0", "1"])
+def test_the_message_of_a_failure_is_saved_only_with_values(tmp_path, monkeypatch, values) -> None:
+    monkeypatch.setenv("RUSD_TIMELINE_DIR", str(tmp_path))
+    monkeypatch.setenv("RUSD_TIMELINE_VALUES", values)
+    with pytest.raises(KeyError) as caught:
+        block(KeyError("private"))
+    page = (tmp_path / "block.html").read_text()
+    assert f'{__file__}:{caught.traceback[-1].lineno + 1}"' in page
+    assert ("KeyError: 'private'" in page) == (values == "1")
+
+
+def test_any_name_gives_a_visible_file(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("RUSD_TIMELINE_DIR", str(tmp_path))
+    with Etcd() as etcd:
+        for name in ("", "..", "测试", ".hidden", "-rf", "../up"):
+            PageFolder().save(etcd, name)
+    assert {path.stem for path in tmp_path.iterdir()} == {"test", "test-2", "test-3", "hidden", "rf", "up"}
 
 
 def test_a_call_during_the_save_does_not_make_the_block_pass(tmp_path, monkeypatch) -> None:

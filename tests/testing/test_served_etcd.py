@@ -15,6 +15,7 @@ import pytest
 
 from rusd.testing import Cluster, Etcd
 from rusd.testing.etcd_binary import VARIABLE, chosen_etcd
+from rusd.testing.member_flags import read_settings
 from rusd.testing.ports import free_port
 from tests.support.client import eventually
 from tests.support.tools import etcd_binary
@@ -88,7 +89,7 @@ def test_faults_restarts_and_flags_reach_the_real_etcd(tmp_path):
 def test_only_what_needs_rusd_is_marked_for_skipping(tmp_path):
     with on_etcd(tmp_path) as rusd:
         server = rusd.start()  # still runs when rusd is killed
-        flags = ["--members=3", "--tls", "--frozen-time", "--listen-client-urls=https://127.0.0.1:0"]
+        flags = ["--tls", "--frozen-time", "--listen-client-urls=https://127.0.0.1:0"]
         flags.append("--listen-client-http-urls=http://127.0.0.1:0")
         for response in [
             *(refusal(rusd.ready, "/start", flags=[flag]) for flag in flags),
@@ -101,6 +102,24 @@ def test_only_what_needs_rusd_is_marked_for_skipping(tmp_path):
             assert response["error"].endswith("needs rusd, and RUSD_ETCD_BINARY runs a real etcd")
         assert list(refusal(rusd.ready, "/start", flags=["--election-timeout=1"])) == ["error"]
         assert list(refusal(server, "/restart", member=1)) == ["error"]
+
+
+@pytest.mark.full
+def test_no_member_outlives_the_process_even_if_it_is_paused(tmp_path):
+    program = script(tmp_path / "wrapper", f'"{etcd_binary()}" "$@"; exit')  # etcd is only its child
+    with on_etcd(tmp_path, program) as rusd:
+        api = api_of(rusd.start("--members=3"))
+        assert api("/pause", {"member": 1})[0] == 200
+        paused = [each for each in etcds_in(tmp_path) if "--name=member1" in each.cmdline()]
+        eventually(lambda: [each.status() for each in paused] == [psutil.STATUS_STOPPED] * 2, "it is paused")
+
+
+def test_flags_are_not_judged_as_if_rusd_were_the_server():
+    flags = ["--feature-gates=StopGRPCServiceOnDefrag=true", "--max-wals=9", "--unsafe-no-fsync=false"]
+    flags += ["--experimental-compaction-batch-limit=7", "--enable-v2"]
+    settings, warnings = read_settings(flags, 1, tls=False, for_etcd=True)
+    assert warnings == ["--enable-v2 is not passed on: etcd 3.7 lacks it"]
+    assert (settings["unsafe_no_fsync"], settings["max_wals"]) == (False, 9)
 
 
 @pytest.mark.full

@@ -30,7 +30,7 @@ from rusd.api.services import errors
 from rusd.base.logs import Logger
 from rusd.base.tasks.long_work import LongWork
 from rusd.base.tasks.timeouts import finish_by
-from rusd.config import Url
+from rusd.config import Config, Url
 from rusd.control import logins
 from rusd.control.calls import SeenCall
 from rusd.control.faults import ControlHooks, Faults
@@ -51,6 +51,7 @@ from rusd.rpc.net import (
 )
 from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.rpc.net.http import WebSocketResponse
+from rusd.rpc.net.limits import UNLIMITED_STREAMS
 from rusd.rpc.net.tls import TlsDialer
 from rusd.store.auth.store import ROOT
 from rusd.testing.proxy.http_proxy import HttpForwarder
@@ -72,13 +73,30 @@ The stream window is small, because the proxy buffers that much for each watch t
 connection window is practically unlimited, because only a test's own programs use the proxy.
 """
 
-_CLIENT_LIMITS = ConnectionLimits(max_request_bytes=32 << 20, max_body_bytes=64 << 20, stall_timeout=math.inf)
-"""These limits exceed etcd's defaults, so that etcd itself rejects oversized requests."""
+CONNECTION_SETTINGS = (
+    "cors",
+    "enable_grpc_gateway",
+    "grpc_keepalive_interval",
+    "grpc_keepalive_min_time",
+    "grpc_keepalive_timeout",
+    "host_whitelist",
+    "max_concurrent_streams",
+    "max_request_bytes",
+)
+"""The settings that the proxy has to apply, because the clients' connections end there."""
 
 _JSON_VALUES = 2_000_000
 
 _CONNECTION_HEADERS = frozenset(("content-length", "grpc-accept-encoding", "host"))
 """Metadata that describes the client's own connection, and is not forwarded."""
+
+
+@attrs.frozen
+class SharedState:
+    """What the proxies in front of one cluster's members share.  Each proxy updates it in place."""
+
+    login: rpc_pb2.AuthenticateRequest = attrs.Factory(rpc_pb2.AuthenticateRequest)
+    leases: dict[int, float] = attrs.Factory(dict)
 
 
 class Proxy:
@@ -100,7 +118,9 @@ class Proxy:
         dialer: TlsDialer | None = None,
         *,
         follows_root: bool = False,
+        shared: SharedState | None = None,
     ) -> None:
+        shared = shared or SharedState()
         self._upstreams = deque(upstreams)
         self._environment = environment
         self._clock = environment.clock
@@ -114,10 +134,10 @@ class Proxy:
         self.connecting = trio.Lock()
         """While a task holds this lock, calls that need a new connection to etcd wait."""
         on_end = environment.hooks.observe_leases() or (lambda _lease, _revision: None)
-        self._lease_ends = LeaseEnds(self._clock, self.ask, on_end)
+        self._lease_ends = LeaseEnds(self._clock, self.ask, on_end, due=shared.leases)
         self.metadata: Sequence[tuple[str, bytes]] = []
         """The metadata that :meth:`ask` sends with each call, for example a token."""
-        self.login = rpc_pb2.AuthenticateRequest()
+        self.login = shared.login
         """The credentials that :meth:`ask` logs in with if etcd requires a token."""
         self.stale_reads = StaleReads(environment.random)
         """When enabled, replays earlier responses to reads."""
@@ -142,18 +162,26 @@ class Proxy:
         return registry
 
     async def serve(
-        self, listener: Listener, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self,
+        listener: Listener,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+        *,
+        config: Config | None = None,
     ) -> None:
-        """Serve clients until cancelled.  Each call passes through the environment's hooks."""
+        """Serve clients until cancelled.  Each call passes through the environment's hooks.
+
+        ``config`` holds etcd's :data:`CONNECTION_SETTINGS`, if they are known.
+        """
         environment, log, hooks = self._environment, self._log, self._environment.hooks
+        config = config or Config()
+        limits = _client_limits(config)
         registry = self.registry()
         registry.wrap_handlers(hooks.wrap_handler)
-        calls = InternalCalls(
-            Server(registry, None, environment, log, _CLIENT_LIMITS, Flusher()), environment, log
-        )
+        calls = InternalCalls(Server(registry, None, environment, log, limits, Flusher()), environment, log)
         gateway = CleanPaths(GatewayOnDemand(calls, LongWork(), environment.threads, _JSON_VALUES))
-        http = partial(self._route, BrowserChecks(gateway, hosts=(), origins=(), log=log))
-        server = Server(registry, http, environment, log, _CLIENT_LIMITS, Flusher())
+        checked = BrowserChecks(gateway, hosts=config.host_whitelist, origins=config.cors, log=log)
+        http = partial(self._route, checked if config.enable_grpc_gateway else self._relay_http)
+        server = Server(registry, http, environment, log, limits, Flusher())
         listener = await hooks.extend_listener(
             listener, Url("http", *listener.address), environment.transport
         )
@@ -228,7 +256,8 @@ class Proxy:
 
     async def _relay_password(self, name: str, call: Call, request: bytes) -> bytes:
         response = await self._relay(call, request)
-        self.login = login_of_root(name, request) or self.login
+        if login := login_of_root(name, request):
+            self.login.CopyFrom(login)
         return response
 
     async def _relay_stream(self, call: Call, requests: Requests, responses: Responses) -> None:
@@ -336,7 +365,8 @@ class ProxyControl(Commands):
     def __init__(self, faults: Faults, proxy: Proxy) -> None:
         self.proxy = proxy
         self._backend = RemoteBackend(proxy)
-        super().__init__(faults, self._backend.find)
+        self.find_backend = self._backend.find
+        super().__init__(faults, self.find_backend)
 
     def stale_reads(self, share: float = 1.0, serializable: bool = False) -> None:
         """Replay earlier responses to reads until :meth:`clear_faults`.  See :meth:`StaleReads.begin`."""
@@ -367,7 +397,11 @@ class ProxyControl(Commands):
         """Expire the auth tokens of ``client``, or of all clients.  Return how many were newly expired."""
         tokens = self.faults.tokens(client)
         self.faults.note(logins.describe_expiry(client))
-        return self.faults.logins.mark_expired(tokens)
+        return len(self.drop_tokens(tokens))
+
+    def drop_tokens(self, tokens: Sequence[bytes]) -> set[bytes]:
+        """Expire ``tokens`` without a timeline entry, and return the ones that were valid."""
+        return {token for token in tokens if self.faults.logins.mark_expired([token])}
 
     async def add_user(self, name: str, password: str) -> None:
         """Add a user with the root role.  See :func:`rusd.control.logins.add_user`."""
@@ -381,7 +415,7 @@ class ProxyControl(Commands):
             await self.proxy.ask_as([], "Auth/Authenticate", rpc_pb2.AuthenticateRequest())
         except StatusError as error:
             if error.message == errors.AUTH_NOT_ENABLED.text:
-                self.proxy.login = rpc_pb2.AuthenticateRequest(name=ROOT, password=root_password)
+                self.proxy.login.name, self.proxy.login.password = ROOT, root_password
                 await logins.enable_auth(self._backend, root_password)
             elif error.message != errors.LOGIN_FAILED.text:
                 raise ValueError(error.message) from error
@@ -397,6 +431,19 @@ class ProxyControl(Commands):
     async def ask(self, name: str, request: Message) -> Any:
         """Call a unary etcd method, bypassing faults, and return the response."""
         return await translated(self.proxy.ask(name, request))
+
+
+def _client_limits(config: Config) -> ConnectionLimits:
+    request_bytes = config.max_request_bytes + (32 << 20)  # so that etcd itself rejects oversized requests
+    return ConnectionLimits(
+        max_request_bytes=request_bytes,
+        max_body_bytes=2 * request_bytes,
+        max_concurrent_streams=config.max_concurrent_streams or UNLIMITED_STREAMS,
+        keepalive_min_time=config.grpc_keepalive_min_time,
+        keepalive_interval=config.grpc_keepalive_interval,
+        keepalive_timeout=config.grpc_keepalive_timeout,
+        stall_timeout=math.inf,
+    )
 
 
 async def _forward(

@@ -14,11 +14,14 @@ from rusd.rpc.grpc import Code, StatusError
 CHECK_SECONDS = 0.25
 """How often to poll etcd about a lease whose TTL has elapsed."""
 
+_NOT_PERMITTED = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT)
+
 
 class LeaseEnds:
     """Tracks up to ``max_leases`` leases, and calls ``on_end(lease_id, revision)`` when one ends.
 
-    ``ask`` calls an etcd method.  It is used only when a lease may have expired.
+    ``ask`` calls an etcd method.  It is used only when a lease may have expired.  The proxies of a cluster
+    share ``due``, which holds the time at which each lease may expire.
     """
 
     def __init__(
@@ -28,12 +31,13 @@ class LeaseEnds:
         on_end: Callable[[int, int], None],
         *,
         max_leases: int = 10_000,
+        due: dict[int, float] | None = None,
     ) -> None:
         self._clock = clock
         self._ask = ask
         self._on_end = on_end
         self._max_leases = max_leases
-        self._due: dict[int, float] = {}
+        self._due = {} if due is None else due
 
     def granted(self, payload: bytes) -> None:
         """Start tracking the lease in a ``Lease/LeaseGrant`` response."""
@@ -59,7 +63,7 @@ class LeaseEnds:
         try:
             response = await self._ask("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease))
         except StatusError as error:
-            if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):  # access control, for example
+            if error.code in _NOT_PERMITTED:
                 self._due.pop(lease, None)
             return
         if lease not in self._due:  # it was revoked meanwhile

@@ -14,8 +14,15 @@ from rusd.control.calls import SeenCall
 from rusd.control.logins import Logins
 from rusd.store.auth.store import ROOT
 
-NEEDS_LOGIN = (errors.USER_EMPTY.text, errors.INVALID_TOKEN.text, errors.OLD_AUTH_REVISION.text)
-"""The errors that logging in again can fix."""
+NEEDS_LOGIN = (
+    errors.USER_EMPTY.text,
+    errors.INVALID_TOKEN.text,
+    errors.OLD_AUTH_REVISION.text,
+    "auth: user name is empty",
+    "auth: invalid auth token",
+    "auth: revision in header is old",
+)
+"""The errors that logging in again can fix.  Some methods of etcd 3.4 return the ones with "auth:"."""
 
 WITH_PASSWORDS = ("Auth/UserAdd", "Auth/UserChangePassword", "Auth/Authenticate")
 

@@ -40,7 +40,7 @@ Start an in-memory server, run a command, clean up, and exit with the command's 
 rusd's `etcd` and `etcdutl` on its PATH. Any processes that it leaves running are terminated.
 
 If RUSD_ETCD_BINARY names a real etcd, that binary is the server and the `etcd` on PATH. It can't be used \
-with --tls, --frozen-time or more than one member. See docs/testing/real-etcd.md."""
+with --tls or --frozen-time. See docs/testing/real-etcd.md."""
 
 EPILOG = f"""\
 Examples:

@@ -31,7 +31,6 @@ from rusd.testing.saved_pages import PageFolder
 
 if TYPE_CHECKING:
     from rusd.testing.served_cluster import ServedCluster
-    from rusd.testing.served_etcd import ServedEtcd
 
 CHECK_SECONDS = 0.25
 """How often the supervisor checks for dead members."""
@@ -140,13 +139,13 @@ def _supervise(link: Link, options: argparse.Namespace, folder: Path, process_tr
     shutil.rmtree(folder, ignore_errors=True)
 
 
-def _last_calls(cluster: ServedCluster | ServedEtcd, last: int, since: int) -> list[str]:
+def _last_calls(cluster: ServedCluster, last: int, since: int) -> list[str]:
     from rusd.control.objects import object_lines
 
     return object_lines(cluster.timeline.entries(since=since), last=last) if last else []
 
 
-def _start_cluster(link: Link, options: argparse.Namespace) -> ServedCluster | ServedEtcd | None:
+def _start_cluster(link: Link, options: argparse.Namespace) -> ServedCluster | None:
     """Start the cluster, or report why it can't start."""
     gc.disable()  # imports make many objects and no garbage
     from rusd import StartError

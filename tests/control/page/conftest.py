@@ -12,6 +12,9 @@ from tests.support.tools import etcd_binary
 SERVERS = {
     "server": lambda: Etcd(frozen_time=True, bcrypt_cost=4),
     "cluster": lambda: Cluster(3, frozen_time=True),
+    "real cluster": lambda: Cluster(
+        3, etcd_binary=str(etcd_binary()), heartbeat_interval=50, election_timeout=500
+    ),
     "proxy": lambda: RealEtcd(str(etcd_binary("etcd"))),
 }
 

@@ -1,12 +1,14 @@
 """The timeline page in Chromium."""
 
+import os
 import re
+import sys
 from contextlib import ExitStack
 
 import pytest
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.testing import Etcd
+from rusd.testing import Cluster, Etcd
 from tests.control.page.queries import api_of, saved_html
 from tests.control.targets import JsonClient, in_loop
 from tests.support.client import Client
@@ -70,10 +72,10 @@ def test_a_call_is_failed_until_one_click_clears_the_fault(tab, server, connect)
     find(
         tab,
         ".lines",
-        r'etcd.fail("KV/Put", "request timed out", times=None, key=b"jobs/\xff", client="worker")',
+        r'.fail("KV/Put", "request timed out", times=None, key=b"jobs/\xff", client="worker")',
     )
     tab.get_by_label("Language").select_option("Go")
-    find(tab, ".lines", "etcd.Fail(", "rusdtest.Always()")
+    find(tab, ".lines", "cluster.Fail(" if isinstance(server, Cluster) else "etcd.Fail(", "rusdtest.Always()")
     assert "timed out" in worker.call("KV/Put", rpc_pb2.PutRequest(key=b"jobs/\xff")).details
     other.put(b"jobs/\xff", b"")
     find(tab, ".row", "fault", "error")
@@ -95,7 +97,8 @@ def test_expiring_the_holders_lease_passes_a_lock_on(tab, server, connect):
     press(find(tab, ".items li", "4000000000000001", "of 600 s left", "first"), "Expire")
     assert locked().ok
     find(tab, ".row", "second", "has lock/5")
-    find(tab, ".lines", f"etcd.expire_leases(lease={LEASE})")
+    fixture = "etcd_cluster" if isinstance(server, Cluster) else "etcd"
+    find(tab, ".lines", f'{fixture}.expire_leases(prefix="lock/", client="first")')
 
 
 def test_a_late_unlock_is_not_blamed_and_a_registry_is_not_a_lock(tab, server, connect):
@@ -150,6 +153,122 @@ def test_clearing_faults_ends_an_outage_and_restarts_a_killed_member(tab, server
     tab.get_by_label("Active faults").wait_for(state="detached")
     connect().put(b"k", b"v")
     find(tab, ".row", "put k")
+
+
+def options_of(tab, label):
+    return tab.get_by_label(label, exact=True).locator("option").all_inner_texts()
+
+
+@pytest.mark.hang_seconds(300)
+@pytest.mark.parametrize("kind", ["server", "cluster", "real cluster"])
+def test_the_filter_finds_each_fault_that_the_page_offers_and_its_effects(tab, server, connect, tmp_path):
+    if is_cluster := isinstance(server, Cluster):
+        server.move_leader(0)
+    member, expected = "member0" if is_cluster else "", []
+    connect("bystander").put(b"calm", b"")
+    tab.goto(server.timeline_url)
+
+    def found(*rows):
+        tab.get_by_label("Filter by error").select_option("*")
+        for texts in rows:
+            find(tab, ".row", *texts)
+        expected.extend(rows)
+
+    def clear():
+        press(tab, "Clear faults")
+        tab.get_by_label("Active faults").wait_for(state="detached")
+
+    def select_put(name):
+        tab.get_by_label("Filter by error").select_option("")
+        (client := connect(name)).put(b"job", b"")
+        tab.get_by_label("Filter by client").select_option(name)
+        find(tab, ".row", name, "put job").click()
+        press(tab, "Remove filters")
+        return client
+
+    select_put("first")
+    calls = []  # a call is cancelled once nothing refers to it
+    for number, fault in enumerate(options_of(tab, "Fault")):
+        client = select_put(name := f"caller{number}")
+        tab.get_by_label("Fault", exact=True).select_option(fault)
+        press(tab, "Inject")
+        found(("(test)", "plan a fault", name))
+        calls.append(client.start("KV/Put", rpc_pb2.PutRequest(key=b"job"), timeout=120))
+        found((name, member, "put job", "fault"))
+
+    with ExitStack() as stack:
+
+        def watching(name):
+            stack.enter_context(connect(name).watch()).create(name.encode())
+
+        watching("watcher")
+        press(tab, "Watches")
+        press(find(tab, ".items li", "watcher"), "Break")
+        found(("(test)", "break watches"), ("watcher", member, "the watch of watcher ends", "no leader"))
+
+        (holder := connect("holder")).grant(7, 600)
+        holder.put(b"held", b"", lease=7)
+        press(tab, "Leases")
+        press(find(tab, ".items li", "held"), "Expire")
+        found(("(test)", "expire the leases"), ("(etcd)", "lease 7 of holder ended"))
+        find(tab, ".lines", '.expire_leases(key="held")')
+
+        press(tab, "Faults")
+        effects = {
+            "refused": "the connection is dropped",
+            "down": "connection dropped",
+            "no leader": "no leader",
+        }
+        for number, outage in enumerate(options_of(tab, "Kind of outage")):
+            watching(name := f"victim{number}")
+            tab.get_by_label("Kind of outage").select_option(outage)
+            press(tab, "Start outage")
+            found(
+                ("(test)", f'start the "{outage}" outage'),
+                *[(name, effects[outage])] if outage in effects else [],
+            )
+            clear()
+            found(("(test)", f'end the "{outage}" outage'))
+
+        if is_cluster:
+            server.move_leader(0)
+        watching("last")
+        press(tab, "Kill")
+        found(("last", member, "the connection is dropped"), ("last", "the watch of last ends"))
+        if is_cluster:
+            found(("(test)", "kill member0"), ("(etcd)", f"member{server.leader} is the new leader"))
+        press(tab, "Restart")
+        tab.get_by_label("Active faults").wait_for(state="detached")
+
+    tab.set_viewport_size({"width": 1400, "height": 6000})
+    open_saved(tab, server, tmp_path)
+    found(*expected)
+    assert tab.locator(".row", has_text="put calm").count() == 0
+
+
+def test_a_filter_hides_empty_lanes_and_a_revoked_lease(tab, server, connect):
+    tidy = connect("tidy")
+    tidy.grant(7, 600)
+    tidy.ok("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=7))
+    connect("unlucky").call("KV/Put", rpc_pb2.PutRequest(key=b"x", lease=7))
+    tab.goto(server.timeline_url)
+    find(tab, ".axis", "3 lanes")
+    tab.get_by_label("Filter by error").select_option("*")
+    find(tab, ".axis", "1 of 3 lanes")
+    assert tab.locator(".lanes button").all_inner_texts() == ["unlucky"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the programs")
+def test_a_process_has_one_lane_however_often_it_reconnects(tab, server, connect, tmp_path):
+    for _ in range(3):
+        with Client(server.endpoint) as client:
+            client.put(b"k", b"v")
+            server.outage().end()
+    connect("worker").get(b"k")
+    open_saved(tab, server, tmp_path, "location=test_it.py:7&failure=private")
+    find(tab, ".axis", "3 lanes")
+    find(tab, ".lanes", f"[{os.getpid()}] \u00d73", "worker", "(test)")
+    assert tab.get_by_label("Failure").inner_text().strip() == "Failed at test_it.py:7"
 
 
 def test_filters_and_the_keyboard_work_in_a_small_dark_window(tab, server, connect):

@@ -172,6 +172,79 @@ def test_a_saved_page_has_values_only_on_request_and_never_a_password_or_token(s
         assert secret not in html
 
 
+@pytest.mark.parametrize(
+    "secret",
+    [
+        b"apiVersion: v1\r\ndata:\r\n  a: hunter2\r\nkind: Secret\r\n",
+        b"items:\n- data: {a: hunter2}\n  kind: 'Secret'\n",
+        b'\n{"data": {"a": "hunter2"}, "kind": "Secret"}',
+        b"\xd9\xd9\xf7\xa2\x47hunter2\x40\x44kind\x46Secret",
+    ],
+)
+def test_a_secret_is_hidden_in_any_format(server, connect, secret):
+    connect().put(b"s", secret)
+    for text in (saved_html(server, "values=true"), server.timeline.text(values=True)):
+        assert "hunter" not in text and "68 75" not in text
+
+
+@pytest.mark.full
+def test_the_limit_of_a_saved_page_counts_its_calls(server, connect):
+    client = connect()
+    long_keys = [
+        {"request_put": {"key": b"%d" % number + b"k" * 1000, "value": b"v"}} for number in range(100)
+    ]
+    for _ in range(100):
+        client.ok("KV/Txn", rpc_pb2.TxnRequest(success=long_keys))
+    client.put(b"newest", b"v")
+    assert len(saved_html(server, "values=true")) < 21_000_000
+    data = saved_data(server)
+    assert data["lost"] > 0 and data["lost"] + len(data["entries"]) == 101
+    assert "newest" in data["entries"][0]["details"]["request"] and data["keys"][0]["key"] == "newest"
+
+
+def test_shortened_text_stays_text(server, connect):
+    connect().put(("a" + "ü" * 2000).encode(), ("a" + "世" * 5000).encode())
+    assert "\\x" not in server.timeline.text(values=True)
+    (entry,) = saved_data(server, "values=true")["entries"]
+    assert "\\x" not in entry["request"] + entry["details"]["request"]
+    assert entry["keys"][0][0].encode("latin-1").decode().startswith("aü")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kind", ["cluster", "real cluster"])
+def test_the_effects_of_faults_are_no_entries(server, connect):
+    server.move_leader(0)
+    client = connect("worker")
+    with client.watch() as watch:
+        watch.create(b"k")
+        before, since = len(server.timeline), server.timeline.last_number
+        server.kill(0)
+        leader = server.leader
+    assert (len(server.timeline), server.timeline.last_number) == (before + 1, since + 1)
+    (call,) = [entry for entry in server.timeline.json() if entry["kind"] == "call"]
+    assert (call["applied"], call["error"]) == (True, "connection dropped")
+    effects = saved_data(server, f"since={since}")["effects"]
+    assert [(each.get("client"), each["member"], each["request"]) for each in effects[:2]] == [
+        ("worker", "member0", "the connection is dropped"),
+        ("worker", "member0", "the watch of k ends"),
+    ]
+    assert f"member{leader} is the new leader" in [each["request"] for each in effects]
+    server.clear_calls()
+    assert query(server, "entries", after=0, effects_after=0)["effects"] == []
+
+
+def test_a_broken_stream_has_its_error_on_its_requests(server, connect):
+    with connect().watch() as watch:
+        for key in (b"a", b"b"):
+            watch.create(key)
+        server.break_watches("no leader")
+    lines = server.timeline.text().splitlines()
+    assert [line.endswith('later ended with "no leader"') for line in lines] == [True, True, False]
+    (effect,) = query(server, "entries", after=0, effects_after=0)["effects"]
+    assert (effect["request"], effect["outcome"]) == ("the watches of a and 1 more end", 'error "no leader"')
+    assert query(server, "entries", after=0, effects_after=effect["index"])["effects"] == []
+
+
 @pytest.mark.parametrize("parameters", ["value=true", "values=yes", "since=-1"])
 def test_a_wrong_parameter_is_explained(server, parameters):
     status, text = api_of(server)(f"/timeline.html?{parameters}")
@@ -262,4 +335,4 @@ def test_the_size_of_the_saved_histories_is_limited(server):
     for letter in b"abcde":
         server.put(bytes([letter]) + bytes(1_000_000), "")  # JSON needs six characters for each null byte
     data = saved_data(server)
-    assert (len(data["keys"]), data["hasAllKeys"]) == (4, False)
+    assert (len(data["keys"]), data["hasAllKeys"]) == (3, False)

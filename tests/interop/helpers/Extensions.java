@@ -74,17 +74,17 @@ class Extensions {
 
         @Test
         void aManualStartCannotSkip() {
-            assertThrows(IllegalStateException.class, EtcdCluster.of(3)::start);
+            assertThrows(IllegalStateException.class, EtcdCluster.of(3, "--tls")::start);
         }
     }
 
     @TestInstance(TestInstance.Lifecycle.PER_CLASS)
     static class ClusterTest {
-        @RegisterExtension static final Etcd etcd = EtcdCluster.of(3);
+        @RegisterExtension static final Etcd etcd = EtcdCluster.of(3, "--tls");
         final String url = CompletableFuture.supplyAsync(etcd::url).join(); // wraps exceptions, as Spring does
 
         @Test
-        void needsAClusterInItsConstructor() {
+        void needsTlsInItsConstructor() {
             fail("must be skipped");
         }
     }

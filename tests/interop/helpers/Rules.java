@@ -66,10 +66,10 @@ public class Rules {
     }
 
     public static class ClusterTest {
-        @Rule public final Etcd etcd = EtcdCluster.of(3);
+        @Rule public final Etcd etcd = EtcdCluster.of(3, "--tls");
 
         @Test
-        public void needsACluster() {
+        public void needsTls() {
             fail("must be skipped");
         }
     }
