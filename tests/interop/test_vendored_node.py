@@ -71,7 +71,7 @@ def test_the_example_installs_its_server_and_passes(tmp_path: Path, node_folder:
     path = f"{prepare.python_with(prepare.UV).parent}{os.pathsep}{os.environ['PATH']}"
     variables = {"RUSD_BIN": "", "RUSD_CACHE_DIR": str(tmp_path / "cache"), "PATH": path}
     command = [program("node"), "--test", "--test-reporter=tap"]
-    for binary, skipped in ("", 0), (str(etcd_binary()), 2):
+    for binary, skipped in ("", 0), (str(etcd_binary()), 1):
         results = run(command, folder=example, extra=variables | {"RUSD_ETCD_BINARY": binary})
         assert (len(results), sum("# SKIP" in line for line in results)) == (4, skipped)
 
