@@ -225,7 +225,16 @@ class Faults:
 
     def observe_leadership(self, replica: Replica) -> Callable[[], None] | None:
         """Return a callback for each change of a member's ``replica``, or None for a single server."""
-        return (lambda: self.note_leader(replica.term) if replica.is_leader else None) if self._name else None
+        core, seen = replica.core, None
+
+        def observe() -> None:  # it runs several times for each write, so it only compares two references
+            nonlocal seen
+            if core.status is not seen:
+                seen = core.status
+                if replica.is_leader:
+                    self.note_leader(replica.term)
+
+        return observe if self._name else None
 
     @contextmanager
     def noting_write(self, action: str, keys: KeyRange) -> Iterator[list[int]]:

@@ -42,7 +42,7 @@ SHOWN_LINES = 200
 _running = StashKey[dict[Any, int]]()
 """Maps each running server to the number of the last timeline entry from earlier tests."""
 
-_shared = StashKey["Member"]()
+_shared = StashKey[object]()
 """The server of ``etcd_session``."""
 
 _shared_log: StashKey[RecentLines] = StashKey()
@@ -393,7 +393,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     running = stash[_running]
     for server in running:
         running[server] = server.timeline.test_began = server.timeline.last_number
-        if server is stash.get(_shared, None) and server.log:  # reading it fetches a real etcd's new lines
+        is_shared = server is stash.get(_shared, None)
+        if is_shared and server.log:  # reading it fetches a real etcd's new lines
             stash[_shared_log].clear()
 
 
