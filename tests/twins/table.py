@@ -341,6 +341,7 @@ NOT_FAULTS = {
     # They set up a test, or clean up after it.
     "clear_calls", "clear_faults", "configure", "explore", "ignore_hint", "take_hints",
     # They are for the kit's own code.
+    "find_death", "refresh_leader", "set_paused",
     "copy_disk", "follows", "hand_over", "known_voters", "launch", "plan_crash", "restart_with", "start",
     "start_soon", "stop", "unmet", "wait_serving", "make_routes", "saved_page", "status",
 }  # fmt: skip
