@@ -11,4 +11,5 @@ from rusd.old_paths import MOVED
 
 @pytest.mark.parametrize("old", [path for path in MOVED if path.startswith("rusd.chaos.")])
 def test_an_old_path_works_in_a_checkout(old: str) -> None:
-    assert import_module(old.removeprefix("rusd.")) is import_module(MOVED[old].removeprefix("rusd."))
+    current = MOVED[old].replace("rusd.chaos.", "chaos.")  # unless it has left the package
+    assert import_module(old.removeprefix("rusd.")) is import_module(current)
