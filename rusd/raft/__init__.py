@@ -4,6 +4,7 @@
 * What a follower does with a conflicting entry: ``Replication.take_entries`` in ``replication.py``.
 * When a write is durable, when it is answered, and what continues while the disk hangs:
   ``rusd/member/replica/write_loop.py``.
+* One election and one write, line by line: ``docs/raft-walks.md``.
 * All of Raft: begin at ``state.py``, and follow the order below.
 
 The cluster keeps working while a majority of its servers is up.  Once an entry is
@@ -39,25 +40,25 @@ These words have the same meaning in all modules:
     The unit of time.  The caller decides how long a tick is, because the package has no
     clock.
 
-Read the modules in this order, which begins as figure 2 does:
+Each rule of Raft is one method, so that a test can override it and show what goes wrong without it
+(``docs/raft.md`` lists these tests).  That is why ``Node`` inherits all rules, from a chain of classes.  Each
+class has its own module, and extends the one below it.  Read the modules in the order of the numbers::
 
-1. ``state``: the fields of a node with their names in figure 2, their invariants, and the
-   messages that wait for the disk
-2. ``elections``: votes, timeouts, leadership transfer (§5.2)
-3. ``replication``: AppendEntries, the commit rule, snapshots (§5.3, §5.4, §7)
-4. ``progress``: what a leader knows about one peer
-5. ``node``: the class ``Node``, which combines all of this, and how to use it
-6. ``reads``: linearizable reads that need no log entry (§8)
-7. ``membership``: which replicas belong to the cluster, and how that changes (§6)
-8. ``pairs``: two entries that must stay together.  It is not part of Raft, and may be skipped
+    class            its part of figure 2                     what it uses
+    5  Node          "All Servers"; a client's write          all classes below it
+       │
+    2  Elections     RequestVote; "Followers"; "Candidates"   Replication, to lead; Reads, to drop them
+       │
+    6  Reads         none: linearizable reads (§8)            Replication's heartbeats
+       │
+    3  Replication   AppendEntries; "Leaders"                 Membership; one Progress (4) for each peer
+       │
+    7  Membership    none: which replicas vote (§6)           State's log, which holds the configuration
+       │
+    1  State         "State"                                  Log, the entries in memory
 
 Look up the other modules as needed: ``messages`` (the data types, from ``Entry`` to ``Ready``),
-``log`` (the part of the log that is in memory), ``quorum`` (majorities) and ``errors``.
-
-Each rule of Raft is one method.  A test can override a single rule in a subclass of
-``Node`` and show what goes wrong without the rule.  That is why ``Node`` has all rules as
-its own methods: it inherits them from a chain of classes, one in each of these
-modules except ``progress``.  ``docs/raft.md`` lists the rules together with these tests.
+``quorum`` (majorities) and ``errors``.
 """
 
 from __future__ import annotations

@@ -312,10 +312,11 @@ class Elections(Reads):
 
     def on_vote_request(self, message: Message) -> None:
         """Answer a vote request (figure 2, RequestVote) or a PreVote request (thesis 9.6)."""
+        last_index, last_term = message.index, message.log_term  # of the candidate's log
         pre = message.type is MessageType.REQUEST_PRE_VOTE
         # A PreVote request asks about a future term, in which this replica has not voted yet.
         free = message.term > self.term if pre else self.may_vote_for(message.from_)
-        granted = free and self.is_up_to_date(message.log_term, message.index)
+        granted = free and self.is_up_to_date(last_term, last_index)
         if granted and not pre:
             assert message.term == self.term, "a vote is for the current term"
             self.vote = message.from_

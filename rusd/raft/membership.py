@@ -16,7 +16,7 @@ and 3 are in :meth:`Membership.may_change_configuration`.
 A configuration entry contains the whole new configuration, not only the difference.  So the
 last configuration entry in the log is enough to know the current configuration.
 
-Previous module: ``reads``.  Next: ``pairs``, which is not part of Raft and may be skipped.
+This is the last module to read.  Previous: ``reads``.
 """
 
 from __future__ import annotations

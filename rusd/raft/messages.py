@@ -46,8 +46,8 @@ class Entry:
         term: The term of the leader that created the entry.
         index: The entry's position in the log.  The first entry has index 1.
         type: The kind of its content.
-        data: The content.  The node never reads a ``NORMAL`` entry's data.  A ``CONFIGURATION`` entry's
-            data is decoded by :func:`rusd.raft.membership.decode_configuration`.
+        data: The content.  Raft's rules never read a ``NORMAL`` entry's data, but a new leader passes that of
+            its last entry to ``Node.sequel``.  :func:`decode_configuration` reads a ``CONFIGURATION`` entry.
     """
 
     __slots__ = ("data", "index", "term", "type")

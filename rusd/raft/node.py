@@ -36,9 +36,11 @@ Previous module: ``progress``.  Next: ``reads``.
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Final
 
 from rusd.base.compiling import mypyc_attr
+from rusd.raft.elections import Elections
 from rusd.raft.errors import (
     ChangeRefused,
     ContractError,
@@ -59,7 +61,6 @@ from rusd.raft.messages import (
     Ready,
     Snapshot,
 )
-from rusd.raft.pairs import Pairs
 from rusd.raft.state import NOBODY, Options, ReplicationLimits, Role
 
 DEFAULT_LIMITS = ReplicationLimits()
@@ -70,7 +71,7 @@ _NORMAL: Final = EntryType.NORMAL
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Node(Pairs):
+class Node(Elections):
     """The Raft algorithm for one replica.
 
     The caller calls :meth:`tick` at regular intervals, :meth:`step` for each message from a peer,
@@ -234,6 +235,7 @@ class Node(Pairs):
         return entry.term, entry.index
 
     def _admit(self, size: int) -> None:
+        """Refuse a proposal of ``size`` bytes, or add it to the uncommitted total."""
         if self.role is not _LEADER:
             raise NotLeader(self.leader_id)
         if self._transfer_target:
@@ -468,3 +470,35 @@ class Node(Pairs):
         for holds, what in self._invariants(self.configuration):
             if not holds:
                 raise InvariantViolation(f"replica {self.id:x}: {what}")
+
+    # -- pairs of entries: not part of Raft, so a student may stop here -------------------
+    #
+    # The server replaces a role's permission with two entries: a revocation, and then a grant
+    # (``rusd/store/state/replacement.py``).  No other entry may come between them, or the role would lack the
+    # permission for a while.  A leader appends both entries at once.  But a message or a write to disk can
+    # end between them, so the log of the next leader may end with the first one.
+
+    sequel: Callable[[bytes], bytes] | None = None
+    """A function that the caller sets if some entries come in pairs.  It gets the data of a normal entry,
+    and returns that of the entry that must directly follow it, or b"".
+    """
+
+    def propose_pair(self, first: bytes, second: bytes) -> None:
+        """Append two entries or none.  ``second`` is the :attr:`sequel` of ``first``.
+
+        Raises the same exceptions as :meth:`propose`.
+        """
+        self._admit(len(first) + len(second))
+        for data in (first, second):
+            self.log.append(Entry(self.term, self.log.last_index + 1, _NORMAL, data))
+
+    def start_replicating(self) -> None:
+        """Also append the :attr:`sequel` of the last entry, before the new leader's blank entry."""
+        super().start_replicating()
+        last = self.log.last_index
+        if self.sequel is None or last == self.log.base_index:
+            return
+        entry = self.log.slice(last, last)[0]
+        data = self.sequel(entry.data) if entry.type == _NORMAL else b""
+        if data:
+            self.append_entries([Entry(self.term, last + 1, _NORMAL, data)])

@@ -192,15 +192,17 @@ class Replication(Membership):
             return
         progress.active = True
         if message.reject:
+            rejected_prev_index = message.index
             # The last index at which the logs can match, judging by the terms of their entries.
             agreed = self.log.last_at_or_below_term(message.reject_hint, message.log_term)
-            progress.rejected(message.index, agreed)
+            progress.rejected(rejected_prev_index, agreed)
             return
-        if message.index > self.log.last_index:
+        match_index = message.index
+        if match_index > self.log.last_index:
             raise InvariantViolation(
-                f"{message.from_:x} acknowledged entry {message.index}, which was never sent"
+                f"{message.from_:x} acknowledged entry {match_index}, which was never sent"
             )
-        progress.acknowledged(message.index, self.log.base_index)
+        progress.acknowledged(match_index, self.log.base_index)
         self.advance_commit_index()
 
     def on_heartbeat_response(self, message: Message) -> None:
@@ -288,21 +290,23 @@ class Replication(Membership):
         the same as in the leader's log.  The reason is that each of them has passed the same
         check when it was appended.  The paper calls this the log matching property.
         """
-        return self.log.holds(message.index, message.log_term)
+        prev_index, prev_term = message.index, message.log_term
+        return self.log.holds(prev_index, prev_term)
 
     def on_append_entries(self, message: Message) -> None:
         """Handle an append from the leader (figure 2, AppendEntries, rules 2 to 5)."""
         assert self.leader_id == message.from_, "entries are taken only from the leader"
-        if message.index < self.commit_index:
+        prev_index = message.index
+        if prev_index < self.commit_index:
             # Committed entries are the same in all logs, so the check is not needed.  It might not even
-            # be possible, because the entry at message.index may have been dropped from memory.
+            # be possible, because the entry at prev_index may have been dropped from memory.
             self._accept(message.from_, self.commit_index)
             return
         if not self.passes_consistency_check(message):
             self._reject(message)
             return
         self.take_entries(message)
-        last_new = message.index + len(message.entries)
+        last_new = prev_index + len(message.entries)
         self.commit_to(min(message.commit, last_new))  # min(leaderCommit, index of last new entry)
         self._accept(message.from_, last_new)
 
@@ -336,6 +340,7 @@ class Replication(Membership):
 
     def on_heartbeat(self, message: Message) -> None:
         """Handle a heartbeat from the leader: commit up to ``message.commit``, and answer."""
+        read_round = message.index
         self.commit_to(message.commit)
         self.send(
             Message(
@@ -343,7 +348,7 @@ class Replication(Membership):
                 from_=self.id,
                 to=message.from_,
                 term=self.term,
-                index=message.index,
+                index=read_round,
             )
         )
 
@@ -385,14 +390,15 @@ class Replication(Membership):
         )
 
     def _reject(self, message: Message) -> None:
-        hint = self.log.last_at_or_below_term(message.index, message.log_term)
+        prev_index, prev_term = message.index, message.log_term
+        hint = self.log.last_at_or_below_term(prev_index, prev_term)
         self.send(
             Message(
                 type=MessageType.APPEND_RESPONSE,
                 from_=self.id,
                 to=message.from_,
                 term=self.term,
-                index=message.index,
+                index=prev_index,
                 reject=True,
                 reject_hint=hint,
                 log_term=self.log.term(hint) or 0,
