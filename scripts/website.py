@@ -171,7 +171,9 @@ class Source:
             if text.endswith(".md"):
                 text = self._titles.get(self._place(path), text)
             name = _NAME.fullmatch(match["text"])
-            if name and path.endswith(".py") and (line := definitions(CHECKOUT / path).get(name[1])):
+            if path.endswith(".py") and re.fullmatch(r"L\d+", anchor):
+                anchor = f"__codelineno-0-{anchor[1:]}"
+            elif name and path.endswith(".py") and (line := definitions(CHECKOUT / path).get(name[1])):
                 anchor = f"__codelineno-0-{line}"
             return f"[{text}]({place}{'#' if anchor else ''}{anchor})"
 

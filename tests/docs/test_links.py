@@ -60,7 +60,9 @@ def test_links_lead_somewhere(page: Path) -> None:
         path, _, anchor = target.partition("#")
         there = (page.parent / path).resolve() if path else page
         assert there.exists(), target
-        if anchor:
+        if re.fullmatch(r"L\d+", anchor):
+            assert int(anchor[1:]) <= len(there.read_text().splitlines()), target
+        elif anchor:
             assert anchor in anchors(there), target
 
 

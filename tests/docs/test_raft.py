@@ -11,10 +11,12 @@ from pathlib import Path
 import attrs
 import pytest
 
+import rusd.raft
 from rusd.raft import Configuration, Message, MessageType, Node, Progress, Snapshot
 from rusd.teaching.learn.lesson import NO_RULE, lessons, parse
 from rusd.teaching.learn.player import Player, play
 from rusd.teaching.learn.terminal import Painter
+from scripts import walks
 from tests.raft.breaking import find
 from tests.raft.builders import make_node
 
@@ -169,3 +171,21 @@ def test_the_commands_for_what_if_run() -> None:
         for line in [*state, "timeout a"]:
             player.run(line)
         assert player.run(command), command
+
+
+def test_the_walks_show_what_the_nodes_do_now() -> None:
+    page = walks.PAGE.read_text()
+    assert walks.updated(page) == page, "run: python -m scripts.walks"
+    assert set(re.findall(r"- \[`\w+\.(\w+)`\]", page)) == walks.SHOWN
+
+
+def test_a_change_in_the_walks_links_to_the_line_that_makes_it() -> None:
+    changes = re.findall(r"\*\*\[(?:log\.)?(\w+).*\]\(\.\./(.+)#L(\d+)\)", walks.PAGE.read_text())
+    assert len(changes) > 10
+    for field, path, number in changes:
+        assert re.search(rf"self\.{field} \+?= ", (ROOT / path).read_text().splitlines()[int(number) - 1])
+
+
+def test_the_diagram_shows_the_chain_of_classes() -> None:
+    shown = re.findall(r"^ +\d  (\w+) ", rusd.raft.__doc__, re.MULTILINE)
+    assert shown == [each.__name__ for each in Node.__mro__[:-1]]
