@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import aclosing
 from datetime import timedelta
+from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -80,6 +81,24 @@ class SyncPolicy:
             self._slow_in_a_row = self._slow_in_a_row + 1 if seconds >= FAST_SYNC_SECONDS else 0
 
 
+class _State(Enum):
+    """Which thread has the log file.  A batch that finishes within ``write()`` leaves the state at IDLE.
+
+    from     to       when
+    IDLE     LATE     ``write()`` stops waiting for the standby thread
+    LATE     IDLE     that batch is durable
+    IDLE     WORKER   ``run()`` gives a worker thread a job, or a batch that had to wait
+    WORKER   IDLE     the worker has finished
+    """
+
+    IDLE = "none, so the event loop may use it"
+    LATE = "the standby thread"
+    WORKER = "a worker thread"
+
+
+_IDLE: Final = _State.IDLE  # in Python 3.11, an enum member costs as much as a call
+
+
 class LogWriter:
     """Writes the batches of one replica to the log file.
 
@@ -107,15 +126,14 @@ class LogWriter:
         self._persisted = persisted
         self._policy = policy
         self._work = Signal()  # wakes run()
-        self._unwritten: Ready | None = None
-        self._late: Ready | None = None  # the standby thread is still writing this batch
-        self._disk_was_shared = False  # when the latest batch began
+        self._state: _State = _IDLE
+        self._batch: Ready | None = None  # write() has returned False for it, and it is not durable yet
         self._jobs: list[_Job] = []
-        self._thread_has_log = False  # if True, the event loop must not use the log file
         self._streak = Streak()
         self._batch_number = 0
         self._batch_seconds = 0.0  # how long the last batch took
         self._last_sync_seconds = 0.0
+        self._disk_was_shared = False  # when the latest batch began
         self._space_error: OSError | None = None  # left by the thread, for the event loop to log
         self.sync_seconds = Histogram(doubling(0.001, 14))
         self.write_seconds = Histogram(doubling(0.001, 14))
@@ -136,7 +154,7 @@ class LogWriter:
     @property
     def is_busy(self) -> bool:
         """Whether a background thread is using the log."""
-        return self._thread_has_log
+        return self._state is not _IDLE
 
     def expects_batch(self) -> bool:
         """Return whether batches are arriving in quick succession and none is currently being written."""
@@ -154,7 +172,7 @@ class LogWriter:
         if ready.entries:
             self._streak.extend(now)
         # Jobs go first, because busy clients always have another batch.
-        if self._thread_has_log or self._jobs:
+        if self._state is not _IDLE or self._jobs:
             return self._leave_to_run(ready)
         self._disk_was_shared = self._is_disk_busy(ready)
         is_inline = self._policy.inline(now, disk_is_shared=self._disk_was_shared)
@@ -162,7 +180,7 @@ class LogWriter:
         try:
             if standby is not None and seconds is not None:  # a real disk
                 if not standby.call(partial(self._write_batch, ready), seconds if is_inline else 0.0):
-                    self._late, self._thread_has_log = ready, True
+                    self._state, self._batch = _State.LATE, ready
                     return False
             elif is_inline and seconds is None:  # a disk that can't hang, such as one in memory
                 self._write_batch(ready)
@@ -174,7 +192,7 @@ class LogWriter:
         return True
 
     def _leave_to_run(self, ready: Ready) -> bool:
-        self._unwritten = ready
+        self._batch = ready
         self._work.set()
         return False
 
@@ -244,38 +262,39 @@ class LogWriter:
                 await standby.finish()
             except (OSError, WalFailedError) as error:
                 raise self._fail(error) from error
-            ready, self._late, self._thread_has_log = self._late, None, False
-            assert ready is not None
+            self._state = _IDLE
             if self._jobs:
                 self._work.set()
-            self._note_batch(self._clock.monotonic())
-            self._persisted(ready)
+            self._finish_batch()
+
+    def _finish_batch(self) -> None:
+        ready, self._batch = self._batch, None
+        assert ready is not None
+        self._note_batch(self._clock.monotonic())
+        self._persisted(ready)
 
     async def _serve(self) -> None:
         while True:
             await self._work.wait()
-            while self._late is None and (self._unwritten is not None or self._jobs):
+            while self._state is _IDLE and (self._batch is not None or self._jobs):
                 await self._do_next()
 
     async def _do_next(self) -> None:
         """Do one job or batch.  Even if cancelled, this waits until the thread is done with the log file."""
-        ready: Ready | None = None
-        self._thread_has_log = True
+        ready = None if self._jobs else self._batch  # jobs go first, as in write()
+        self._state = _State.WORKER
         try:
-            if self._jobs:  # first, as in write()
+            if ready is None:
                 await self._do(self._jobs.pop(0))
             else:
-                ready, self._unwritten = self._unwritten, None
-                assert ready is not None
                 self._disk_was_shared = self._is_disk_busy(ready)
                 await self._threads.run(self._write_batch, ready)
         except (OSError, WalFailedError) as error:
             raise self._fail(error) from error
         finally:
-            self._thread_has_log = False
+            self._state = _IDLE
         if ready is not None:
-            self._note_batch(self._clock.monotonic())
-            self._persisted(ready)
+            self._finish_batch()
 
     async def _do(self, job: _Job) -> None:
         try:
