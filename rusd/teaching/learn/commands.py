@@ -38,6 +38,7 @@ _PLACEHOLDERS = {  # the pattern for each word in capitals, and an example
 _COMMON_WORDS = frozenset(
     {"a", "as", "at", "does", "from", "has", "have", "in", "is", "not", "the", "to", "until"}
 )
+_LAB_WORDS = {"kill": "crash", "cut": "disconnect", "heal": "reconnect", "put": "write", "get": "read"}
 GIVEN, START = "given", "start"
 
 
@@ -94,10 +95,10 @@ class _NoPhraseError(CommandError):
 
 def _correction(phrases: Sequence[Phrase[T]], words: str, kind: str) -> str:
     """Return an error message that suggests valid alternatives to ``words``."""
-    similar = []
+    similar, meant = [], [_LAB_WORDS.get(word.lower(), word) for word in words.split()]
     for phrase in phrases:
         keywords = set(phrase.pattern.split()) - _PLACEHOLDERS.keys() - _COMMON_WORDS
-        if any(get_close_matches(word, keywords, n=1, cutoff=0.7) for word in words.split()):
+        if any(get_close_matches(word, keywords, n=1, cutoff=0.7) for word in meant):
             similar.append(phrase)
     if not similar:
         return f"`{words}` is not a {kind}. Valid examples: {_quoted(phrases)}"

@@ -11,6 +11,7 @@ const NARROW = 54; // px, the width of a column with a short text
 const NARROWEST = 30; // px, enough for a term and one letter
 const WIDE = 122;
 const PROGRESS = 76; // px, the width of the columns nextIndex and matchIndex
+const SETUP = 64; // px, the width of the column that stands for a cluster's first entries
 const BAR_ENTRIES = 1000;
 
 export function Logs({ app }) {
@@ -30,12 +31,13 @@ export function Logs({ app }) {
   const isFast = measure(speed.current, last, app.runs);
   const label = width < 560 ? 76 : Math.min(170, (width < 700 ? 90 : 110) + 10 * Math.max(0, ...members.map(({ name }) => name.length)));
   const progress = width >= 560 && app.has.progress && (leaders(state)[0]?.progress ?? {});
-  const room = width - label - (progress ? 2 * PROGRESS : 0);
   const blame = blamed(state);
+  const setup = wantedBack === null && !blame.index ? Math.max(0, ...members.map(setupEntries)) : 0;
+  const room = width - label - (progress ? 2 * PROGRESS : 0) - (setup ? SETUP : 0);
   // Keep a blamed entry in view, until the reader pages through the logs.
   const isHidden = wantedBack === null && blame.index < choose(members, last, last, room).first;
   const back = isHidden ? last - blame.index : wantedBack < last ? (wantedBack ?? 0) : 0; // logs are shorter in the past
-  const shown = choose(members, last - back, last, room);
+  const shown = choose(members, last - back, last, room, setup);
   return html`
     <div class="logs" ref=${box}>
       <header>
@@ -51,24 +53,36 @@ export function Logs({ app }) {
       </header>
       ${width > 0 && (isFast
         ? html`<${Bars} members=${members} last=${last} />`
-        : html`<${Cells} app=${app} members=${members} label=${label} progress=${progress} ...${shown} />`)}
+        : html`<${Cells} app=${app} members=${members} label=${label} progress=${progress} ...${shown}
+            setup=${shown.first === setup + 1 ? setup : 0} />`)}
     </div>`;
 }
 
+/** The number of committed entries with which a real cluster has set itself up, before any write or new leader. */
+function setupEntries({ log, commit }) {
+  let found = 0;
+  for (let index = 1; index <= commit; index++) {
+    const kind = log.at(index)?.[2] ?? "write";
+    if (kind === "system") found = index;
+    else if (found || kind === "write") break;
+  }
+  return found;
+}
+
 /**
- * Choose the columns that fit into `room`, the last of which is `end`.  Returns the index of the first one, and
+ * Choose the columns that fit into `room`, after `setup` and up to `end`.  Returns the index of the first one, and
  * the widths of all.  Short logs leave room for entries to come.
  */
-function choose(members, end, last, room) {
+function choose(members, end, last, room, setup = 0) {
   // Narrower columns are better than hidden ones, as for the twelve entries of the paper's figure 7.
-  if (end === last && last * NARROW > room && last * NARROWEST <= room) {
+  if (!setup && end === last && last * NARROW > room && last * NARROWEST <= room) {
     const sizes = Array.from({ length: last }, (_, place) => columnWidth(members, place + 1, 0));
     if (sizes.every((size) => size <= widthOfText(1))) return { first: 1, columns: sizes.map(() => Math.floor(room / last)) };
   }
   const columns = [];
   let first = end + 1;
   let used = 0;
-  while (first > 1) {
+  while (first > setup + 1) {
     const size = columnWidth(members, first - 1);
     if (used + size > room && columns.length > 0) break;
     columns.unshift(size);
@@ -122,17 +136,18 @@ function Key({ hasSnapshot, blame }) {
 }
 
 /** `progress` is what the newest leader believes about the others, or false if there is no room for it. */
-function Cells({ app, members, first, columns, label, progress }) {
+function Cells({ app, members, first, columns, label, progress, setup }) {
   const beliefs = progress ? ["nextIndex", "matchIndex"] : [];
   const blame = blamed(app.player.state);
   const indexes = columns.map((_, place) => first + place);
   return html`
-    <table class=${columns[0] < NARROW ? "dense" : ""} style="width: ${columns.reduce((sum, size) => sum + size, label + beliefs.length * PROGRESS)}px">
+    <table class=${columns[0] < NARROW ? "dense" : ""} style="width: ${columns.reduce((sum, size) => sum + size, label + beliefs.length * PROGRESS + (setup ? SETUP : 0))}px">
       <thead>
         <tr>
           <th scope="col" style="width: ${label}px"><span class="unseen">Member</span></th>
           ${beliefs.map((name) => html`
             <th key=${name} scope="col" style="width: ${PROGRESS}px" title="The leader's ${name} for this member">${name}</th>`)}
+          ${setup > 0 && html`<th scope="col" style="width: ${SETUP}px">1–${setup}</th>`}
           ${indexes.map((index, place) => html`
             <th key=${index} scope="col" class=${index === blame.index ? "blamed" : ""} style="width: ${columns[place]}px">${index}</th>`)}
         </tr>
@@ -142,6 +157,7 @@ function Cells({ app, members, first, columns, label, progress }) {
           <tr key=${member.id} class="${member.state} ${blame.member === member.id ? "blamed" : ""}">
             <th scope="row"><${Label} app=${app} member=${member} /></th>
             ${beliefs.map((name, place) => html`<td key=${name} class="belief">${progress[member.id]?.[place]}</td>`)}
+            ${setup > 0 && html`<td>${member.log.last >= setup && html`<i class="entry setup" title=${MEANINGS.setup}>setup</i>`}</td>`}
             ${indexes.map((index) => html`<td key=${index}><${Entry} member=${member} index=${index} blame=${blame} /></td>`)}
           </tr>`)}
       </tbody>
@@ -187,6 +203,7 @@ function shortText([, text, kind]) {
 }
 
 const MEANINGS = {
+  setup: "The entries with which the cluster has set itself up. Press ‹ to see them.",
   memory: "only in memory",
   durable: "on disk, not known to be committed",
   committed: "committed",

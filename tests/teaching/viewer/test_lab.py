@@ -95,6 +95,17 @@ def test_a_leader_that_is_cut_off_is_replaced(tab: Page, lab: Lab) -> None:
     assert tab.evaluate("document.documentElement.scrollHeight") == 640
 
 
+def test_the_first_write_is_the_first_entry_that_is_shown(tab: Page, lab: Lab) -> None:
+    tab.goto(lab.url)
+    logs = tab.get_by_role("region", name="Logs")
+    logs.get_by_role("columnheader", name=re.compile(r"^1–1\d$")).wait_for()  # noqa: RUF001
+    tab.get_by_role("button", name="Write", exact=True).click()
+    logs.get_by_title("greeting=hello (committed and applied)").nth(4).wait_for()
+    assert logs.locator("tbody tr").first.locator(".entry span").all_inner_texts() == ["greeting=hello"]
+    logs.get_by_role("button", name="Earlier entries").click()
+    logs.get_by_text("sys", exact=True).first.wait_for()
+
+
 def test_a_message_can_be_read_and_dropped(tab: Page, lab: Lab) -> None:
     tab.goto(lab.url)
     leader(tab)
