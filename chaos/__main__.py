@@ -24,6 +24,7 @@ from pathlib import Path
 import attrs
 
 from rusd.base.arguments import Parser
+from rusd.base.groups import leaves
 
 from . import history
 from .checkers.judge import Verdict, judge
@@ -584,11 +585,8 @@ def _reason(error: BaseException, progress: Progress) -> str:
 
 
 def _full_disk(error: BaseException) -> OSError | None:
-    if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, map(_full_disk, error.exceptions)), None)
-    if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-        return error
-    return None
+    codes = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+    return next((each for each in leaves(error) if isinstance(each, OSError) and each.errno in codes), None)
 
 
 def _check(file: Path) -> int:

@@ -13,7 +13,6 @@ import socket
 import stat
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -33,6 +32,7 @@ from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
 from rusd.server.ready_file import write_ready_file
 from rusd.testing import ListSink
+from tests.support.waiting import eventually
 
 DEADLINE = 120.0  # only a test that hangs takes this long, even on a busy machine
 LOG = make_logger(ListSink(), RealClock())
@@ -69,12 +69,8 @@ def wait_for_ready_file(
     path: Path, process: subprocess.Popen[Any], log_path: Path | None = None
 ) -> dict[str, Any]:
     """Wait for the ready file, and return its contents."""
-    deadline = time.monotonic() + DEADLINE
-    while not path.exists():
-        log = log_path.read_text() if log_path else ""
-        assert process.poll() is None, log
-        assert time.monotonic() < deadline, log
-        time.sleep(0.01)
+    eventually(lambda: path.exists() or process.poll() is not None, "the server is ready", DEADLINE)
+    assert path.exists(), log_path.read_text() if log_path else ""
     ready: dict[str, Any] = json.loads(path.read_text())
     return ready
 
@@ -386,10 +382,7 @@ def test_a_second_signal_does_not_wait_for_clients(tmp_path: Path) -> None:
         silent.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0")
         assert silent.recv(100)
         server.process.send_signal(signal.SIGTERM)
-        deadline = time.monotonic() + DEADLINE
-        while not server.log("received signal; shutting down"):
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        eventually(lambda: server.log("received signal; shutting down"), "the shutdown begins")
         assert server.end(signal.SIGINT) == -signal.SIGTERM  # it is killed by the first signal
 
 
@@ -655,13 +648,10 @@ def test_the_init_daemon_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyP
 def test_signals_change_the_log_level(tmp_path: Path) -> None:
     with running(tmp_path, "--log-level=error") as server:
         put = urllib.request.Request(server.ready["client_urls"][0] + "/v3/kv/put", b'{"key":"aw=="}')
-        deadline = time.monotonic() + DEADLINE
         urllib.request.urlopen(put, timeout=DEADLINE).close()
         for changes, number in enumerate((signal.SIGUSR1, signal.SIGUSR2), 1):
             server.process.send_signal(number)
-            while len(server.log("changed log level")) < changes:
-                assert server.process.poll() is None and time.monotonic() < deadline
-                time.sleep(0.01)
+            eventually(lambda n=changes: len(server.log("changed log level")) >= n, "the level changes")
             urllib.request.urlopen(put, timeout=DEADLINE).close()
         server.end(signal.SIGTERM)
         assert [line["log-level"] for line in server.log("changed log level")] == ["debug", "error"]

@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from etcdpb import rpc_pb2
-from tests.support.client import Client, WatchStream, eventually
+from tests.support.client import Client, WatchStream
 from tests.support.processes import Server, kind_under_test
+from tests.support.waiting import eventually
 
 ALL_KEYS = {"key": b"\x00", "range_end": b"\x00"}
 DELETE = 1

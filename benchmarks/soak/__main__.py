@@ -20,6 +20,7 @@ from benchmarks.servers import BenchmarkError, Subject, compiled, etcd, rusd
 from benchmarks.soak.cluster import ScriptedCluster, Usage
 from benchmarks.soak.load import Load, call
 from etcdpb import rpc_pb2
+from rusd.base.groups import leaves
 
 ROOT = Path(__file__).resolve().parents[2]
 TABLE = "One member"
@@ -105,10 +106,7 @@ def soak(subject: Subject, options: argparse.Namespace) -> str:
             cluster.run("start", str(SIZE))
             rounds = trio.run(play, cluster, load, options.minutes * 60)
         except BaseExceptionGroup as group:
-            first: BaseException = group
-            while isinstance(first, BaseExceptionGroup):
-                first = first.exceptions[0]
-            raise first from None
+            raise leaves(group)[0] from None
         finally:
             cluster.run("down")
     if not load.puts:

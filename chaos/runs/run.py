@@ -25,6 +25,7 @@ import attrs
 import trio
 
 from etcdpb import rpc_pb2
+from rusd.base.groups import leaves
 from rusd.environment import Environment, real_environment
 from rusd.testing.variables import describe_port_error, with_addresses
 
@@ -311,10 +312,6 @@ def _exit_of(member: Member, circumstances: str = "") -> str:
     return f"n{member.index} exited{circumstances} ({how}): {member.exit_cause()}"
 
 
-def _first(error: Exception) -> Exception:
-    return _first(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
-
-
 class Running:
     """The state of a run."""
 
@@ -576,7 +573,8 @@ class Running:
                     missed = "it finished without calling reached()"
                 nursery.cancel_scope.cancel()
         except ExceptionGroup as group:
-            error = _first(group)
+            error = leaves(group)[0]
+            assert isinstance(error, Exception)
             if isinstance(error, NotReached):
                 missed, rest, error = str(error), f"; then it ended, because {error}", None
             elif not isinstance(error, LeftOut):

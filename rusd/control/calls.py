@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError, Message
 
 from rusd.base.values import frozen
 from rusd.control.methods import RANGES, request_type
+from rusd.store.mvcc.index import prefix_end
 from rusd.store.mvcc.nesting import parse
 
 SHOWN_BYTES = 200
@@ -42,8 +43,7 @@ class KeyRange:
     @classmethod
     def of_prefix(cls, prefix: bytes) -> KeyRange:
         """Return the range that covers all keys starting with ``prefix``."""
-        stem = prefix.rstrip(b"\xff")
-        return cls(prefix or b"\0", stem[:-1] + bytes((stem[-1] + 1,)) if stem else _TO_THE_END)
+        return cls(prefix or b"\0", prefix_end(prefix))
 
     def contains(self, key: bytes) -> bool:
         """Return whether ``key`` is in this range."""

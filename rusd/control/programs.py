@@ -8,6 +8,7 @@ import trio
 
 from rusd.control.connections import Connection
 from rusd.environment import Threads
+from rusd.environment.network import NOT_POLLABLE
 
 
 class Programs:
@@ -33,7 +34,7 @@ class Programs:
 
     async def identify(self, connections: Iterable[Connection]) -> None:
         """Find the programs of ``connections``, unless they are known, or their clients have names."""
-        sockets = (each for each in connections if not each.client and each.fileno() >= 0)
+        sockets = (each for each in connections if not each.client and each.fileno() > NOT_POLLABLE)
         if unknown := [each.peer for each in sockets if each.peer not in self._names]:
             await self.names()
             self._remember({peer: "" for peer in unknown if peer not in self._names})

@@ -18,6 +18,7 @@ import attrs
 import trio
 
 from etcdpb import rpc_pb2
+from rusd.base.groups import leaves
 from rusd.base.tasks.signal import Signal
 from rusd.base.values import frozen
 from rusd.control.calls import KeyRange
@@ -78,9 +79,7 @@ class FaultyStream:
             with self._scope:
                 await self._handler(self._call, self, self)
         except* StatusError as errors:  # the proxy's handlers have nurseries
-            first: BaseException = errors
-            while isinstance(first, BaseExceptionGroup):
-                first = first.exceptions[0]
+            first = leaves(errors)[0]
             assert isinstance(first, StatusError)
             self._error = first.again()
         finally:

@@ -90,9 +90,18 @@ class Timeline:
         self.last_cleared = 0
         """The :attr:`last_number` at the latest :meth:`clear`."""
         self.was_shown = False
-        """Set whenever a timeline page that has all the older entries polls for new ones."""
+        """Whether a page has polled since the last :meth:`take_page_poll`."""
         self.compacted_refusals = 0
         """How many calls and watches have failed because their revision was compacted."""
+
+    def note_page_poll(self) -> None:
+        """Record that a timeline page, which has all the older entries, has polled for new ones."""
+        self.was_shown = True
+
+    def take_page_poll(self) -> bool:
+        """Return whether a page has polled since the previous call.  ``rusd run`` waits for that."""
+        was_shown, self.was_shown = self.was_shown, False
+        return was_shown
 
     # -- views
 

@@ -24,7 +24,7 @@ from weakref import WeakSet
 
 import trio
 
-from rusd.environment.network import join_address
+from rusd.environment.network import NOT_POLLABLE, join_address
 
 BUFFER_BYTES = 64 * 1024
 FIRST_PORT = 30000
@@ -166,7 +166,7 @@ class MemoryChannel:
         return self._peer
 
     def fileno(self) -> int:
-        return -1
+        return NOT_POLLABLE
 
     def try_receive(self, limit: int) -> bytes | None:
         self._check()

@@ -9,7 +9,7 @@ import resource
 import socket
 import stat
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 from urllib.parse import unquote
 
 import trio
@@ -23,6 +23,9 @@ _ALL_IPV6 = "::"
 
 _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EADDRNOTAVAIL, errno.ENOPROTOOPT, errno.EINVAL)
 """Error codes indicating that the system doesn't support IPv6 or dual-stack sockets."""
+
+NOT_POLLABLE: Final = -1
+"""The ``fileno()`` of a channel that has no descriptor: it is closed, in memory, or paused by a test."""
 
 
 class Channel(Protocol):

@@ -27,6 +27,7 @@ import trio
 
 from rusd.base.collector import Collector, release_memory
 from rusd.base.default_signals import GO_STATUS, end_at, use_default_actions
+from rusd.base.groups import leaves
 from rusd.base.interruptible import call_interruptibly
 from rusd.base.logs import Logger, make_logger
 from rusd.config import Config, Parsed, parse_url, with_default_host, without_secrets
@@ -390,6 +391,4 @@ def _end(received: int) -> NoReturn:
 
 def _find(error: BaseException, kind: type[BaseException]) -> BaseException | None:
     """Return the first exception of type ``kind`` in ``error``, which may be a group."""
-    if isinstance(error, BaseExceptionGroup):
-        return next((found for inner in error.exceptions if (found := _find(inner, kind))), None)
-    return error if isinstance(error, kind) else None
+    return next((each for each in leaves(error) if isinstance(each, kind)), None)

@@ -24,6 +24,7 @@ from tempfile import TemporaryDirectory
 import attrs
 import trio
 
+from rusd.base.groups import leaves
 from rusd.base.logs import Logger, make_logger
 from rusd.base.sizes import SIZES
 from rusd.base.tasks.together import with_background
@@ -224,10 +225,7 @@ def _plain_start_error() -> Iterator[None]:
         found, others = group.split(StartError)
         if found is None or others is not None:
             raise
-        error: Exception = found
-        while isinstance(error, ExceptionGroup):
-            error = error.exceptions[0]
-        raise error from None
+        raise leaves(found)[0] from None
 
 
 # -- preparations -------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 import rusd
+from rusd.base.groups import leaves
 from rusd.control import Control, ControlHooks, Faults, LeaseClock
 from rusd.control.data import Backend
 from rusd.control.outages import Power
@@ -353,11 +354,10 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         if self.failure is None or self._crashes.died_at:
             return ""
         # A test may remove a member, or restart it with an empty disk so that the others refuse it.
-        _, error = ExceptionGroup("", [self.failure]).split((RemovedError, rusd.StartError))
-        cause: BaseException | None = error
-        while isinstance(cause, ExceptionGroup):
-            cause = cause.exceptions[0]
-        return "" if cause is None else f"{self.name} failed with {cause!r}"
+        causes = [
+            each for each in leaves(self.failure) if not isinstance(each, RemovedError | rusd.StartError)
+        ]
+        return f"{self.name} failed with {causes[0]!r}" if causes else ""
 
     async def hand_over(self, successor: Member) -> None:
         """Transfer leadership from this member to ``successor``."""

@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 import trio
 
 import rusd
+from rusd.base.groups import leaves
 from rusd.base.printable import printable
 from rusd.control.api import ControlPort
 from rusd.control.routes import CommandRoutes
@@ -66,9 +67,7 @@ class _Server:
         try:
             await self.cluster.serve_here(self._wait_for_stop)
         except* Exception as group:
-            error: BaseException = group
-            while isinstance(error, BaseExceptionGroup):
-                error = error.exceptions[0]
+            error = leaves(group)[0]
             self.failure = str(error) if isinstance(error, rusd.StartError | OSError) else repr(error)
         finally:
             self.settled.set()

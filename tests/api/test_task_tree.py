@@ -10,8 +10,9 @@ import pytest
 
 import rusd
 from rusd.testing import Cluster, Etcd, local_config, make_environment
-from tests.support.client import Client, eventually
+from tests.support.client import Client
 from tests.support.http import ask
+from tests.support.waiting import eventually
 from tests.test_cli import running
 
 PAGE = Path(__file__).parents[2] / "docs" / "internals" / "architecture.md"

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from rusd.base.endings import quiet_endings
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(autouse=True)

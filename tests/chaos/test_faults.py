@@ -23,6 +23,7 @@ from chaos.members.cluster import Cluster, ClusterError, Equipment, running
 from chaos.members.server import Server, find_server
 from chaos.runs import run
 from rusd.environment import real_environment
+from tests.support.waiting import until
 
 PATIENCE = 120.0
 
@@ -50,8 +51,7 @@ def stage_of(cluster: Cluster) -> Stage:
 
 async def new_process(cluster: Cluster, old: int) -> None:
     """Wait until the only member has a process id other than ``old``."""
-    while cluster.pids().get(0, old) == old:
-        await trio.sleep(0.01)
+    await until(lambda: cluster.pids().get(0, old) != old, every=0.01)
 
 
 @pytest.mark.full
@@ -86,8 +86,7 @@ async def test_a_member_that_exits_by_itself_is_restarted_and_reported(tmp_path:
             assert not trouble.fatal
             cluster.allow_exit(0)
             os.kill(cluster.pids()[0], signal.SIGKILL)
-            while cluster.pids():
-                await trio.sleep(0.01)
+            await until(lambda: not cluster.pids(), every=0.01)
             playing._launch_dead()  # this exit was expected, so the member stays down
             assert not cluster.pids()
             nursery.cancel_scope.cancel()

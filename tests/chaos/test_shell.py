@@ -17,9 +17,10 @@ import pytest
 
 from benchmarks.soak.cluster import consecutive_ports
 from etcdpb import rpc_pb2
-from tests.support.client import Client, eventually
+from tests.support.client import Client
 from tests.support.processes import started
 from tests.support.tools import etcd_binary, program
+from tests.support.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
 SECONDS = 100

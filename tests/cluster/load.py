@@ -20,6 +20,7 @@ from rusd.base.logs import make_logger
 from rusd.environment import real_environment
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import Client, connect
+from tests.support.waiting import until
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 STATUS, HASH = "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/HashKV"
@@ -75,8 +76,7 @@ class Load:
     async def more(self, puts: int) -> WriteRate:
         """Wait until ``puts`` more puts have been acknowledged."""
         before, start = self.puts, trio.current_time()
-        while self.puts - before < puts:
-            await trio.sleep(0.1)
+        await until(lambda: self.puts - before >= puts, every=0.1)
         return WriteRate(self.puts - before, trio.current_time() - start)
 
     async def _connection(self) -> None:

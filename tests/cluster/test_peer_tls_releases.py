@@ -8,10 +8,10 @@ import pytest
 
 from chaos.certificates import Authority
 from etcdpb import rpc_pb2
-from tests.support.client import eventually
 from tests.support.members import member_processes
 from tests.support.release import released_program
 from tests.support.scripts import call, status
+from tests.support.waiting import eventually
 
 
 @pytest.mark.full

@@ -19,7 +19,7 @@ from rusd.control import Faults, find_error
 from rusd.environment import Hooks, RealClock
 from rusd.rpc.grpc import AnswerParts, Call, LongAnswer, Registry, StatusError
 from rusd.testing import Cluster, Etcd
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 
 

@@ -10,7 +10,7 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster, Etcd
 from tests.control.targets import COMPACTED, Renewals, Watches
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
 

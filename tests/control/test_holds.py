@@ -26,7 +26,7 @@ from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
 from rusd.testing import Cluster, Etcd, local_config, make_environment
 from tests.control.targets import JsonClient, refusal, started
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
 

@@ -9,7 +9,7 @@ from rusd.control.calls import SeenCall
 from rusd.control.entries import Entry
 from rusd.testing import Cluster, Etcd, Lease, ManualClock, Timeline
 from tests.control.targets import Renewals, Watches
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 
 

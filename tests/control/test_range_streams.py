@@ -15,7 +15,7 @@ from rusd.environment import RealClock
 from rusd.rpc.grpc import Call, Registry
 from rusd.testing import Etcd
 from tests.control.targets import COMPACTED, in_loop, refusal, started
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
 KEYS = 35

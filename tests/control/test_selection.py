@@ -13,7 +13,7 @@ from rusd.control import SeenCall
 from rusd.control.calls import KeyRange
 from rusd.control.selection import select
 from tests.control.targets import refusal
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 
 GET = {"request_range": {"key": b"read"}}

@@ -12,7 +12,7 @@ from trio_websocket import wrap_client_stream
 
 from etcdpb import rpc_pb2
 from tests.control.targets import COMPACTED, JsonClient, Watches, refusal
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
 

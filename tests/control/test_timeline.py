@@ -15,7 +15,7 @@ from rusd.control.values import show_value
 from rusd.environment import RealClock
 from rusd.testing import Cluster, Etcd
 from tests.control.targets import COMPACTED, Proxied, Watches, refusal
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 
 

@@ -22,8 +22,9 @@ from tests.differential.generator import Generator
 from tests.differential.lockstep import stream_range
 from tests.differential.pair import DifferenceError, ServerPair, Side, start_servers
 from tests.differential.steps import Call, View
-from tests.support.client import Answer, Client, Duplex, Metadata, WatchStream, eventually, server_stream
+from tests.support.client import Answer, Client, Duplex, Metadata, WatchStream, server_stream
 from tests.support.methods import METHODS
+from tests.support.waiting import eventually
 
 ROOT = "root"
 USERS = (ROOT, "alice", "bob", "carol", "dave")

@@ -17,8 +17,8 @@ from etcdpb import rpc_pb2
 from rusd.control.methods import path_of, request_type, response_type
 from rusd.explore import run_test
 from rusd.testing import Etcd
-from tests.support.client import eventually
 from tests.support.members import member_processes
+from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS
 
 LEASE = 7

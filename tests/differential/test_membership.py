@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.client import eventually
 from tests.support.members import member_processes
 from tests.support.scripts import Operator, has_logged, make_leader
+from tests.support.waiting import eventually
 
 UP_SECONDS, DOWN_SECONDS = 60, 6
 LAX = "--strict-reconfig-check=false"

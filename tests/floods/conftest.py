@@ -21,6 +21,7 @@ from rusd.rpc.grpc.budget import Budget
 from rusd.testing import ListSink, ManualClock, local_config, make_environment
 from tests.rpc.http2.conftest import FrameFactory
 from tests.support.calls import Calls, connected
+from tests.support.waiting import until
 
 GIVE_UP_SECONDS = 120.0
 FRAMES = FrameFactory()
@@ -177,8 +178,7 @@ class Arena:
     async def until(self, condition: Callable[[], bool]) -> None:
         """Let the other tasks run until ``condition`` holds."""
         with trio.fail_after(GIVE_UP_SECONDS):
-            while not condition():
-                await trio.lowlevel.checkpoint()
+            await until(condition, every=0)
 
 
 MakeArena = Callable[..., AbstractAsyncContextManager[Arena]]

@@ -6,9 +6,8 @@ import os
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 
 from chaos.ports import free_ports
 from tests.floods.conftest import FRAMES, request
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="counts the descriptors in /proc")
 
@@ -59,13 +59,6 @@ def urls(*ports: int) -> str:
     return ",".join(f"http://127.0.0.1:{port}" for port in ports)
 
 
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + NEVER
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def crowd(stack: ExitStack, *ports: int, sending: list[bytes] = IDLE) -> None:
     for port in ports:
         for number in range(CROWD):
@@ -92,7 +85,7 @@ def test_crowds_leave_room_for_members_health_checks_and_the_log(stack: ExitStac
         f"--control=127.0.0.1:{control}",
     )
     log = tmp_path / "a.log"
-    until(lambda: "now serving peer/client/metrics" in log.read_text())
+    eventually(lambda: "now serving peer/client/metrics" in log.read_text(), "the server serves")
     crowd(stack, peer, peer_2)
     crowd(stack, metrics, metrics_2, sending=IDLE[:3])
     start(
@@ -105,12 +98,12 @@ def test_crowds_leave_room_for_members_health_checks_and_the_log(stack: ExitStac
         f"--listen-client-urls={urls(other_client)}",
         f"--advertise-client-urls={urls(other_client)}",
     )
-    until(lambda: "tests can control this server" in log.read_text())
+    eventually(lambda: "tests can control this server" in log.read_text(), "the control API serves")
     crowd(stack, client, client_2, sending=[OPENED])
     crowd(stack, http, control, peer, sending=IDLE[1:2])
     for ports in ((client, client_2, http), (control,)):
         warnings = [f'allow more","address":"127.0.0.1:{port}"' for port in ports]
-        until(lambda: any(warning in log.read_text() for warning in warnings))  # noqa: B023 - called at once
+        eventually(lambda: any(each in log.read_text() for each in warnings), "a warning")  # noqa: B023
 
     for url in (f"{urls(metrics)}/health", f"{urls(peer)}/version", f"{urls(http)}/version"):
         with urllib.request.urlopen(url, timeout=NEVER) as response:

@@ -27,6 +27,7 @@ from tests.floods.conftest import (
     request,
 )
 from tests.floods.conftest import watch_create as create
+from tests.support.waiting import until
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
 TOO_MUCH = (CALM, "too much data is buffered for this client")
@@ -183,8 +184,7 @@ async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
         async def attack() -> None:
             for attacker in attackers:
                 await attacker.send(call(1, RANGE, RANGE_FIRST, end=True))
-            while field.budget.evicted < 14:
-                await trio.sleep(0)
+            await until(lambda: field.budget.evicted >= 14, every=0)
 
         await field.under(attack)
         assert field.budget.total <= BUDGET

@@ -29,6 +29,8 @@ import traceback
 from pathlib import Path
 from typing import Any, Final
 
+from rusd.base.groups import leaves
+
 HANG_SECONDS: Final = 5.0
 MAX_LENGTH: Final = {"frames": 2048, "headers": 1024, "calls": 1024, "requests": 600}
 DEFAULT_MAX_LENGTH: Final = 512
@@ -208,8 +210,7 @@ class _Watch:
             self._finish()
 
     def _note(self, error: BaseException, data: bytes) -> None:
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
+        error = leaves(error)[0]
         place = traceback.extract_tb(error.__traceback__)[-1]
         where = f"{Path(place.filename).name}:{place.lineno}"
         kind = f"{type(error).__name__} at {where}: {error}"[:200]

@@ -6,7 +6,6 @@ Scripts depend on its output, so the output must be the same, including errors a
 from __future__ import annotations
 
 import json
-import time
 import urllib.request
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -14,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.etcdctl import COMMAND_SECONDS, TWO, Etcdctl, fails, same, start_two, works
-from tests.support.client import eventually
+from tests.interop.etcdctl import TWO, Etcdctl, fails, same, start_two, works
 from tests.support.processes import Server
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.interop
 
@@ -265,13 +264,12 @@ def test_downgrade(both: TWO) -> None:
 
 def wait_for_cluster_version(server: Server, version: str) -> None:
     """Wait until the server has changed the version, which it does every few seconds."""
-    deadline = time.monotonic() + COMMAND_SECONDS
-    while True:
+
+    def current() -> str:
         with urllib.request.urlopen(f"{server.url}/version", timeout=60) as response:
-            if (found := json.load(response)["etcdcluster"]) == version:
-                return
-        assert time.monotonic() < deadline, found
-        time.sleep(0.1)
+            return json.load(response)["etcdcluster"]
+
+    eventually(lambda: current() == version, f"the cluster has version {version}")
 
 
 def test_a_full_database(tmp_path: Path) -> None:

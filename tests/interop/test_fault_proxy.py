@@ -18,9 +18,9 @@ from chaos.certificates import Authority
 from tests.control.test_api import Api
 from tests.interop.conftest import ROOT
 from tests.interop.etcdctl import Etcdctl
-from tests.support.client import eventually
 from tests.support.processes import Server
 from tests.support.tools import etcd_binary, program
+from tests.support.waiting import eventually
 from tests.test_cli import Running
 
 pytestmark = pytest.mark.interop

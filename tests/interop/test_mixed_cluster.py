@@ -1,9 +1,9 @@
 """Members of rusd and of etcd cannot form one cluster."""
 
-from tests.support.client import eventually
 from tests.support.members import member_processes
 from tests.support.processes import READY_LINE
 from tests.support.scripts import has_logged
+from tests.support.waiting import eventually
 
 
 def test_a_member_rejects_a_peer_that_runs_etcd_and_says_so(tmp_path):

@@ -16,11 +16,11 @@ import pytest
 from rusd.control.commands import COMMANDS
 from tests.interop.conftest import ROOT, run
 from tests.support import go_source
-from tests.support.client import eventually
 from tests.support.envtest import OPERATOR, QUICK_BUILD
 from tests.support.prepare import BUILD_SECONDS, GO_PACKAGE, LIKE_ETCD, go_test
 from tests.support.release import RELEASES, released_go_files, released_program
 from tests.support.tools import etcd_binary, missing, program
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.interop
 

@@ -29,9 +29,10 @@ from rusd.vendoring import java, node
 from tests.control.test_api import Api
 from tests.interop.test_vendored_java import QUICK_JVM, RUSD, console_jar, run
 from tests.support import prepare
-from tests.support.client import Client, eventually
+from tests.support.client import Client
 from tests.support.processes import started
 from tests.support.tools import program
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.interop
 

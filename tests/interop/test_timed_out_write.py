@@ -20,10 +20,10 @@ from etcdpb import rpc_pb2
 from rusd.testing import Etcd
 from rusd.testing.real_etcd import RealEtcd
 from tests.interop.test_python import DRIVERS
-from tests.support.client import eventually
 from tests.support.prepare import RUSD_AND_ETCD3, python_with
 from tests.support.processes import Server
 from tests.support.tools import etcd_binary, program
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 
 pytestmark = pytest.mark.interop

@@ -14,8 +14,8 @@ import pytest
 from rusd.vendoring.command import main
 from tests.interop.conftest import ROOT, RUN_SECONDS, run
 from tests.support import prepare
-from tests.support.client import eventually
 from tests.support.tools import etcd_binary, program
+from tests.support.waiting import eventually
 from tests.vendoring.test_command import URL
 
 pytestmark = pytest.mark.interop

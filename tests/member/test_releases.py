@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 from etcdpb import auth_pb2, rpc_pb2
 from rusd.store.mvcc.requests import FORMAT_1_DEPTH
 from tests.support.access import READ, READWRITE
-from tests.support.client import Answer, Client, eventually
+from tests.support.client import Answer, Client
 from tests.support.members import Members, member_processes
 from tests.support.methods import METHODS
 from tests.support.operations import delete, put
@@ -26,6 +26,7 @@ from tests.support.processes import Server, StartError
 from tests.support.release import RELEASES, next_release, released_program
 from tests.support.requests import nested_txn
 from tests.support.scripts import Operator, call, has_logged, make_leader, status
+from tests.support.waiting import eventually
 
 FEW_ENTRIES = ("--snapshot-count=10", "--snapshot-catchup-entries=2")
 

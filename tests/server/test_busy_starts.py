@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from chaos.orphans import die_with_parent
-from tests.support.client import Client, eventually
+from tests.support.client import Client
 from tests.support.members import Members, member_processes
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

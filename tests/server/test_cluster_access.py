@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.api.services.lease import LeaseService
+from rusd.base.groups import leaves
 from rusd.rpc.grpc import StatusError
 from rusd.store.state import replacement
 from tests.support.access import READ, READWRITE, WRITE, add_role, add_user, enable, log_in
@@ -180,7 +181,7 @@ async def outcomes(
                 await machine.call(name, request, **login)
                 found[name] = ""
         except* StatusError as group:
-            found[name] = first_error(group).message
+            found[name] = leaves(group)[0].message
 
     async with trio.open_nursery() as nursery:
         for name, request in requests.items():
@@ -188,10 +189,6 @@ async def outcomes(
         await trio.sleep(0.1)
         cluster.heal()
     return found
-
-
-def first_error(error: Any) -> Any:
-    return first_error(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
 
 
 WATCH = rpc_pb2.WatchRequest(create_request={"key": b"k"})

@@ -11,10 +11,11 @@ import grpc
 import pytest
 
 from etcdpb import rpc_pb2
-from tests.support.client import CALL_SECONDS, Client, eventually
+from tests.support.client import CALL_SECONDS, Client
 from tests.support.members import member_processes
 from tests.support.methods import METHODS
 from tests.support.processes import Server, kind_under_test
+from tests.support.waiting import eventually
 
 REFUSAL = "etcdserver: rpc not supported for learner"
 SERIALIZABLE = rpc_pb2.RangeRequest(key=b"k", serializable=True)

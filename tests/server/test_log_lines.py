@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from etcdpb import rpc_pb2
-from tests.support.client import Client, eventually
+from tests.support.client import Client
 from tests.support.members import Members, member_processes
 from tests.support.processes import Server, kind_under_test
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full  # clusters of processes, in real time
 

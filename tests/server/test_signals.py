@@ -14,8 +14,8 @@ from signal import SIGHUP, SIGINT, SIGQUIT, SIGTERM
 
 import pytest
 
-from tests.support.client import eventually
 from tests.support.tools import program
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full  # /proc and namespaces
 

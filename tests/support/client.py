@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import queue
 import threading
-import time
 from collections.abc import Callable, Generator, Sequence
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
@@ -273,17 +272,6 @@ class WatchStream:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
-
-
-def eventually(condition: Callable[[], bool], what: str, seconds: float = CALL_SECONDS) -> None:
-    """Poll until ``condition`` is true, and raise AssertionError after ``seconds``.
-
-    Use it for changes that no message announces, such as the expiry of a lease.
-    """
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(0.02)
 
 
 def server_stream(

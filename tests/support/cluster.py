@@ -17,6 +17,7 @@ import attrs
 import trio
 
 import rusd
+from rusd.base.groups import leaves
 from rusd.base.sizes import SIZES, Sizes
 from rusd.control import LeaseClock
 from rusd.control.crash_points import CrashPoints
@@ -44,6 +45,7 @@ from tests.support.calls import Calls, connected
 from tests.support.clocks import require_mock_clock
 from tests.support.disks import SmallDisk
 from tests.support.task_order import HOST
+from tests.support.waiting import until
 
 NEVER = 300.0
 """A test fails as hanging after this many simulated seconds."""
@@ -214,10 +216,7 @@ class Machine(BareMachine, Calls):
 
 
 def _comes_from_disk(error: Exception) -> bool:
-    causes = (WalFailedError, DiskStoppedError, StartError)
-    if isinstance(error, ExceptionGroup):
-        return error.split(causes)[1] is None
-    return isinstance(error, causes)
+    return all(isinstance(each, WalFailedError | DiskStoppedError | StartError) for each in leaves(error))
 
 
 class Cluster(Machines[Machine]):
@@ -297,9 +296,8 @@ class Cluster(Machines[Machine]):
         try:
             await self.start(name, **settings)
         except Exception as error:
-            while isinstance(error, ExceptionGroup):
-                (error,) = error.exceptions
-            return error
+            (cause,) = leaves(error)
+            return cause
         raise AssertionError(f"{name} started, but should have failed")
 
     async def stop(self, name: str) -> None:
@@ -327,8 +325,7 @@ class Cluster(Machines[Machine]):
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Let time pass until ``condition`` holds."""
-        while not condition():
-            await trio.sleep(0.05)
+        await until(condition, every=0.05)
 
     def isolate(self, machine: Machine) -> None:
         """Cut a machine off from all others until ``network.heal()``."""

@@ -20,6 +20,7 @@ from rusd.environment import Disk, Environment, Hooks
 from rusd.rpc.net import Client
 from rusd.testing import ListSink, ManualClock, MemoryTransport, local_config, make_environment
 from tests.support.calls import Calls, connected
+from tests.support.waiting import until
 
 NEVER = 120.0
 """A test fails as hanging after this many seconds."""
@@ -43,8 +44,7 @@ class Etcd(Calls):
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Let other tasks run until ``condition`` is true."""
-        while not condition():
-            await trio.lowlevel.checkpoint()
+        await until(condition, every=0)
 
     async def until_logged(self, message: str) -> None:
         """Let other tasks run until the server has logged ``message``.

@@ -6,9 +6,10 @@ from google.protobuf.message import Message
 
 from chaos.ports import free_ports
 from etcdpb import rpc_pb2
-from tests.support.client import Answer, Client, eventually
+from tests.support.client import Answer, Client
 from tests.support.members import Members
 from tests.support.processes import Server
+from tests.support.waiting import eventually
 
 
 def call(server: Server, method: str, request: Message) -> Answer:

@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from tests.control.test_api import Api
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 
 
 def api_of(url):

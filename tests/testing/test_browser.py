@@ -9,7 +9,7 @@ import pytest
 from rusd.testing import Etcd, cluster_command
 from rusd.testing.browser import opened_page
 from rusd.testing.run import command as run_command
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.test_cli import Running, running
 from tests.testing.pages import api_of, fake_browser, poll, states
 

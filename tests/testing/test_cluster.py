@@ -11,8 +11,8 @@ import pytest
 import rusd
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster
-from tests.support.client import eventually
 from tests.support.tools import etcd_binary
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 
 only_rusd = pytest.mark.parametrize("cluster", ["rusd"], indirect=True)

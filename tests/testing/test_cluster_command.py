@@ -14,7 +14,7 @@ import pytest
 
 from rusd.testing.cluster_command import main
 from tests.control.test_api import Api
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.test_cli import DEADLINE, Running
 from tests.testing.clients import Client
 

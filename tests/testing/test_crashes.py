@@ -9,7 +9,7 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 from tests.testing.test_cluster import get, put
 

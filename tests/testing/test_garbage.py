@@ -13,7 +13,7 @@ from rusd.testing import Etcd, ListSink
 from rusd.testing.cluster_command import make_cluster, make_parser
 from rusd.testing.garbage import LARGE_STORE_BYTES, StoppedServers
 from rusd.testing.on_demand import Servers
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 
 LARGE = bytes(LARGE_STORE_BYTES)
 

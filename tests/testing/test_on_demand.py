@@ -25,7 +25,7 @@ from rusd.testing.member_flags import read_settings
 from rusd.testing.on_demand import MAX_SERVERS
 from tests.control.targets import COMPACTED, Renewals, Watches
 from tests.control.test_api import Api
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.test_cli import DEADLINE, MODULE, environment
 from tests.testing.clients import Client
 

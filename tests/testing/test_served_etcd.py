@@ -17,8 +17,8 @@ from rusd.testing import Cluster, Etcd
 from rusd.testing.etcd_binary import VARIABLE, chosen_etcd
 from rusd.testing.member_flags import read_settings
 from rusd.testing.ports import free_port
-from tests.support.client import eventually
 from tests.support.tools import etcd_binary
+from tests.support.waiting import eventually
 from tests.test_cli import run
 from tests.testing.test_on_demand import api_of, client_of, launched
 

@@ -15,8 +15,8 @@ from etcdpb import rpc_pb2
 from rusd.control import data
 from rusd.testing import Cluster, Etcd
 from rusd.testing.real_etcd import RealEtcd
-from tests.support.client import eventually
 from tests.support.tools import etcd_binary
+from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
 FAST = {"heartbeat_interval": 50, "election_timeout": 500}

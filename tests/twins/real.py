@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import time
 import urllib.error
 import urllib.request
 from collections import Counter
@@ -21,6 +20,7 @@ from rusd.testing.network.proxy import APPLICATION
 from rusd.testing.ports import free_port
 from rusd.testing.process import Program
 from tests.support.tools import etcd_binary
+from tests.support.waiting import eventually
 
 WAIT_SECONDS = 60.0
 
@@ -30,13 +30,12 @@ PROGRAM = APPLICATION
 
 def wait_until(condition, what):
     """Poll until ``condition()`` is true, and return its result.  An ``OSError`` counts as false."""
-    deadline = time.monotonic() + WAIT_SECONDS
-    while time.monotonic() < deadline:
+
+    def attempt():
         with suppress(OSError):
-            if result := condition():
-                return result
-        time.sleep(0.02)
-    raise TimeoutError(f"timed out waiting for {what}")
+            return condition()
+
+    return eventually(attempt, what, WAIT_SECONDS)
 
 
 @contextmanager

@@ -14,10 +14,10 @@ from rusd.api.services.recipes import (
     detached,
     hold_while_waiting,
     if_create_revision,
-    prefix_end,
     put_op,
 )
 from rusd.rpc.grpc import Call, Code, Registry, Requests, Responses, StatusError
+from rusd.store.mvcc.index import prefix_end
 
 
 def _not_leader() -> StatusError:

@@ -36,6 +36,7 @@ from rusd.base.tasks.paced_cancellation import Pacer, Sleeper
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
 from rusd.rpc.grpc.status import deadline_exceeded
 from rusd.store.mvcc import Record, Store, evaluate_steps
+from rusd.store.mvcc.index import prefix_end
 from rusd.store.mvcc.requests import decode_delete_range, decode_range, decode_txn
 
 if TYPE_CHECKING:
@@ -382,11 +383,6 @@ async def _cancel_if_abandoned(call: Call) -> None:
 def own_key(prefix: bytes, lease: int) -> bytes:
     """Return the key that a client with ``lease`` puts into the queue."""
     return b"%s%x" % (prefix, lease)
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the ``range_end`` for all keys under ``prefix``, which ends in a slash."""
-    return prefix[:-1] + bytes((prefix[-1] + 1,))
 
 
 def count_request(prefix: bytes) -> rpc_pb2.RangeRequest:

@@ -91,7 +91,8 @@ class PageRoutes:
         # A page that can't keep up gets only enough to fill the screen, so that clients don't wait for it.
         is_flooded = until is None and last - after > _MAX_ROWS
         first = max(after, last - (_ROWS_ON_SCREEN if is_flooded else _MAX_ROWS))
-        timeline.was_shown |= until is None and not is_behind
+        if until is None and not is_behind:
+            timeline.note_page_poll()
         entries = [each for each in map(timeline.find, pending or ()) if each and each.is_done][:_MAX_ROWS]
         found, room, deadline = [], rows.MAX_RESPONSE_BYTES, trio.current_time() + _STEP_SECONDS
         # Each entry is paired with the result's ``from`` if the response is full before that entry.

@@ -15,6 +15,7 @@ from pathlib import Path
 import psutil
 import trio
 
+from rusd.base.groups import leaves
 from rusd.explore.envtest.plan import Settings
 from rusd.explore.envtest.result import SuiteResult
 from rusd.explore.envtest.search import SuiteSearch
@@ -61,10 +62,7 @@ def search_suite(
         try:
             trio.run(_supervise, search, result, progress)
         except BaseExceptionGroup as group:
-            error: BaseException = group
-            while isinstance(error, BaseExceptionGroup):
-                error = error.exceptions[0]
-            raise error from None
+            raise leaves(group)[0] from None
 
 
 async def _supervise(search: SuiteSearch, result: SuiteResult, progress: Progress) -> None:

@@ -22,6 +22,7 @@ from typing import Any, Literal
 import attrs
 import trio
 
+from rusd.base.groups import leaves
 from rusd.environment.system.sleep import sample_threads
 from rusd.explore.rules.endings import PROGRAMMING_ERRORS
 from rusd.explore.rules.suites import FailedTest
@@ -72,8 +73,8 @@ class Ending:
     @classmethod
     def of_error(cls, error: BaseException) -> Ending:
         """Build an ending from an exception.  For a group, use its failed assertion or its first error."""
-        leaves = list(_leaves(error))
-        leaf = next(filter(_is_assertion, leaves), leaves[0])
+        errors = leaves(error)
+        leaf = next(filter(_is_assertion, errors), errors[0])
         first, *rest = str(leaf).strip().splitlines() or [""]
         frames = [each for each in traceback.extract_tb(leaf.__traceback__) if _is_user_code(each.filename)]
         if not _is_assertion(leaf):
@@ -256,14 +257,6 @@ def _awaiting(awaitable: Any) -> Iterable[FrameType]:
     while frame := getattr(awaitable, "cr_frame", None) or getattr(awaitable, "gi_frame", None):
         yield frame
         awaitable = getattr(awaitable, "cr_await", None) or getattr(awaitable, "gi_yieldfrom", None)
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for each in error.exceptions:
-            yield from _leaves(each)
-    else:
-        yield error
 
 
 def _is_assertion(error: BaseException) -> bool:

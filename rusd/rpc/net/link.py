@@ -22,6 +22,7 @@ import trio
 from rusd.base.logs import Logger
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Channel, Clock
+from rusd.environment.network import NOT_POLLABLE
 from rusd.rpc.grpc.deadlines import Deadline, Deadlines
 from rusd.rpc.grpc.server import ServerConnection
 from rusd.rpc.http2 import Connection
@@ -157,9 +158,8 @@ class Link:
             data = b""
         if data is None:
             self._more = False
-            # A paused test server hides its descriptors.  The reader task must then take over, because the
-            # poller would spin on a socket that stays readable.
-            return self._channel.fileno() >= 0
+            # If a test has paused the server, the poller would spin on a socket that stays readable.
+            return self._channel.fileno() > NOT_POLLABLE
         if not data:
             self.close()
             return False

@@ -65,6 +65,12 @@ def contains(key: bytes, range_end: bytes, candidate: bytes) -> bool:
     return key <= candidate and (range_end == FROM_KEY or candidate < range_end)
 
 
+def prefix_end(prefix: bytes) -> bytes:
+    """Return the ``range_end`` for all keys that begin with ``prefix``."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes((stem[-1] + 1,)) if stem else FROM_KEY
+
+
 def newest_at(history: KeyHistory, revision: int) -> Record | None:
     """Return the newest change at or below ``revision``.  It can be a tombstone."""
     if type(history) is not list:

@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.raft import Entry, EntryType, decode_configuration
+from rusd.store.mvcc.index import prefix_end
 from rusd.store.mvcc.requests import as_message
 from rusd.store.state import RequestKind, proposal
 from rusd.teaching.events.wording import BLANK
@@ -86,12 +87,6 @@ def describe_range(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest) -
     if key and end == prefix_end(key):
         return f"{shorten(key)}*"
     return f"{shorten(key)} to {shorten(end)}"
-
-
-def prefix_end(key: bytes) -> bytes:
-    """Return the ``range_end`` for all keys that begin with ``key``."""
-    stripped = key.rstrip(b"\xff")
-    return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else b"\0"
 
 
 def shorten(value: bytes) -> str:

@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 from trio.testing import wait_all_tasks_blocked
 
 from etcdpb import rpc_pb2
+from rusd.base.groups import leaves
 from rusd.environment import Environment
 from rusd.environment.memory_network import MemoryTransport
 from rusd.member.replica import ReplicaError
@@ -539,9 +540,8 @@ class Lab:
 
 
 def _reason(failure: BaseException) -> str:
-    while isinstance(failure, BaseExceptionGroup):
-        failure = failure.exceptions[0]
-    return str(failure) or type(failure).__name__
+    first = leaves(failure)[0]
+    return str(first) or type(first).__name__
 
 
 def _rule_names() -> dict[str, str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from rusd.store.mvcc import RangeRequest, evaluate
-from rusd.teaching.events.requests import prefix_end
+from rusd.store.mvcc.index import prefix_end
 
 if TYPE_CHECKING:
     from rusd import Server

@@ -128,8 +128,7 @@ def _supervise(link: Link, options: argparse.Namespace, folder: Path, process_tr
         elif cluster and "save" in message:
             link.send(saved=PageFolder().save(cluster, message["save"]))
         elif cluster and "polled" in message:
-            shown, cluster.timeline.was_shown = cluster.timeline.was_shown, False
-            link.send(polled=shown)
+            link.send(polled=cluster.timeline.take_page_poll())
         elif cluster and "calls" in message:
             lines = _last_calls(cluster, message["calls"], last_number) if options.verbose else []
             last_number = cluster.timeline.last_number

@@ -15,6 +15,7 @@ from chaos.history import Delivery, Recorder, Watch, WatchEnd
 from chaos.model import Compact, Put, Range
 from rusd.environment import Environment
 from tests.chaos.served import served
+from tests.support.waiting import until
 
 
 @asynccontextmanager
@@ -28,12 +29,11 @@ async def connected() -> AsyncIterator[tuple[Environment, Address, Client, Clien
         yield environment, address, one, other
 
 
-async def until(watcher: Watcher, revision: int) -> None:
+async def watch_until(watcher: Watcher, revision: int) -> None:
     """Watch until ``revision`` arrives."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
-        while watcher.next <= revision:
-            await trio.sleep(0.001)
+        await until(lambda: watcher.next > revision)
         nursery.cancel_scope.cancel()
 
 
@@ -43,9 +43,9 @@ async def test_a_watcher_resumes_where_it_stopped(autojump_clock) -> None:
         watcher = Watcher("w", recorder, client)
         for value in ("1", "2"):
             await writer.send(Put("k", value))
-        await until(watcher, 3)
+        await watch_until(watcher, 3)
         await writer.send(Put("k", "3"))
-        await until(watcher, 4)
+        await watch_until(watcher, 4)
         received = [event.kv.value for one in recorder.history.of(Delivery) for event in one.events]
         assert received == ["1", "2", "3"]
         assert [watch.start for watch in recorder.history.of(Watch)] == [2, 4]
@@ -59,7 +59,7 @@ async def test_a_watcher_resumes_after_a_compaction(autojump_clock) -> None:
         await writer.send(Compact(5))
         recorder = Recorder(trio.current_time)
         watcher = Watcher("w", recorder, client)
-        await until(watcher, 6)
+        await watch_until(watcher, 6)
         assert next(end.compacted for end in recorder.history.of(WatchEnd)) == 5
         received = [event.kv.mod for one in recorder.history.of(Delivery) for event in one.events]
         assert received == [5, 6]
@@ -70,7 +70,7 @@ async def test_a_watcher_receives_all_events_after_its_nap(autojump_clock) -> No
         recorder = Recorder(trio.current_time)
         watcher = Watcher("w", recorder, client, nap=0.2)
         await writer.send(Put("k", "1"))
-        await until(watcher, 2)
+        await watch_until(watcher, 2)
         (watch,), (delivery,) = recorder.history.of(Watch), recorder.history.of(Delivery)
         assert [event.kv.value for event in delivery.events] == ["1"]
         assert delivery.at - watch.at >= 0.2
@@ -98,8 +98,7 @@ async def test_an_impatient_watcher_requests_progress_before_its_first_event(aut
         watcher = Watcher("w", recorder, client, bookmarks=True, impatient=True)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watcher.run)
-            while len(recorder.history.of(Delivery)) < 2:
-                await trio.sleep(0.001)
+            await until(lambda: len(recorder.history.of(Delivery)) >= 2)
             nursery.cancel_scope.cancel()
         received = [(one.revision, len(one.events)) for one in recorder.history.of(Delivery)]
         assert received == [(3, 2), (3, 0)]  # the notification follows the events that it covers
@@ -116,6 +115,6 @@ async def test_the_stale_read_proxy_replays_old_reads_and_forwards_everything_el
             fresh = await client.send(Range("k", serializable=True))
             assert fresh.revision == 3
             recorder = Recorder(trio.current_time)
-            await until(Watcher("w", recorder, client), 3)
+            await watch_until(Watcher("w", recorder, client), 3)
             assert len(recorder.history.of(Delivery)) >= 1
         nursery.cancel_scope.cancel()

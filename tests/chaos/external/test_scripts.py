@@ -8,7 +8,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
@@ -24,6 +23,7 @@ from chaos.external import script_runner
 from chaos.external.scripts import Invocation, Scripts
 from chaos.ports import free_ports
 from tests.support.processes import started
+from tests.support.waiting import eventually
 
 EXAMPLES = Path(__file__).parents[3] / "examples" / "chaos"
 PATIENCE = 100
@@ -61,7 +61,7 @@ async def test_a_cancelled_break_finishes_before_the_heal_starts(tmp_path) -> No
     scripts = Scripts("test", f"touch {begun}; cat {go}", "echo healed", PATIENCE)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scripts.play, Invocation({}, trio.sleep_forever, said.append, print))
-        await trio.to_thread.run_sync(wait_for, begun.exists)
+        await trio.to_thread.run_sync(eventually, begun.exists, "the script has begun")
         nursery.cancel_scope.cancel()
         go.write_text("broken")
     assert said == ["broken", "healed"]
@@ -219,13 +219,6 @@ def test_a_bad_command_line_is_refused(arguments, said, capsys, monkeypatch) -> 
     assert said in capsys.readouterr().err
 
 
-def wait_for(condition) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
 @pytest.fixture(scope="module")
 def example(tmp_path_factory):
     """The folder of the example's running cluster, the command that tests it, and its variables."""
@@ -263,15 +256,15 @@ def example(tmp_path_factory):
 )
 def test_the_example_passes_and_is_healed_after_any_signal(example, number, status) -> None:
     data, command, env = example
-    wait_for(lambda: all(map(is_healthy, env["PORTS"].split()[:3])))
+    eventually(lambda: all(map(is_healthy, env["PORTS"].split()[:3])), "all members are healthy")
     with started([*command, "--duration=1", f"--hold={600 if number else 1}"], env=env) as process:
         if number:
-            wait_for(lambda: not (data / "1.pid").exists())
+            eventually(lambda: not (data / "1.pid").exists(), "the member has stopped")
             process.send_signal(number)
-            wait_for((data / "1.pid").exists)
+            eventually((data / "1.pid").exists, "the member has started")
             process.send_signal(number)
         assert process.wait(PATIENCE) == status
-    wait_for(lambda: is_healthy(env["PORTS"].split()[0]))
+    eventually(lambda: is_healthy(env["PORTS"].split()[0]), "the member is healthy")
 
 
 def is_healthy(port: str) -> bool:

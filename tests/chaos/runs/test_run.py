@@ -10,7 +10,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -33,6 +32,7 @@ from chaos.workloads import WORKLOADS
 from rusd.testing.ports import free_port
 from tests.support.processes import started
 from tests.support.tools import etcd_binary
+from tests.support.waiting import eventually, until
 
 PATIENCE = 90
 
@@ -215,11 +215,7 @@ def test_a_run_that_is_terminated_leaves_nothing_behind(tmp_path: Path) -> None:
     with started(
         command, env={**os.environ, "TMPDIR": str(tmp_path)}, stderr=subprocess.PIPE, text=True
     ) as process:
-        deadline = time.monotonic() + PATIENCE
-        while not (pids := members(process.pid)):
-            assert process.poll() is None
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        pids = eventually(lambda: members(process.pid), "a member runs", PATIENCE)
         process.send_signal(signal.SIGTERM)
         assert "interrupted" in process.communicate(timeout=PATIENCE)[1]
     assert process.returncode == NOTHING
@@ -263,8 +259,7 @@ async def test_a_cluster_leaves_no_process_behind(tmp_path: Path) -> None:
             cluster.launch(0)
             last = cluster.pids()[0]
             os.kill(last, 9)
-            while not cluster.died():
-                await trio.sleep(0.01)
+            await until(cluster.died, every=0.01)
             cluster.launch(0)
             last = cluster.pids()[0]
         assert gone(last)

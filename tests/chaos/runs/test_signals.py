@@ -17,9 +17,9 @@ from chaos.faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
 from chaos.faults.disk import ROOM_SECONDS
 from chaos.history import Fault
 from chaos.members.server import find_server
-from tests.chaos.external.test_scripts import wait_for
 from tests.chaos.runs.test_run import members, played
 from tests.support.processes import started
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
 
@@ -69,11 +69,11 @@ def test_a_second_signal_ends_a_run_that_hangs(tmp_path: Path, capfd) -> None:
     with started([sys.executable, "-m", "chaos", *flags], stdout=subprocess.PIPE, text=True) as process:
         assert "hanging\n" in process.stdout
         (member,) = members(process.pid)
-        wait_for(lambda: process.terminate() or process.poll() is not None)
+        eventually(lambda: process.terminate() or process.poll() is not None, "the run has ended")
     assert process.returncode == NOTHING
     said = capfd.readouterr().err
     assert "NOT TESTED: interrupted twice" in said
     assert f"{tmp_path}/out/scenarios/hangs-1/members\n" in said
     assert "interrupted twice" in (tmp_path / "junit.xml").read_text()
     assert '"it hangs"' in (tmp_path / "out/scenarios/hangs-1/history.jsonl").read_text()
-    wait_for(lambda: has_exited(member))
+    eventually(lambda: has_exited(member), "the member has exited")

@@ -16,6 +16,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from typing import Any
 
+from rusd.base.groups import leaves
 from rusd.testing.garbage import tune_collector
 from tests.cluster.seeded.long_jobs import reach
 from tests.cluster.seeded.long_jobs.run import Result, run_with_long_jobs
@@ -25,16 +26,12 @@ MIN_SEEDS_FOR_REACH = 1000
 """With this many seeds of long jobs, a possible pair that never occurred is a failure."""
 
 
-def first_cause(error: BaseException) -> BaseException:
-    return first_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
-
-
 def attempt(run: Callable[..., Any], seed: int, *, shows_trace: bool) -> Result | str | None:
     """Play one seed.  Return the text of its error, or else the result if it is a run of long jobs."""
     try:
         result = play(run, seed)
     except Exception as error:
-        cause = first_cause(error)
+        cause = leaves(error)[0]
         if shows_trace:
             traceback.print_exception(cause, limit=-4, chain=False)
             if cause is not error:

@@ -18,6 +18,7 @@ from rusd.server.listeners import StartError
 from rusd.server.server import RemovedError
 from rusd.testing import MemoryTransport
 from tests.support.cluster import Cluster, Machine, running_cluster
+from tests.support.waiting import until
 
 CALL_SECONDS = 4.0
 RECOVERY_SECONDS = 40.0
@@ -115,8 +116,7 @@ class World:
 
     async def any_member(self) -> Machine:
         """Wait until some machines are serving, and return a random one."""
-        while not (serving := self.serving()):
-            await trio.sleep(0.1)
+        serving = await until(self.serving, every=0.1)
         return self.random.choice(serving)
 
     def leader(self) -> Machine | None:

@@ -99,9 +99,9 @@ def test_a_history_continues_across_deletions_until_the_compaction(server, conne
 
 def test_a_page_that_is_still_loading_has_not_shown_the_timeline(server):
     query(server, "entries", after=0, is_behind=True)
-    assert not server.timeline.was_shown
+    assert not server.timeline.take_page_poll()
     query(server, "entries", after=0)
-    assert server.timeline.was_shown
+    assert [server.timeline.take_page_poll() for _ in range(2)] == [True, False]
 
 
 def test_a_flooded_page_gets_the_newest_entries_first_and_the_rest_on_request(server):

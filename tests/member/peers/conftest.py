@@ -20,6 +20,7 @@ from rusd.raft import Entry, Message, MessageType
 from rusd.rpc.grpc import Registry
 from rusd.rpc.net import Flusher, HttpHandler, Server
 from rusd.testing import ListSink, MemoryDisk, MemoryTransport, TrioClock
+from tests.support.waiting import until
 
 CLUSTER = 0xC1
 
@@ -124,8 +125,7 @@ class Node:
 
     async def until_active(self, *others: Node) -> None:
         """Wait until ``others`` have accepted this member."""
-        while not all(self._is_let_in_by(other) for other in others):
-            await trio.sleep(0.001)
+        await until(lambda: all(self._is_let_in_by(other) for other in others))
 
     def _is_let_in_by(self, other: Node) -> bool:
         peer = self.transport.channels.get(other.id)

@@ -14,6 +14,7 @@ from rusd.raft import Message, MessageType
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
 from rusd.testing.network.sender import Head, read_head
+from tests.support.waiting import until
 
 
 class Endless:
@@ -119,8 +120,7 @@ async def test_the_first_bytes_of_every_connection_name_the_sender_to_a_proxy(
 
 
 async def until_disconnected(node, other):
-    while not node.transport.channels[other.id].disconnections:
-        await trio.sleep(0.001)
+    await until(lambda: node.transport.channels[other.id].disconnections)
 
 
 async def test_messages_in_responses_are_refused_unless_they_were_requested(kit, autojump_clock, monkeypatch):

@@ -14,6 +14,7 @@ from rusd.rpc.grpc import Registry
 from rusd.rpc.net import Flusher, Server
 from rusd.rpc.net.poller import Poller
 from rusd.testing import ListSink, MemoryDisk
+from tests.support.waiting import until
 
 
 async def test_a_link_with_occasional_progress_is_kept_despite_a_large_backlog(
@@ -145,8 +146,7 @@ async def test_members_talk_over_sockets_with_one_poller_for_all_of_a_members_co
             members[2] = await member(2, 1, ports, answer, nursery)
             members[1].set_members({2: [f"http://127.0.0.1:{ports[2]}"]})
             members[2].set_members({1: [f"http://127.0.0.1:{ports[1]}"]})
-            while members[1].active_since(2) is None or members[2].active_since(1) is None:
-                await trio.sleep(0.001)
+            await until(lambda: None not in (members[1].active_since(2), members[2].active_since(1)))
             events.clear()
             members[1].send([kit.append(1, 2, 0)])
             await done.wait()

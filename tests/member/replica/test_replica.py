@@ -29,6 +29,7 @@ from rusd.testing import (
     local_config,
     make_environment,
 )
+from tests.support.waiting import until
 
 NEVER = 120.0
 REQUEST_TIMEOUT = 7.0
@@ -90,8 +91,7 @@ class Running:
         self.replica.propose(RequestKind.PUT, request, settle)
 
     async def until(self, count: int) -> None:
-        while len(self.answered) + len(self.errors) < count:
-            await trio.sleep(0.0005)  # a thread is at work: there is nothing else to wait for
+        await until(lambda: len(self.answered) + len(self.errors) >= count, every=0.0005)
 
 
 @asynccontextmanager

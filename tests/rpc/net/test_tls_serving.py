@@ -26,6 +26,7 @@ from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer, TlsListener
 from rusd.testing import ListSink, ManualClock, make_environment
 from rusd.testing.threads import InlineThreads
+from tests.support.waiting import until
 
 REFUSED = "rejected connection on client endpoint"
 
@@ -77,8 +78,7 @@ async def refusal(running: Any, authority: Authority, issued: Issued | None) -> 
     with contextlib.suppress(trio.BrokenResourceError):  # an alert, which not all of them get
         assert not await get(running, authority, issued)
     with trio.fail_after(60):
-        while not (refused := [line for line in running.sink.lines if line["msg"] == REFUSED]):
-            await trio.sleep(0.001)
+        refused = await until(lambda: [line for line in running.sink.lines if line["msg"] == REFUSED])
     running.sink.lines.clear()
     return str(refused[0]["error"])
 

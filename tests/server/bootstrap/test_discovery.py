@@ -37,6 +37,7 @@ from rusd.testing import (
 )
 from tests.support import access
 from tests.support.calls import Calls, connected
+from tests.support.waiting import until
 
 NEVER = 120.0
 DOMAIN = "cluster.test"
@@ -82,8 +83,7 @@ class Founder:
 
     async def logged(self, message: str, times: int = 1) -> list[dict[str, Any]]:
         with trio.fail_after(NEVER):
-            while len(self.sink.events(message)) < times:
-                await trio.sleep(0.5)  # on the mock clock
+            await until(lambda: len(self.sink.events(message)) >= times, every=0.5)  # on the mock clock
         return self.sink.events(message)
 
 

@@ -18,9 +18,10 @@ from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from etcdpb import auth_pb2, rpc_pb2
-from tests.support.client import Client, eventually
+from tests.support.client import Client
 from tests.support.members import Members, member_processes
 from tests.support.release import RELEASES, released_program
+from tests.support.waiting import eventually
 
 ARCHIVE = Path(__file__).parent / "format-1.zip"
 LOGIN = rpc_pb2.AuthenticateRequest(name="root", password="root")

@@ -16,7 +16,7 @@ import pytest
 from rusd.teaching.lab.command import main
 from rusd.testing.ports import free_port
 from tests.control.test_api import Api
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.testing.clients import Client
 
 

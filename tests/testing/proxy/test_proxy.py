@@ -30,7 +30,7 @@ from rusd.testing.proxy import command as fault_proxy
 from rusd.testing.proxy.grpc_proxy import Proxy
 from tests.control.test_api import Api
 from tests.control.test_faults import Watch, error_of
-from tests.support.client import eventually
+from tests.support.waiting import eventually
 from tests.test_cli import Running, fatal, run
 from tests.testing.clients import Client
 

@@ -20,8 +20,8 @@ import pytest
 from rusd.environment.system.processes import is_stopped
 from rusd.testing.ports import free_port
 from rusd.testing.run.command import main
-from tests.support.client import eventually
 from tests.support.processes import started
+from tests.support.waiting import eventually
 from tests.test_cli import DEADLINE, MODULE, environment
 from tests.testing.pages import fake_browser, poll, states
 

@@ -6,6 +6,7 @@ import shlex
 import sys
 from functools import partial
 
+from rusd.base.groups import leaves
 from rusd.teaching.course.foreign.adapter import Foreign
 from rusd.teaching.course.foreign.languages import arguments_for, opened
 from rusd.teaching.course.loading import CodeError
@@ -28,22 +29,17 @@ def main(path: str, port: int, command: str | None = None, client_port: int = 0)
             sys.stdout.flush()
             status = run_lab(partial(CourseLab, program, _complain, client_port=client_port), port)
     except* CodeError as errors:
-        error = _first(errors)
+        error = leaves(errors)[0]
         assert isinstance(error, CodeError)
         _complain("\n  ".join([f"Error: {error}", *error.stack_trace]))
         status = 2 if isinstance(error.__cause__, OSError) else 1
     except* NotServingError as errors:
-        _complain(
-            f"Error: {_first(errors)}\nYour Raft must pass the first four stages. To see what fails, run:"
-        )
+        _complain(f"Error: {leaves(errors)[0]}")
+        _complain("Your Raft must pass the first four stages. To see what fails, run:")
         _complain(f"  rusd course check {shlex.join(arguments_for(path, command))}")
     except* KeyboardInterrupt:  # during a build
         status = 130
     return status
-
-
-def _first(error: BaseException) -> BaseException:
-    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 def _complain(text: str) -> None:

@@ -10,9 +10,9 @@ import gc
 import traceback
 from collections import Counter
 
+from rusd.base.groups import leaves
 from tests.chaos.external.worlds.oracle import errors
 from tests.chaos.external.worlds.run import play_world
-from tests.cluster.seeded.__main__ import first_cause
 
 
 def main() -> int:
@@ -28,7 +28,7 @@ def main() -> int:
             truth = play_world(seed, trace)
         except Exception as error:
             trace.append("".join(traceback.format_exception(error)))
-            found = [repr(first_cause(error))]
+            found = [repr(leaves(error)[0])]
         else:
             words[truth.word] += 1
             found = errors(truth)

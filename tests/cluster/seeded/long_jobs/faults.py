@@ -15,6 +15,7 @@ from tests.cluster.seeded.long_jobs.reach import JOBS, Reach
 from tests.cluster.seeded.world import World
 from tests.support.cluster import Machine
 from tests.support.task_order import Scheduler
+from tests.support.waiting import until
 
 OUTAGES = ("kill", "power loss", "pause", "partition")
 """The faults during which a member can't serve."""
@@ -110,8 +111,7 @@ class MemberFaults:
     async def _until(self, holds: Callable[[], bool]) -> bool:
         """Wait until ``holds()`` is true, and return False if that takes too long."""
         with trio.move_on_after(WAIT_SECONDS):
-            while not holds():
-                await trio.sleep(0.005)
+            await until(holds, every=0.005)
         return holds()
 
     async def _leave_behind(self, follower: Machine) -> None:

@@ -1,0 +1,10 @@
+"""Unwraps the exception groups that nurseries raise."""
+
+from __future__ import annotations
+
+
+def leaves(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in a group and its subgroups, in order, or ``[error]`` if it is not a group."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in leaves(inner)]
+    return [error]
