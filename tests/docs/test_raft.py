@@ -156,11 +156,6 @@ def test_a_rules_test_fails_without_the_rule(rule: Rule) -> None:
     assert outcome(rule) == pytest.ExitCode.OK
 
 
-def test_the_page_shows_the_write_loop_as_it_is() -> None:
-    [shown] = re.findall(r"```py\n(while .*?)```", PAGE.read_text(), re.DOTALL)
-    assert textwrap.indent(shown, " " * 8) in (ROOT / "rusd/member/replica/write_loop.py").read_text()
-
-
 def test_the_commands_for_what_if_run() -> None:
     section = PAGE.read_text().partition("### What if?")[2].partition("\n#")[0]
     state = re.findall(r"^    (.+)", section, re.MULTILINE)

@@ -37,12 +37,12 @@ def scripts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_each_answer_links_to_the_code_and_has_only_commands_that_are_tested() -> None:
     _, *answers = PAGE.split("\n### ")
-    assert len(answers) == 20
+    assert len(answers) == 23
     assert len(set(COMMANDS)) == len(COMMANDS)
     for answer in answers:
         assert re.search(r"\[`[\w.]+`\]\(\.\./rusd/raft/\w+\.py\)", answer), answer
         blocks = _BLOCK.findall(answer)
-        assert blocks or answer.startswith("How does Raft differ"), answer
+        assert blocks or answer.startswith(("How does Raft differ", "How does a cluster first form")), answer
         for block in blocks:
             assert _SCRIPT.fullmatch(block) or not _COMMAND.sub("", block), block
 
@@ -69,6 +69,7 @@ def test_a_command_meets_its_expectations(command: str, capsys: pytest.CaptureFi
         ("committed.txt", "is_up_to_date"),
         ("uncommitted.txt", "append_blank_entry"),
         ("late.txt", "take_entries"),
+        ("lower.txt", "append_blank_entry"),
         ("restart.txt", "append_blank_entry"),
     ],
 )
