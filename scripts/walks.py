@@ -71,7 +71,7 @@ class Trace:
             self._open.append(len(self.items) - 1)
         elif event == "return":
             at = self._open.pop()
-            self.items[at] += f": {result}" if isinstance(result, bool) else ""
+            self.items[at] += f": {result}" if code.co_name.startswith(("is_", "may_", "passes_")) else ""
             is_idle = code.co_name in ("ready", "replicate") and at == len(self.items) - 1
             if is_idle or (at and self.items[at] == self.items[at - 1]):  # or repeated for the next peer
                 del self.items[at]

@@ -7,7 +7,6 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from typing import TypeVar
 
 import trio
@@ -94,12 +93,3 @@ class Interruption:
             raise KeyboardInterrupt
 
         return trio.run(until_cancelled)
-
-
-async def until_interrupted(work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
-    """Run ``work`` and return its result.  On a signal, cancel it and raise :class:`KeyboardInterrupt`."""
-    # A second Ctrl-C goes to Trio's handler, which also interrupts code that never awaits.
-    interruption = Interruption(partial(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT)))
-    with trio.CancelScope() as scope, interruptions(interruption.handle), interruption.cancelling(scope):
-        return await work(*arguments)
-    raise KeyboardInterrupt

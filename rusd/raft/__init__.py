@@ -1,10 +1,12 @@
 """The Raft consensus algorithm: one log, replicated on several servers.  This package calls each server a
 *replica*, and the other servers its *peers*.
 
+Where to begin:
+
+* One election and one write, line by line: ``docs/raft-walks.md``.
 * What a follower does with a conflicting entry: ``Replication.take_entries`` in ``replication.py``.
 * When a write is durable, when it is answered, and what continues while the disk hangs:
   ``rusd/member/replica/write_loop.py``.
-* One election and one write, line by line: ``docs/raft-walks.md``.
 * All of Raft: begin at ``state.py``, and follow the order below.
 
 The cluster keeps working while a majority of its servers is up.  Once an entry is
@@ -41,24 +43,19 @@ These words have the same meaning in all modules:
     clock.
 
 Each rule of Raft is one method, so that a test can override it and show what goes wrong without it
-(``docs/raft.md`` lists these tests).  That is why ``Node`` inherits all rules, from a chain of classes.  Each
-class has its own module, and extends the one below it.  Read the modules in the order of the numbers::
+(``docs/reference/raft-rules.md``).  That is why ``Node`` inherits all rules, from a chain of classes.  Each
+class has its own module, and extends the one below it.  Read the modules in this order::
 
-    class            its part of figure 2                     what it uses
-    5  Node          "All Servers"; a client's write          all classes below it
-       │
-    2  Elections     RequestVote; "Followers"; "Candidates"   Replication, to lead; Reads, to drop them
-       │
-    6  Reads         none: linearizable reads (§8)            Replication's heartbeats
-       │
-    3  Replication   AppendEntries; "Leaders"                 Membership; one Progress (4) for each peer
-       │
-    7  Membership    none: which replicas vote (§6)           State's log, which holds the configuration
-       │
-    1  State         "State"                                  Log, the entries in memory
+    order  class                its part of figure 2                    what it uses
+      5    Node                 "All Servers"; a client's write         all classes below it
+      2    └ Elections          RequestVote; "Followers"; "Candidates"  Replication, to lead; Reads, to reset
+      6      └ Reads            none: linearizable reads (§8)           Replication's heartbeats
+      3        └ Replication    AppendEntries; "Leaders"; also §7       Membership; a Progress for each peer
+      7          └ Membership   none: which replicas vote (§6)          State's log, for the configuration
+      1            └ State      "State"                                 Log, the entries in memory
+      4    Progress             nextIndex and matchIndex                none of these
 
-Look up the other modules as needed: ``messages`` (the data types, from ``Entry`` to ``Ready``),
-``quorum`` (majorities) and ``errors``.
+Look up the other modules as needed: ``messages`` (the data types), ``quorum`` (majorities) and ``errors``.
 """
 
 from __future__ import annotations

@@ -11,7 +11,8 @@ therefore not needed.  Instead, there are three rules:
 3. A leader changes the configuration only after it has committed an entry of its own term.
 
 Rule 1 is in :meth:`Membership.append_entries` and :meth:`Membership.delete_from`, rules 2
-and 3 are in :meth:`Membership.may_change_configuration`.
+and 3 are in :meth:`Membership.may_change_configuration`.  A leader that removes itself steps
+down in ``Elections.committed_changed``.
 
 A configuration entry contains the whole new configuration, not only the difference.  So the
 last configuration entry in the log is enough to know the current configuration.

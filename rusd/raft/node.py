@@ -22,10 +22,7 @@ returns::
         apply(ready.committed)                        # then call node.applied(index)
         answer(ready.reads)
 
-The caller can also write and sync in another thread, and continue to call ``ready()``
-meanwhile.  Then ``ready()`` returns messages, committed entries and reads, but nothing to
-write.  After the call of ``persisted()``, the next ``Ready`` contains all entries that have
-arrived in the meantime.  In this way, one sync is enough for many proposals (group commit).
+The caller can also write and sync in another thread, as :meth:`Node.ready` explains (group commit).
 
 In a cluster with a single voter, an entry is committed as soon as it is durable on the
 voter's own disk.

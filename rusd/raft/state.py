@@ -2,9 +2,6 @@
 
 :class:`State` is the base class of the chain that ends in :class:`rusd.raft.node.Node`.  Its
 constructor declares every field that Raft needs, and the method after it checks their invariants.
-The subclasses add the rules of one topic each: membership, replication, reads, elections.
-Each rule of Raft is a separate method, so that a test can override the rule and show
-what goes wrong without it.
 
 The most important rule in this module is :meth:`State.may_leave_at_once`.  It decides which
 messages have to wait for a write to disk.

@@ -1,4 +1,4 @@
-"""Check that the tests in docs/raft.md fail without the rules that they are listed for."""
+"""Check that the tests in docs/reference/raft-rules.md fail without the rules that they are listed for."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ from tests.raft.builders import make_node
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "raft.md"
+REFERENCE = ROOT / "docs" / "reference" / "raft-rules.md"
 
 _PICTURE = re.compile(r"<!-- rusd learn ([\w-]+), (step|picture) (\d+) -->\n\n((?:(?:    .*)?\n)+)")
-_LESSON = re.compile(r"\[`([\w-]+)`\]\(\.\./rusd/teaching/learn/lessons/\d+-\1\.txt\)")
-_CELL = re.compile(r"\[`([\w.]+)`\]\(\.\./([\w/.]+)\)")
+_LESSON = re.compile(r"\[`([\w-]+)`\]\(\.\./\.\./rusd/teaching/learn/lessons/\d+-\1\.txt\)")
+_CELL = re.compile(r"\[`([\w.]+)`\]\(\.\./\.\./([\w/.]+)\)")
 
 
 @attrs.frozen
@@ -41,7 +42,7 @@ class Rule:
 
 def rules() -> list[Rule]:
     found = []
-    for line in PAGE.read_text().splitlines():
+    for line in REFERENCE.read_text().splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
         if line.startswith("| ") and len(cells) == 6 and cells[2].startswith("["):
             method, test, mutant = (_CELL.fullmatch(cell) for cell in cells[2:5])
@@ -91,7 +92,7 @@ def test_every_lesson_is_listed_next_to_its_rule() -> None:
 
 
 def test_the_names_of_figure_2_are_in_the_table_and_at_the_fields() -> None:
-    table = PAGE.read_text().partition("## The names of figure 2")[2].partition("\n## ")[0]
+    table = REFERENCE.read_text().partition("## The names of figure 2")[2].partition("\n## ")[0]
     source = "".join(file.read_text() for file in (ROOT / "rusd" / "raft").glob("*.py"))
     examples = {
         "Node": make_node(),
@@ -182,5 +183,5 @@ def test_a_change_in_the_walks_links_to_the_line_that_makes_it() -> None:
 
 
 def test_the_diagram_shows_the_chain_of_classes() -> None:
-    shown = re.findall(r"^ +\d  (\w+) ", rusd.raft.__doc__, re.MULTILINE)
-    assert shown == [each.__name__ for each in Node.__mro__[:-1]]
+    shown = re.findall(r"^ +\d [ └]+(\w+) ", rusd.raft.__doc__, re.MULTILINE)
+    assert shown == [each.__name__ for each in (*Node.__mro__[:-1], Progress)]

@@ -1,7 +1,7 @@
 """The rules of Raft, with the method that implements each one.
 
 Events name the rule that explains them, so that a reader can look it up in the paper and in the code.
-``docs/raft.md`` has the same rules with their tests.
+``docs/reference/raft-rules.md`` has the same rules with their tests.
 """
 
 from __future__ import annotations

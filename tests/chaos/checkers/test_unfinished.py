@@ -15,7 +15,7 @@ from chaos.__main__ import BROKEN, NOTHING, main
 from chaos.checkers.judge import judge
 from chaos.checkers.usage import Usage
 from chaos.command.endpoints import ExternalTest
-from chaos.command.signals import interruptions, until_interrupted
+from chaos.command.signals import interruptions
 from chaos.history import (
     LEFT_OUT,
     NOT_REACHED,
@@ -190,8 +190,6 @@ def test_callers_without_an_interruption_still_handle_signals(tmp_path: Path, mo
 
     with pytest.raises(KeyboardInterrupt), interruptions():
         signal.raise_signal(signal.SIGTERM)
-    with pytest.raises(KeyboardInterrupt):
-        trio.run(until_interrupted, wait)
     monkeypatch.setattr("chaos.command.endpoints.run", run)
     assert ExternalTest(Mock(urls=[]), Silent()).play(tmp_path).word == "NOT TESTED"
 

@@ -1,4 +1,4 @@
-"""The table of Raft's rules names real methods and mutants, and docs/raft.md has the same rules."""
+"""Tests that the rules that events name agree with the code and with docs/reference/raft-rules.md."""
 
 from __future__ import annotations
 
@@ -38,10 +38,12 @@ def test_the_lessons_of_the_rules_exist() -> None:
 
 def test_the_documentation_has_the_same_rules() -> None:
     rows = re.findall(
-        r"^\| .* \| \[`(\w+\.\w+)`\].*\[`(\w+)`\]\(\.\./rusd/teaching/learn/mutants", _page(), re.MULTILINE
+        r"^\| .* \| \[`(\w+\.\w+)`\].*\[`(\w+)`\]\(\.\./\.\./rusd/teaching/learn/mutants",
+        _page(),
+        re.MULTILINE,
     )
     assert sorted(rows) == sorted((rule.method, rule.breaks) for rule in RULES.values())
 
 
 def _page() -> str:
-    return (ROOT / "docs/raft.md").read_text(encoding="utf-8")
+    return (ROOT / "docs/reference/raft-rules.md").read_text(encoding="utf-8")
