@@ -36,7 +36,7 @@ FIELDS = {
         "index": "prevLogIndex",
         "log_term": "prevLogTerm",
         "entries": "",
-        "commit": "",
+        "commit": "leaderCommit",
     },
     MessageType.APPEND_RESPONSE: {"index": "matchIndex", "reject": ""},
 }
@@ -101,7 +101,8 @@ def describe(message: Message) -> str:
     text = f"{message.type.name} term={message.term}"
     for field, meaning in FIELDS.get(message.type, {"reject": ""}).items():
         value = entries(message.entries) if field == "entries" else getattr(message, field)
-        text += f" {field}={value}" + (f" ({meaning})" if meaning else "")
+        text += f"\n{' ' * 8}" if field == "entries" else " "
+        text += f"{field}={value}" + (f" ({meaning})" if meaning else "")
     return text
 
 

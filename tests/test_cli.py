@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import pty
@@ -69,7 +70,8 @@ def wait_for_ready_file(
     path: Path, process: subprocess.Popen[Any], log_path: Path | None = None
 ) -> dict[str, Any]:
     """Wait for the ready file, and return its contents."""
-    eventually(lambda: path.exists() or process.poll() is not None, "the server is ready", DEADLINE)
+    with contextlib.suppress(AssertionError):  # the next line shows the log
+        eventually(lambda: path.exists() or process.poll() is not None, "the server is ready", DEADLINE)
     assert path.exists(), log_path.read_text() if log_path else ""
     ready: dict[str, Any] = json.loads(path.read_text())
     return ready

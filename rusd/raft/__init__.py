@@ -47,8 +47,8 @@ Each rule of Raft is one method, so that a test can override it and show what go
 class has its own module, and extends the one below it.  Read the modules in this order::
 
     order  class                its part of figure 2                    what it uses
-      5    Node                 "All Servers"; a client's write         all classes below it
-      2    └ Elections          RequestVote; "Followers"; "Candidates"  Replication, to lead; Reads, to reset
+      5    Node                 lastApplied; a client's write           all classes below it
+      2    └ Elections          RequestVote; terms; "Candidates"        Replication, to lead; Reads, to reset
       6      └ Reads            none: linearizable reads (§8)           Replication's heartbeats
       3        └ Replication    AppendEntries; "Leaders"; also §7       Membership; a Progress for each peer
       7          └ Membership   none: which replicas vote (§6)          State's log, for the configuration

@@ -336,7 +336,8 @@ def test_all_fields_of_raft_are_declared_by_state() -> None:
             if isinstance(found, ast.ClassDef) and found.name in chapters:
                 for part in found.body:
                     if isinstance(part, ast.AnnAssign | ast.Assign):
-                        assert ast.unparse(part).startswith("sequel:")  # which is not part of Raft
+                        is_sequel = ast.unparse(part).startswith("sequel:")  # which is not part of Raft
+                        assert is_sequel, f"{found.name} declares a field"
                     if isinstance(part, ast.FunctionDef):
                         stored = set(re.findall(r"self\.(\w+)(?::[^=\n]+)? [-+]?= ", ast.unparse(part)))
                         assigned[f"{found.name}.{part.name}"] = stored

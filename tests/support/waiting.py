@@ -5,8 +5,11 @@ import time
 import trio
 
 
-def eventually(condition, what, seconds=120.0):
-    """Poll until ``condition()`` is true, and return its result.  Raises AssertionError after ``seconds``."""
+def eventually(condition, what, seconds=110.0):
+    """Poll until ``condition()`` is true, and return its result.  Raises AssertionError after ``seconds``.
+
+    The default is below the limit for a test that hangs, so that the failure says ``what`` it has waited for.
+    """
     deadline = time.monotonic() + seconds
     while not (result := condition()):
         assert time.monotonic() < deadline, f"not within {seconds} s: {what}"

@@ -85,10 +85,10 @@ class _State(Enum):
     """Which thread has the log file.  A batch that finishes within ``write()`` leaves the state at IDLE.
 
     from     to       when
-    IDLE     LATE     ``write()`` stops waiting for the standby thread
-    LATE     IDLE     that batch is durable
+    IDLE     LATE     ``write()`` returns while the standby thread still writes
+    LATE     IDLE     that batch is durable; after a failure, the state stays LATE
     IDLE     WORKER   ``run()`` gives a worker thread a job, or a batch that had to wait
-    WORKER   IDLE     the worker has finished
+    WORKER   IDLE     the worker has finished or failed
     """
 
     IDLE = "none, so the event loop may use it"

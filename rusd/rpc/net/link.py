@@ -158,7 +158,7 @@ class Link:
             data = b""
         if data is None:
             self._more = False
-            # If a test has paused the server, the poller would spin on a socket that stays readable.
+            # If a test has paused the server, the reader task takes over, because the poller would spin.
             return self._channel.fileno() > NOT_POLLABLE
         if not data:
             self.close()

@@ -32,7 +32,7 @@ export function Logs({ app }) {
   const label = width < 560 ? 76 : Math.min(170, (width < 700 ? 90 : 110) + 10 * Math.max(0, ...members.map(({ name }) => name.length)));
   const progress = width >= 560 && app.has.progress && (leaders(state)[0]?.progress ?? {});
   const blame = blamed(state);
-  const setup = wantedBack === null && !blame.index ? Math.max(0, ...members.map(setupEntries)) : 0;
+  const setup = wantedBack === null && !blame.index ? setupEntries(members) : 0;
   const room = width - label - (progress ? 2 * PROGRESS : 0) - (setup ? SETUP : 0);
   // Keep a blamed entry in view, until the reader pages through the logs.
   const isHidden = wantedBack === null && blame.index < choose(members, last, last, room).first;
@@ -43,12 +43,12 @@ export function Logs({ app }) {
       <header>
         <h2>${app.shows("log") ? "Logs" : "Data"}</h2>
         <${Key} hasSnapshot=${members.some((member) => member.log.base > 0)} blame=${blame} />
-        ${!isFast && (shown.first > 1 || back > 0) && html`
+        ${!isFast && (shown.first > 1 || wantedBack !== null || back > 0) && html`
           <nav aria-label="Part of the logs">
             <button title="Earlier entries" aria-label="Earlier entries" disabled=${shown.first === 1}
               onClick=${() => setBack(last - shown.first + 1)}>‹</button>
-            <button title="Later entries" aria-label="Later entries" disabled=${back === 0}
-              onClick=${() => setBack(Math.max(0, back - shown.columns.length))}>›</button>
+            <button title="Later entries" aria-label="Later entries" disabled=${back === 0 && (wantedBack === null || blame.index > 0)}
+              onClick=${() => setBack(Math.max(0, back - shown.columns.length) || (blame.index ? 0 : null))}>›</button>
           </nav>`}
       </header>
       ${width > 0 && (isFast
@@ -58,15 +58,14 @@ export function Logs({ app }) {
     </div>`;
 }
 
-/** The number of committed entries with which a real cluster has set itself up, before any write or new leader. */
-function setupEntries({ log, commit }) {
-  let found = 0;
-  for (let index = 1; index <= commit; index++) {
-    const kind = log.at(index)?.[2] ?? "write";
+/** The number of entries with which a real cluster has set itself up, as far as all members agree on them. */
+function setupEntries(members) {
+  for (let index = 1, found = 0; ; index++) {
+    const entries = members.map(({ log }) => log.at(index));
+    const kind = new Set(entries.map(String)).size === 1 && entries[0]?.[2];
     if (kind === "system") found = index;
-    else if (found || kind === "write") break;
+    else if (found || !["members", "blank"].includes(kind)) return found;
   }
-  return found;
 }
 
 /**
@@ -157,7 +156,7 @@ function Cells({ app, members, first, columns, label, progress, setup }) {
           <tr key=${member.id} class="${member.state} ${blame.member === member.id ? "blamed" : ""}">
             <th scope="row"><${Label} app=${app} member=${member} /></th>
             ${beliefs.map((name, place) => html`<td key=${name} class="belief">${progress[member.id]?.[place]}</td>`)}
-            ${setup > 0 && html`<td>${member.log.last >= setup && html`<i class="entry setup" title=${MEANINGS.setup}>setup</i>`}</td>`}
+            ${setup > 0 && html`<td><i class="entry setup" title=${MEANINGS.setup}>setup</i></td>`}
             ${indexes.map((index) => html`<td key=${index}><${Entry} member=${member} index=${index} blame=${blame} /></td>`)}
           </tr>`)}
       </tbody>

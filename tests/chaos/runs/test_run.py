@@ -215,7 +215,10 @@ def test_a_run_that_is_terminated_leaves_nothing_behind(tmp_path: Path) -> None:
     with started(
         command, env={**os.environ, "TMPDIR": str(tmp_path)}, stderr=subprocess.PIPE, text=True
     ) as process:
-        pids = eventually(lambda: members(process.pid), "a member runs", PATIENCE)
+        pids = eventually(
+            lambda: process.poll() is not None or members(process.pid), "a member runs", PATIENCE
+        )
+        assert process.poll() is None
         process.send_signal(signal.SIGTERM)
         assert "interrupted" in process.communicate(timeout=PATIENCE)[1]
     assert process.returncode == NOTHING

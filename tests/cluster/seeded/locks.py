@@ -1,7 +1,7 @@
 """Clients that call Lock and Campaign, and sometimes give up.
 
 The oracle: a lock's queue contains only calls that are still waiting or have won, and the winner is first in
-its queue.
+its queue.  A leftover key is allowed only in the cases that docs/reference/limits.md lists.
 """
 
 from __future__ import annotations

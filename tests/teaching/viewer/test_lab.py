@@ -104,6 +104,8 @@ def test_the_first_write_is_the_first_entry_that_is_shown(tab: Page, lab: Lab) -
     assert logs.locator("tbody tr").first.locator(".entry span").all_inner_texts() == ["greeting=hello"]
     logs.get_by_role("button", name="Earlier entries").click()
     logs.get_by_text("sys", exact=True).first.wait_for()
+    logs.get_by_role("button", name="Later entries").click()
+    logs.get_by_text("setup", exact=True).nth(4).wait_for()
 
 
 def test_a_message_can_be_read_and_dropped(tab: Page, lab: Lab) -> None:
