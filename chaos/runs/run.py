@@ -573,8 +573,7 @@ class Running:
                     missed = "it finished without calling reached()"
                 nursery.cancel_scope.cancel()
         except ExceptionGroup as group:
-            error = leaves(group)[0]
-            assert isinstance(error, Exception)
+            error = next(each for each in leaves(group) if isinstance(each, Exception))
             if isinstance(error, NotReached):
                 missed, rest, error = str(error), f"; then it ended, because {error}", None
             elif not isinstance(error, LeftOut):
