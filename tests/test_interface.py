@@ -24,6 +24,9 @@ WHOLLY_FROZEN = RELEASES[: RELEASES.index("26797c24") + 1]
 REPLACED = {"rusd.mvcc.table"}
 """Internal modules without exported names, of which nothing is left."""
 
+FOLDED = {"rusd.raft.pairs.Pairs"}
+"""Base classes that no release has offered, and whose members are now in their subclass."""
+
 EXCEPTIONS = {
     "f5bf907": {
         "Dump.take(budget): Parameter default": "the default is still 1,000, under a new name",
@@ -198,7 +201,7 @@ def is_harmless(breakage: griffe.Breakage) -> bool:
         # griffe compares only direct base classes, and does not know that their modules have moved.
         kept = {base.canonical_path for each in (breakage.obj, *breakage.obj.mro()) for base in each.bases}
         old = [base.canonical_path for base in breakage.old_value]
-        return all((current_path(path) or path) in kept for path in old)
+        return all((current_path(path) or path) in kept or path in FOLDED for path in old)
     # griffe reports each change of an attribute's expression, also in `self.x = …` of a constructor.
     return breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
 

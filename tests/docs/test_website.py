@@ -83,8 +83,9 @@ def test_flags_in_code_are_marked_so_that_no_line_breaks_inside_them() -> None:
 
 
 @pytest.mark.full
-def test_names_in_the_code_link_to_their_definition(website: Path) -> None:
-    target = Page(website / "raft.html").links["Replication.may_commit"]
+@pytest.mark.parametrize("page", ["raft-questions.html", "raft-walks.html"])  # by its name, and by its line
+def test_names_in_the_code_link_to_their_definition(website: Path, page: str) -> None:
+    target = Page(website / page).links["Replication.may_commit"]
     path, _, anchor = target.partition("#")
     line = re.search(rf'<a id="{anchor}".*', (website / path).read_text())
     assert line
