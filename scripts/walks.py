@@ -17,6 +17,7 @@ from pathlib import Path
 from types import FrameType
 
 from rusd.raft import Configuration, Entry, Log, Message, MessageType, Node, Ready, bootstrap
+from rusd.teaching.events import wording
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "raft-walks.md"
 NAMES = {0: "none", 1: "a", 2: "b", 3: "c"}
@@ -93,7 +94,7 @@ def state(node: Node) -> dict[str, object]:
 
 def entries(found: Sequence[Entry]) -> str:
     """Return entries as the lessons write them."""
-    return "[" + " ".join(f"{each.term}:{each.data.decode() or '·'}" for each in found) + "]"
+    return f"[{' '.join(map(wording.label, found))}]"
 
 
 def describe(message: Message) -> str:

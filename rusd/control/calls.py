@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError, Message
 
 from rusd.base.values import frozen
 from rusd.control.methods import RANGES, request_type
-from rusd.store.mvcc.index import prefix_end
+from rusd.store.mvcc.index import contains, prefix_end
 from rusd.store.mvcc.nesting import parse
 
 SHOWN_BYTES = 200
@@ -47,9 +47,7 @@ class KeyRange:
 
     def contains(self, key: bytes) -> bool:
         """Return whether ``key`` is in this range."""
-        if not self.end:
-            return key == self.key
-        return self.key <= key and (self.end == _TO_THE_END or key < self.end)
+        return contains(self.key, self.end, key)
 
     def overlaps(self, other: KeyRange) -> bool:
         """Return whether the two ranges have any key in common."""

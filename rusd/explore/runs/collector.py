@@ -88,9 +88,10 @@ class EventCollector:
 
     def _take_withdrawn_calls(self, client: Client) -> None:
         for offer in client.take_withdrawn():
-            if _has_timed_out(client, offer) and _was_awaited(offer):
+            has_timed_out = _has_timed_out(client, offer)
+            if has_timed_out and _was_awaited(offer):
                 self._note_timeout(client)
-            elif _has_timed_out(client, offer):  # unless the program is exiting, which is noticed later
+            elif has_timed_out:  # unless the program is exiting, which is noticed later
                 self._seen.withdrawals.setdefault(client.name, trio.current_time())
             client.wake()
 
