@@ -22,6 +22,7 @@ RELEASES = (
     "7b9174bf",
     "e07ab007",
     "2c2abfef",
+    "06f48161",
 )
 """The released commits, oldest first."""
 
