@@ -102,16 +102,20 @@ class Sizes:
     unsent_deliveries: int = 1 << 17
     """The maximum number of deliveries that wait for slow streams.  Each uses 150 to 700 bytes."""
     unsent_bytes: int = 16 << 20
-    """The maximum total size of the changes that wait for slow streams."""
+    """The memory limit for the changes that wait for slow streams."""
+    reserve_deliveries: int = 1 << 19
+    """The maximum number of deliveries that are kept beyond the other limits: see ``buffered_revisions``."""
+    reserve_bytes: int = 512 << 20
+    """The memory limit for the changes of these deliveries.  The server buffers as much for all clients."""
     many_events: int = 500
-    """If a watcher matches more changes of one revision than this, its response is encoded in steps."""
+    """A revision is large if a watcher matches more of its changes than this."""
     large_revisions_bytes: int = 256 << 20
-    """The memory limit for unsent revisions that are encoded in steps.
+    """The memory limit for unsent revisions that are large.
 
     While there are any, half of this takes the place of ``unsent_bytes``.
     """
     large_previous_bytes: int = 512 << 10
-    """If a revision's previous values exceed this size, they are looked up and encoded incrementally."""
+    """Has no effect.  Earlier releases encoded a revision in one step, up to this size of previous values."""
     batch_revisions: int = 1000
     """The maximum number of revisions in one response (``watchBatchMaxRevs`` in etcd)."""
     queued_responses: int = 128
@@ -127,10 +131,7 @@ class Sizes:
     held_bytes: int = 1 << 20
     """Has no effect.  Earlier releases limited a stream's unfinished responses with it."""
     held_pieces: int = 4096
-    """The number of pieces at which a watch response from the history ends early.
-
-    Sending this many pieces takes a few milliseconds.
-    """
+    """Has no effect.  Earlier releases ended a watch response from the history at this many pieces."""
     backlog_bytes: int = 256 << 20
     """The memory limit for unfinished and unsent responses from the history, shared by all streams.
 
@@ -141,16 +142,16 @@ class Sizes:
     catch_up_steps: int = 1000
     """How many changes are read and events encoded per slice, which takes one to three milliseconds."""
     excerpts_bytes: int = 8 << 20
-    """The size limit for each of the caches that watchers share: excerpts, parts and blocks."""
+    """The memory limit for the cache of encoded events."""
     leaving_at_once: int = 250
     """The maximum number of watchers that a stream handles in one time slice, which takes a few milliseconds.
 
     For example, this limits how many switch between reading the history and receiving live events.
     """
     piece_bytes: int = 256 << 10
-    """A large revision's events are concatenated into pieces of this size."""
+    """A large response's events are concatenated into pieces of this size."""
     head_bytes: int = 64
-    """An upper bound on the size of a response's header and watch id."""
+    """Has no effect.  Earlier releases estimated the size of a response's header with it."""
 
 
 SIZES: Final = Sizes()

@@ -17,7 +17,6 @@ TINY: Final = Sizes(
     compaction_records=2,
     hash_records=2,
     large_bytes=400,
-    large_previous_bytes=400,
     large_records=1,
     lease_shards=3,
     leaving_at_once=1,
@@ -48,9 +47,7 @@ STATE_SCALES: Final = (
         sort_run=3,
         turn_records=5,
     ),
-    Sizes(
-        large_bytes=2000, large_previous_bytes=2000, large_records=4, page=5, part_bytes=3000, turn_records=40
-    ),
+    Sizes(large_bytes=2000, large_records=4, page=5, part_bytes=3000, turn_records=40),
 )
 """For the state and the services: unchanged, as small as possible, and in between."""
 

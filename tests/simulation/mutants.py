@@ -174,6 +174,8 @@ class ProgressAheadOfEvents(_Streams):
 class _DropsWhenFull(WatchStream):
     def fall_behind(self, revision: int = 0) -> None:
         self._release_pending(revision)
+        for watcher in self.watchers.values():  # or the responder would refuse to skip these events
+            watcher.last_hit = min(watcher.last_hit, watcher.next - 1)
 
 
 class DropsEventsOfSlowStreams(_Streams):

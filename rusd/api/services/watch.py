@@ -31,6 +31,7 @@ from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 from rusd.store.watch.encoding import message_size
+from rusd.store.watch.responder import EventOrderError
 
 if TYPE_CHECKING:
     from rusd.api.services.context import Context
@@ -274,7 +275,9 @@ class OpenStream:
     def _fail(self, error: Exception) -> None:
         # The stream must end, because it would miss events from now on.
         self._log.error("watch stream failed", error=error)
-        self._failure = StatusError(Code.UNKNOWN, f"unexpected error in watch stream: {type(error).__name__}")
+        # After UNAVAILABLE, clients resume behind the last event that they have received.
+        code = Code.UNAVAILABLE if isinstance(error, EventOrderError) else Code.UNKNOWN
+        self._failure = StatusError(code, f"unexpected error in watch stream: {type(error).__name__}")
         self._reading.cancel()
 
     def _handle_request(self, request: rpc_pb2.WatchRequest, has_caught_up: bool = False) -> None:

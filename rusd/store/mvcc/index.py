@@ -12,9 +12,8 @@ takes O(log n), and a large deletion changes only that list.
 from __future__ import annotations
 
 import sys
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from heapq import heapify, heappop, heapreplace
+from bisect import bisect_right
+from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final, cast
 
@@ -23,7 +22,7 @@ from sortedcontainers import SortedDict, SortedList
 from rusd.base.sorting import sort_keys_steps, sort_steps
 from rusd.base.steps import Steps, TimeBudget, discard_steps
 from rusd.store.mvcc.errors import DiscardedError
-from rusd.store.mvcc.history import by_mod_revision, by_revision_and_sub
+from rusd.store.mvcc.history import by_mod_revision
 from rusd.store.mvcc.keys import (
     FROM_KEY,
     check_keys,
@@ -350,30 +349,6 @@ class KeyIndex:
         others = [record.key for record in newest if not 0 < record.create_revision <= revision]
         count = len(keys) - len(others) + len(self._existing(others, revision))
         return count, keys[-1] + b"\x00" if start + size < stop else None
-
-    def changes(self, key: bytes, range_end: bytes, first: tuple[int, int], last: int) -> Iterator[Record]:
-        """Yield the changes in a range, in order, by merging the histories of its keys.
-
-        ``first`` is a revision and a sub revision, and ``last`` is a revision.  Don't pause while iterating.
-        """
-        start, stop = self._span(key, range_end)
-        histories: list[Any] = list(map(self._dict.get, self._keys[start:stop]))
-        heap: list[tuple[int, int, int, list[Record]]] = []  # the next change of each key
-        for history in histories:
-            records: list[Record] = history if type(history) is list else [history]
-            if records[-1].mod_revision >= first[0]:
-                position = bisect_left(records, first, key=by_revision_and_sub)
-                if position < len(records):
-                    heap.append((records[position].mod_revision, records[position].sub, position, records))
-        heapify(heap)
-        while heap and heap[0][0] <= last:
-            _, _, position, records = heap[0]
-            yield records[position]
-            position += 1
-            if position < len(records):
-                heapreplace(heap, (records[position].mod_revision, records[position].sub, position, records))
-            else:
-                heappop(heap)
 
     def _span(self, key: bytes, range_end: bytes) -> tuple[int, int]:
         if self.is_discarded:

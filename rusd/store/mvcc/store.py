@@ -24,13 +24,13 @@ from itertools import chain
 from typing import Any, Final
 
 from rusd.base.sizes import SIZES, Sizes
-from rusd.base.steps import CHEAP, ENDLESS, Steps, TimeBudget, finish
+from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
 from rusd.store.mvcc import garbage, hashing, transaction
 from rusd.store.mvcc.compaction import Compaction
 from rusd.store.mvcc.errors import CompactedError, DiscardedError, FutureRevisionError
 from rusd.store.mvcc.hashing import HashKv, HashKvJob
 from rusd.store.mvcc.history import Cursor, History
-from rusd.store.mvcc.index import Garbage, KeyIndex, contains
+from rusd.store.mvcc.index import Garbage, KeyIndex
 from rusd.store.mvcc.keys import FROM_KEY
 from rusd.store.mvcc.page_counts import PageCounts
 from rusd.store.mvcc.ranges import RangeResult, fetch_limit, read_steps
@@ -43,9 +43,6 @@ FIRST_REVISION: Final = 1
 """The current revision of an empty store."""
 
 NEVER_COMPACTED: Final = -1
-
-_SAMPLE_CHANGES: Final = 16
-"""How many changes are examined to estimate the share of a range in the history."""
 
 _FEW_KEYS: Final = 32
 """Reading this many keys at an old revision is faster than counting them in steps."""
@@ -258,34 +255,6 @@ class Store:
         if revision < self.compact_revision:
             raise CompactedError(revision, self.compact_revision)
         return self.history.since(revision, sub, min(last_revision, self.current_revision), limit)
-
-    def changes_in(
-        self, key: bytes, range_end: bytes, first: tuple[int, int], last_revision: int, limit: int
-    ) -> tuple[list[Record], bool, int] | None:
-        """Like :meth:`changes_since`, but use the key index to leave out the changes outside a range.
-
-        Returns the changes, whether more may follow, and the cost in records.  The changes are also limited
-        in bytes.  Returns None if the range has ``limit`` keys or more, if reading all changes is as fast, or
-        if a compaction is removing changes of the first revision.
-        """
-        keys = self.index.width(key, range_end)
-        # A compaction removes changes from the index before it knows which watchers have lost any.
-        if keys >= limit or (self.compactions and first[0] <= self.compact_revision):
-            return None
-        sample = self.changes_since(first[0], first[1], last_revision, keys + _SAMPLE_CHANGES)
-        if len(sample) <= keys:
-            return sample, False, len(sample) // CHEAP
-        in_range = sum([contains(key, range_end, each.key) for each in sample[:_SAMPLE_CHANGES]])
-        if in_range > _SAMPLE_CHANGES // 4:  # merging a change costs as much as skipping several
-            return None
-        changes: list[Record] = []
-        room: int = self.sizes.batch_bytes
-        for change in self.index.changes(key, range_end, first, min(last_revision, self.current_revision)):
-            changes.append(change)
-            room -= len(change.field)
-            if len(changes) >= limit - keys // 2 or room <= 0:  # the lookups have used part of the slice
-                return changes, True, keys + len(changes)
-        return changes, False, keys + len(changes)
 
     def previous(self, record: Record) -> Record | None:
         """Return the key's record at the revision before ``record``, for an event's ``prev_kv``.

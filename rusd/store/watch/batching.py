@@ -10,28 +10,23 @@ watcher at risk of being cancelled by a compaction.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from rusd.store.watch.encoding import Event, Message
-from rusd.store.watch.publication import Delivery, ProgressMark, Publication
-from rusd.store.watch.watcher import Watcher, WatcherState
+from rusd.store.watch.history import Record
+from rusd.store.watch.publication import Delivery, Publication
+from rusd.store.watch.watcher import Watcher
 
 if TYPE_CHECKING:
     from rusd.base.sizes import Sizes
-    from rusd.store.watch.history import History
-    from rusd.store.watch.responder import Responder
     from rusd.store.watch.stream import WatchStream
 
-_DELIVERIES_PER_STEP: Final = 8
-"""How many deliveries can be collected or joined for the cost of one step.
-
-``Sizes.catch_up_steps`` is the number of steps allowed per slice.
-"""
+_MERGED_PER_STEP: Final = 8
+"""How many deliveries can be merged for the cost of one step."""
 
 
 def overdue_publications(
-    stream: WatchStream, pending: Sequence[Publication | ProgressMark], sizes: Sizes, *, has_stalled: bool
+    stream: WatchStream, pending: Iterable[object], sizes: Sizes, *, has_stalled: bool
 ) -> list[Publication]:
     """Return the oldest pending publications to merge into a batch, or none if the stream is keeping up.
 
@@ -41,12 +36,12 @@ def overdue_publications(
     in one step.
 
     A batch ends at a progress response, which must not overtake events or be overtaken by them.  It also ends
-    at a large revision, because that is encoded in slices.
+    at a large revision, because its watchers have yet to find their changes.
     """
     publications: list[Publication] = []
     total = largest = 0
     for item in pending:
-        if isinstance(item, ProgressMark) or item.records or len(publications) == sizes.batch_revisions:
+        if not isinstance(item, Publication) or item.blocks or len(publications) == sizes.batch_revisions:
             break
         if total >= sizes.batch_deliveries and len(publications) > 1:
             break
@@ -58,83 +53,19 @@ def overdue_publications(
     return publications if waiting > sizes.queued_responses else []
 
 
-class Batch:
-    """One stream's events from several publications, grouped by watcher.
-
-    The publications stay pending until the whole batch is sent, so it counts against the hub's memory limit.
-    """
-
-    __slots__ = ("_last_revision", "_unsent", "publications", "steps")
-
-    def __init__(self, stream: WatchStream, publications: list[Publication]) -> None:
-        self.publications = publications
-        self._last_revision = publications[-1].revision
-        by_watcher: dict[Watcher, list[Sequence[Event]]] = {}
-        collected = 0
-        for publication in publications:
-            revision, deliveries = publication.revision, publication.deliveries[stream]
-            collected += len(deliveries)
-            for watcher, events in deliveries:
-                if watcher.next > revision:  # the watcher already has this revision
-                    continue
-                revisions = by_watcher.get(watcher)
-                if revisions is None:
-                    by_watcher[watcher] = [events]
-                else:
-                    revisions.append(events)
-        self._unsent = list(by_watcher.items())
-        self._unsent.reverse()  # the next watcher is at the end
-        self.steps = collected // _DELIVERIES_PER_STEP
-        """The cost of the work done since the caller last reset this counter, in steps."""
-
-    @property
-    def is_sent(self) -> bool:
-        """Whether all events have been taken."""
-        return not self._unsent
-
-    def take(
-        self,
-        messages: list[Message],
-        budget: int,
-        responder: Responder,
-        history: History,
-        header: Callable[[int], bytes],
-    ) -> Delivery | None:
-        """Append at least one response to ``messages``, up to a total of about ``budget`` bytes.
-
-        If a watcher's next revision is too large to encode in one step, stop and return that delivery.  The
-        caller must send it before calling this method again.
-        """
-        unsent, spent = self._unsent, 0
-        while unsent and (spent < budget or not messages):
-            watcher, revisions = unsent[-1]
-            # A watcher may have been cancelled, or have read these revisions from the history by now.
-            if watcher.state is not WatcherState.LIVE or watcher.next > self._last_revision:
-                unsent.pop()
-                continue
-            fields: list[bytes] = []
-            taken = size = 0
-            for events in revisions:
-                if len(events) > 1 and responder.is_large(watcher, events):
-                    break
-                for event in events:
-                    field = event.field(history, watcher.prev_kv)
-                    fields.append(field)
-                    size += len(field)
-                taken += 1
-                if size >= budget:
-                    break
-            if not taken:
-                too_large = revisions.pop(0)
-                if not revisions:
-                    unsent.pop()
-                return watcher, too_large
-            revision = revisions[taken - 1][0].record.mod_revision
-            messages += responder.encoded(watcher, header(revision), fields)
-            watcher.next = revision + 1
-            spent += size
-            self.steps += len(fields) // _DELIVERIES_PER_STEP
-            del revisions[:taken]
-            if not revisions:
-                unsent.pop()
-        return None
+def merge(stream: WatchStream, publications: list[Publication]) -> tuple[list[Delivery], int]:
+    """Return one delivery for each of the stream's watchers in ``publications``, and the cost in steps."""
+    merged: list[Delivery] = []
+    by_watcher: dict[Watcher, list[Record]] = {}
+    count = 0
+    for publication in publications:
+        revision, deliveries = publication.revision, publication.deliveries[stream]
+        count += len(deliveries)
+        for watcher, changes, follows in deliveries:
+            earlier = by_watcher.get(watcher)
+            if earlier is not None and earlier[-1].mod_revision == follows:  # merging must not hide a gap
+                earlier += changes
+            elif watcher.next <= revision:  # otherwise the watcher already has this revision
+                by_watcher[watcher] = list(changes)
+                merged.append((watcher, by_watcher[watcher], follows))
+    return merged, count // _MERGED_PER_STEP

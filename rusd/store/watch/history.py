@@ -38,10 +38,7 @@ class Record(Protocol):
 
 
 class History(Protocol):
-    """All changes to a store since the last compaction, in order.
-
-    Watchers catch up faster if the history also has :meth:`~rusd.store.mvcc.store.Store.changes_in`.
-    """
+    """All changes to a store since the last compaction, in order."""
 
     @property
     def current_revision(self) -> int:

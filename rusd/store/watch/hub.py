@@ -20,19 +20,24 @@ from typing import Final
 
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import CHEAP, Steps, TimeBudget
-from rusd.store.watch.encoding import Event
 from rusd.store.watch.excerpts import Excerpts
 from rusd.store.watch.history import History, Record
+from rusd.store.watch.index import Block, Discard, HistoryIndex, block_changes, free
 from rusd.store.watch.matching import Matcher
-from rusd.store.watch.publication import MAX_BYTES, MAX_DELIVERIES, Delivery, Publication, Recent
+from rusd.store.watch.publication import (
+    MAX_BYTES,
+    MAX_DELIVERIES,
+    POINTER_BYTES,
+    Delivery,
+    Publication,
+    Recent,
+    size_of,
+)
 from rusd.store.watch.stream import WatchStream
 from rusd.store.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 
 DEFAULT_MAX_RESPONSE_BYTES: Final = 1572864 + (512 << 10)
 """The size at which responses are split into fragments: etcd's default ``max-request-bytes`` plus 512 kB."""
-
-_RECORD_BYTES: Final = 200
-"""The memory that a change needs in addition to its encoded form."""
 
 
 class WatchHub:
@@ -40,7 +45,8 @@ class WatchHub:
 
     ``history`` is the store.  When its current or compacted revision changes, :meth:`publish` or
     :meth:`compacted` must be called before any other task runs.  ``discard`` frees a long list.  By default,
-    ``max_deliveries`` and ``max_bytes`` come from ``sizes``.
+    ``max_deliveries`` and ``max_bytes`` come from ``sizes``.  Other values are strict limits, without a
+    reserve (:mod:`rusd.store.watch.publication`).
     """
 
     def __init__(
@@ -50,7 +56,7 @@ class WatchHub:
         max_deliveries: int = MAX_DELIVERIES,
         max_bytes: int = MAX_BYTES,
         sizes: Sizes = SIZES,
-        discard: Callable[[list[Record]], None] = list.clear,
+        discard: Discard = list.clear,
     ) -> None:
         self.sizes = sizes
         self.history = history
@@ -61,15 +67,19 @@ class WatchHub:
         self.slow_watcher_count = 0
         self.events_sent = 0
         self.excerpts = Excerpts(sizes)
+        self.index = HistoryIndex(sizes, discard)
         self._live: Matcher[Watcher] = Matcher()
         self._discard = discard
+        self._reserve = Recent(sizes.reserve_deliveries, sizes.reserve_bytes, discard, is_reserve=True)
+        reserve = None
         if (max_deliveries, max_bytes) == (MAX_DELIVERIES, MAX_BYTES):
-            max_deliveries, max_bytes = sizes.unsent_deliveries, sizes.unsent_bytes
-        self._recent = Recent(max_deliveries, max_bytes)
+            max_deliveries, max_bytes, reserve = sizes.unsent_deliveries, sizes.unsent_bytes, self._reserve
+        self._recent = Recent(max_deliveries, max_bytes, discard, reserve)
         # A large revision has its own limit, or the next small one would displace it.  The revisions behind
         # it get more room too, because they wait for the server, and not only for the client.
-        self._large = Recent(max_deliveries, sizes.large_revisions_bytes, discard)
-        self._behind_large = Recent(max_deliveries, sizes.large_revisions_bytes // 2)
+        self._large = Recent(max_deliveries, sizes.large_revisions_bytes, discard, reserve)
+        self._behind_large = Recent(max_deliveries, sizes.large_revisions_bytes // 2, discard, reserve)
+        self._unsent = (self._recent, self._large, self._behind_large, self._reserve)
         self._joined: dict[Watcher, None] | None = None  # became live while publish_steps() runs
 
     @property
@@ -80,7 +90,7 @@ class WatchHub:
     @property
     def pending_count(self) -> int:
         """The number of deliveries still waiting to be sent, across all streams."""
-        return self._recent.deliveries + self._large.deliveries + self._behind_large.deliveries
+        return sum([recent.deliveries for recent in self._unsent])
 
     def open_stream(
         self,
@@ -111,10 +121,22 @@ class WatchHub:
         self.current_revision = revision
         if not self.watcher_count:
             return
-        hits = self._hits(revision, records)
-        if not hits:
+        if len(records) == 1:  # nearly always
+            hits = self._hits_of_one(revision, records[0])
+            if hits:
+                self._deliver(revision, size_of(records), hits)
             return
-        self._deliver(revision, _size_of(records), hits)
+        found: dict[Watcher, list[Record]] = {}
+        matched: list[Record] = []
+        for record in records:
+            hits = self._hits_of_one(revision, record)
+            if hits:
+                matched.append(record)
+            for watcher, _, _ in hits:
+                found.setdefault(watcher, []).append(record)
+        if found:
+            size = size_of(matched) + POINTER_BYTES * sum(map(len, found.values()))
+            self._deliver(revision, size, [(each, changes, each.last_hit) for each, changes in found.items()])
 
     def is_long(self, changes: int) -> bool:
         """Return whether a revision with this number of changes should be published in steps."""
@@ -126,91 +148,79 @@ class WatchHub:
         """Incremental version of :meth:`publish`, for revisions with many changes.
 
         The steps run before ``revision`` becomes current.  They return a callback, which must be called as
-        soon as it does, before any other task runs.  The streams of watchers that match many of the changes
-        then encode them in slices (:mod:`rusd.store.watch.large_revision`).
+        soon as it does, before any other task runs.  A watcher that matches many of the changes gets no list
+        of its own, and finds them in blocks that all watchers share (:mod:`rusd.store.watch.index`).
         """
         self._joined = {}
-        found: dict[Watcher, list[Event]] = {}
-        firsts: dict[Watcher, int] = {}  # the position of each watcher's first event
-        lasts: dict[Watcher, int] = {}  # and of its last, if it has many
+        found: dict[Watcher, list[Record]] = {}
+        many: dict[Watcher, None] = {}
         events = size = 0
-        for position, record in enumerate(records if self.watcher_count else ()):  # see also `_joined`
+        for record in records if self.watcher_count else ():  # see also `_joined`
             watchers = self._live.find(record.key)
             turn.left -= 0.5 + len(watchers) / CHEAP
-            event = None
+            kind, is_listed = DELETES if record.tombstone else PUTS, False
             for watcher in watchers:
-                if watcher in lasts:
-                    lasts[watcher] = position
-                elif watcher.accepts & (DELETES if record.tombstone else PUTS) and watcher.next <= revision:
+                if watcher not in many and watcher.accepts & kind and watcher.next <= revision:
                     turn.left -= 0.5
-                    if event is None:
-                        event, size = Event(record), size + len(record.event_field)
-                    of_watcher = found.setdefault(watcher, [])
-                    of_watcher.append(event)
-                    firsts.setdefault(watcher, position)
-                    events += 1
-                    if len(of_watcher) > self.sizes.many_events or events > self._recent.max_deliveries:
-                        lasts[watcher] = position
+                    found.setdefault(watcher, []).append(record)
+                    events, is_listed = events + 1, True
+                    if len(found[watcher]) > self.sizes.many_events or events > self._recent.max_deliveries:
+                        many[watcher] = None
                         events -= len(found.pop(watcher))
+            if is_listed:
+                size += size_of((record,))
             if turn.left <= 0:
                 yield
-        many = {watcher: range(firsts[watcher], last + 1) for watcher, last in lasts.items()}
         # A compaction empties the store's list.  Copy it in any case, because a watcher can still join.
-        copy: list[Record] = []
-        copy_bytes = _RECORD_BYTES * len(records)
-        for start in range(0, len(records), turn.page):
-            copy += records[start : start + turn.page]
-            copy_bytes += _size_of(copy[start:])
-            if turn.spend((len(copy) - start) / CHEAP):
-                yield
-        return partial(self._end_publication, found, size, many, copy, copy_bytes)
+        blocks: list[Block] = []
+        all_bytes, length = 0, block_changes(self.sizes)
+        for start in range(0, len(records), length):
+            changes = list(records[start : start + length])
+            blocks.append(Block(changes, (revision, changes[-1].sub + 1)))
+            for page in range(0, len(changes), turn.page):
+                all_bytes += size_of(changes[page : page + turn.page])
+                if turn.spend(min(turn.page, len(changes) - page) / CHEAP):
+                    yield
+        lists = POINTER_BYTES * events
+        return partial(self._end_publication, found, size + lists, many, blocks, all_bytes + lists)
 
     def _end_publication(
         self,
-        found: dict[Watcher, list[Event]],
+        found: dict[Watcher, list[Record]],
         found_bytes: int,
-        many: dict[Watcher, range],
-        records: list[Record],
-        records_bytes: int,
+        many: dict[Watcher, None],
+        blocks: list[Block],
+        blocks_bytes: int,
     ) -> None:
         joined, self._joined = self._joined or {}, None
         self.current_revision = revision = self.current_revision + 1
         live = WatcherState.LIVE  # others were cancelled in the meantime
-        hits: list[Delivery] = [hit for hit in found.items() if hit[0].state is live and hit[0] not in joined]
-        in_steps = [each for each in many | joined if each.state is live and each.next <= revision]
-        if in_steps:
-            spans = {watcher: span for watcher, span in many.items() if watcher not in joined}
-            hits += [(watcher, ()) for watcher in in_steps]
-            for watcher, _ in hits:
-                watcher.hit(revision)
-            self._large.add(Publication(revision, records_bytes, hits, self._large, records, spans=spans))
+        hits: list[Delivery] = [
+            (watcher, changes, watcher.last_hit)
+            for watcher, changes in found.items()
+            if watcher.state is live and watcher not in joined
+        ]
+        in_blocks = [each for each in many | joined if each.state is live and each.next <= revision]
+        if in_blocks:
+            hits += [(watcher, (), watcher.last_hit) for watcher in in_blocks]
+            self._deliver(revision, blocks_bytes, hits, blocks)
             return
-        if len(records) > self.sizes.page:
-            self._discard(records)
+        free(blocks, self._discard)
         if hits:
             self._deliver(revision, found_bytes, hits)
 
-    def _deliver(self, revision: int, size: int, hits: Sequence[Delivery]) -> None:
-        for watcher, _ in hits:
+    def _deliver(self, revision: int, size: int, hits: list[Delivery], blocks: Sequence[Block] = ()) -> None:
+        for watcher, _, _ in hits:
             watcher.hit(revision)
         is_delayed = self._large.deliveries or self._behind_large.deliveries
-        recent = self._behind_large if is_delayed else self._recent
-        recent.add(Publication(revision, size, hits, recent))
-
-    def _hits(self, revision: int, records: Sequence[Record]) -> Sequence[Delivery]:
-        if len(records) == 1:  # nearly always
-            return self._hits_of_one(revision, records[0])
-        found: dict[Watcher, list[Event]] = {}
-        for record in records:
-            for watcher, events in self._hits_of_one(revision, record):
-                found.setdefault(watcher, []).extend(events)
-        return list(found.items())
+        recent = self._large if blocks else self._behind_large if is_delayed else self._recent
+        recent.add(Publication(revision, size, hits, recent, blocks))
 
     def _hits_of_one(self, revision: int, record: Record) -> list[Delivery]:
-        events = (Event(record),)
+        changes = (record,)
         kind = DELETES if record.tombstone else PUTS
         return [
-            (watcher, events)
+            (watcher, changes, watcher.last_hit)
             for watcher in self._live.find(record.key)
             if watcher.accepts & kind and watcher.next <= revision
         ]
@@ -222,6 +232,7 @@ class WatchHub:
         hold the changes themselves, so they lose only their previous values, as in etcd.
         """
         self.compact_revision = revision
+        self.index.forget(revision)
         self.excerpts.clear()
 
     def history_replaced(self, history: History) -> None:
@@ -235,6 +246,7 @@ class WatchHub:
         self.history = history
         self.current_revision = history.current_revision
         self.compact_revision = history.compact_revision
+        self.index.forget(last_revision)
         self.excerpts.clear()
         for stream in self.streams:
             stream.history_replaced(last_revision)
@@ -259,8 +271,9 @@ class WatchHub:
         """Check the invariants of the hub and its streams.  Raises :class:`AssertionError`."""
         assert self.current_revision == self.history.current_revision, "a revision was not published"
         self._live.check()
-        for recent in (self._recent, self._large, self._behind_large):
+        for recent in self._unsent:
             recent.check()
+        self.index.check()
         self.excerpts.check()
         watchers = [watcher for stream in self.streams for watcher in stream.watchers.values()]
         states = [watcher.state for watcher in watchers]
@@ -272,7 +285,3 @@ class WatchHub:
             assert live == (watcher.state is WatcherState.LIVE), "live and registered watchers differ"
         for stream in self.streams:
             stream.check()
-
-
-def _size_of(records: Sequence[Record]) -> int:
-    return sum([len(record.event_field) for record in records])

@@ -1,22 +1,24 @@
 """New revisions that some streams have not sent yet.
 
-For each new revision, the hub works out once which watchers get which events.  The result is a
+For each new revision, the hub works out once which watchers get which changes.  The result is a
 :class:`Publication`, which the streams share.  It is freed when the last stream has sent its part.  So if all
 clients read fast enough, nothing piles up here.
 
 Slow clients share server-wide limits instead of having a queue each.  When a limit is exceeded, the
 oldest publication is dropped, and the streams that still need it read the store's history instead.
+
+But etcd keeps 128 responses of any size for each stream, so a short pause never cancels a watch.  To match
+that, a publication moves to the *reserve* instead, if it is among the next responses of a stream.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from rusd.base.sizes import SIZES
-from rusd.base.values import frozen
-from rusd.store.watch.encoding import Event
 from rusd.store.watch.history import Record
+from rusd.store.watch.index import Block, Discard, free
 from rusd.store.watch.watcher import Watcher
 
 if TYPE_CHECKING:
@@ -25,52 +27,42 @@ if TYPE_CHECKING:
 MAX_DELIVERIES: Final = SIZES.unsent_deliveries
 MAX_BYTES: Final = SIZES.unsent_bytes
 
-_NO_SPANS: Final[Mapping[Watcher, range]] = {}
+POINTER_BYTES: Final = 8
+"""The memory that a change needs in each further list."""
 
-Delivery = tuple[Watcher, Sequence[Event]]
-"""A watcher and its matching events from one revision.
+_RECORD_BYTES: Final = 200
+"""The memory that a change needs in addition to its key and its encoded form."""
 
-If there are no events, the watcher's stream has to find them in :attr:`Publication.records`.
+Delivery = tuple[Watcher, Sequence[Record], int]
+"""A watcher, its changes, and the revision of its previous delivery.
+
+If there are no changes, the watcher's stream has to find them in :attr:`Publication.blocks`.
 """
 
 
-@frozen
-class ProgressMark:
-    """A progress response that has to wait until earlier publications are sent.
-
-    It applies to one watcher, or to all watchers on the stream if ``watcher`` is None.
-    """
-
-    revision: int
-    watcher: Watcher | None
+def size_of(records: Sequence[Record]) -> int:
+    """Return the memory that ``records`` keep in use after a compaction, in bytes."""
+    return sum([_RECORD_BYTES + len(record.key) + len(record.event_field) for record in records])
 
 
 class Publication:
-    """One revision's events, and the deliveries that each stream has yet to send.
+    """One revision's changes, and the deliveries that each stream has yet to send.
 
-    ``records`` has all of the revision's changes if a delivery has no events, and is None otherwise.
-    ``spans`` says for most such watchers between which positions their changes are.
+    ``size`` is the memory of the changes.  They refer to no previous values and no encoded events.
+    ``blocks`` has all of the revision's changes if a delivery has none, and is empty otherwise.
     """
 
-    __slots__ = ("_count", "_recent", "deliveries", "records", "revision", "size", "spans")
+    __slots__ = ("blocks", "count", "deliveries", "keeper", "revision", "size")
 
     def __init__(
-        self,
-        revision: int,
-        size: int,
-        hits: Sequence[Delivery],
-        recent: Recent,
-        records: list[Record] | None = None,
-        *,
-        spans: Mapping[Watcher, range] = _NO_SPANS,
+        self, revision: int, size: int, hits: Sequence[Delivery], keeper: Recent, blocks: Sequence[Block] = ()
     ) -> None:
-        self.records = records
-        self.spans = spans
         self.revision = revision
         self.size = size
+        self.keeper = keeper
+        self.blocks = blocks
+        self.count = len(hits)  # includes the deliveries that were sent since `keeper` was set
         self.deliveries: dict[WatchStream, list[Delivery]] = {}
-        self._recent = recent
-        self._count = len(hits)
         for delivery in hits:
             stream = delivery[0].stream
             of_stream = self.deliveries.get(stream)
@@ -79,68 +71,89 @@ class Publication:
             else:
                 of_stream.append(delivery)
 
-    def __len__(self) -> int:
-        """Return the original number of deliveries, including any that were already sent."""
-        return self._count
-
     def taken_by(self, stream: WatchStream) -> None:
         """Record that ``stream`` has sent its deliveries or no longer needs them."""
-        del self.deliveries[stream]
+        taken = self.deliveries.pop(stream)
+        if self.keeper.is_reserve:
+            stream.reserved_responses -= len(taken)
         if not self.deliveries:
-            self._recent.remove(self)
+            self.keeper.remove(self)
+            if self.blocks:
+                free(self.blocks, self.keeper.discard)
 
 
 class Recent:
-    """The publications that at least one stream has yet to send, oldest first.
+    """Publications that at least one stream has yet to send, oldest first.
 
     The newest one is kept even if it exceeds the limits by itself.  Otherwise, streams that are fully caught
     up would have to read the history.
     """
 
-    __slots__ = ("_by_revision", "_discard", "bytes", "deliveries", "max_bytes", "max_deliveries")
-
     def __init__(
         self,
         max_deliveries: int = MAX_DELIVERIES,
         max_bytes: int = MAX_BYTES,
-        discard: Callable[[list[Record]], None] = list.clear,
+        discard: Discard = list.clear,
+        reserve: Recent | None = None,
+        *,
+        is_reserve: bool = False,
     ) -> None:
-        self._discard = discard
         self.max_deliveries = max_deliveries
         self.max_bytes = max_bytes
+        self.discard = discard
+        self.is_reserve = is_reserve
         self.deliveries = 0
         self.bytes = 0
+        self._reserve = reserve
         self._by_revision: dict[int, Publication] = {}
 
     def add(self, publication: Publication) -> None:
-        """Add ``publication`` and notify its streams.  Drop the oldest ones if a limit is exceeded."""
-        self._by_revision[publication.revision] = publication
-        self.deliveries += len(publication)
-        self.bytes += publication.size
+        """Add a new ``publication`` and notify its streams.  Drop the oldest ones if a limit is exceeded."""
+        self._insert(publication)
         for stream in list(publication.deliveries):  # one that has fallen behind removes itself
             stream.published(publication)
+        self._make_room()
+
+    def _insert(self, publication: Publication) -> None:
+        self._by_revision[publication.revision] = publication
+        self.deliveries += publication.count
+        self.bytes += publication.size
+
+    def _make_room(self) -> None:
         while len(self._by_revision) > 1 and self._is_full():
-            oldest = next(iter(self._by_revision.values()))
-            # Each of these streams drops its deliveries.  The last one to do so removes `oldest`.
+            oldest, reserve = next(iter(self._by_revision.values())), self._reserve
+            # These streams drop their deliveries.  If all of them do, the last one removes `oldest`.
             for stream in list(oldest.deliveries):
-                stream.fall_behind(oldest.revision)
+                if reserve is None or not stream.sends_soon(oldest.revision):
+                    stream.fall_behind(oldest.revision)
+            if reserve is not None and oldest.deliveries:
+                self.remove(oldest)
+                reserve._take_over(oldest)
+
+    def _take_over(self, publication: Publication) -> None:
+        """Keep ``publication`` in this reserve, where only its unsent deliveries count."""
+        publication.deliveries = dict(publication.deliveries.items())  # a dict doesn't shrink by itself
+        publication.keeper, publication.count = self, 0
+        for stream, deliveries in publication.deliveries.items():
+            stream.reserved_responses += len(deliveries)
+            publication.count += len(deliveries)
+        self._insert(publication)
+        self._make_room()
 
     def _is_full(self) -> bool:
         return self.deliveries > self.max_deliveries or self.bytes > self.max_bytes
 
     def remove(self, publication: Publication) -> None:
-        """Remove ``publication``, because all streams have sent it."""
+        """Stop keeping ``publication``."""
         del self._by_revision[publication.revision]
-        self.deliveries -= len(publication)
+        self.deliveries -= publication.count
         self.bytes -= publication.size
-        if publication.records:
-            self._discard(publication.records)
 
     def check(self) -> None:
         """Check the running totals.  Raises :class:`AssertionError` if one is wrong."""
         kept = list(self._by_revision.values())
-        assert [item.revision for item in kept] == sorted(self._by_revision), "out of order"
-        assert self.deliveries == sum(map(len, kept)), "deliveries"
+        assert self.is_reserve or list(self._by_revision) == sorted(self._by_revision), "out of order"
+        assert self.deliveries == sum(item.count for item in kept), "deliveries"
         assert self.bytes == sum(item.size for item in kept), "bytes"
         assert all(item.deliveries for item in kept), "a publication is kept that no stream needs"
         assert len(kept) <= 1 or not self._is_full(), "too much is kept"

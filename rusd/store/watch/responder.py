@@ -1,11 +1,19 @@
-"""Turns a watcher's events into responses: one message, or several if it asked for fragments."""
+"""Turns a watcher's changes into responses.  All events leave through :class:`Responder`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from rusd.store.watch.encoding import Event, Message, event_responses, huge_responses
+from rusd.store.watch.encoding import (
+    STEP_BYTES,
+    Message,
+    encode_event,
+    event_responses,
+    fragment_room,
+    message_of,
+)
+from rusd.store.watch.history import Record
 from rusd.store.watch.watcher import Notify, Watcher
 
 if TYPE_CHECKING:
@@ -13,170 +21,152 @@ if TYPE_CHECKING:
 
 _DUE: Final = Notify.DUE
 
+_CACHED_BYTES: Final = STEP_BYTES // 4
+"""Adding a cached event to a response takes as long as copying this many bytes."""
+
+
+class EventOrderError(Exception):
+    """A response would have repeated or skipped events, because of a bug.  The stream must be closed."""
+
 
 class Responder:
-    """Builds the responses for one watch stream.
+    """Builds the responses with events for one stream, and advances its watchers.
 
     If a watch was created with ``fragment``, its responses are split if they reach ``max_response_bytes``.
-    The ``header`` arguments are encoded ``header`` fields.
+    ``header(revision)`` returns the encoded ``header`` field.
     """
 
-    __slots__ = ("_hub", "max_response_bytes")
+    __slots__ = ("_header", "_hub", "max_response_bytes")
 
-    def __init__(self, hub: WatchHub, max_response_bytes: int) -> None:
+    def __init__(self, hub: WatchHub, header: Callable[[int], bytes], max_response_bytes: int) -> None:
         self._hub = hub
+        self._header = header
         self.max_response_bytes = max_response_bytes
 
-    def is_large(self, watcher: Watcher, events: Sequence[Event]) -> bool:
-        """Return whether ``events`` would be slow to encode because their previous values are large."""
-        if not watcher.prev_kv:
-            return False
-        previous = (self._hub.history.previous(event.record) for event in events)
-        size = sum(len(record.event_field) for record in previous if record is not None)
-        return size > self._hub.sizes.large_previous_bytes
+    def single(self, watcher: Watcher, record: Record, follows: int, is_shared: bool) -> Message:
+        """Return the response for a revision with one event.  Nearly all responses take this path.
 
-    def piece_bytes(self, watcher: Watcher) -> int:
-        """Return the piece size for a large revision.  If ``fragment`` is set, each piece is one fragment."""
-        sizes = self._hub.sizes
-        if not watcher.fragment:
-            return sizes.piece_bytes
-        return max(self.max_response_bytes, sizes.piece_bytes) - sizes.head_bytes
-
-    def single(self, watcher: Watcher, header: Callable[[int], bytes], event: Event) -> bytes:
-        """Build the response for a single-event revision.  Nearly all responses take this path."""
-        hub = self._hub
-        hub.events_sent += 1
-        if watcher.notify is _DUE:
-            watcher.notify = Notify.SKIP_ONE
-        return event.response(hub.history, header, watcher.id_field, watcher.prev_kv)
-
-    def published(self, watcher: Watcher, header: bytes, events: Sequence[Event]) -> Sequence[bytes]:
-        """Return the responses for one revision's events."""
-        history = self._hub.history
-        fields = [event.field(history, watcher.prev_kv) for event in events]
-        return self.encoded(watcher, header, fields)
-
-    def encoded(self, watcher: Watcher, header: bytes, fields: Sequence[bytes]) -> list[bytes]:
-        """Return the responses for events that are already encoded."""
-        self._count(watcher, len(fields))
-        limit = self.max_response_bytes if watcher.fragment else 0
-        return event_responses(header + watcher.id_field, fields, limit)
-
-    def joined(self, watcher: Watcher, header: bytes, pieces: Sequence[bytes], count: int) -> list[Message]:
-        """Return the responses for events that are already encoded and concatenated into ``pieces``.
-
-        ``count`` is the number of events.
+        ``is_shared`` says whether other watchers may need the same event.
         """
-        self._count(watcher, count)
-        limit = self.max_response_bytes if watcher.fragment else 0
-        return huge_responses(header + watcher.id_field, pieces, limit)
+        hub, revision, prev_kv = self._hub, record.mod_revision, watcher.prev_kv
+        self._advance(watcher, follows, revision, revision + 1, 1)
+        if is_shared:
+            excerpts = hub.excerpts
+            field = excerpts.of(prev_kv).get(id(record)) or excerpts.encode(record, hub.history, prev_kv)
+        else:
+            field = encode_event(record, hub.history, prev_kv)
+        return message_of(self._header(revision) + watcher.id_field, field)
 
-    def _count(self, watcher: Watcher, events: int) -> None:
+    def begin(self, watcher: Watcher, follows: int, header_revision: int) -> UnfinishedResponse:
+        """Return an empty response for any number of events."""
+        piece_bytes = self._hub.sizes.piece_bytes
+        if watcher.fragment:
+            head = self._header(header_revision) + watcher.id_field
+            piece_bytes = fragment_room(head, self.max_response_bytes)
+        return UnfinishedResponse(self._hub, watcher, follows, piece_bytes)
+
+    def finish(self, response: UnfinishedResponse, end: int, header_revision: int) -> list[Message]:
+        """Return the messages for ``response``, which has all unsent events before the revision ``end``."""
+        watcher = response.watcher
+        self._advance(watcher, response.follows, response.first or end, end, response.events)
+        if not response.events:
+            return []
+        limit = self.max_response_bytes if watcher.fragment else 0
+        return event_responses(self._header(header_revision) + watcher.id_field, response.pieces(), limit)
+
+    def _advance(self, watcher: Watcher, follows: int, first: int, end: int, events: int) -> None:
+        """Record that the events in the revisions from ``first`` to ``end`` (exclusive) are being sent.
+
+        This is the only method that moves a watcher.  ``follows`` is the revision of the watcher's event
+        before these, which must have been sent.  Raises :class:`EventOrderError`.
+        """
+        if not follows < watcher.next <= first <= end:
+            raise EventOrderError(
+                f"watch {watcher.id} is at revision {watcher.next}, but its response has the revisions from "
+                f"{first} to {end - 1}, and follows revision {follows}"
+            )
+        watcher.next = end
         self._hub.events_sent += events
-        if watcher.notify is _DUE:
+        if watcher.notify is _DUE and events:
             watcher.notify = Notify.SKIP_ONE
 
 
 class UnfinishedResponse:
-    """One watcher's next response, holding complete revisions plus the one currently being read."""
+    """One watcher's next response, which may take many time slices to encode.
 
-    __slots__ = (
-        "events",
-        "fields",
-        "loose_bytes",
-        "open_bytes",
-        "open_events",
-        "open_fields",
-        "open_pieces",
-        "pieces",
-        "revisions",
-        "size",
-    )
+    The events are concatenated into pieces of ``piece_bytes``, never into one large byte string.  If the
+    watcher asked for fragments, each piece becomes a fragment.
+    """
 
-    def __init__(self) -> None:
-        self.pieces: list[bytes] = []  # joined events, which come before `fields`
-        self.fields: list[bytes] = []
-        self.loose_bytes = 0  # in fields
-        self.size = 0  # of pieces and fields
-        self.events = 0
-        self.revisions = 0
-        self.open_fields: list[bytes] = []
-        self.open_bytes = 0  # in open_fields
-        self.open_events = 0  # in open_fields and open_pieces
-        self.open_pieces: list[bytes] = []  # what came before open_fields in the same revision
+    def __init__(self, hub: WatchHub, watcher: Watcher, follows: int, piece_bytes: int) -> None:
+        self.watcher = watcher
+        self.follows = follows
+        self.first = self.last = 0  # the revisions of the first and the latest event
+        self.revisions = self.events = self.size = 0
+        self._hub = hub
+        self._piece_bytes = piece_bytes
+        self._pieces: list[bytes] = []
+        self._fields: list[bytes] = []  # the events after the last piece
+        self._piece_start = 0  # the size of the pieces
+        self._changes: Sequence[Record] = ()
+        self._taken = 0  # how many of these are encoded
 
     @property
-    def held(self) -> int:
-        """The total size of the buffered events, in bytes."""
-        return self.size + self.open_bytes + sum(map(len, self.open_pieces))
+    def waiting_revision(self) -> int:
+        """The revision of the next change to encode, or 0 if :meth:`feed` must be called first."""
+        return self._changes[self._taken].mod_revision if self._taken < len(self._changes) else 0
 
-    def add(self, fields: list[bytes], size: int, revisions: int, piece_bytes: int) -> None:
-        """Add the encoded events from complete revisions.  ``size`` is their total length in bytes."""
-        if self.loose_bytes + size > piece_bytes:
-            self.join()
-        self.fields += fields
-        self.loose_bytes += size
-        self.size += size
-        self.events += len(fields)
-        self.revisions += revisions
+    def feed(self, changes: Sequence[Record]) -> None:
+        """Provide the watcher's next changes, once the previous ones are encoded."""
+        self._changes, self._taken = changes, 0
 
-    def add_event(self, field: bytes, piece_bytes: int) -> None:
-        """Add an encoded event of the revision that is being read."""
-        if self.open_bytes + len(field) > piece_bytes:
-            self.join_open()
-        self.open_fields.append(field)
-        self.open_bytes += len(field)
-        self.open_events += 1
+    def left_over(self) -> Sequence[Record]:
+        """Return the changes that are not encoded."""
+        return self._changes[self._taken :]
 
-    def add_events(self, fields: list[bytes], size: int, piece_bytes: int) -> None:
-        """Add several events like :meth:`add_event`.  ``size`` is their total length in bytes."""
-        if self.open_bytes + size > piece_bytes:
-            for field in fields:
-                self.add_event(field, piece_bytes)
-        else:
-            self.open_fields += fields
-            self.open_bytes += size
-            self.open_events += len(fields)
+    def is_full(self, max_bytes: int) -> bool:
+        """Return whether the response must end after its latest revision."""
+        return self.size >= max_bytes or self.revisions >= self._hub.sizes.batch_revisions
 
-    def join(self) -> None:
-        """Concatenate ``fields`` and move the result to ``pieces``."""
-        if self.fields:
-            self.pieces.append(b"".join(self.fields))
-            self.fields = []
-            self.loose_bytes = 0
+    def encode(self, max_steps: int, max_bytes: int) -> int:
+        """Encode changes until about ``max_steps`` are spent or the response is full.  Return the steps.
 
-    def join_open(self) -> None:
-        """Concatenate ``open_fields`` and move the result to ``open_pieces``."""
-        if self.open_fields:
-            self.open_pieces.append(b"".join(self.open_fields))
-            self.open_fields = []
-            self.open_bytes = 0
+        The loop uses local variables and no calls for a cached event, because it runs for each watcher.
+        """
+        hub, prev_kv = self._hub, self.watcher.prev_kv
+        cached, max_revisions = hub.excerpts.of(prev_kv), hub.sizes.batch_revisions
+        size, last, revisions = self.size, self.last, self.revisions
+        fields, piece_end = self._fields, self._piece_start + self._piece_bytes
+        changes, number, work = self._changes, self._taken, STEP_BYTES * max_steps
+        self.first = self.first or self.waiting_revision
+        while number < len(changes) and work > 0:
+            record = changes[number]
+            if record.mod_revision != last:
+                if size >= max_bytes or revisions >= max_revisions:  # as in is_full()
+                    break
+                last, revisions = record.mod_revision, revisions + 1
+            field = cached.get(id(record))
+            if field is None:
+                field = hub.excerpts.encode(record, hub.history, prev_kv)
+                work -= STEP_BYTES
+            length = len(field)
+            if size + length > piece_end and fields:
+                self._end_piece()
+                self._piece_start, piece_end = size, size + self._piece_bytes
+            fields.append(field)
+            size += length
+            work -= length + _CACHED_BYTES
+            number += 1
+        self.events += number - self._taken
+        self.size, self.last, self.revisions, self._taken = size, last, revisions, number
+        return max_steps - work // STEP_BYTES
 
-    def end_revision(self, piece_bytes: int) -> None:
-        """Mark the revision that was being read as complete."""
-        if self.open_pieces:
-            self.join()
-            self.join_open()
-            self.pieces += self.open_pieces
-            self.size += sum(map(len, self.open_pieces))
-            self.events += self.open_events
-            self.revisions += 1
-            self.open_pieces = []
-        elif self.open_fields:
-            self.add(self.open_fields, self.open_bytes, 1, piece_bytes)
-            self.open_fields = []
-        self.open_bytes = self.open_events = 0
+    def pieces(self) -> list[bytes]:
+        """Return the encoded events."""
+        self._end_piece()
+        return self._pieces
 
-    def messages(self, responder: Responder, watcher: Watcher, header: bytes) -> Sequence[Message]:
-        """Return the messages for the complete revisions."""
-        if self.pieces:
-            self.join()
-            return responder.joined(watcher, header, self.pieces, self.events)
-        return responder.encoded(watcher, header, self.fields) if self.events else ()
-
-    def take(self, responder: Responder, watcher: Watcher, header: bytes) -> Sequence[Message]:
-        """Remove the complete revisions, and return their messages."""
-        messages = self.messages(responder, watcher, header)
-        self.pieces, self.fields = [], []
-        self.loose_bytes = self.size = self.events = self.revisions = 0
-        return messages
+    def _end_piece(self) -> None:
+        if self._fields:
+            self._pieces.append(b"".join(self._fields))
+            self._fields.clear()

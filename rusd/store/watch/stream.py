@@ -1,34 +1,41 @@
 """One client's watch stream: its watchers and its unsent responses.
 
 :meth:`WatchStream.pull` produces all output.  The stream's owner calls it when the client is ready for more.
-It returns, in this order:
+Each call takes from three sources, in this order:
 
-1. responses to requests: created, canceled, progress.  They precede the events that result from those
-   requests.  If a new watch has a short backlog that is already cached, it directly follows "created";
-2. a slice of the history, for watchers that are behind (:mod:`rusd.store.watch.catchup`);
-3. new revisions, as one response per watcher and revision.  If many responses are waiting, they are merged
-   (:mod:`rusd.store.watch.batching`).  A large revision takes several calls
-   (:mod:`rusd.store.watch.large_revision`).
+1. ``_queued``: responses to requests.  So "created" precedes a watch's events, and none follows "canceled".
+2. ``_catch_up``: a slice of the history, for watchers that are behind (:mod:`rusd.store.watch.catchup`).
+3. ``_pending``: a queue for the live watchers, in revision order.  An item waits for all earlier ones::
 
-The hub stores a limited number of new revisions, and streams only hold references to them.  If a client is
-too slow, its stream *falls behind*: it drops these references from some revision on, and watchers with
-unsent events read them from the history instead.
+    item           position   what pull() does when the item is first
+    ------------   --------   ------------------------------------------------------------------------
+    Publication    any        sends its response.  If there are several, or if it is merged with the
+                              following publications (see batching.py), it becomes an Outgoing
+    ProgressMark   any        sends a progress response
+    Outgoing       first      sends a slice of its responses
+    Gap            last       replaces it with a Switch.  Until then, new publications are dropped
+    Switch         first      moves some watchers that have unsent events to the catch-up
+
+The hub keeps a limited number of publications.  If a client is too slow, its stream *falls behind*: a ``Gap``
+replaces its publications from some revision on, and the watchers read their events from the history instead.
 
 The behaviour matches etcd's (``server/storage/mvcc/watcher.go`` and ``api/v3rpc/watch.go``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from rusd.store.watch.batching import Batch, overdue_publications
+from rusd.base.values import frozen
+from rusd.store.watch.batching import merge, overdue_publications
 from rusd.store.watch.budget import watcher_bytes
 from rusd.store.watch.catchup import CatchUp
-from rusd.store.watch.encoding import Event, Message, control_response, message_size
-from rusd.store.watch.large_revision import LargeRevision
+from rusd.store.watch.encoding import Message, control_response, message_size
 from rusd.store.watch.matching import is_empty_range
-from rusd.store.watch.publication import ProgressMark, Publication
+from rusd.store.watch.outgoing import Outgoing
+from rusd.store.watch.publication import Publication
 from rusd.store.watch.responder import Responder
 from rusd.store.watch.watcher import DELETES, PUTS, Notify, Watcher, WatcherState
 
@@ -53,21 +60,39 @@ _LIVE: Final = WatcherState.LIVE  # saves two lookups
 _FILTERS: Final = {0: PUTS, 1: DELETES}  # WatchCreateRequest.FilterType: NOPUT, NODELETE
 
 
+@frozen
+class ProgressMark:
+    """A progress response for one watcher, or for all watchers on the stream if ``watcher`` is None."""
+
+    revision: int
+    watcher: Watcher | None
+
+
+@frozen
+class Gap:
+    """The publications that a stream has dropped.  etcd would have kept ``buffered`` of their responses."""
+
+    buffered: int
+
+
+@frozen
+class Switch:
+    """The watchers that had events in a :class:`Gap`, and are not in the catch-up yet.  The next is last."""
+
+    buffered: int
+    watchers: list[Watcher]
+
+
 class WatchStream:
     """One client's watch stream, created by :meth:`rusd.store.watch.hub.WatchHub.open_stream`."""
 
     __slots__ = (
         "_awaiting_tick",
-        "_batch",
         "_catch_up",
-        "_fallen_behind",
         "_header",
         "_hub",
-        "_large",
-        "_leaving",
         "_marks",
         "_next_id",
-        "_offset",
         "_pending",
         "_queued",
         "_responder",
@@ -76,6 +101,7 @@ class WatchStream:
         "has_stalled",
         "held_bytes",
         "history_steps",
+        "reserved_responses",
         "watchers",
         "woken",
     )
@@ -90,29 +116,25 @@ class WatchStream:
         self._hub = hub
         self._wake = wake
         self._header = header_prefix
-        self._responder = Responder(hub, max_response_bytes)
+        self._responder = Responder(hub, header_prefix, max_response_bytes)
         self.watchers: dict[int, Watcher] = {}
         self.held_bytes = 0
         """The memory used by the stream's watchers."""
         self.history_steps = 0
-        """The number of steps that the last :meth:`pull` spent reading the history or batching.
+        """The number of steps that the last :meth:`pull` spent on the history and on long responses.
 
         ``Sizes.catch_up_steps`` is the number allowed per slice.
         """
         self._next_id = 0
-        self._queued: list[bytes] = []  # encoded responses, which are sent before anything in _pending
+        self._queued: list[bytes] = []
         self._catch_up: CatchUp | None = None
-        # Unsent revisions, oldest first.  _offset counts the deliveries already sent from the first one.
-        self._pending: list[Publication | ProgressMark] = []
-        self._offset = 0
-        self._awaiting_tick: list[Watcher] = []  # not yet checked for periodic progress; the next is last
+        self._pending: list[Publication | ProgressMark | Outgoing | Gap | Switch] = []
         self._marks = 0  # the number of progress marks in _pending
-        self._batch: Batch | None = None  # covers the first publications in _pending
-        self._large: LargeRevision | None = None  # is sent before anything else from _batch or _pending
+        self._awaiting_tick: list[Watcher] = []  # not yet checked for periodic progress; the next is last
+        self.reserved_responses = 0
+        """The number of this stream's deliveries in the hub's reserve."""
         self.has_stalled = False
         """Set by the owner when the stream is not writable.  It is reset when the stream has caught up."""
-        self._fallen_behind = False
-        self._leaving: list[Watcher] = []  # lost their events, and have yet to switch to the history
         self._synced_from = 0  # from this revision on, no watcher waits for its start, or is overtaken
         self.woken = False
         """True from when ``wake`` is called until :meth:`pull` has returned all output."""
@@ -142,8 +164,8 @@ class WatchStream:
             return self.reject(EMPTY_RANGE_REASON)
         if watch_id in self.watchers and watch_id != 0:
             return self.reject(DUPLICATE_ID_REASON)
-        watcher = Watcher(self, watch_id or self._take_id(), key, range_end, start_revision)
-        watcher.next = start_revision or self._hub.current_revision + 1
+        current = self._hub.current_revision
+        watcher = Watcher(self, watch_id or self._take_id(), key, range_end, start_revision, current)
         watcher.prev_kv = prev_kv
         watcher.fragment = fragment
         watcher.notify = Notify.DUE if progress_notify else Notify.OFF
@@ -153,32 +175,12 @@ class WatchStream:
         self._synced_from = max(self._synced_from, start_revision)
         self._hub.watcher_count += 1
         self.held_bytes += watcher_bytes(key, range_end)
-        current, was_idle = self._hub.current_revision, not self.woken
-        header = self._header(current)
-        self._queue_response(control_response(header, watcher.id, created=True))
-        if watcher.next > current or (was_idle and self._queue_backlog_from_excerpt(watcher, header)):
+        self._queue_response(control_response(self._header(current), watcher.id, created=True))
+        if watcher.next > current:
             self._hub.go_live(watcher)
         else:
-            self._catch_up_with(watcher)
+            self._catch_up_with(watcher, watcher.next)
         return watcher.id
-
-    def _queue_backlog_from_excerpt(self, watcher: Watcher, header: bytes) -> bool:
-        """Queue the watcher's entire backlog if it is short and in one excerpt.  Return True on success.
-
-        Skipping the catch-up saves about a tenth of the CPU time for such a watch (benchmark
-        "past-watchers").
-        """
-        hub = self._hub
-        excerpt = hub.excerpts.find(watcher)
-        if excerpt is None or excerpt.end <= hub.current_revision:
-            return False
-        fields, _, size, end = excerpt.copy(watcher.next, hub.sizes.batch_revisions, hub.sizes.pull_bytes)
-        if end <= hub.current_revision or size > hub.sizes.pull_bytes:
-            return False
-        if fields:
-            self._queued += self._responder.encoded(watcher, header, fields)
-        watcher.next = end
-        return True
 
     def reject(self, reason: str) -> int:
         """Refuse a create request with ``reason``, and return -1."""
@@ -271,9 +273,7 @@ class WatchStream:
         self.watchers.clear()
         self._queued.clear()
         self._awaiting_tick.clear()
-        self._leaving.clear()
         self._release_pending()
-        self._fallen_behind = False
         self._hub.streams.pop(self, None)
         self._wake = _do_nothing  # the old function usually refers to the stream's owner: a cycle
 
@@ -282,19 +282,19 @@ class WatchStream:
     @property
     def has_output(self) -> bool:
         """Whether :meth:`pull` should be called."""
-        is_behind = self._catch_up or self._fallen_behind or self._leaving
-        return bool(self._queued or self._pending or is_behind or self._awaiting_tick)
+        return bool(self._queued or self._pending or self._catch_up or self._awaiting_tick)
 
     @property
     def reads_history(self) -> bool:
         """Whether :meth:`pull` will read the history or a large revision, which can take milliseconds."""
-        return bool(self._fallen_behind or self._leaving or self._catch_up or self._large)
+        return bool(self._catch_up or self._has_lost_events() or self.unfinished_bytes)
 
     @property
     def unfinished_bytes(self) -> int:
         """The size of the events that are buffered in incomplete responses."""
         held = 0 if self._catch_up is None else self._catch_up.held
-        return held if self._large is None else held + self._large.held
+        first = self._pending[0] if self._pending else None
+        return held + first.held if isinstance(first, Outgoing) else held
 
     def pull(self, budget_bytes: int, room_bytes: int = 0, may_batch: bool = True) -> list[Message]:
         """Return the next encoded ``WatchResponse`` messages, in order, totalling about ``budget_bytes``.
@@ -307,6 +307,8 @@ class WatchStream:
         response from the history covers up to 1000 revisions.  It ends early if it is large and
         :attr:`unfinished_bytes` has reached ``room_bytes``.  New revisions are batched only if ``may_batch``
         is true.
+
+        Raises :class:`~rusd.store.watch.responder.EventOrderError` instead of repeating or skipping events.
         """
         messages: list[Message] = []
         self.history_steps = 0
@@ -315,146 +317,101 @@ class WatchStream:
         if self._queued:
             messages += self._queued
             self._queued.clear()
-        if self._leaving or (self._fallen_behind and not self._pending):
-            self._read_history_instead()
-            self.history_steps = self._hub.sizes.catch_up_steps
-        if self._catch_up:
-            messages += self._take_history(budget_bytes, room_bytes)
-        if self._pending and self._large is None and not self._leaving:
-            if may_batch and len(self._pending) > 1 and (self.has_stalled or len(self.watchers) > 1):
-                self._begin_batch()
-            if self._batch is None:
-                self._take_pending(messages, budget_bytes)
-            else:
-                self._take_batch(self._batch, messages, budget_bytes)
-        if self._large is not None:
-            self._take_large(self._large, messages)
+        if self._catch_up is not None:
+            self._take_history(self._catch_up, messages, budget_bytes, room_bytes)
+        if self._pending:
+            left = budget_bytes - sum(map(message_size, messages)) if messages else budget_bytes
+            may_batch = may_batch and (self.has_stalled or len(self.watchers) > 1)
+            self._take_pending(messages, max(1, left), may_batch)  # a catch-up must not starve live watchers
         self.woken = self.has_output
         if not self.woken:
             self.has_stalled = False
         return messages
 
-    def _begin_batch(self) -> None:
-        if self._batch is None:
-            overdue = overdue_publications(self, self._pending, self._hub.sizes, has_stalled=self.has_stalled)
-            if overdue:
-                self._batch = Batch(self, overdue)
-                self._offset = 0
-
-    def _take_batch(self, batch: Batch, messages: list[Message], budget: int) -> None:
-        budget -= sum(map(message_size, messages))
-        too_large = batch.take(messages, budget, self._responder, self._hub.history, self._header)
-        self.history_steps += batch.steps
-        batch.steps = 0
-        if too_large is not None:
-            self._begin_large(*too_large)
-        elif batch.is_sent:
-            for publication in batch.publications:
-                publication.taken_by(self)
-            del self._pending[: len(batch.publications)]
-            self._batch = None
-
-    def _begin_large(self, watcher: Watcher, events: Sequence[Event]) -> None:
-        records = [event.record for event in events]
-        self._large = LargeRevision(watcher, records[0].mod_revision, records)
-
-    def _large_for(self, watcher: Watcher, item: Publication) -> LargeRevision:
-        """Begin the response for a delivery without events."""
-        hub, revision, span = self._hub, item.revision, item.spans.get(watcher)
-        if span is None and revision > hub.compact_revision:  # it became live during the publication
-            found, end, steps = hub.excerpts.selector.find(watcher, hub.history, (revision, 0), revision)
-            self.history_steps += steps
-            if end[0] > revision:
-                return LargeRevision(watcher, revision, found)
-        return LargeRevision(watcher, revision, item.records or (), span)
-
-    def _take_large(self, large: LargeRevision, messages: list[Message]) -> None:
-        self.history_steps += large.collect(self._hub, self._responder)
-        if not large.is_complete:
-            return
-        messages += large.take(self._hub, self._responder, self._header(large.revision))
-        following = self._following_watcher()
-        if following is not None and large.pass_to(following):
-            self._offset += 1
-        else:
-            self._large = None
-
-    def _following_watcher(self) -> Watcher | None:
-        """Return the watcher of the next delivery in the publication that is being sent, if any."""
-        item = self._pending[0]
-        if self._batch is not None or not isinstance(item, Publication):
-            return None
-        deliveries = item.deliveries[self]
-        return deliveries[self._offset + 1][0] if self._offset + 1 < len(deliveries) else None
-
-    def _take_history(self, budget: int, room: int) -> list[Message]:
-        assert self._catch_up is not None
-        hub = self._hub
-        before = len(self._catch_up)
-        messages, synced = self._catch_up.step(
-            hub.history, hub.current_revision, hub.history.first_whole_revision, budget, room
-        )
-        self.history_steps = max(self.history_steps, self._catch_up.steps)
-        hub.slow_watcher_count -= before - len(self._catch_up)
-        if before > len(self._catch_up) + len(synced):  # a watcher has been overtaken
+    def _take_history(self, catch_up: CatchUp, messages: list[Message], budget: int, room: int) -> None:
+        before = len(catch_up)
+        try:
+            has_overtaken = catch_up.step(messages, budget, room)
+        finally:
+            self._hub.slow_watcher_count -= before - len(catch_up)
+        self.history_steps += catch_up.steps
+        if has_overtaken:
             self._synced_from = _NEVER
-        for watcher in synced:
-            hub.go_live(watcher)
-        if not self._catch_up:
+        if not catch_up:
             self._catch_up = None  # to save memory, because most streams never need it again
-        return messages
 
-    def _take_pending(self, messages: list[Message], budget: int) -> None:
-        spent = sum(map(message_size, messages)) if messages else 0
-        done = 0
-        for item in self._pending:
-            if spent >= budget and messages:
-                break
-            if isinstance(item, ProgressMark):
-                self._marks -= 1
-                self._report_progress(item, messages)
-            else:
-                spent = self._take_publication(item, messages, spent, budget)
-                if self._offset or self._large is not None:
-                    break
-                item.taken_by(self)
-            done += 1
-        del self._pending[:done]
-
-    def _take_publication(self, item: Publication, messages: list[Message], spent: int, budget: int) -> int:
-        """Append this stream's responses for one publication, and return the updated total of bytes spent.
-
-        If the budget runs out first, or a response has to be encoded in slices, ``_offset`` records where the
-        next call resumes.
-        """
-        revision = item.revision
-        deliveries = item.deliveries[self]
-        for offset in range(self._offset, len(deliveries)):
-            if spent >= budget and messages:
-                self._offset = offset
-                return spent
-            watcher, events = deliveries[offset]
-            # The watcher was cancelled, or has read this revision from the history in the meantime.
-            if watcher.state is not _LIVE or watcher.next > revision:
-                continue
-            if len(events) == 1:
-                message = self._responder.single(watcher, self._header, events[0])
-                messages.append(message)
-                spent += len(message)
-            elif not events or self._responder.is_large(watcher, events):
-                if events:
-                    self._begin_large(watcher, events)
+    def _take_pending(self, messages: list[Message], budget: int, may_batch: bool) -> None:
+        """Work through ``_pending`` as the table at the top of this module says, for one time slice."""
+        pending, done = self._pending, 0
+        try:
+            while done < len(pending) and budget > 0:
+                item = pending[done]
+                if isinstance(item, Publication):
+                    if may_batch and len(pending) > done + 1:
+                        may_batch = self._begin_batch(done)  # a stream that keeps up is checked only once
+                        continue
+                    deliveries = item.deliveries[self]
+                    watcher, changes, follows = deliveries[0]
+                    if len(deliveries) > 1 or len(changes) != 1:
+                        pending[done] = Outgoing([item], deliveries)
+                        continue
+                    if watcher.needs(item.revision):
+                        messages.append(self._responder.single(watcher, changes[0], follows, item.count > 1))
+                        budget -= message_size(messages[-1])
+                    item.taken_by(self)
+                elif isinstance(item, ProgressMark):
+                    self._marks -= 1
+                    self._report_progress(item, messages)
+                elif isinstance(item, Outgoing):
+                    budget = self._take_outgoing(item, messages, budget)
+                    if not item.is_sent:
+                        break
+                elif isinstance(item, Gap):
+                    pending[done] = self._begin_switch(item)
+                    continue
                 else:
-                    self._large = self._large_for(watcher, item)
-                self._offset = offset
-                return spent
-            else:
-                responses = self._responder.published(watcher, self._header(revision), events)
-                messages += responses
-                spent += sum(map(len, responses))
-            watcher.next = revision + 1
-        self._offset = 0
-        return spent
+                    self._switch_some(item)
+                    done += not item.watchers
+                    break
+                done += 1
+        finally:
+            del pending[:done]
+
+    def _take_outgoing(self, outgoing: Outgoing, messages: list[Message], budget: int) -> int:
+        """Append a slice of the responses.  Return the rest of the budget, or 0 if the time slice is over."""
+        max_steps = self._hub.sizes.catch_up_steps
+        spent, steps = outgoing.take(self._responder, messages, budget, max_steps)
+        self.history_steps += steps
+        if outgoing.is_sent:
+            for publication in outgoing.publications:
+                publication.taken_by(self)
+        return budget - spent if self.history_steps < max_steps else 0
+
+    def _begin_batch(self, position: int) -> bool:
+        """Merge the pending publications from ``position`` on, if they are overdue.  Return True if so."""
+        following = islice(self._pending, position, None)
+        overdue = overdue_publications(self, following, self._hub.sizes, has_stalled=self.has_stalled)
+        if overdue:
+            deliveries, steps = merge(self, overdue)
+            self._pending[position : position + len(overdue)] = [Outgoing(overdue, deliveries)]
+            self.history_steps += steps
+        return bool(overdue)
+
+    def _begin_switch(self, gap: Gap) -> Switch:
+        # This is not done in fall_behind(), which the hub may call for thousands of streams without yielding.
+        # Each watcher is listed once, so those that catch up can't starve the others.
+        live = [watcher for watcher in reversed(self.watchers.values()) if watcher.state is _LIVE]
+        return Switch(gap.buffered, [watcher for watcher in live if watcher.has_unsent])
+
+    def _switch_some(self, switch: Switch) -> None:
+        sizes = self._hub.sizes
+        self.history_steps += sizes.catch_up_steps
+        for _ in range(min(sizes.leaving_at_once, len(switch.watchers))):
+            watcher = switch.watchers.pop()
+            if watcher.state is _LIVE:  # it may have been cancelled
+                self._hub.leave_live(watcher)
+                watcher.buffered = switch.buffered
+                self._catch_up_with(watcher, watcher.first_hit)
 
     def _queue_response(self, message: bytes) -> None:
         self._queued.append(message)
@@ -469,7 +426,7 @@ class WatchStream:
 
     def _is_synced(self, watcher: Watcher) -> bool:
         """Return whether all of the watcher's events have been sent or are pending."""
-        if (self._fallen_behind or self._leaving) and watcher.has_unsent:
+        if watcher.has_unsent and self._has_lost_events():
             return False
         return watcher.state is _LIVE and watcher.start <= self._hub.current_revision
 
@@ -478,7 +435,7 @@ class WatchStream:
         if not self._pending:
             self._queued.append(self._progress(mark))
         elif self._marks < MAX_PROGRESS_MARKS:
-            self._pending.append(mark)
+            self._pending.insert(-1 if self._is_dropping() else len(self._pending), mark)
             self._marks += 1
         self._notify()
 
@@ -508,11 +465,17 @@ class WatchStream:
 
     def published(self, publication: Publication) -> None:
         """Add a publication with deliveries for this stream."""
-        if self._fallen_behind:
+        if self._is_dropping():
             publication.taken_by(self)
         else:
             self._pending.append(publication)
         self._notify()
+
+    def sends_soon(self, revision: int) -> bool:
+        """Return whether etcd would keep the pending ``revision`` for this stream, whatever its size."""
+        kept = self._hub.sizes.buffered_revisions
+        # The earlier responses are usually in the reserve already, which saves counting them.
+        return self.reserved_responses < kept or self._responses_before(revision) < kept
 
     def fall_behind(self, revision: int = 0) -> None:
         """Drop the pending publications from ``revision`` on, and have :meth:`pull` read the history instead.
@@ -520,7 +483,7 @@ class WatchStream:
         Called when the hub does not keep a publication that this stream needs.  Earlier ones are still sent.
         """
         self._release_pending(revision)
-        self._fallen_behind = True
+        self._pending.append(Gap(self._hub.sizes.buffered_revisions - self._responses_before(revision)))
         self._notify()
 
     def history_replaced(self, last_revision: int) -> None:
@@ -528,48 +491,55 @@ class WatchStream:
         self._release_pending()
         for watcher in self.watchers.values():
             if watcher.state is WatcherState.LIVE:
-                if not watcher.has_unsent:
-                    watcher.next = max(watcher.next, last_revision + 1)
                 self._hub.leave_live(watcher)
-                self._catch_up_with(watcher)
+                self._catch_up_with(watcher, watcher.first_hit if watcher.has_unsent else last_revision + 1)
         if self.has_output:
             self._notify()
 
     def check(self) -> None:
         """Check the invariants.  Raises :class:`AssertionError`."""
-        waiting = [item for item in self._pending if isinstance(item, Publication)]
-        revisions = [item.revision for item in waiting]
-        assert self._marks == len(self._pending) - len(waiting) <= MAX_PROGRESS_MARKS, "marks"
         held = [watcher_bytes(watcher.key, watcher.range_end) for watcher in self.watchers.values()]
         assert self.held_bytes == sum(held), "held_bytes"
-        assert revisions == sorted(set(revisions)), "pending out of order"
-        assert self._offset == 0 or isinstance(self._pending[0], Publication)
-        batched = [] if self._batch is None else self._batch.publications
-        assert self._pending[: len(batched)] == batched, "a batch is not at the front"
-        assert all(self in item.deliveries for item in waiting), "a pending publication was dropped"
         assert self.woken or not self.has_output, "there is output, but wake was not called"
-        self._check_unsent_events_are_pending(waiting)
-        self._check_progress_follows_events()
+        self._check_pending()
+        self._check_unsent_events_have_a_source()
         if not self.reads_history and self._synced_from <= self._hub.current_revision:
             assert all(map(self._is_synced, self.watchers.values())), "progress would be reported too early"
+        states = [watcher.state for watcher in self.watchers.values()]
+        assert states.count(WatcherState.CATCHING_UP) == len(self._catch_up or ()), "the catch-up's watchers"
         if self._catch_up is not None:
             self._catch_up.check()
 
-    def _check_unsent_events_are_pending(self, publications: list[Publication]) -> None:
-        if self._fallen_behind or self._leaving:  # the next pull() reads them from the history
-            return
-        pending = {(watcher, item.revision) for item in publications for watcher, _ in item.deliveries[self]}
-        for watcher in self.watchers.values():
-            if watcher.state is _LIVE and watcher.has_unsent:
-                assert (watcher, watcher.last_hit) in pending, "a live watcher would miss an event"
-
-    def _check_progress_follows_events(self) -> None:
-        reported = 0
-        for item in self._pending:
+    def _check_pending(self) -> None:
+        """Check the table at the top of this module."""
+        pending, publications = self._pending, list(self._publications())
+        assert not any(isinstance(item, Outgoing | Switch) for item in pending[1:]), "an item is not first"
+        assert not any(isinstance(item, Gap) for item in pending[:-1]), "a gap is not last"
+        revisions = [item.revision for item in publications]
+        assert revisions == sorted(set(revisions)), "pending out of order"
+        assert all(self in item.deliveries for item in publications), "a pending publication was dropped"
+        reserved = [len(item.deliveries[self]) for item in publications if item.keeper.is_reserve]
+        assert self.reserved_responses == sum(reserved), "reserved_responses"
+        marks = reported = 0
+        for item in pending:
             if isinstance(item, ProgressMark):
-                reported = item.revision
-            else:
+                marks, reported = marks + 1, item.revision
+            elif isinstance(item, Publication):
                 assert item.revision > reported, "a progress response would overtake an event"
+        assert self._marks == marks <= MAX_PROGRESS_MARKS, "marks"
+
+    def _check_unsent_events_have_a_source(self) -> None:
+        if self._is_dropping():  # they will be read from the history
+            return
+        switching = {each for item in self._pending[:1] if isinstance(item, Switch) for each in item.watchers}
+        sent_up_to = {watcher: watcher.next - 1 for watcher in self.watchers.values()}
+        for item in self._publications():
+            for watcher, _, follows in item.deliveries[self]:
+                if follows <= sent_up_to.get(watcher, -1) < item.revision:
+                    sent_up_to[watcher] = item.revision
+        for watcher, revision in sent_up_to.items():
+            if watcher.state is _LIVE and watcher not in switching:
+                assert revision >= watcher.last_hit, "a live watcher would miss an event"
 
     # -- bookkeeping --------------------------------------------------------
 
@@ -579,35 +549,51 @@ class WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
+    def _is_dropping(self) -> bool:
+        return bool(self._pending) and isinstance(self._pending[-1], Gap)
+
+    def _has_lost_events(self) -> bool:
+        """Return whether some live watchers need events that are not pending."""
+        return bool(self._pending) and (self._is_dropping() or isinstance(self._pending[0], Switch))
+
+    def _publications(self) -> Iterator[Publication]:
+        for item in self._pending:
+            if isinstance(item, Outgoing):
+                yield from item.publications
+            elif isinstance(item, Publication):
+                yield item
+
+    def _responses_before(self, revision: int) -> int:
+        """Count the pending responses before ``revision``, but no more than etcd keeps."""
+        count, limit = 0, self._hub.sizes.buffered_revisions
+        for item in self._publications():
+            if item.revision >= revision or count >= limit:
+                break
+            count += len(item.deliveries[self])
+        return min(count, limit)
+
     def _release_pending(self, first_revision: int = 0) -> None:
+        """Drop the gap and the items from ``first_revision`` on.  The default drops a switch too."""
         pending = self._pending
-        while pending and pending[-1].revision >= first_revision:
-            item = pending.pop()
-            if isinstance(item, Publication):
+        while pending:
+            item = pending[-1]
+            if not isinstance(item, Gap):
+                revision = 0 if isinstance(item, Switch) else item.revision
+                if revision < first_revision:
+                    break
+            pending.pop()
+            if isinstance(item, Outgoing):
+                pending += item.publications  # their watchers will skip what was already sent
+            elif isinstance(item, Publication):
                 item.taken_by(self)
-            else:
+            elif isinstance(item, ProgressMark):
                 self._marks -= 1
-        if not pending or self._batch is not None:  # otherwise the first publication is still being sent
-            self._batch = self._large = None
-            self._offset = 0
 
-    def _read_history_instead(self) -> None:
-        # This is done here rather than in fall_behind(), which the hub may call for thousands of streams
-        # without yielding.
-        if not self._leaving:  # each watcher is listed once, so those that catch up can't starve the others
-            self._leaving = [watcher for watcher in reversed(self.watchers.values()) if watcher.has_unsent]
-            self._fallen_behind = False
-        for _ in range(min(self._hub.sizes.leaving_at_once, len(self._leaving))):
-            watcher = self._leaving.pop()
-            if watcher.state is _LIVE and watcher.has_unsent:
-                self._hub.leave_live(watcher)
-                watcher.buffered = self._hub.sizes.buffered_revisions
-                self._catch_up_with(watcher)
-
-    def _catch_up_with(self, watcher: Watcher) -> None:
+    def _catch_up_with(self, watcher: Watcher, revision: int) -> None:
+        """Have ``watcher`` read the history.  It has no unsent events before ``revision``."""
         if self._catch_up is None:
-            self._catch_up = CatchUp(self._responder, self._header, self._hub.sizes, self._hub.excerpts)
-        self._catch_up.add(watcher)
+            self._catch_up = CatchUp(self._hub, self._responder, self._header)
+        self._catch_up.add(watcher, max(watcher.next, revision))
         self._hub.slow_watcher_count += 1
 
     def _forget(self, watcher: Watcher) -> None:

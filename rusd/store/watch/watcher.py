@@ -1,7 +1,7 @@
 """A single watch and its position in the history.
 
-A watcher has no queue.  It only tracks ``next``, the first revision that it may still need, and ``last_hit``,
-the latest revision with a matching change.  Changes that don't match require no update.
+A watcher has no queue.  It only tracks ``next``, the first revision that it has not been sent, and
+``last_hit``, the latest revision with a matching change.  Changes that don't match require no update.
 
 A watcher is in one of these states:
 
@@ -36,6 +36,9 @@ class WatcherState(Enum):
     CANCELLED = "cancelled"
 
 
+_LIVE: Final = WatcherState.LIVE  # saves two lookups
+
+
 class Notify(Enum):
     """Whether a watcher gets periodic progress notifications, and whether the next one is skipped."""
 
@@ -45,11 +48,12 @@ class Notify(Enum):
 
 
 class Watcher:
-    """A single watch on a stream.  Only the stream and the hub modify it."""
+    """A single watch on a stream.  Only its stream's responder moves ``next``."""
 
     __slots__ = (
         "accepts",
         "buffered",
+        "first_hit",
         "fragment",
         "id",
         "id_field",
@@ -65,16 +69,17 @@ class Watcher:
         "stream",
     )
 
-    def __init__(
-        self, stream: WatchStream, watch_id: int, key: bytes, range_end: bytes, start_revision: int
+    def __init__(  # noqa: PLR0917
+        self, stream: WatchStream, watch_id: int, key: bytes, range_end: bytes, start: int, current: int
     ) -> None:
         self.stream = stream
         self.id = watch_id
         self.id_field = watch_id_field(watch_id)
         self.key = key
         self.range_end = range_end
-        self.start = start_revision  # as requested; 0 means the next revision
-        self.next = start_revision
+        self.start = start  # as requested; 0 means the revision after `current`
+        self.next = start or current + 1
+        self.first_hit = 0  # no revision from `next` to this one (exclusive) has a matching change
         self.last_hit = 0
         self.live_from = 0  # `next` when it last became live
         self.state = WatcherState.LIVE
@@ -87,8 +92,15 @@ class Watcher:
     def hit(self, revision: int) -> None:
         """Record that ``revision``, the newest one, has events for this live watcher."""
         if self.last_hit < self.next:  # no earlier events are unsent
-            self.next = revision
+            self.first_hit = revision
         self.last_hit = revision
+
+    def needs(self, revision: int) -> bool:
+        """Return whether a delivery for ``revision`` must still be sent.
+
+        The watcher may have been cancelled since, or have begun to read that revision from the history.
+        """
+        return self.state is _LIVE and self.next <= revision
 
     @property
     def has_unsent(self) -> bool:

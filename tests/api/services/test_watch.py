@@ -382,6 +382,42 @@ async def test_a_bug_in_one_streams_output_ends_only_that_stream(
         assert await values(sound, 2) == [b"1", b"2"]
 
 
+async def test_a_stream_that_would_skip_an_event_ends_with_an_error_that_clients_retry(
+    services: list[WatchService],
+) -> None:
+    async with running() as etcd, etcd.open("Watch/Watch") as stream:
+        await watch(stream)
+        await etcd.put(b"k", b"1")
+        assert await values(stream, 1) == [b"1"]
+        [opened] = services[0].context.hub.streams
+        opened.watchers[0].last_hit = 3  # as if a delivery had been lost
+        await etcd.put(b"k", b"2")
+        with pytest.raises(StatusError) as caught:
+            await stream.receive()
+        assert caught.value.code is Code.UNAVAILABLE
+        [event] = etcd.events()
+        assert (event["level"], event["msg"]) == ("error", "watch stream failed")
+        assert event["error"].startswith("watch 0 is at revision")
+        async with etcd.open("Watch/Watch") as resumed:
+            await watch(resumed, start_revision=3)
+            assert await values(resumed, 1) == [b"2"]
+
+
+@pytest.mark.parametrize("reserve_bytes", [1 << 30, 1 << 20])
+async def test_a_paused_client_keeps_its_stream_whether_or_not_its_events_fit(reserve_bytes: int) -> None:
+    hooks = Scaled(unsent_bytes=300_000, reserve_bytes=reserve_bytes)
+    async with running(hooks=hooks) as etcd, etcd.open("Watch/Watch") as stream:
+        await watch(stream)
+        for _ in range(100):
+            revision = await etcd.put(b"k", bytes(100_000))
+        await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+        count = 0
+        while count < 100 and not (response := await stream.receive()).canceled:
+            count += len(response.events)
+        assert (count == 100) == (reserve_bytes > 100 * 100_000)
+        await watch(stream)
+
+
 async def test_a_stream_that_fails_in_another_streams_handler_does_not_end_that_stream(
     services: list[WatchService], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,8 +10,8 @@ from rusd.store.mvcc import RangeRequest, Store, evaluate_steps
 from rusd.store.mvcc.index import contains
 from rusd.store.mvcc.requests import ORDER_ASCEND, ORDER_DESCEND, ORDER_NONE
 from rusd.store.watch import WatchHub
+from rusd.store.watch.index import HistoryIndex
 from rusd.store.watch.matching import is_empty_range
-from rusd.store.watch.selecting import Selector
 from rusd.store.watch.watcher import Watcher
 
 KEYS = [b"\0", *(b"k%02d" % number for number in range(30))]
@@ -72,9 +72,7 @@ def test_the_changes_that_are_selected_for_watchers(seed):
     """A compaction may be running.  Then a watch from its revision gets all changes, or is refused."""
     chance = random.Random(seed)
     store, changes, _ = random_store(chance)
-    selector = Selector(
-        Sizes(catch_up_steps=chance.choice((1, 5, 50)), excerpts_bytes=chance.choice((500, 10**6)))
-    )
+    index = HistoryIndex(Sizes(catch_up_steps=chance.choice((1, 5, 50))))
     for _ in range(100):
         key, end = chance.choice((random_range(chance), (chance.choice(KEYS), b"")))
         lowest = max(1, store.first_whole_revision_of(key, end))
@@ -82,14 +80,14 @@ def test_the_changes_that_are_selected_for_watchers(seed):
             chance.choice((lowest, chance.randint(lowest, store.current_revision + 1))),
             chance.randint(0, 2),
         )
-        last = chance.choice((store.current_revision, chance.randint(1, store.current_revision)))
         if is_empty_range(key, end):
             continue
         found, position = [], first
-        while position < (last + 1, 0):
-            some, position, _ = selector.find(Watcher(STREAM, 0, key, end, 0), store, position, last)
+        while position[0] <= store.current_revision:
+            some, position, _ = index.find(Watcher(STREAM, 0, key, end, 0, 0), store, position)
             found += some
-        later = [r for r in changes if first <= (r.mod_revision, r.sub) < (last + 1, 0)]
+        index.check()
+        later = [r for r in changes if first <= (r.mod_revision, r.sub)]
         assert found == [r for r in later if contains(key, end, r.key)]
 
 
@@ -103,7 +101,9 @@ def test_a_running_compaction_hides_no_change_from_a_watcher():
     changes = transaction.publish().records
     job = store.compact(2)
     while store.first_whole_revision == 2:
-        assert Selector(Sizes()).find(Watcher(STREAM, 0, b"k", b"", 0), store, (2, 0), 2)[0] == changes[:2]
+        assert (
+            HistoryIndex(Sizes()).find(Watcher(STREAM, 0, b"k", b"", 0, 0), store, (2, 0))[0] == changes[:2]
+        )
         job.step(10)
 
 

@@ -8,8 +8,10 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.base.sizes import SIZES, Sizes
+from rusd.base.steps import ENDLESS, finish
 from rusd.base.wire import LENGTH_DELIMITED, length_delimited, tag
 from rusd.store.mvcc import Store
+from rusd.store.mvcc.snapshot import Loader
 from rusd.store.watch import WatchHub, WatchStream
 from tests.support.slices import run_sliced
 
@@ -23,6 +25,15 @@ def header_field(revision: int) -> bytes:
         cluster_id=CLUSTER_ID, member_id=MEMBER_ID, revision=revision, raft_term=TERM
     )
     return length_delimited(tag(1, LENGTH_DELIMITED), header.SerializeToString())
+
+
+def through_snapshot(store: Store) -> Store:
+    """Return the store that a member gets when it loads a snapshot of ``store``."""
+    dump, loader = store.dump(), Loader()
+    while (chunk := dump.next_chunk()) is not None:
+        loader.feed(chunk)
+    dump.close()
+    return finish(loader.finish_steps(ENDLESS))
 
 
 class Client:

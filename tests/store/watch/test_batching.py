@@ -87,7 +87,7 @@ def test_a_cancelled_watcher_gets_no_more_of_a_batch(world):
 
 
 def test_large_previous_values_in_a_batch_are_encoded_in_slices(make_world):
-    world = make_world(attrs.evolve(SIZES, large_previous_bytes=100, queued_responses=1))
+    world = make_world(attrs.evolve(SIZES, catch_up_steps=1, queued_responses=1))
     world.write([(b"a", bytes(100), 0), (b"b", bytes(100), 0)])
     client = world.client()
     for _ in range(3):

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.base.wire import LENGTH_DELIMITED, length_delimited, tag
 from rusd.store.mvcc import Store
-from rusd.store.watch.encoding import Event, control_response, event_responses, watch_id_field
+from rusd.store.watch.encoding import control_response, encode_event, event_responses, watch_id_field
+from tests.store.watch.conftest import World
 
 IDS = st.integers(min_value=-(1 << 63), max_value=(1 << 63) - 1)
 REVISIONS = st.integers(min_value=0, max_value=(1 << 63) - 1)
@@ -81,8 +82,9 @@ def test_event_responses_are_what_protobuf_writes(seed: int, watch_id: int) -> N
         header, field = header_of(store.current_revision)
         twin = rpc_pb2.WatchResponse(header=header, watch_id=watch_id)
         twin.events.extend(twin_event(store, record, prev_kv) for record in records)
-        fields = [Event(record).field(store, prev_kv) for record in records]
-        assert event_responses(field + watch_id_field(watch_id), fields, 0) == [twin.SerializeToString()]
+        fields = [encode_event(record, store, prev_kv) for record in records]
+        [message] = event_responses(field + watch_id_field(watch_id), fields, 0)
+        assert (message if isinstance(message, bytes) else b"".join(message)) == twin.SerializeToString()
 
 
 def plain_fragments(response: rpc_pb2.WatchResponse, limit: int) -> list[bytes]:
@@ -106,25 +108,19 @@ def plain_fragments(response: rpc_pb2.WatchResponse, limit: int) -> list[bytes]:
 
 
 @given(
-    st.lists(st.integers(min_value=0, max_value=300), max_size=30), st.integers(min_value=1, max_value=900)
+    st.lists(st.integers(min_value=0, max_value=300), min_size=1, max_size=30),
+    st.integers(min_value=1, max_value=900),
+    st.booleans(),
 )
-def test_fragments_are_cut_where_etcd_cuts_them(sizes: list[int], limit: int) -> None:
-    header, field = header_of(9)
-    response = rpc_pb2.WatchResponse(header=header, watch_id=4)
-    for size in sizes:
-        response.events.add().kv.value = b"x" * size
-    fields = [
-        length_delimited(tag(11, LENGTH_DELIMITED), event.SerializeToString()) for event in response.events
-    ]
-    assert event_responses(field + watch_id_field(4), fields, limit) == plain_fragments(response, limit)
-
-
-def test_an_event_is_encoded_once_for_all_watchers() -> None:
-    store = Store()
-    transaction = store.begin()
-    transaction.put(b"k", b"v", 0)
-    published = transaction.publish()
-    assert published is not None
-    event = Event(published.records[0])
-    assert event.field(store, prev_kv=False) is event.field(store, prev_kv=False)
-    assert event.field(store, prev_kv=True) is event.field(store, prev_kv=False)  # it creates the key
+def test_fragments_are_cut_where_etcd_cuts_them(sizes: list[int], limit: int, is_live: bool) -> None:
+    world = World()
+    changes = [(b"k%d" % number, bytes(size), 0) for number, size in enumerate(sizes)]
+    split, whole = world.client(max_response_bytes=limit), world.client()
+    if not is_live:
+        world.write(changes)
+    split.watch(b"k", b"l", 2, watch_id=4, fragment=True)
+    whole.watch(b"k", b"l", 2, watch_id=4)
+    if is_live:
+        world.write(changes)
+    _, response = whole.drain()
+    assert [each.SerializeToString() for each in split.drain()[1:]] == plain_fragments(response, limit)

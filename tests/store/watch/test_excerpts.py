@@ -1,4 +1,4 @@
-"""Watchers that start in the past share their reads, and get the same responses as a lone watcher."""
+"""Watchers share their encoded events, and get the same responses as a lone watcher."""
 
 from __future__ import annotations
 
@@ -6,27 +6,22 @@ import gc
 import itertools
 import tracemalloc
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
 from rusd.base.sizes import Sizes
-from rusd.store.mvcc import Store
-from rusd.store.watch import excerpts, selecting
+from rusd.store.watch import excerpts
 from tests.store.watch.conftest import Response, World
 
 
 @pytest.fixture
-def read(monkeypatch: pytest.MonkeyPatch) -> list[object]:
-    """All records that watchers examine in any history."""
-    records: list[object] = []
-    original = selecting.wanted
-
-    def wanted(watcher: object, changes: list) -> list:
-        records.extend(changes)
-        return original(watcher, changes)
-
-    monkeypatch.setattr(selecting, "wanted", wanted)
-    return records
+def encoded(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """The arguments of each miss in the cache."""
+    calls: list[object] = []
+    encode = excerpts.encode_event
+    monkeypatch.setattr(excerpts, "encode_event", lambda *given: calls.append(given) or encode(*given))
+    return calls
 
 
 def answers(world: World, key: bytes, range_end: bytes, start: int, **options: object) -> list[Response]:
@@ -53,8 +48,8 @@ def mixed_history(world: World) -> World:
 @pytest.mark.parametrize("streams", [1, 4, 20])
 @pytest.mark.parametrize("at_once", [False, True])
 @pytest.mark.parametrize("range_end", [b"", b"b", b"\0"])
-def test_the_history_is_read_once_for_all_watchers_of_a_range(
-    world: World, read: list[object], streams: int, at_once: bool, range_end: bytes
+def test_the_history_is_encoded_once_for_all_watchers(
+    world: World, encoded: list[object], streams: int, at_once: bool, range_end: bytes
 ) -> None:
     written = [world.put(b"a") for _ in range(50)]
     clients = [world.client() for _ in range(streams)]
@@ -67,12 +62,12 @@ def test_the_history_is_read_once_for_all_watchers_of_a_range(
     for number in range(20):
         own = [each for each in responses if each.watch_id == number + 1]
         assert revisions(own) == [[], written[number:]]
-    assert len(read) == len(written)
+    assert len(encoded) == len(written)
     assert world.hub.events_sent == sum(range(31, 51))
 
 
-def test_streams_that_take_turns_share_a_long_history(make_world: Callable, read: list[object]) -> None:
-    world = make_world(Sizes(catch_up_steps=20))
+def test_streams_that_take_turns_share_more_than_the_cache_holds(make_world: Callable, encoded: list) -> None:
+    world = make_world(Sizes(catch_up_steps=20, excerpts_bytes=20_000))
     written = [world.put(b"a") for _ in range(200)]
     clients = [world.client() for _ in range(10)]
     for client in clients:
@@ -81,43 +76,14 @@ def test_streams_that_take_turns_share_a_long_history(make_world: Callable, read
     while any(client.stream.has_output for client in clients):
         responses += [response for client in clients for response in client.pull() if response.events]
     assert revisions(responses) == [written] * 10
-    assert len(read) < 1.1 * len(written)
+    assert len(encoded) < 2 * len(written)
 
 
-@pytest.mark.parametrize("streams", [1, 5, 50])
-def test_watchers_of_different_ranges_read_only_their_own_changes(
-    world: World, read: list, streams: int
+@pytest.mark.parametrize(("limit", "misses"), [(100_000, 200), (3000, 2000)])
+def test_watchers_of_one_stream_get_a_large_revision_on_both_sides_of_the_limit(
+    make_world: Callable, encoded: list, limit: int, misses: int
 ) -> None:
-    written = [world.put(b"%02d/%d" % (number % 50, number % 3)) for number in range(500)]
-    clients = [world.client() for _ in range(streams)]
-    for number in range(50):
-        clients[number % streams].watch(b"%02d/" % number, b"%02d0" % number, 1)
-    responses = [response for client in clients for response in client.drain() if response.events]
-    assert sorted(revisions(responses)) == [written[number::50] for number in range(50)]
-    assert len(read) == len(written)
-
-
-@pytest.mark.parametrize("streams", [1, 50])
-def test_watchers_of_ranges_with_many_keys_share_one_pass(
-    make_world: Callable, read: list, streams: int
-) -> None:
-    world = make_world(Sizes(catch_up_steps=50))
-    written = [world.put(b"%02d/%d" % (number % 50, number)) for number in range(3000)]
-    clients = [world.client() for _ in range(streams)]
-    for number in range(50):
-        clients[number % streams].watch(b"%02d/" % number, b"%02d0" % number, written[number])
-    responses = [response for client in clients for response in client.drain() if response.events]
-    assert sorted(revisions(responses)) == [written[number::50] for number in range(50)]
-    assert len(read) < 5 * len(written)
-
-
-def test_watchers_of_one_stream_share_a_revision_that_is_too_large_for_the_cache(
-    make_world: Callable, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    encoded = []
-    encode = excerpts.encode_event
-    monkeypatch.setattr(excerpts, "encode_event", lambda *given: encoded.append(given) or encode(*given))
-    world = make_world(Sizes(catch_up_steps=20, many_events=5, excerpts_bytes=3000))
+    world = make_world(Sizes(catch_up_steps=20, many_events=5, excerpts_bytes=limit))
     client = world.client()
     for _ in range(10):
         client.watch(b"k", b"l")
@@ -127,17 +93,35 @@ def test_watchers_of_one_stream_share_a_revision_that_is_too_large_for_the_cache
         responses += [response for response in client.pull() if response.events]
         assert client.stream.history_steps >= 10, "copying a response takes time too"
     assert revisions(responses) == [[2] * 200] * 10
-    assert len(encoded) == 200
+    assert len(encoded) == misses
     assert not client.stream.unfinished_bytes
+
+
+@pytest.mark.parametrize("limit", [1000, 1 << 20])
+def test_streams_share_the_memory_of_a_large_event(make_world: Callable, limit: int) -> None:
+    world = make_world(Sizes(excerpts_bytes=limit))
+    clients = [world.client() for _ in range(3)]
+    for number, client in enumerate(clients):
+        client.watch(b"k", watch_id=number)
+        client.drain()
+    world.put(b"k", bytes(100_000))
+    messages = [client.stream.pull(1)[0] for client in clients]
+    assert len({id(event) for _, event in messages}) == 1
+    world.hub.check()
+
+
+def test_the_events_of_a_lone_live_watcher_are_not_cached(world: World) -> None:
+    client = world.client()
+    client.watch(b"k")
+    written = [world.put(b"k") for _ in range(3)]
+    assert revisions(client.drain()[1:]) == [[each] for each in written]
+    assert world.hub.excerpts.held == 0
 
 
 @pytest.mark.parametrize("is_live", [False, True])
 def test_a_large_revision_is_encoded_once_for_all_streams(
-    make_world: Callable, monkeypatch: pytest.MonkeyPatch, is_live: bool
+    make_world: Callable, encoded: list, is_live: bool
 ) -> None:
-    encoded = []
-    encode = excerpts.encode_event
-    monkeypatch.setattr(excerpts, "encode_event", lambda *given: encoded.append(given) or encode(*given))
     world = make_world(Sizes(catch_up_steps=20, many_events=5, long_publication=5))
     clients = [world.client() for _ in range(10)]
     changes = [(b"k%03d" % number, b"v", 0) for number in range(200)]
@@ -154,17 +138,21 @@ def test_a_large_revision_is_encoded_once_for_all_streams(
     assert len(encoded) == 200
 
 
-def test_a_history_needs_no_index(make_world: Callable, monkeypatch: pytest.MonkeyPatch) -> None:
-    """``History`` is an exported protocol, so a program's own class has only its methods."""
-    expected = answers(mixed_history(make_world()), b"a", b"b", 3)
-    monkeypatch.delattr(Store, "changes_in")
-    assert answers(mixed_history(make_world()), b"a", b"b", 3) == expected
+def test_a_programs_own_history_may_return_a_new_record_each_time(world: World) -> None:
+    """``History`` and ``Record`` are exported protocols.  Such a record need not be hashable."""
+    expected = answers(mixed_history(World()), b"a", b"b", 3)
+    names = ("key", "create_revision", "mod_revision", "sub", "tombstone", "event_field")
+    stored = mixed_history(world).store.changes_since
+    world.store.changes_since = lambda *given: tuple(
+        SimpleNamespace(**{name: getattr(record, name) for name in names}) for record in stored(*given)
+    )
+    assert [answers(world, b"a", b"b", 3) for _ in range(3)] == [expected] * 3
 
 
 @pytest.mark.parametrize("steps", [2, 7, 1000])
 def test_responses_do_not_depend_on_what_others_have_read(make_world: Callable, steps: int) -> None:
     shared = mixed_history(make_world(Sizes(batch_revisions=5, catch_up_steps=steps)))
-    lone = mixed_history(make_world(Sizes(batch_revisions=5, catch_up_steps=1)))  # it has no excerpts
+    lone = mixed_history(make_world(Sizes(batch_revisions=5, catch_up_steps=1, excerpts_bytes=0)))
     for start, range_end, filters, prev_kv, fragment in itertools.product(
         [9, 2, 3, 25], [b"", b"b", b"\0"], [[], [0], [1]], [False, True], [False, True]
     ):
@@ -173,12 +161,12 @@ def test_responses_do_not_depend_on_what_others_have_read(make_world: Callable, 
         assert answers(shared, b"a", range_end, start, **options) == expected
 
 
-def test_a_later_watcher_also_gets_the_later_changes(world: World, read: list[object]) -> None:
+def test_a_later_watcher_also_gets_the_later_changes(world: World, encoded: list[object]) -> None:
     written = []
     for _ in range(3):
         written.append(world.put(b"a"))
         assert revisions(answers(world, b"a", b"", 1)) == [written]
-    assert len(read) == 3
+    assert len(encoded) == 3
 
 
 def test_compacted_events_are_not_sent_from_an_excerpt(world: World) -> None:
@@ -223,7 +211,7 @@ def test_the_memory_of_excerpts_is_bounded(make_world: Callable, changes: int, v
 def test_copied_events_do_not_pile_up_before_a_large_revision(make_world: Callable) -> None:
     world = make_world(Sizes(catch_up_steps=20))
     written = [world.put(b"a", bytes(1000)) for _ in range(8)]
-    world.write([(b"other %d" % number, b"", 0) for number in range(50)])  # too large for an excerpt
+    world.write([(b"other %d" % number, b"", 0) for number in range(50)])
     client = world.client()
     for _ in range(100):
         client.watch(b"a", b"", 1)
@@ -232,16 +220,3 @@ def test_copied_events_do_not_pile_up_before_a_large_revision(make_world: Callab
         pulls.append([response for response in client.pull() if response.events])
     assert revisions(list(itertools.chain(*pulls))) == [written] * 100
     assert max(map(len, pulls)) < 10
-
-
-def test_a_short_backlog_needs_no_catch_up_unless_responses_are_unread(world: World) -> None:
-    written = [world.put(b"a") for _ in range(3)]
-    answers(world, b"a", b"", 1)
-    client = world.client()
-    client.watch(b"a", b"", written[1])
-    assert not client.stream.reads_history
-    client.watch(b"a", b"", written[0])
-    assert client.stream.reads_history
-    assert revisions(client.drain()) == [[], written[1:], [], written]
-    latest = world.put(b"a")
-    assert revisions(client.drain()) == [[latest]] * 2

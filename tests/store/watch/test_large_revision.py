@@ -52,8 +52,8 @@ def test_a_watch_that_is_created_during_the_write_survives_too(make_world):
 
 
 def test_large_previous_values_do_not_expose_a_watcher_to_a_compaction(make_world):
-    world = make_world(attrs.evolve(SIZES, large_previous_bytes=10, catch_up_steps=6))
-    write_all(world, bytes(10))
+    world = make_world(attrs.evolve(SIZES, catch_up_steps=30))
+    write_all(world, bytes(1000))
     client = world.client()
     client.watch(b"k", b"l", prev_kv=True)
     write_all(world, None, at_pause=None)
@@ -78,13 +78,15 @@ def test_small_revisions_do_not_displace_a_large_one(make_world):
 
 def test_a_stalled_stream_holds_a_limited_number_of_large_revisions(make_world):
     freed = []
-    world = make_world(attrs.evolve(SMALL, large_revisions_bytes=10_000), discard=freed.append)
+    sizes = attrs.evolve(SMALL, catch_up_steps=3, large_revisions_bytes=5000, buffered_revisions=0)
+    world = make_world(sizes, discard=freed.append)
     client = world.client()
     client.watch(b"k", b"l")
     for _ in range(10):
         write_all(world, b"v")
         world.hub.check()
-    assert len(freed) == 10
+    assert world.hub.pending_count == 0
+    assert {each[0].mod_revision for each in freed if each} == set(range(2, 12))
     assert sum(count for _, _, count in summary(client.drain())) == 200
 
 

@@ -8,10 +8,8 @@ duplicates or gaps.  A watch may end early only if a compaction removed events t
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Sequence
 
-import attrs
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
@@ -28,17 +26,40 @@ from hypothesis.stateful import (
 
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.base.sizes import Sizes
+from rusd.store.watch import WatchHub
 from rusd.store.watch.watcher import WatcherState
+from tests.store.watch.conftest import World, through_snapshot
 
-KEYS = st.sampled_from([b"a", b"aa", b"ab", b"b", b"c"])
+ALL_KEYS = [b"a", b"aa", b"ab", b"b", b"c"]
+KEYS = st.sampled_from(ALL_KEYS)
 ENDS = st.sampled_from([b"", b"", b"\x00", b"ab", b"b", b"d"])
 DELETE = kv_pb2.Event.DELETE
+FRAGMENT_BYTES = 120
+
+THRESHOLDS = {
+    "batch_bytes": (1, 80, 1000),
+    "batch_deliveries": (2, 6, 100),
+    "batch_revisions": (1, 2, 5),
+    "buffered_revisions": (0, 2, 6),
+    "catch_up_steps": (1, 3, 12, 40),
+    "excerpts_bytes": (0, 1000, 100_000),
+    "large_revisions_bytes": (1, 3000, 100_000),
+    "leaving_at_once": (1, 2, 5),
+    "many_events": (1, 1, 3),
+    "piece_bytes": (1, 70),
+    "queued_responses": (0, 1, 4),
+    "reserve_bytes": (1, 2000, 100_000),
+    "reserve_deliveries": (3, 200),
+    "unsent_bytes": (1, 1000, 100_000),
+    "unsent_deliveries": (4, 20, 200),
+}
+"""The choices for each threshold.  They are so small that a few writes cross them."""
 
 
 class ModelWatch:
     """The model's state for one watch."""
 
-    def __init__(self, key: bytes, end: bytes, floor: int, filters: list[int], prev_kv: bool) -> None:
+    def __init__(self, key: bytes, end: bytes, floor: int, filters: Sequence[int], prev_kv: bool) -> None:
         self.key = key
         self.end = end
         self.floor = floor  # the first revision it has not been sent, as far as can be told from outside
@@ -46,6 +67,7 @@ class ModelWatch:
         self.last_header = 0
         self.filters = filters
         self.prev_kv = prev_kv
+        self.fragments: list[kv_pb2.Event] = []  # the events of an incomplete response
         self.created = False
         self.over = False
 
@@ -65,13 +87,13 @@ class Client:
         self.woken = False
         self.watches: dict[int, ModelWatch] = {}
         self.cancelling: dict[int, ModelWatch] = {}
-        self.expected_progress = 0
-        self.end = machine.world.client(max_response_bytes=120)
+        self.end = machine.world.client(max_response_bytes=FRAGMENT_BYTES)
 
     def pull(self, budget: int) -> None:
         self.end.room = (0, 1 << 20, 300)[self.end.wakes % 3]
         for response in self.end.pull(budget):
             self._take(response)
+        assert not any(watch.fragments for watch in self.watches.values())
         if not self.end.stream.has_output:
             assert not self.cancelling
             for watch in self.watches.values():
@@ -105,6 +127,9 @@ class Client:
             self._take_overtaken(response, watch)
         elif not response.events:
             self._take_progress(response, [watch])
+        elif response.fragment:
+            assert response.ByteSize() < FRAGMENT_BYTES or len(response.events) == 1
+            watch.fragments += response.events
         else:
             self._take_events(response, watch)
 
@@ -131,8 +156,9 @@ class Client:
         watch.was_synced = False
         expected = self.machine.expected(watch)
         by_revision: dict[int, list[kv_pb2.Event]] = {}
-        for event in response.events:
+        for event in (*watch.fragments, *response.events):
             by_revision.setdefault(event.kv.mod_revision, []).append(event)
+        watch.fragments.clear()
         assert list(by_revision) == sorted(by_revision)
         assert list(by_revision) == list(expected)[: len(by_revision)]
         for revision, events in by_revision.items():
@@ -158,11 +184,12 @@ class WatchMachine(RuleBasedStateMachine):
     clients = Bundle("clients")
     watches = Bundle("watches")
 
-    def __init__(self, make_world: Callable, max_deliveries: int = 4) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self.world = make_world(max_deliveries=max_deliveries, max_bytes=50 * max_deliveries)
+        self.world = World()
         self.changes: dict[int, list[tuple[bytes, bytes | None]]] = {}
         self.states: dict[int, dict[bytes, bytes]] = {1: {}}
+        self.all_clients: list[Client] = []
         self.counter = 0
 
     # -- the model
@@ -216,9 +243,9 @@ class WatchMachine(RuleBasedStateMachine):
                     for watch in behind:
                         watch.was_synced = False
                 case "watch":
-                    self.watch(client, key, end, 0, 0, [], True, False)
+                    self.watch(client, key, end, prev_kv=True)
                 case "watch the past":
-                    self.watch(client, key, end, -3, 0, [], False, False)
+                    self.watch(client, key, end, start=-3)
                 case "progress":
                     client.end.stream.request_progress()
 
@@ -248,13 +275,31 @@ class WatchMachine(RuleBasedStateMachine):
         if revision > low:
             self.world.compact(revision)
 
-    @initialize(target=clients)
-    def connect_the_first(self) -> Client:
-        return Client(self)
+    @rule(burst=st.lists(st.dictionaries(KEYS, st.booleans(), min_size=1, max_size=3), max_size=3))
+    def install_snapshot(self, burst: list[dict[bytes, bool]]) -> None:
+        """Replace the store with one that has newer revisions, which the hub has never seen."""
+        world, hub = self.world, self.world.hub
+        world.store = through_snapshot(world.store)
+        world.hub = WatchHub(world.store)
+        self.write(burst)
+        world.hub = hub
+        hub.history_replaced(world.store)
+        for client in self.all_clients:
+            for watch in client.watches.values():
+                watch.was_synced = False
+
+    @initialize(
+        target=clients,
+        thresholds=st.fixed_dictionaries({name: st.sampled_from(each) for name, each in THRESHOLDS.items()}),
+    )
+    def start(self, thresholds: dict[str, int]) -> Client:
+        self.world = World(Sizes(**thresholds))
+        return self.connect()
 
     @rule(target=clients)
     def connect(self) -> Client:
-        return Client(self)
+        self.all_clients.append(Client(self))
+        return self.all_clients[-1]
 
     @rule(
         target=watches,
@@ -266,32 +311,37 @@ class WatchMachine(RuleBasedStateMachine):
         filters=st.lists(st.sampled_from([0, 1, 5]), max_size=1),
         prev_kv=st.booleans(),
         notify=st.booleans(),
+        fragment=st.booleans(),
     )
     def watch(
         self,
         client: Client,
         key: bytes,
         end: bytes,
-        start: int,
-        watch_id: int,
-        filters: list[int],
-        prev_kv: bool,
-        notify: bool,
+        start: int = 0,
+        watch_id: int = 0,
+        filters: Sequence[int] = (),
+        prev_kv: bool = False,
+        notify: bool = False,
+        fragment: bool = False,
     ) -> object:
         current = self.world.store.current_revision
         start = max(current + start, 1) if start else 0  # near the present, where it is interesting
-        made = client.end.watch(
-            key, end, start, watch_id=watch_id, filters=filters, prev_kv=prev_kv, progress_notify=notify
-        )
+        options = {"filters": filters, "prev_kv": prev_kv, "progress_notify": notify, "fragment": fragment}
+        made = client.end.watch(key, end, start, watch_id=watch_id, **options)
         empty = end not in {b"", b"\x00"} and end <= key
         duplicate = watch_id != 0 and watch_id in client.watches
         assert (made == -1) == (empty or duplicate)
         if made == -1:
             return multiple()
         client.watches[made] = ModelWatch(key, end, start or current + 1, filters, prev_kv)
-        if 0 < start <= current and client.end.stream.watchers[made].state is WatcherState.LIVE:
-            client.pull(1)  # its past is encoded already, and the model judges events when they are pulled
         return (client, made)
+
+    @rule(client=clients, key=KEYS, end=ENDS, count=st.integers(min_value=2, max_value=8))
+    def watch_as_a_crowd(self, client: Client, key: bytes, end: bytes, count: int) -> None:
+        """Open identical watches.  They take several slices to fall behind, and may share their responses."""
+        for _ in range(count):
+            self.watch(client, key, end)
 
     @rule(watch=consumes(watches))
     def cancel(self, watch: tuple[Client, int]) -> None:
@@ -340,34 +390,9 @@ class WatchMachine(RuleBasedStateMachine):
         assert self.world.hub.pending_count == 0
 
 
-TINY = Sizes(
-    catch_up_steps=3,
-    excerpts_bytes=4000,
-    batch_revisions=2,
-    leaving_at_once=2,
-    piece_bytes=70,
-    head_bytes=0,
-    many_events=1,
-    queued_responses=1,
-    batch_deliveries=6,
-)
-"""So small that a few writes take several slices, batches and publications."""
-
-LONGER_SLICES = attrs.evolve(
-    TINY,
-    catch_up_steps=12,
-    excerpts_bytes=100_000,
-    batch_revisions=5,
-    batch_bytes=80,
-    held_pieces=4,
-    buffered_revisions=2,
-)
-"""Several watchers copy from excerpts in one slice, and find those of the others."""
-
-
-def test_every_watcher_gets_each_event_once_or_is_cancelled(make_world: Callable) -> None:
+def test_every_watcher_gets_each_event_once_or_is_cancelled() -> None:
     run_state_machine_as_test(
-        lambda: WatchMachine(partial(make_world, TINY)),
+        WatchMachine,
         settings=settings(
             max_examples=60,
             stateful_step_count=40,
@@ -376,67 +401,115 @@ def test_every_watcher_gets_each_event_once_or_is_cancelled(make_world: Callable
     )
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(10, 30))]
-)
-def test_the_same_holds_on_long_busy_walks(make_world: Callable, seed: int) -> None:
-    """Hypothesis shrinks well but wanders little; these walks are deep, and repeat by their seed."""
+WEIGHTS = {
+    "write": 15,
+    "steps": 15,
+    "pull": 35,
+    "watch": 8,
+    "crowd": 2,
+    "drain": 4,
+    "cancel": 4,
+    "compact": 3,
+    "snapshot": 1,
+    "progress": 8,
+    "tick": 3,
+}
+
+
+def walk(seed: int) -> None:
+    """Take random steps.  Each seed leaves out some kinds, because one kind can hide another's bug."""
     chance = random.Random(seed)
-    machine = WatchMachine(
-        partial(make_world, TINY if seed % 2 else LONGER_SLICES), 4 if seed % 4 < 2 else 200
-    )
-    machine.clients = [Client(machine) for _ in range(3)]  # type: ignore[assignment]
-    watches: list[tuple[Client, int]] = []
-    for _ in range(400):
-        _step(machine, chance, watches)
+    machine = WatchMachine()
+    machine.start({name: chance.choice(each) for name, each in THRESHOLDS.items()})
+    for _ in range(chance.choice([0, 0, 2])):
+        machine.connect()
+    weights = WEIGHTS | dict.fromkeys(chance.sample(list(WEIGHTS)[4:], 3), 0)
+    for kind in chance.choices(list(weights), list(weights.values()), k=300):
+        _step(machine, chance, kind)
         machine.world.hub.check()
-    for client in machine.clients:  # type: ignore[attr-defined]
+    for client in machine.all_clients:
         machine.drain(client)
     machine.teardown()
 
 
-def _step(machine: WatchMachine, chance: random.Random, watches: list[tuple[Client, int]]) -> None:
-    client = chance.choice(machine.clients)  # type: ignore[arg-type]
-    rules = ["write", "steps", "watch", "pull", "drain", "cancel", "compact", "progress", "tick"]
-    match chance.choices(rules, [25, 10, 12, 30, 5, 5, 3, 10, 3])[0]:
+@pytest.mark.parametrize(
+    "seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(10, 40))]
+)
+def test_the_same_holds_on_long_busy_walks(seed: int) -> None:
+    """Hypothesis shrinks well but wanders little; these walks are deep, and repeat by their seed."""
+    walk(seed)
+
+
+def interrupt_a_fall(seed: int) -> None:
+    """Write at every moment of a stream's way to the history and back.
+
+    A random walk rarely does that, because the stream must first stop in the middle of a revision.  Only then
+    do some identical watchers fall behind while the others stay live.
+    """
+    chance = random.Random(seed)
+    thresholds = {name: chance.choice(each) for name, each in THRESHOLDS.items()}
+    machine = WatchMachine()
+    client = machine.start(thresholds | {"unsent_bytes": 1, "buffered_revisions": chance.choice([0, 0, 2])})
+    crowd = chance.randint(2, 6)
+    machine.watch_as_a_crowd(client, b"c", b"", chance.randint(1, 8))
+    machine.watch_as_a_crowd(client, b"a", b"b", crowd)
+    for pulls in range(8):
+        machine.drain(client)
+        machine.write([{b"a": True}])
+        machine.pull(client, 1, chance.randrange(crowd))
+        machine.write([{b"c": True}] * chance.randint(1, 3))
+        machine.pull(client, 1, pulls)
+        machine.write_in_steps(dict.fromkeys(ALL_KEYS[:3], True), client, "nothing", b"", b"")
+        machine.pull(client, chance.choice([1, 1000]), chance.randint(0, 30))
+    machine.drain(client)
+    machine.teardown()
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(60), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(60, 200))]
+)
+def test_the_same_holds_for_a_large_revision_while_a_stream_falls_behind(seed: int) -> None:
+    interrupt_a_fall(seed)
+
+
+def _step(machine: WatchMachine, chance: random.Random, kind: str) -> None:
+    def changes(*counts: int) -> dict[bytes, bool]:
+        return {key: chance.random() < 0.7 for key in chance.choices(ALL_KEYS, k=chance.choice(counts))}
+
+    client = chance.choice(machine.all_clients)
+    key, end = chance.choice(ALL_KEYS), chance.choice([b"", b"\x00", b"ab", b"d"])
+    match kind:
         case "write":
-            keys = [b"a", b"aa", b"ab", b"b", b"c"]
-            machine.write(
-                [
-                    {key: chance.random() < 0.7 for key in chance.sample(keys, chance.choice([1, 1, 2, 3]))}
-                    for _ in range(chance.choice([1, 1, 2, 5]))
-                ]
-            )
+            machine.write([changes(1, 1, 2, 3) for _ in range(chance.choice([1, 1, 2, 8]))])
         case "steps":
-            keys = [b"a", b"aa", b"ab", b"b", b"c"]
-            machine.write_in_steps(
-                {key: chance.random() < 0.7 for key in chance.sample(keys, chance.choice([2, 3, 5]))},
-                client,
-                chance.choice(["nothing", "pull", "pull", "watch", "watch the past", "progress"]),
-                chance.choice(keys),
-                chance.choice([b"", b"", b"\x00", b"ab", b"d"]),
+            meanwhile = chance.choice(
+                ["nothing"] * 5 + ["pull", "pull", "watch", "watch the past", "progress"]
             )
+            machine.write_in_steps(changes(2, 3, 5), client, meanwhile, key, end)
         case "watch":
-            made = machine.watch(
-                client=client,
-                key=chance.choice([b"a", b"aa", b"b"]),
-                end=chance.choice([b"", b"\x00", b"ab", b"d"]),
+            machine.watch(
+                client,
+                key,
+                end,
                 start=chance.choice([0, 0, -20, -10, -3, 2]),
                 watch_id=chance.choice([0, 0, 0, 1, 2]),
                 filters=chance.choice([[], [], [0], [1]]),
                 prev_kv=chance.random() < 0.5,
                 notify=chance.random() < 0.5,
+                fragment=chance.random() < 0.3,
             )
-            if isinstance(made, tuple):
-                watches.append(made)
+        case "crowd":
+            machine.watch_as_a_crowd(client, key, end, chance.randint(2, 8))
         case "pull":
-            machine.pull(client, chance.choice([1, 1, 100]), chance.choice([1, 1, 2]))
+            machine.pull(client, chance.choice([1, 1, 100, 1000]), chance.choice([1, 1, 2, 4]))
         case "drain":
             machine.drain(client)
-        case "cancel" if watches:
-            machine.cancel(watches.pop(chance.randrange(len(watches))))
+        case "cancel" if client.watches:
+            machine.cancel((client, chance.choice(list(client.watches))))
         case "compact":
             machine.compact(chance.random())
+        case "snapshot":
+            machine.install_snapshot([changes(1, 3) for _ in range(chance.randint(0, 3))])
         case "progress":
             machine.request_progress(client)
         case "tick":

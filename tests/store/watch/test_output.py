@@ -61,13 +61,11 @@ def test_a_client_that_never_reads_is_congested_before_it_uses_much_memory(world
 
 def test_a_slice_of_history_is_bounded(make_world: Callable) -> None:
     world = make_world(Sizes(catch_up_steps=100))
-    for number in range(100):  # with so many keys, the watcher can't use the index
-        world.put(b"k%d" % number)
-    for _ in range(10_000):
+    for _ in range(20_000):
         world.put(b"other")
     world.put(b"k")
     client = world.client()
-    client.watch(b"k", b"l", start_revision=102)
+    client.watch(b"k", b"l", start_revision=2)
     pulls = 0
     while client.stream.has_output:
         client.pull()

@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from rusd.base.sizes import Sizes
-from rusd.base.steps import ENDLESS, finish
-from rusd.store.mvcc.snapshot import Loader
 from rusd.store.watch import WatchHub
+from tests.store.watch.conftest import through_snapshot
 
 KEYS = [b"m%04d" % number for number in range(1200)]
 TWICE = b"m0600"
@@ -20,11 +19,7 @@ def replace_keys(world) -> int:
 
 
 def restart(world) -> None:
-    dump, loader = world.store.dump(), Loader()
-    while (chunk := dump.next_chunk()) is not None:
-        loader.feed(chunk)
-    dump.close()
-    world.store = finish(loader.finish_steps(ENDLESS))
+    world.store = through_snapshot(world.store)
     world.hub = WatchHub(world.store)
 
 
@@ -58,7 +53,7 @@ def test_only_a_watch_that_may_have_lost_an_event_is_cancelled(
         restart(world)
 
 
-@pytest.mark.parametrize("pulls", [0, 1, 3, 8])
+@pytest.mark.parametrize("pulls", [0, 1, 3, 7])
 def test_a_compaction_spares_the_other_watchers_that_are_reading_the_revision(make_world, pulls) -> None:
     world = make_world(Sizes(catch_up_steps=100))
     revision = replace_keys(world)

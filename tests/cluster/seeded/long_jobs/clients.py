@@ -259,7 +259,7 @@ class Jobs:
         def may_lose_events() -> bool:
             """Return whether a snapshot has arrived, or the unsent events may have exceeded their limit."""
             changes = (change for each in range(first, model.revision + 1) for change in model.changes[each])
-            size = sum(change.kv.ByteSize() + 16 for change in changes)
+            size = sum(2 * change.kv.ByteSize() + 300 for change in changes)  # with their overhead
             return len(replaced) > snapshots or self._plan.drops_unsent_events or size > SIZES.unsent_bytes
 
         watches = Watches(model, may_lose_events)

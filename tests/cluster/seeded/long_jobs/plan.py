@@ -36,12 +36,10 @@ _SMALL_SIZES = {
     "pump_microseconds": (100, 1500),
     "long_publication": (5, 60),
     "many_events": (2, 10, 30),
-    "large_previous_bytes": (100, 3000),
     "batch_revisions": (2, 10),
     "queued_responses": (1, 8),
     "batch_deliveries": (4, 30),
     "batch_bytes": (500, 8000),
-    "held_pieces": (2, 10),
     "backlog_bytes": (5000, 100_000),
     "catch_up_steps": (20, 70),
     "excerpts_bytes": (3000, 50_000),
@@ -123,6 +121,9 @@ def choose_plan(chance: random.Random) -> Plan:
     if chance.random() < 0.25:
         sizes |= {"unsent_bytes": chance.choice((500, 20_000)), "unsent_deliveries": chance.choice((3, 30))}
         sizes["large_revisions_bytes"] = chance.choice((10_000, 100_000))
+        sizes["buffered_revisions"] = chance.choice((0, 3, 20))
+        sizes["reserve_bytes"] = chance.choice((5000, SIZES.reserve_bytes))
+        sizes["reserve_deliveries"] = chance.choice((5, SIZES.reserve_deliveries))
     value_bytes = chance.choice((10, 200, 2000, 2000))
     sizes["slice_bytes"] = (value_bytes + 40) * chance.choice((15, 60))
     steady = ["bulk"] * (8 if chance.random() < 0.22 else 0) + ["hash"] * (3 if chance.random() < 0.25 else 0)
