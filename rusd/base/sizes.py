@@ -90,6 +90,10 @@ class Sizes:
     """A new leader staggers lease expiry times if there are at least this many leases."""
     spread_per_second: int = 750
     """How many leases may expire per second when expiry times are spread out."""
+    lease_checkpoint_seconds: int = 300
+    """How often a lease's remaining time is recorded.  Leases that expire sooner get no checkpoint."""
+    renewals_at_once: int = 256
+    """How many renewals of one stream a follower forwards together.  As many more may wait behind them."""
 
     # -- watches
 
@@ -103,10 +107,8 @@ class Sizes:
     """The maximum number of deliveries that wait for slow streams.  Each uses 150 to 700 bytes."""
     unsent_bytes: int = 16 << 20
     """The memory limit for the changes that wait for slow streams."""
-    reserve_deliveries: int = 1 << 19
-    """The maximum number of deliveries that are kept beyond the other limits: see ``buffered_revisions``."""
     reserve_bytes: int = 512 << 20
-    """The memory limit for the changes of these deliveries.  The server buffers as much for all clients."""
+    """The memory limit for keeping ``buffered_revisions`` beyond the other limits, shared by all streams."""
     many_events: int = 500
     """A revision is large if a watcher matches more of its changes than this."""
     large_revisions_bytes: int = 256 << 20
@@ -150,6 +152,8 @@ class Sizes:
     """
     piece_bytes: int = 256 << 10
     """A large response's events are concatenated into pieces of this size."""
+    fragment_bytes: int = 0
+    """The size at which a watch response is split into fragments, or 0 to follow ``--max-request-bytes``."""
     head_bytes: int = 64
     """Has no effect.  Earlier releases estimated the size of a response's header with it."""
 

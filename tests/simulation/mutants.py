@@ -176,6 +176,7 @@ class _DropsWhenFull(WatchStream):
         self._release_pending(revision)
         for watcher in self.watchers.values():  # or the responder would refuse to skip these events
             watcher.last_hit = min(watcher.last_hit, watcher.next - 1)
+            watcher.first_lost = 0
 
 
 class DropsEventsOfSlowStreams(_Streams):
@@ -187,7 +188,7 @@ class DropsEventsOfSlowStreams(_Streams):
 class _StartsOver(WatchStream):
     def history_replaced(self, last_revision: int) -> None:
         for watcher in self.watchers.values():
-            watcher.next = watcher.start or watcher.next
+            watcher.next = watcher.first_lost = watcher.start or watcher.next
         super().history_replaced(last_revision)
 
 

@@ -71,8 +71,8 @@ Tests call :meth:`WatchHub.check`, which calls the other ``check()`` methods nam
    deliveries.  The other pending items are where the stream's table says (``WatchStream.check``).
 3. No wake-up is lost: if a stream has output, its ``woken`` flag is set (``WatchStream.check``).
 4. A publication is kept only while a stream needs it, and each list of publications stays within its limits
-   unless it has just one (``Recent.check``).  The excerpts (``Excerpts.check``) and the progress
-   notifications queued behind events (``WatchStream.check``) are bounded too.
+   unless it has just one (``Recent.check``, ``Reserve.check``).  The excerpts (``Excerpts.check``) and the
+   progress notifications queued behind events (``WatchStream.check``) are bounded too.
 5. A catch-up never reads before a watcher's position (``CatchUp.check``).  The blocks that it reads are in
    order, and don't overlap (``HistoryIndex.check``).
 6. Every revision is published, so the hub is at the store's revision (``WatchHub.check``).

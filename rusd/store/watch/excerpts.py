@@ -4,8 +4,8 @@ Many watchers often get the same change at about the same time: when it is new, 
 a restart.  The first one encodes the event and stores it here as an *excerpt*, and the others reuse these
 bytes (benchmarks "fan-out" and "past-watchers").
 
-Unsent revisions hold no encoded events, so this cache is all the memory that they take.  It is emptied when
-it is full.  A miss only costs the encoding, which would be needed without a cache too.
+Unsent revisions keep no encoded events.  A full cache accepts no more events, and is emptied after a while.
+So if the watchers need more events than fit, most misses cost only the encoding, as without a cache.
 """
 
 from __future__ import annotations
@@ -19,6 +19,9 @@ from rusd.store.watch.history import History, Record
 EVENT_BYTES: Final = 176
 """The memory overhead of an excerpt, excluding its encoded bytes."""
 
+_STALE_FACTOR: Final = 4
+"""A full cache is emptied once the events that it has refused are this many times its size."""
+
 
 class Excerpts:
     """The cache of excerpts, which is limited to ``Sizes.excerpts_bytes``, or to one larger event."""
@@ -29,6 +32,7 @@ class Excerpts:
         self._plain: dict[int, bytes] = {}
         self._with_previous: dict[int, bytes] = {}
         self._records: list[Record] = []  # keeps the ids in use
+        self._refused_bytes = 0
         self.held = 0
         """The memory used by all excerpts, in bytes."""
 
@@ -37,10 +41,13 @@ class Excerpts:
         return self._with_previous if prev_kv else self._plain
 
     def encode(self, record: Record, history: History, prev_kv: bool) -> bytes:
-        """Encode an event that is not cached, and store it."""
+        """Encode an event that is not cached, and store it if there is room."""
         field = encode_event(record, history, prev_kv)
         size = len(field) + EVENT_BYTES
         if self.held + size > self._limit:
+            self._refused_bytes += size
+            if self._refused_bytes <= _STALE_FACTOR * self._limit:
+                return field
             self.clear()
         (self._with_previous if prev_kv else self._plain)[id(record)] = field
         self._records.append(record)
@@ -52,7 +59,7 @@ class Excerpts:
         self._plain.clear()
         self._with_previous.clear()
         self._records.clear()
-        self.held = 0
+        self.held = self._refused_bytes = 0
 
     def check(self) -> None:
         """Check the invariants.  Raises :class:`AssertionError`."""

@@ -31,6 +31,7 @@ from rusd.store.watch.publication import (
     Delivery,
     Publication,
     Recent,
+    Reserve,
     size_of,
 )
 from rusd.store.watch.stream import WatchStream
@@ -70,7 +71,7 @@ class WatchHub:
         self.index = HistoryIndex(sizes, discard)
         self._live: Matcher[Watcher] = Matcher()
         self._discard = discard
-        self._reserve = Recent(sizes.reserve_deliveries, sizes.reserve_bytes, discard, is_reserve=True)
+        self._reserve = Reserve(sizes.reserve_bytes, discard)
         reserve = None
         if (max_deliveries, max_bytes) == (MAX_DELIVERIES, MAX_BYTES):
             max_deliveries, max_bytes, reserve = sizes.unsent_deliveries, sizes.unsent_bytes, self._reserve
@@ -153,19 +154,23 @@ class WatchHub:
         """
         self._joined = {}
         found: dict[Watcher, list[Record]] = {}
-        many: dict[Watcher, None] = {}
+        firsts: dict[Watcher, int] = {}  # the position of each watcher's first change
+        lasts: dict[Watcher, int] = {}  # and of its last, if it has many
         events = size = 0
-        for record in records if self.watcher_count else ():  # see also `_joined`
+        for position, record in enumerate(records if self.watcher_count else ()):  # see also `_joined`
             watchers = self._live.find(record.key)
             turn.left -= 0.5 + len(watchers) / CHEAP
             kind, is_listed = DELETES if record.tombstone else PUTS, False
             for watcher in watchers:
-                if watcher not in many and watcher.accepts & kind and watcher.next <= revision:
+                if watcher in lasts:
+                    lasts[watcher] = position
+                elif watcher.accepts & kind and watcher.next <= revision:
                     turn.left -= 0.5
                     found.setdefault(watcher, []).append(record)
+                    firsts.setdefault(watcher, position)
                     events, is_listed = events + 1, True
                     if len(found[watcher]) > self.sizes.many_events or events > self._recent.max_deliveries:
-                        many[watcher] = None
+                        lasts[watcher] = position
                         events -= len(found.pop(watcher))
             if is_listed:
                 size += size_of((record,))
@@ -181,6 +186,7 @@ class WatchHub:
                 all_bytes += size_of(changes[page : page + turn.page])
                 if turn.spend(min(turn.page, len(changes) - page) / CHEAP):
                     yield
+        many = {each: slice(firsts[each] // length, last // length + 1) for each, last in lasts.items()}
         lists = POINTER_BYTES * events
         return partial(self._end_publication, found, size + lists, many, blocks, all_bytes + lists)
 
@@ -188,7 +194,7 @@ class WatchHub:
         self,
         found: dict[Watcher, list[Record]],
         found_bytes: int,
-        many: dict[Watcher, None],
+        many: dict[Watcher, slice],
         blocks: list[Block],
         blocks_bytes: int,
     ) -> None:
@@ -203,18 +209,20 @@ class WatchHub:
         in_blocks = [each for each in many | joined if each.state is live and each.next <= revision]
         if in_blocks:
             hits += [(watcher, (), watcher.last_hit) for watcher in in_blocks]
-            self._deliver(revision, blocks_bytes, hits, blocks)
+            spans = {watcher: span for watcher, span in many.items() if watcher not in joined}
+            self._large.add(
+                Publication(revision, blocks_bytes, hits, self._large, blocks=blocks, spans=spans)
+            )
             return
-        free(blocks, self._discard)
+        if len(blocks) > 1:  # the store still has these changes, so one block is quick to free
+            free(blocks, self._discard)
         if hits:
             self._deliver(revision, found_bytes, hits)
 
-    def _deliver(self, revision: int, size: int, hits: list[Delivery], blocks: Sequence[Block] = ()) -> None:
-        for watcher, _, _ in hits:
-            watcher.hit(revision)
+    def _deliver(self, revision: int, size: int, hits: list[Delivery]) -> None:
         is_delayed = self._large.deliveries or self._behind_large.deliveries
-        recent = self._large if blocks else self._behind_large if is_delayed else self._recent
-        recent.add(Publication(revision, size, hits, recent, blocks))
+        recent = self._behind_large if is_delayed else self._recent
+        recent.add(Publication(revision, size, hits, recent))
 
     def _hits_of_one(self, revision: int, record: Record) -> list[Delivery]:
         changes = (record,)
@@ -258,7 +266,7 @@ class WatchHub:
         assert watcher.next > self.current_revision, "the watcher would miss past events"
         watcher.state = WatcherState.LIVE
         watcher.live_from = watcher.next
-        watcher.buffered = 0
+        watcher.buffered = watcher.first_lost = 0
         if self._joined is not None:
             self._joined[watcher] = None
         self._live.add(watcher.key, watcher.range_end, watcher)

@@ -90,8 +90,8 @@ class Block:
 
 
 def free(blocks: Sequence[Block], discard: Discard) -> None:
-    """Free ``blocks`` in steps.  The first one is left to the caller, because one block takes little time."""
-    for block in blocks[1:]:
+    """Free ``blocks`` in steps."""
+    for block in blocks:
         discard(block.changes)
         discard(block._keys)
 

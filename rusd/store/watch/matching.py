@@ -30,13 +30,6 @@ def is_empty_range(key: bytes, range_end: bytes) -> bool:
     return range_end not in (b"", FROM_KEY) and key >= range_end
 
 
-def in_range(key: bytes, start: bytes, range_end: bytes) -> bool:
-    """Return whether ``key`` is in the given range, using the same rules as :class:`Matcher`."""
-    if not range_end:
-        return key == start
-    return key >= start and (key < range_end or range_end == FROM_KEY)
-
-
 class Matcher(Generic[T]):
     """Finds members by key.  Each member is registered for a range of keys.
 

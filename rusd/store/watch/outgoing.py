@@ -67,7 +67,8 @@ class Outgoing:
         watcher, changes, follows = delivery
         self._response = responder.begin(watcher, follows, self.revision)
         self._response.feed(changes)
-        self._unread = [] if changes else list(reversed(self.publications[0].blocks))
+        first = self.publications[0]
+        self._unread = [] if changes else list(reversed(first.blocks[first.spans.get(watcher, slice(None))]))
         return self._response
 
     def _fill(self, response: UnfinishedResponse, max_steps: int, budget: int) -> int:

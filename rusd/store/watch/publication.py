@@ -8,12 +8,13 @@ Slow clients share server-wide limits instead of having a queue each.  When a li
 oldest publication is dropped, and the streams that still need it read the store's history instead.
 
 But etcd keeps 128 responses of any size for each stream, so a short pause never cancels a watch.  To match
-that, a publication moves to the *reserve* instead, if it is among the next responses of a stream.
+that, the streams drop only their later responses, and the oldest publication moves to the :class:`Reserve`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from rusd.base.sizes import SIZES
@@ -33,6 +34,11 @@ POINTER_BYTES: Final = 8
 _RECORD_BYTES: Final = 200
 """The memory that a change needs in addition to its key and its encoded form."""
 
+_RESERVED_DELIVERY_BYTES: Final = 1024
+"""The charge for a delivery in the reserve.  It also limits how many may have to be dropped in one step."""
+
+_NO_SPANS: Final[Mapping[Watcher, slice]] = {}
+
 Delivery = tuple[Watcher, Sequence[Record], int]
 """A watcher, its changes, and the revision of its previous delivery.
 
@@ -50,18 +56,27 @@ class Publication:
 
     ``size`` is the memory of the changes.  They refer to no previous values and no encoded events.
     ``blocks`` has all of the revision's changes if a delivery has none, and is empty otherwise.
+    ``spans`` says for most such watchers which of these blocks can have their changes.
     """
 
-    __slots__ = ("blocks", "count", "deliveries", "keeper", "revision", "size")
+    __slots__ = ("blocks", "count", "deliveries", "keeper", "revision", "size", "spans")
 
     def __init__(
-        self, revision: int, size: int, hits: Sequence[Delivery], keeper: Recent, blocks: Sequence[Block] = ()
+        self,
+        revision: int,
+        size: int,
+        hits: Sequence[Delivery],
+        keeper: Recent,
+        *,
+        blocks: Sequence[Block] = (),
+        spans: Mapping[Watcher, slice] = _NO_SPANS,
     ) -> None:
         self.revision = revision
         self.size = size
-        self.keeper = keeper
+        self.keeper: Recent | Reserve = keeper
         self.blocks = blocks
-        self.count = len(hits)  # includes the deliveries that were sent since `keeper` was set
+        self.spans = spans
+        self.count = len(hits)  # includes the deliveries that were already sent
         self.deliveries: dict[WatchStream, list[Delivery]] = {}
         for delivery in hits:
             stream = delivery[0].stream
@@ -73,13 +88,58 @@ class Publication:
 
     def taken_by(self, stream: WatchStream) -> None:
         """Record that ``stream`` has sent its deliveries or no longer needs them."""
-        taken = self.deliveries.pop(stream)
-        if self.keeper.is_reserve:
-            stream.reserved_responses -= len(taken)
-        if not self.deliveries:
-            self.keeper.remove(self)
-            if self.blocks:
-                free(self.blocks, self.keeper.discard)
+        taken, keeper = self.deliveries.pop(stream), self.keeper
+        if isinstance(keeper, Reserve):
+            keeper.release(self, stream, len(taken))
+        elif not self.deliveries:
+            keeper.remove(self)
+        if self.blocks and not self.deliveries:
+            free(self.blocks, keeper.discard)
+
+
+class Reserve:
+    """Keeps publications beyond the other limits.  If it is full, the streams with the most drop theirs."""
+
+    def __init__(self, max_bytes: int, discard: Discard) -> None:
+        self.max_bytes = max_bytes
+        self.discard = discard
+        self.deliveries = 0
+        self._changes_bytes = 0
+        self._shares: dict[WatchStream, int] = {}  # what each stream would hold if it were the only one
+
+    def add(self, publication: Publication) -> None:
+        """Take over ``publication``.  Only its unsent deliveries count here."""
+        publication.keeper = self
+        publication.deliveries = dict(publication.deliveries.items())  # a dict doesn't shrink by itself
+        self._changes_bytes += publication.size
+        for stream, deliveries in publication.deliveries.items():
+            self.deliveries += len(deliveries)
+            self._shares[stream] = self._shares.get(stream, 0) + _charge(publication.size, len(deliveries))
+        if self._is_full():
+            for stream in sorted(self._shares, key=self._shares.__getitem__, reverse=True):
+                if self._is_full():
+                    stream.fall_behind()
+
+    def release(self, publication: Publication, stream: WatchStream, deliveries: int) -> None:
+        """Record that ``stream`` no longer needs its ``deliveries`` in ``publication``."""
+        self.deliveries -= deliveries
+        self._shares[stream] -= _charge(publication.size, deliveries)
+        if not self._shares[stream]:
+            del self._shares[stream]
+        if not publication.deliveries:
+            self._changes_bytes -= publication.size
+
+    def _is_full(self) -> bool:
+        return _charge(self._changes_bytes, self.deliveries) > self.max_bytes
+
+    def check(self) -> None:
+        """Check the running totals.  Raises :class:`AssertionError` if one is wrong."""
+        assert bool(self._shares) == bool(self.deliveries) == bool(self._changes_bytes), "the reserve leaks"
+        assert not self._is_full(), "too much is reserved"
+
+
+def _charge(size: int, deliveries: int) -> int:
+    return size + _RESERVED_DELIVERY_BYTES * deliveries
 
 
 class Recent:
@@ -94,54 +154,41 @@ class Recent:
         max_deliveries: int = MAX_DELIVERIES,
         max_bytes: int = MAX_BYTES,
         discard: Discard = list.clear,
-        reserve: Recent | None = None,
-        *,
-        is_reserve: bool = False,
+        reserve: Reserve | None = None,
     ) -> None:
         self.max_deliveries = max_deliveries
         self.max_bytes = max_bytes
         self.discard = discard
-        self.is_reserve = is_reserve
         self.deliveries = 0
         self.bytes = 0
         self._reserve = reserve
-        self._by_revision: dict[int, Publication] = {}
+        # A plain dict would search for its first item, past all those that were removed.
+        self._by_revision: OrderedDict[int, Publication] = OrderedDict()
 
     def add(self, publication: Publication) -> None:
-        """Add a new ``publication`` and notify its streams.  Drop the oldest ones if a limit is exceeded."""
-        self._insert(publication)
-        for stream in list(publication.deliveries):  # one that has fallen behind removes itself
-            stream.published(publication)
-        self._make_room()
-
-    def _insert(self, publication: Publication) -> None:
+        """Add ``publication`` and notify its streams.  Drop the oldest ones if a limit is exceeded."""
         self._by_revision[publication.revision] = publication
         self.deliveries += publication.count
         self.bytes += publication.size
+        for stream in list(publication.deliveries):  # one that has fallen behind removes itself
+            stream.published(publication)
+        while self._is_full():
+            self._drop(next(iter(self._by_revision.values())))
 
-    def _make_room(self) -> None:
-        while len(self._by_revision) > 1 and self._is_full():
-            oldest, reserve = next(iter(self._by_revision.values())), self._reserve
-            # These streams drop their deliveries.  If all of them do, the last one removes `oldest`.
-            for stream in list(oldest.deliveries):
-                if reserve is None or not stream.sends_soon(oldest.revision):
-                    stream.fall_behind(oldest.revision)
-            if reserve is not None and oldest.deliveries:
-                self.remove(oldest)
-                reserve._take_over(oldest)
-
-    def _take_over(self, publication: Publication) -> None:
-        """Keep ``publication`` in this reserve, where only its unsent deliveries count."""
-        publication.deliveries = dict(publication.deliveries.items())  # a dict doesn't shrink by itself
-        publication.keeper, publication.count = self, 0
-        for stream, deliveries in publication.deliveries.items():
-            stream.reserved_responses += len(deliveries)
-            publication.count += len(deliveries)
-        self._insert(publication)
-        self._make_room()
+    def _drop(self, oldest: Publication) -> None:
+        # If all streams drop their deliveries, the last one removes `oldest`.
+        for stream in list(oldest.deliveries):
+            if self._reserve is None:
+                stream.fall_behind(oldest.revision)
+            else:
+                stream.keep_only_next_responses()
+        if self._reserve is not None and oldest.deliveries and self._is_full():
+            self.remove(oldest)
+            self._reserve.add(oldest)
 
     def _is_full(self) -> bool:
-        return self.deliveries > self.max_deliveries or self.bytes > self.max_bytes
+        is_over_limit = self.deliveries > self.max_deliveries or self.bytes > self.max_bytes
+        return is_over_limit and len(self._by_revision) > 1
 
     def remove(self, publication: Publication) -> None:
         """Stop keeping ``publication``."""
@@ -152,8 +199,8 @@ class Recent:
     def check(self) -> None:
         """Check the running totals.  Raises :class:`AssertionError` if one is wrong."""
         kept = list(self._by_revision.values())
-        assert self.is_reserve or list(self._by_revision) == sorted(self._by_revision), "out of order"
+        assert [item.revision for item in kept] == sorted(self._by_revision), "out of order"
         assert self.deliveries == sum(item.count for item in kept), "deliveries"
         assert self.bytes == sum(item.size for item in kept), "bytes"
         assert all(item.deliveries for item in kept), "a publication is kept that no stream needs"
-        assert len(kept) <= 1 or not self._is_full(), "too much is kept"
+        assert not self._is_full(), "too much is kept"

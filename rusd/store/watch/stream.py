@@ -97,11 +97,11 @@ class WatchStream:
         "_queued",
         "_responder",
         "_synced_from",
+        "_trimmed_at",
         "_wake",
         "has_stalled",
         "held_bytes",
         "history_steps",
-        "reserved_responses",
         "watchers",
         "woken",
     )
@@ -131,8 +131,7 @@ class WatchStream:
         self._pending: list[Publication | ProgressMark | Outgoing | Gap | Switch] = []
         self._marks = 0  # the number of progress marks in _pending
         self._awaiting_tick: list[Watcher] = []  # not yet checked for periodic progress; the next is last
-        self.reserved_responses = 0
-        """The number of this stream's deliveries in the hub's reserve."""
+        self._trimmed_at = 0  # the hub's revision at the last keep_only_next_responses()
         self.has_stalled = False
         """Set by the owner when the stream is not writable.  It is reset when the stream has caught up."""
         self._synced_from = 0  # from this revision on, no watcher waits for its start, or is overtaken
@@ -286,8 +285,9 @@ class WatchStream:
 
     @property
     def reads_history(self) -> bool:
-        """Whether :meth:`pull` will read the history or a large revision, which can take milliseconds."""
-        return bool(self._catch_up or self._has_lost_events() or self.unfinished_bytes)
+        """Whether a watcher needs the history, or a response is partly encoded.  Both take several slices."""
+        is_switching = bool(self._pending) and isinstance(self._pending[0], Switch)
+        return bool(self._catch_up or is_switching or self._is_dropping() or self.unfinished_bytes)
 
     @property
     def unfinished_bytes(self) -> int:
@@ -400,8 +400,8 @@ class WatchStream:
     def _begin_switch(self, gap: Gap) -> Switch:
         # This is not done in fall_behind(), which the hub may call for thousands of streams without yielding.
         # Each watcher is listed once, so those that catch up can't starve the others.
-        live = [watcher for watcher in reversed(self.watchers.values()) if watcher.state is _LIVE]
-        return Switch(gap.buffered, [watcher for watcher in live if watcher.has_unsent])
+        watchers = reversed(self.watchers.values())
+        return Switch(gap.buffered, [each for each in watchers if each.first_lost and each.state is _LIVE])
 
     def _switch_some(self, switch: Switch) -> None:
         sizes = self._hub.sizes
@@ -411,7 +411,7 @@ class WatchStream:
             if watcher.state is _LIVE:  # it may have been cancelled
                 self._hub.leave_live(watcher)
                 watcher.buffered = switch.buffered
-                self._catch_up_with(watcher, watcher.first_hit)
+                self._catch_up_with(watcher, watcher.first_lost)
 
     def _queue_response(self, message: bytes) -> None:
         self._queued.append(message)
@@ -426,9 +426,9 @@ class WatchStream:
 
     def _is_synced(self, watcher: Watcher) -> bool:
         """Return whether all of the watcher's events have been sent or are pending."""
-        if watcher.has_unsent and self._has_lost_events():
-            return False
-        return watcher.state is _LIVE and watcher.start <= self._hub.current_revision
+        return (
+            watcher.state is _LIVE and not watcher.first_lost and watcher.start <= self._hub.current_revision
+        )
 
     def _mark_progress(self, watcher: Watcher | None) -> None:
         mark = ProgressMark(self._hub.current_revision, watcher)
@@ -465,26 +465,33 @@ class WatchStream:
 
     def published(self, publication: Publication) -> None:
         """Add a publication with deliveries for this stream."""
+        for watcher, _, _ in publication.deliveries[self]:
+            watcher.last_hit = publication.revision
         if self._is_dropping():
-            publication.taken_by(self)
+            self._drop(publication)
         else:
             self._pending.append(publication)
         self._notify()
 
-    def sends_soon(self, revision: int) -> bool:
-        """Return whether etcd would keep the pending ``revision`` for this stream, whatever its size."""
-        kept = self._hub.sizes.buffered_revisions
-        # The earlier responses are usually in the reserve already, which saves counting them.
-        return self.reserved_responses < kept or self._responses_before(revision) < kept
+    def keep_only_next_responses(self) -> None:
+        """Fall behind after as many responses as etcd keeps for a stream, if more are pending."""
+        if self._trimmed_at == self._hub.current_revision:  # one write may displace many publications
+            return
+        self._trimmed_at, responses, kept = self._hub.current_revision, 0, self._hub.sizes.buffered_revisions
+        if len(self._pending) * len(self.watchers) <= kept and not isinstance(self._pending[0], Outgoing):
+            return  # saves counting them
+        for item in self._publications():
+            if responses >= kept:
+                self._open_gap(item.revision, 0)
+                return
+            responses += len(item.deliveries[self])
 
     def fall_behind(self, revision: int = 0) -> None:
         """Drop the pending publications from ``revision`` on, and have :meth:`pull` read the history instead.
 
         Called when the hub does not keep a publication that this stream needs.  Earlier ones are still sent.
         """
-        self._release_pending(revision)
-        self._pending.append(Gap(self._hub.sizes.buffered_revisions - self._responses_before(revision)))
-        self._notify()
+        self._open_gap(revision, self._hub.sizes.buffered_revisions)
 
     def history_replaced(self, last_revision: int) -> None:
         """Continue with a new store.  ``last_revision`` was the last one published from the old store."""
@@ -492,7 +499,7 @@ class WatchStream:
         for watcher in self.watchers.values():
             if watcher.state is WatcherState.LIVE:
                 self._hub.leave_live(watcher)
-                self._catch_up_with(watcher, watcher.first_hit if watcher.has_unsent else last_revision + 1)
+                self._catch_up_with(watcher, watcher.first_lost or last_revision + 1)
         if self.has_output:
             self._notify()
 
@@ -518,8 +525,6 @@ class WatchStream:
         revisions = [item.revision for item in publications]
         assert revisions == sorted(set(revisions)), "pending out of order"
         assert all(self in item.deliveries for item in publications), "a pending publication was dropped"
-        reserved = [len(item.deliveries[self]) for item in publications if item.keeper.is_reserve]
-        assert self.reserved_responses == sum(reserved), "reserved_responses"
         marks = reported = 0
         for item in pending:
             if isinstance(item, ProgressMark):
@@ -529,8 +534,6 @@ class WatchStream:
         assert self._marks == marks <= MAX_PROGRESS_MARKS, "marks"
 
     def _check_unsent_events_have_a_source(self) -> None:
-        if self._is_dropping():  # they will be read from the history
-            return
         switching = {each for item in self._pending[:1] if isinstance(item, Switch) for each in item.watchers}
         sent_up_to = {watcher: watcher.next - 1 for watcher in self.watchers.values()}
         for item in self._publications():
@@ -538,8 +541,9 @@ class WatchStream:
                 if follows <= sent_up_to.get(watcher, -1) < item.revision:
                     sent_up_to[watcher] = item.revision
         for watcher, revision in sent_up_to.items():
-            if watcher.state is _LIVE and watcher not in switching:
-                assert revision >= watcher.last_hit, "a live watcher would miss an event"
+            if watcher.state is _LIVE and revision < watcher.last_hit:
+                assert watcher in switching or self._is_dropping(), "a live watcher would miss an event"
+                assert watcher.first_lost > revision, "a dropped delivery was not recorded"
 
     # -- bookkeeping --------------------------------------------------------
 
@@ -552,10 +556,6 @@ class WatchStream:
     def _is_dropping(self) -> bool:
         return bool(self._pending) and isinstance(self._pending[-1], Gap)
 
-    def _has_lost_events(self) -> bool:
-        """Return whether some live watchers need events that are not pending."""
-        return bool(self._pending) and (self._is_dropping() or isinstance(self._pending[0], Switch))
-
     def _publications(self) -> Iterator[Publication]:
         for item in self._pending:
             if isinstance(item, Outgoing):
@@ -563,14 +563,15 @@ class WatchStream:
             elif isinstance(item, Publication):
                 yield item
 
-    def _responses_before(self, revision: int) -> int:
-        """Count the pending responses before ``revision``, but no more than etcd keeps."""
-        count, limit = 0, self._hub.sizes.buffered_revisions
-        for item in self._publications():
-            if item.revision >= revision or count >= limit:
-                break
-            count += len(item.deliveries[self])
-        return min(count, limit)
+    def _open_gap(self, revision: int, buffered: int) -> None:
+        self._release_pending(revision)
+        self._pending.append(Gap(buffered))
+        self._notify()
+
+    def _drop(self, publication: Publication) -> None:
+        for watcher, _, _ in publication.deliveries[self]:
+            watcher.lose(publication.revision)
+        publication.taken_by(self)
 
     def _release_pending(self, first_revision: int = 0) -> None:
         """Drop the gap and the items from ``first_revision`` on.  The default drops a switch too."""
@@ -585,7 +586,7 @@ class WatchStream:
             if isinstance(item, Outgoing):
                 pending += item.publications  # their watchers will skip what was already sent
             elif isinstance(item, Publication):
-                item.taken_by(self)
+                self._drop(item)
             elif isinstance(item, ProgressMark):
                 self._marks -= 1
 

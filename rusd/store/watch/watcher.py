@@ -1,7 +1,7 @@
 """A single watch and its position in the history.
 
-A watcher has no queue.  It only tracks ``next``, the first revision that it has not been sent, and
-``last_hit``, the latest revision with a matching change.  Changes that don't match require no update.
+A watcher has no queue.  It tracks ``next``, the first revision that it has not been sent, and ``last_hit``,
+the latest revision with a matching change.  Changes that don't match require no update.
 
 A watcher is in one of these states:
 
@@ -53,7 +53,7 @@ class Watcher:
     __slots__ = (
         "accepts",
         "buffered",
-        "first_hit",
+        "first_lost",
         "fragment",
         "id",
         "id_field",
@@ -79,7 +79,7 @@ class Watcher:
         self.range_end = range_end
         self.start = start  # as requested; 0 means the revision after `current`
         self.next = start or current + 1
-        self.first_hit = 0  # no revision from `next` to this one (exclusive) has a matching change
+        self.first_lost = 0  # the first delivery that its stream has dropped since it became live, if any
         self.last_hit = 0
         self.live_from = 0  # `next` when it last became live
         self.state = WatcherState.LIVE
@@ -89,11 +89,10 @@ class Watcher:
         self.buffered = 0  # after falling behind: how many revisions etcd would still send one by one
         self.fragment = False
 
-    def hit(self, revision: int) -> None:
-        """Record that ``revision``, the newest one, has events for this live watcher."""
-        if self.last_hit < self.next:  # no earlier events are unsent
-            self.first_hit = revision
-        self.last_hit = revision
+    def lose(self, revision: int) -> None:
+        """Record that the delivery for ``revision`` was dropped, so that the catch-up includes it."""
+        if self.needs(revision):
+            self.first_lost = min(self.first_lost or revision, revision)
 
     def needs(self, revision: int) -> bool:
         """Return whether a delivery for ``revision`` must still be sent.
@@ -101,8 +100,3 @@ class Watcher:
         The watcher may have been cancelled since, or have begun to read that revision from the history.
         """
         return self.state is _LIVE and self.next <= revision
-
-    @property
-    def has_unsent(self) -> bool:
-        """Whether this live watcher has matching changes that haven't been sent yet."""
-        return self.last_hit >= self.next

@@ -76,10 +76,10 @@ def test_streams_that_take_turns_share_more_than_the_cache_holds(make_world: Cal
     while any(client.stream.has_output for client in clients):
         responses += [response for client in clients for response in client.pull() if response.events]
     assert revisions(responses) == [written] * 10
-    assert len(encoded) < 2 * len(written)
+    assert len(encoded) < 4 * len(written)
 
 
-@pytest.mark.parametrize(("limit", "misses"), [(100_000, 200), (3000, 2000)])
+@pytest.mark.parametrize(("limit", "misses"), [(100_000, 200), (39_000, 300), (3000, 2000)])
 def test_watchers_of_one_stream_get_a_large_revision_on_both_sides_of_the_limit(
     make_world: Callable, encoded: list, limit: int, misses: int
 ) -> None:
@@ -93,7 +93,7 @@ def test_watchers_of_one_stream_get_a_large_revision_on_both_sides_of_the_limit(
         responses += [response for response in client.pull() if response.events]
         assert client.stream.history_steps >= 10, "copying a response takes time too"
     assert revisions(responses) == [[2] * 200] * 10
-    assert len(encoded) == misses
+    assert len(encoded) <= misses
     assert not client.stream.unfinished_bytes
 
 

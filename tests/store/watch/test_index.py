@@ -87,6 +87,27 @@ def test_watchers_of_a_large_revision_skip_each_others_changes():
     assert steps < 3 * 5000
 
 
+def test_the_cost_of_a_large_revision_is_proportional_to_its_watchers():
+    """Above ``unsent_deliveries``, even a watcher of two keys has to search the blocks."""
+
+    def steps_for(watchers):
+        world = World(Sizes(catch_up_steps=8, unsent_deliveries=10))
+        client = world.client()
+        for number in range(watchers):
+            client.watch(b"%04d/" % number, b"%04d0" % number)
+        world.write(
+            [(b"%04d/%d" % divmod(number, 2), b"", 0) for number in range(2 * watchers)], lambda: None
+        )
+        steps = 0
+        while client.stream.has_output:
+            client.pull()
+            steps += client.stream.history_steps
+        assert world.hub.events_sent == 2 * watchers
+        return steps
+
+    assert steps_for(800) < 4.2 * steps_for(200)
+
+
 def test_a_compaction_drops_only_the_blocks_that_it_touches():
     freed = []
     world = World(SIZES, discard=freed.extend)
@@ -94,7 +115,7 @@ def test_a_compaction_drops_only_the_blocks_that_it_touches():
     cost_of_a_quiet_watcher(world)
     compacted = written[3 * BLOCK + 5]
     world.compact(compacted)
-    assert len(freed) == 2 * 3 * BLOCK  # the changes and the keys of all dropped blocks but one
+    assert len(freed) == 2 * 4 * BLOCK  # their changes and their keys
     assert resume(world, 99, compacted)[1] < 10 + 7 + 2 * BLOCK // 16
     assert resume(world, 7, compacted)[0] == [each for each in written[7::TENANTS] if each >= compacted]
 

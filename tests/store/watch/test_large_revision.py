@@ -127,6 +127,17 @@ def test_many_watchers_of_one_stream_get_their_responses_one_at_a_time(make_worl
     assert sorted(summary(responses)) == [(number, 2, 20) for number in range(30)]
 
 
+def test_a_closed_stream_leaves_its_large_revisions_to_be_freed_in_steps(make_world):
+    freed = []
+    world = make_world(SMALL, discard=freed.extend)
+    client = world.client()
+    client.watch(b"k", b"l")
+    for _ in range(3):
+        write_all(world, b"v")
+    client.stream.close()
+    assert len(freed) == 3 * len(KEYS)
+
+
 def test_a_short_copy_is_not_queued_to_be_freed(make_world):
     freed = []
     write_all(make_world(discard=freed.append), b"v")

@@ -48,8 +48,7 @@ THRESHOLDS = {
     "many_events": (1, 1, 3),
     "piece_bytes": (1, 70),
     "queued_responses": (0, 1, 4),
-    "reserve_bytes": (1, 2000, 100_000),
-    "reserve_deliveries": (3, 200),
+    "reserve_bytes": (1, 10_000, 1_000_000),
     "unsent_bytes": (1, 1000, 100_000),
     "unsent_deliveries": (4, 20, 200),
 }
@@ -63,7 +62,8 @@ class ModelWatch:
         self.key = key
         self.end = end
         self.floor = floor  # the first revision it has not been sent, as far as can be told from outside
-        self.was_synced = False
+        self.was_synced = False  # and has had only live events since
+        self.reads_history = False
         self.last_header = 0
         self.filters = filters
         self.prev_kv = prev_kv
@@ -91,6 +91,9 @@ class Client:
 
     def pull(self, budget: int) -> None:
         self.end.room = (0, 1 << 20, 300)[self.end.wakes % 3]
+        for number, watcher in self.end.stream.watchers.items():
+            if watcher.state is WatcherState.CATCHING_UP:
+                self.watches[number].reads_history = True
         for response in self.end.pull(budget):
             self._take(response)
         assert not any(watch.fragments for watch in self.watches.values())
@@ -102,7 +105,7 @@ class Client:
                 assert watch.created
                 assert self.machine.expected(watch) == {}
                 watch.floor = max(watch.floor, self.machine.world.store.current_revision + 1)
-                watch.was_synced = True
+                watch.was_synced, watch.reads_history = True, False
         self.machine.world.hub.check()
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
@@ -137,7 +140,7 @@ class Client:
         assert response.compact_revision == self.machine.world.store.compact_revision
         assert response.header.revision == 0
         assert watch.floor < response.compact_revision
-        if watch.was_synced:  # it got no event since, so it must have had an unsent one
+        if watch.was_synced:  # it must have had an unsent event
             assert min(self.machine.all_expected(watch)) < response.compact_revision
         watch.over = True
 
@@ -153,7 +156,7 @@ class Client:
     def _take_events(self, response: rpc_pb2.WatchResponse, watch: ModelWatch) -> None:
         assert watch.last_header <= response.header.revision <= self.machine.world.store.current_revision
         watch.last_header = response.header.revision
-        watch.was_synced = False
+        watch.was_synced &= not watch.reads_history
         expected = self.machine.expected(watch)
         by_revision: dict[int, list[kv_pb2.Event]] = {}
         for event in (*watch.fragments, *response.events):
@@ -232,7 +235,7 @@ class WatchMachine(RuleBasedStateMachine):
         behind = [
             client.watches[number]
             for number, watcher in client.end.stream.watchers.items()
-            if watcher.has_unsent or watcher.state is not WatcherState.LIVE
+            if watcher.last_hit >= watcher.next or watcher.state is not WatcherState.LIVE
         ]
 
         def at_pause() -> None:
@@ -268,12 +271,16 @@ class WatchMachine(RuleBasedStateMachine):
         self.changes[revision] = [(key, value) for key, value, _ in batch]
         self.states[revision] = state
 
-    @rule(share=st.floats(min_value=0, max_value=1))
-    def compact(self, share: float) -> None:
+    @rule(share=st.floats(min_value=0, max_value=1), steps=st.sampled_from([0, 2, 100]))
+    def compact(self, share: float, steps: int) -> None:
+        """Begin a compaction, which may still be running while watchers read the history."""
         low, high = max(self.world.store.compact_revision, 1), self.world.store.current_revision
         revision = low + round((high - low) * share)
         if revision > low:
-            self.world.compact(revision)
+            job = self.world.store.compact(revision)
+            self.world.hub.compacted(revision)
+            for _ in range(steps):
+                job.step(5)
 
     @rule(burst=st.lists(st.dictionaries(KEYS, st.booleans(), min_size=1, max_size=3), max_size=3))
     def install_snapshot(self, burst: list[dict[bytes, bool]]) -> None:
@@ -507,7 +514,7 @@ def _step(machine: WatchMachine, chance: random.Random, kind: str) -> None:
         case "cancel" if client.watches:
             machine.cancel((client, chance.choice(list(client.watches))))
         case "compact":
-            machine.compact(chance.random())
+            machine.compact(chance.random(), chance.choice([0, 2, 100]))
         case "snapshot":
             machine.install_snapshot([changes(1, 3) for _ in range(chance.randint(0, 3))])
         case "progress":

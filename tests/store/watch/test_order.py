@@ -9,7 +9,8 @@ import pytest
 
 import rusd.store.watch
 from rusd.base.sizes import Sizes
-from rusd.store.watch.responder import EventOrderError
+from rusd.store.watch import WatchHub
+from rusd.store.watch.responder import EventOrderError, Responder
 from rusd.store.watch.watcher import Watcher, WatcherState
 from tests.store.watch.conftest import World
 from tests.store.watch.test_machine import interrupt_a_fall
@@ -49,7 +50,7 @@ def test_a_lost_delivery_is_not_skipped(kind, earlier):
     world, client, watcher = watching(kind)
     for _ in range(earlier):
         write(world, kind)
-    watcher.hit(world.put(b"lost"))
+    watcher.last_hit = world.put(b"lost")
     for _ in range(2):
         write(world, kind)
     with pytest.raises(EventOrderError, match=f"follows revision {earlier + 2}"):
@@ -78,10 +79,17 @@ def test_the_history_is_not_sent_twice(world):
     world.hub.check()
 
 
-def test_the_model_finds_a_delivery_to_a_watcher_that_is_catching_up(monkeypatch):
+@pytest.mark.parametrize("is_guarded", [True, False])
+def test_the_model_finds_a_delivery_to_a_watcher_that_is_catching_up(monkeypatch, is_guarded):
     def needs(watcher, revision):
         return watcher.state is not WatcherState.CANCELLED and watcher.next <= revision
 
+    def advance(_responder, watcher, _follows, _first, end, _events):
+        watcher.next = end
+
     monkeypatch.setattr(Watcher, "needs", needs)
-    with pytest.raises((AssertionError, EventOrderError), match=r"repeat events|is at revision"):
+    monkeypatch.setattr(WatchHub, "check", lambda _hub: None)
+    if not is_guarded:
+        monkeypatch.setattr(Responder, "_advance", advance)
+    with pytest.raises(EventOrderError if is_guarded else AssertionError):
         list(map(interrupt_a_fall, range(20)))

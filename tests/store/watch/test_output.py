@@ -301,7 +301,7 @@ def test_a_watcher_that_needs_past_events_cannot_become_live(world) -> None:
 def test_the_check_notices_an_event_that_will_never_be_sent(world) -> None:
     client = world.client()
     watcher = client.stream.watchers[client.watch(b"k")]
-    watcher.hit(world.put(b"other"))
+    watcher.last_hit = world.put(b"other")
     with pytest.raises(AssertionError, match="miss an event"):
         world.hub.check()
 

@@ -37,14 +37,14 @@ def outcome(world, client):
     return sorted(set(mod_revisions(responses))), responses[-1].canceled
 
 
-@pytest.mark.parametrize("count", [1, KEPT, KEPT + 1, KEPT + 2, 50])
+@pytest.mark.parametrize("count", [1, KEPT, KEPT + 1, 50])
 @pytest.mark.parametrize("kind", ["put", "large revision"])
 def test_a_stream_keeps_as_many_responses_as_etcd_above_the_limits(count, kind):
     world = World(SMALL)
     client = paused(world, b"k", b"l")
     changes = [(b"k%d" % number, VALUE, 0) for number in range(1 if kind == "put" else 3)]
     written = [world.write(changes, lambda: None) for _ in range(count)]
-    fits = count <= KEPT + 1  # the newest revision is always kept
+    fits = count <= KEPT
     assert outcome(world, client) == (written if fits else written[:KEPT], not fits)
     assert world.hub.pending_count == 0
 
@@ -84,7 +84,7 @@ def test_another_streams_backlog_does_not_cost_a_stream_its_responses():
     assert outcome(world, quiet) == (written, False)
 
 
-def test_the_first_responses_are_kept_even_if_later_ones_reached_the_reserve_before_them():
+def test_the_first_responses_are_kept_even_if_later_ones_exceed_another_limit():
     world = World(SMALL)
     client, other = paused(world), paused(world, b"other", b"others")
     written = [world.put(b"k") for _ in range(3)]
@@ -93,21 +93,31 @@ def test_the_first_responses_are_kept_even_if_later_ones_reached_the_reserve_bef
     other.drain()
     for _ in range(3):
         world.put(b"other", VALUE)
-    assert outcome(world, client)[0][:KEPT] == written[:KEPT]
+    assert outcome(world, client) == (written[:KEPT], True)
 
 
-@pytest.mark.parametrize("limit", [{"reserve_bytes": 25_000}, {"reserve_deliveries": KEPT}])
-def test_when_the_reserve_is_full_the_stream_that_has_waited_longest_drops_its_events(limit):
-    world = World(attrs.evolve(SMALL, **limit))
-    first, second = paused(world, b"a"), paused(world, b"b")
-    dropped, kept = ([world.put(key, VALUE) for _ in range(KEPT)] for key in (b"a", b"b"))
-    assert world.hub.pending_count == KEPT
-    assert mod_revisions(first.drain()) == dropped  # from the history
-    assert outcome(world, second) == (kept, False)
+@pytest.mark.parametrize(("reserve_bytes", "is_full"), [(40_000, False), (30_000, True)])
+def test_when_the_reserve_is_full_the_stream_that_holds_the_most_drops_its_events(reserve_bytes, is_full):
+    world = World(attrs.evolve(SMALL, reserve_bytes=reserve_bytes))
+    light, heavy = paused(world, b"a"), paused(world, b"b")
+    few, many = [world.put(b"a") for _ in range(3)], [world.put(b"b", VALUE) for _ in range(KEPT)]
+    assert outcome(world, light) == (few, False)
+    assert outcome(world, heavy) == (([], True) if is_full else (many, False))
+
+
+def test_a_watcher_survives_a_compaction_that_removes_none_of_its_dropped_events():
+    world = World(SMALL)
+    client = paused(world, b"quiet")
+    client.watch(b"busy")
+    kept = world.put(b"quiet")
+    for _ in range(30):
+        world.compact(world.put(b"busy", VALUE))
+    dropped = world.put(b"quiet")
+    assert mod_revisions(each for each in client.drain() if each.watch_id == 0) == [kept, dropped]
 
 
 def test_streams_that_have_read_a_revision_take_no_room_in_the_reserve():
-    world = World(attrs.evolve(SMALL, reserve_deliveries=KEPT))
+    world = World(attrs.evolve(SMALL, reserve_bytes=KEPT * 3500))
     client, readers = paused(world), [paused(world) for _ in range(5)]
     written = []
     for _ in range(KEPT):
@@ -117,9 +127,11 @@ def test_streams_that_have_read_a_revision_take_no_room_in_the_reserve():
     assert outcome(world, client) == (written, False)
 
 
-@pytest.mark.parametrize("reserve_bytes", [1, 1 << 20])
-def test_as_in_etcd_only_the_revisions_after_the_kept_ones_come_in_one_large_response(reserve_bytes):
-    world = World(attrs.evolve(SMALL, batch_bytes=500, reserve_bytes=reserve_bytes))
+@pytest.mark.parametrize(
+    "limit", [{"reserve_bytes": 1}, {"unsent_bytes": 3000}, {"unsent_bytes": 25 * len(VALUE)}]
+)
+def test_as_in_etcd_only_the_revisions_after_the_kept_ones_come_in_one_large_response(limit):
+    world = World(attrs.evolve(SMALL, batch_bytes=500, **limit))
     client = paused(world)
     client.room = 1 << 20
     for _ in range(30):

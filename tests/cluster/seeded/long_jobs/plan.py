@@ -123,7 +123,6 @@ def choose_plan(chance: random.Random) -> Plan:
         sizes["large_revisions_bytes"] = chance.choice((10_000, 100_000))
         sizes["buffered_revisions"] = chance.choice((0, 3, 20))
         sizes["reserve_bytes"] = chance.choice((5000, SIZES.reserve_bytes))
-        sizes["reserve_deliveries"] = chance.choice((5, SIZES.reserve_deliveries))
     value_bytes = chance.choice((10, 200, 2000, 2000))
     sizes["slice_bytes"] = (value_bytes + 40) * chance.choice((15, 60))
     steady = ["bulk"] * (8 if chance.random() < 0.22 else 0) + ["hash"] * (3 if chance.random() < 0.25 else 0)
