@@ -15,6 +15,7 @@ import attrs
 from etcdpb import rusd_pb2
 from rusd.base.printable import printable
 from rusd.environment import RealDisk
+from rusd.member.replica.applier import begins_pair
 from rusd.member.storage import DataDir, DataDirLockedError, SnapshotMarker, SnapshotName
 from rusd.member.storage.datadir import StoredMember, conversion_mark, noted_wal_directory
 from rusd.member.storage.recovery import is_own_log
@@ -86,8 +87,13 @@ def _write_snapshot(directory: DataDir, stored: StoredMember) -> None:
     with contextlib.closing(stored.wal.stream(first, stored.wal.last_index + 1)) as entries:
         for entry in entries:
             # The stored commit index lags behind, but a sole voter commits its entries on its own.
-            is_certain = configuration.voters == {member} and entry.type != EntryType.CONFIGURATION
+            is_sole_voter = configuration.voters == {member}
+            is_certain = is_sole_voter and entry.type != EntryType.CONFIGURATION
             if entry.index > recovered.hard_state.commit and not is_certain:
+                break
+            # A snapshot must not end between the two entries that replace a permission.
+            last_certain = stored.wal.last_index if is_sole_voter else recovered.hard_state.commit
+            if entry.index == last_certain and begins_pair(entry):
                 break
             configuration = replay(machine, [entry]) or configuration
             marker = SnapshotMarker(entry.index, entry.term, configuration)

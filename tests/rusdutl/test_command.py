@@ -26,6 +26,7 @@ from rusd.store.state import RequestKind, StateMachine, proposal
 from rusd.version import RUSD_VERSION
 from tests.etcd_files.backend.conftest import SAMPLE, save
 from tests.etcd_files.directories import everything_in, files_of, put_files
+from tests.store.state.test_replacement import FIRST, SECOND
 from tests.support.access import enable, log_in
 from tests.support.inprocess import running
 from tests.support.requests import nested_txn
@@ -280,6 +281,33 @@ def test_defrag_leaves_uncommitted_entries_of_a_cluster_in_the_log(rusdutl: Rusd
     assert opened(5, 5) == (2, [])
     rusdutl("defrag", "--data-dir", tmp_path / "data")
     assert opened() == (3, [4])
+
+
+@pytest.mark.parametrize("is_sole_voter", [False, True])
+@pytest.mark.parametrize("is_whole", [False, True])
+def test_defrag_does_not_cut_between_the_halves_of_a_permission_change(
+    is_sole_voter, is_whole, rusdutl: Rusdutl, tmp_path: Path
+) -> None:
+    others = "" if is_sole_voter else ",other=http://localhost:1"
+    cluster = f"--initial-cluster=default=http://localhost:2380{others}"
+    rusdutl("snapshot", "restore", SAMPLE, "--data-dir", tmp_path / "data", cluster)
+
+    def snapshot_index(*new: bytes) -> int:
+        with contextlib.closing(DataDir(RealDisk(fsync=False), str(tmp_path / "data"))) as directory:
+            stored = directory.open_member()
+            with contextlib.closing(stored.wal) as log:
+                entries = [
+                    Entry(5, at, EntryType.NORMAL, data) for at, data in enumerate(new, log.last_index + 1)
+                ]
+                if entries:
+                    log.write(HardState(term=5, vote=0, commit=entries[1 + is_whole].index), entries)
+                    log.sync()
+        return stored.recovered.marker.index
+
+    # A sole voter commits all of its log, so only a torn write can end that between the halves.
+    before = snapshot_index(b"", FIRST, *[SECOND] * (is_whole or not is_sole_voter))
+    rusdutl("defrag", "--data-dir", tmp_path / "data")
+    assert snapshot_index() == before + (3 if is_whole else 1)
 
 
 def test_defrag_changes_only_rusd_data_directories(rusdutl: Rusdutl, tmp_path: Path, capsys) -> None:
