@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 from etcdpb import auth_pb2, rpc_pb2
 from rusd.store.mvcc.requests import FORMAT_1_DEPTH
 from tests.support.access import READ, READWRITE
-from tests.support.client import Answer, Client
+from tests.support.client import CALL_SECONDS, Answer, Client
 from tests.support.members import Members, member_processes
 from tests.support.methods import METHODS
 from tests.support.operations import delete, put
@@ -57,6 +57,15 @@ def agree(servers: Sequence[Server]) -> None:
     eventually(lambda: len(histories()) == 1, "all members have the same revision and hash")
 
 
+def renew(server: Server, leases: list[int]) -> list[int]:
+    """Send all renewals on one stream without waiting, and return their TTLs."""
+    method = METHODS["Lease/LeaseKeepAlive"]
+    with Client(server.target) as client:
+        stream = client.channel.stream_stream(method.path, response_deserializer=method.response.FromString)
+        requests = (rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in leases)
+        return [response.TTL for response in stream(requests, timeout=CALL_SECONDS)]
+
+
 def grant(server: Server) -> Answer:
     return call(server, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=3600))
 
@@ -74,6 +83,7 @@ def test_this_release_and_an_older_one_replicate_to_each_other(tmp_path: Path, o
                 succeed(server, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=3600))
                 succeed(server, "KV/Put", rpc_pb2.PutRequest(key=b"leased", lease=lease))
                 succeed(server, "Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=leader + name))
+                assert renew(server, [lease, 1] * 50) == [3600, 0] * 50
             members[absent].terminate()
             write(members[leader], 40)
             members.start(**{leader: kinds[leader]})  # it forgets the entries before its snapshot

@@ -83,8 +83,15 @@ class _MachineHooks(Hooks):
         return self._machine.node_class
 
     def observe(self, replica: Any) -> None:
+        self._machine.latest_replica = replica
         if self._syncs_in_thread:  # as the server does while other work is using the disk
             self._busy.enter_context(replica.disk_shared())
+
+
+class _SlowHooks(_MachineHooks):
+    async def before_apply(self, first: int, last: int) -> None:
+        if seconds := self._machine.apply_seconds():
+            await trio.sleep(seconds)
 
 
 class Machine(BareMachine, Calls):
@@ -97,6 +104,8 @@ class Machine(BareMachine, Calls):
     server syncs its log in the event loop, which takes no time.  If ``syncs_in_thread`` is set before the
     start, it syncs in a thread.  Each call in a thread takes ``thread_seconds()``.  ``sizes``,
     ``node_class`` and ``after_slice`` also apply from the next start (see :class:`rusd.Environment`).
+    If ``apply_seconds`` is set before the start, each slice of applying entries takes ``apply_seconds()``.
+    ``latest_replica`` is set even while its server is starting.
 
     With ``frozen_time``, time passes for leases only when the test advances ``lease_clock``.
     """
@@ -122,6 +131,8 @@ class Machine(BareMachine, Calls):
         self.after_slice: Callable[[], None] = lambda: None
         self.points: CrashPoints | None = None
         self.thread_seconds: Callable[[], float] = lambda: 0.0
+        self.apply_seconds: Callable[[], float] | None = None
+        self.latest_replica: Replica | None = None
         self.client = None
         self._network = network
         self._peer_scheme = peer_scheme
@@ -200,7 +211,7 @@ class Machine(BareMachine, Calls):
         lease_clock = LeaseClock(clock, frozen=True)
         environment = make_environment(
             clock=clock,
-            hooks=_MachineHooks(self),
+            hooks=_MachineHooks(self) if self.apply_seconds is None else _SlowHooks(self),
             disk=self.disk,
             transport=self._network.machine(self.name),
             seed=self._random.getrandbits(30),

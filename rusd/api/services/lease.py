@@ -6,8 +6,10 @@ other members forward renewals and time-to-live requests to the leader.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final, cast
 
 from etcdpb import rpc_pb2
@@ -17,11 +19,14 @@ from rusd.api.services.context import Answer, Context
 from rusd.api.services.long_message import LongMessage, collect
 from rusd.api.services.quota import LEASE_COST_BYTES
 from rusd.api.services.remote import Handler, NotLeaderHereError
+from rusd.api.services.request_batches import RequestBatches
 from rusd.base.steps import Steps, TimeBudget
+from rusd.base.tasks.together import gather
 from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint_field
 from rusd.member.replica.future import Future
 from rusd.rpc.grpc import (
     Call,
+    Code,
     EndOfRequests,
     PendingAnswer,
     Registry,
@@ -39,9 +44,17 @@ if TYPE_CHECKING:
     from rusd.store.auth.tokens import Identity
 
 RENEW = "lease_renew"
+RENEW_MANY = "lease_renew_many"
+"""Renews several leases.  The request has the auth version and the ids, and the response has the TTLs.
+
+Each is a 64-bit integer.  Releases up to 0.9.0 answer this call with UNIMPLEMENTED, and never make it.
+"""
 TIME_TO_LIVE = "lease_time_to_live"
 
 _MAX_ID = (1 << 63) - 1
+
+_SINGLE_RENEWALS_AT_ONCE: Final = 32
+"""How many calls a stream makes at a time, if the leader's release lacks :data:`RENEW_MANY`."""
 
 _LEASES = tag(2, LENGTH_DELIMITED)  # of LeaseLeasesResponse
 _LEASE_ID = tag(1, VARINT)  # of LeaseStatus
@@ -93,7 +106,11 @@ class LeaseService:
 
     def peer_methods(self) -> dict[str, Handler]:
         """Return the methods that other members call while this one is the leader."""
-        return {RENEW: self._renew_for_peer, TIME_TO_LIVE: self._time_to_live_for_peer}
+        return {
+            RENEW: self._renew_for_peer,
+            RENEW_MANY: self._renew_many_for_peer,
+            TIME_TO_LIVE: self._time_to_live_for_peer,
+        }
 
     def grant(self, call: Call, request: rpc_pb2.LeaseGrantRequest) -> PendingAnswer:
         """Create a lease.
@@ -123,39 +140,60 @@ class LeaseService:
 
     async def keep_alive(self, call: Call, requests: Requests, responses: Responses) -> None:
         """Renew leases.  Each request is answered with the lease's TTL, or 0 if there is no such lease."""
-        header = self._context.header
+        context = self._context
         try_to_respond = partial(self._send_nowait, call, responses)
-        while True:
-            try:
-                lease_id = (await requests.receive_rest(try_to_respond)).lease_id
-            except EndOfRequests:
-                return
-            # If the lease is revoked concurrently, the response must not report a revision after the
-            # revocation.
-            before = header.now()
-            ttl = await self._check_and_renew(call, lease_id)
-            await responses.send(before + _renewed(lease_id, ttl))
+        respond = partial(self._respond, call, responses)
+        try:
+            while True:
+                request = await requests.receive_rest(try_to_respond)
+                if context.leader.is_here:
+                    await respond([request])
+                else:  # with a round trip to the leader for each renewal, thousands of leases would expire
+                    batches: RequestBatches[Renewal] = RequestBatches(
+                        requests, context.work.sizes.renewals_at_once
+                    )
+                    await batches.serve(request, respond)
+        except EndOfRequests:
+            return
 
-    async def _check_and_renew(self, call: Call, lease_id: int) -> int:
-        """Authorize and renew a lease, catching up first if this member's permissions prove stale.
+    async def _respond(self, call: Call, responses: Responses, renewals: list[Renewal]) -> None:
+        lease_ids = [renewal.lease_id for renewal in renewals]
+        while lease_ids:
+            # If a lease is revoked concurrently, the response must not report a revision after the
+            # revocation.
+            before = self._context.header.now()
+            ttls = await self._check_and_renew(call, lease_ids)
+            messages = [before + _renewed(lease_ids[number], ttl) for number, ttl in enumerate(ttls)]
+            for message in messages[:-1]:
+                responses.send_nowait(message)
+            await responses.send(messages[-1])
+            del lease_ids[: len(ttls)]
+
+    async def _check_and_renew(self, call: Call, lease_ids: list[int]) -> list[int]:
+        """Authorize and renew leases, catching up first if this member's permissions prove stale.
+
+        Returns the TTLs of the leases before the first one that is denied.  If that is the first of all, this
+        raises the error instead.
 
         Catching up once is enough, because later changes are concurrent with the renewal.  With more retries,
         the lease could expire while an administrator keeps changing permissions.
         """
         catching_up = self._context.access.catching_up
-        if self._auth.enabled and not self._may_renew(call, lease_id):
+        if self._auth.enabled and not self._may_renew(call, lease_ids[0]):
             await catching_up.wait(DENIAL)
-        if self._auth.enabled:
-            self._check_renewal(call, lease_id)
         try:
-            return await self.renew(lease_id, auth_version=self._auth.version)
+            return await self._renew_many(self._permitted(call, lease_ids), self._auth.version)
         except StatusError as error:
             if error.message != errors.OLD_AUTH_REVISION.text:
                 raise
         await catching_up.wait(OUTDATED_RENEWAL)
-        if self._auth.enabled:
-            self._check_renewal(call, lease_id)
-        return await self.renew(lease_id)
+        return await self._renew_many(self._permitted(call, lease_ids), 0)
+
+    def _permitted(self, call: Call, lease_ids: list[int]) -> list[int]:
+        if not self._auth.enabled:
+            return lease_ids
+        self._check_renewal(call, lease_ids[0])
+        return [lease_ids[0], *takewhile(partial(self._may_renew, call), lease_ids[1:])]
 
     def _send_nowait(self, call: Call, responses: Responses, request: Renewal) -> bool:
         """Try to renew a lease and send the response without waiting.  Return True on success."""
@@ -194,7 +232,9 @@ class LeaseService:
         """Renew a lease and return its TTL, or None in the rare case that this would require waiting."""
         context = self._context
         lessor = context.lessor
-        if not context.replica.leadership.is_certain() or lessor.has_checkpoint(lease_id):
+        if not (self._has_timers() and context.replica.leadership.is_certain()):
+            return None
+        if lessor.has_checkpoint(lease_id):
             return None
         if context.crash_point is not None and self._renewal_sleeps(context.crash_point, lease_id):
             return None
@@ -202,6 +242,11 @@ class LeaseService:
             return lessor.renew(lease_id, context.lease_clock.monotonic()) or None
         except LeaseError:
             return None
+
+    def _has_timers(self) -> bool:
+        """Return whether this member runs the timers.  A new leader doesn't until it has caught up."""
+        core = self._context.replica.core
+        return self._context.lessor.primary and core.applied_term == core.node.term
 
     def _renewal_sleeps(self, reach: Callable[[str], float | None], lease_id: int) -> bool:
         """Trigger the renewal's crash point, and return whether it injected a sleep.
@@ -236,23 +281,68 @@ class LeaseService:
         encoded = await leader.answer(RENEW, request, self._renew_for_peer)
         return rpc_pb2.LeaseKeepAliveResponse.FromString(encoded).TTL
 
+    async def _renew_many(self, lease_ids: list[int], auth_version: int) -> list[int]:
+        """Like :meth:`renew`, for several leases."""
+        if len(lease_ids) == 1:
+            return [await self.renew(lease_ids[0], auth_version=auth_version)]
+        try:
+            request = _packed([auth_version, *lease_ids])
+            return _unpacked(
+                await self._context.leader.answer(RENEW_MANY, request, self._renew_many_for_peer)
+            )
+        except StatusError as error:
+            if error.code is not Code.UNIMPLEMENTED:
+                raise
+        ttls: list[int] = []
+        for start in range(0, len(lease_ids), _SINGLE_RENEWALS_AT_ONCE):
+            some = lease_ids[start : start + _SINGLE_RENEWALS_AT_ONCE]
+            for result in await gather([partial(self._renew_or_error, each, auth_version) for each in some]):
+                if isinstance(result, StatusError):
+                    raise result
+                ttls.append(result)
+        return ttls
+
+    async def _renew_or_error(self, lease_id: int, auth_version: int) -> int | StatusError:
+        try:
+            return await self.renew(lease_id, auth_version=auth_version)
+        except StatusError as error:
+            return error
+
     async def _renew_for_peer(self, payload: bytes) -> bytes:
         await self._context.pass_point("beforeServeHTTPLeaseRenew")
         request = rpc_pb2.LeaseKeepAliveRequest.FromString(payload)
-        has_version = payload[-9:-8] == _AUTH_VERSION
-        if has_version and self._auth.enabled and int.from_bytes(payload[-8:], "little") < self._auth.version:
-            raise errors.OLD_AUTH_REVISION()
+        if payload[-9:-8] == _AUTH_VERSION:
+            self._check_auth_version(int.from_bytes(payload[-8:], "little"))
         return _renewed(request.ID, await self.renew_here(request.ID))
+
+    async def _renew_many_for_peer(self, payload: bytes) -> bytes:
+        await self._context.pass_point("beforeServeHTTPLeaseRenew")
+        if not payload or len(payload) % 8:
+            raise StatusError(Code.INVALID_ARGUMENT, "a list of renewals must consist of 64-bit integers")
+        numbers = _unpacked(payload)
+        self._check_auth_version(numbers[0])
+        lease_ids = numbers[1:]
+        # The leases that need no wait come first, because they could expire while another one is revoked.
+        ttls = [self._renew_nowait(lease_id) or 0 for lease_id in lease_ids]
+        for number, lease_id in enumerate(lease_ids):
+            if not ttls[number]:
+                ttls[number] = await self.renew_here(lease_id)
+        return _packed(ttls)
+
+    def _check_auth_version(self, version: int) -> None:
+        """Raise an error if a peer has checked renewals against older permissions.  0 skips the check."""
+        if self._auth.enabled and 0 < version < self._auth.version:
+            raise errors.OLD_AUTH_REVISION()
 
     async def renew_here(self, lease_id: int) -> int:
         """Renew a lease on this member, which must be the leader.
 
-        Returns its TTL in seconds, or 0 if there is no such lease.  Raises :class:`NotLeaderHereError` or
-        :class:`StatusError`.
+        Returns its TTL in seconds, or 0 if there is no such lease.  Raises :class:`StatusError`, or
+        :class:`NotLeaderHereError`, also while a new leader applies its backlog.  The sender then retries.
         """
         context = self._context
         lessor = context.lessor
-        if not context.leader.is_here:
+        if not (context.leader.is_here and self._has_timers()):
             raise NotLeaderHereError
         if not await context.replica.leadership.confirm():
             raise errors.NOT_PRIMARY()  # so that the client tries another member
@@ -290,7 +380,7 @@ class LeaseService:
         if context.leader.is_here:
             if context.crash_point is not None:
                 sleep = context.crash_point("beforeLookupWhenLeaseTimeToLive")
-            if not sleep:
+            if not sleep and self._has_timers():
                 return context.read(lambda: self._checked_time_to_live(request, identity, since))
         return context.answer_later(partial(self._ask_time_to_live, request, identity, since, sleep))
 
@@ -362,6 +452,8 @@ class LeaseService:
             await context.replica.wait_linearizable()
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
+        if not self._has_timers():
+            raise NotLeaderHereError
         encoded = self._time_to_live(request, b"")
         return encoded if isinstance(encoded, bytes) else await collect(encoded)
 
@@ -499,6 +591,14 @@ def decode_renewal(data: bytes) -> Renewal:
 def _renewed(lease_id: int, ttl: int) -> bytes:
     """Encode a LeaseKeepAliveResponse without its header."""
     return varint_field(_RENEWED_ID, lease_id) + varint_field(_RENEWED_TTL, ttl)
+
+
+def _packed(numbers: list[int]) -> bytes:
+    return struct.pack(f"<{len(numbers)}q", *numbers)
+
+
+def _unpacked(data: bytes) -> list[int]:
+    return list(struct.unpack(f"<{len(data) // 8}q", data))
 
 
 def _key_fields(keys: list[bytes]) -> bytes:

@@ -65,10 +65,11 @@ class LeaseExpiry:
     def follow_leadership(self) -> None:
         """Start the timers if this member has become the leader, or stop them if it has lost leadership.
 
-        This is cheap, because it is called after each batch of applied entries.
+        A new leader first applies its backlog, because that may take longer than a lease, and may change the
+        leases' checkpoints.  This is cheap, because it is called after each batch of applied entries.
         """
         replica = self._replica
-        if not replica.is_leader:
+        if not replica.is_leader or replica.core.applied_term != replica.term:
             if self._promoted_in_term:
                 self._promoted_in_term = 0
                 self._lessor.demote()

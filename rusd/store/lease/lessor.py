@@ -33,9 +33,6 @@ EXPIRED_LIMIT = 500
 RETRY_INTERVAL_S = 3.0
 """How long to wait before assuming that an expired lease's revocation was lost, and proposing it again."""
 
-CHECKPOINT_INTERVAL_S = 300
-"""How often a lease's remaining time is recorded.  Leases that expire sooner get no checkpoint."""
-
 CHECKPOINT_LIMIT = 1000
 """The maximum number of checkpoints in one proposal."""
 
@@ -440,9 +437,10 @@ class Lessor:
         return None
 
     def _schedule_checkpoint(self, timer: _Timer, now: float) -> None:
-        if self._checkpoints_on and self._full_time(timer.lease_id) > CHECKPOINT_INTERVAL_S:
+        interval = self._leases.sizes.lease_checkpoint_seconds
+        if self._checkpoints_on and self._full_time(timer.lease_id) > interval:
             self._unschedule_checkpoint(timer)
-            timer.checkpoint = self._new_entry(now + CHECKPOINT_INTERVAL_S, timer)
+            timer.checkpoint = self._new_entry(now + interval, timer)
             self._checkpoints.add(timer.checkpoint)
 
     def _unschedule_checkpoint(self, timer: _Timer) -> None:

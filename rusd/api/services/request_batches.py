@@ -1,0 +1,63 @@
+"""Handles a stream's requests in batches, so that a slow handler doesn't limit their rate."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Generic, TypeVar
+
+from rusd.base.tasks.signal import Signal
+from rusd.base.tasks.together import with_background
+from rusd.rpc.grpc import Requests
+
+T = TypeVar("T")
+
+
+class RequestBatches(Generic[T]):
+    """Reads ``requests`` ahead while a batch is handled.  At most ``limit`` of them wait for the next one."""
+
+    def __init__(self, requests: Requests, limit: int) -> None:
+        self._requests = requests
+        self._limit = limit
+        self._waiting: list[T] = []
+        self._end: Exception | None = None
+        self._has_more = Signal()
+        self._has_room = Signal()
+
+    async def serve(self, first: T, handle: Callable[[list[T]], Awaitable[None]]) -> None:
+        """Pass ``first`` and all later requests to ``handle``, in order.
+
+        Then raise the error that ended the requests, such as :class:`~rusd.rpc.grpc.EndOfRequests`.
+        """
+        self._waiting.append(first)
+        await with_background(self._read, partial(self._handle_all, handle))
+
+    async def _read(self) -> None:
+        try:
+            while True:
+                request = await self._requests.receive_rest(self._take)
+                while not self._take(request):
+                    await self._has_room.wait()
+        except Exception as error:
+            self._end = error
+            self._has_more.set()
+
+    def _take(self, request: T) -> bool:
+        if len(self._waiting) >= self._limit:
+            return False
+        self._waiting.append(request)
+        self._has_more.set()
+        return True
+
+    async def _handle_all(self, handle: Callable[[list[T]], Awaitable[None]]) -> None:
+        while self._waiting or self._end is None:
+            if self._waiting:
+                batch, self._waiting = self._waiting, []
+                self._has_room.set()
+                await handle(batch)
+            else:
+                await self._has_more.wait()
+        try:
+            raise self._end
+        finally:
+            self._end = None  # its traceback refers to this object, which would be a cycle

@@ -1,0 +1,182 @@
+"""A lease that is renewed in time survives a new leader's backlog, and renewals through a follower."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from etcdpb import rpc_pb2
+from rusd.api.services import lease as lease_service
+from rusd.base.sizes import Sizes
+from rusd.rpc.grpc import Code, StatusError
+from rusd.testing import MemoryTransport
+from tests.support import access
+from tests.support.cluster import running_cluster
+
+LATENCY_SECONDS = 0.02
+
+
+async def renew(machine, leases, **options):
+    """Send all renewals on one stream before reading.  Return the TTLs, and the stream's error if any."""
+    results = []
+    async with machine.open("Lease/LeaseKeepAlive", **options) as stream:
+        for lease in leases:
+            await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+        stream.end()
+        try:
+            while (response := await stream.receive()) is not None:
+                assert leases[len(results)] == response.ID
+                results.append(response.TTL)
+        except StatusError as error:
+            results.append(error.code)
+    return results
+
+
+# -- a new leader with a backlog -------------------------------------------------------------------
+
+
+@asynccontextmanager
+async def slow_cluster():
+    def prepare(machine):
+        machine.apply_seconds = float
+        machine.sizes = Sizes(apply_records=1, lease_checkpoint_seconds=20)
+
+    gates = {"LeaseCheckpoint": True}
+    async with running_cluster("a", "b", "c", prepare=prepare, feature_gates=gates) as cluster:
+        yield cluster, await cluster.leader(), *await cluster.followers()
+
+
+async def build_backlog(leader, follower, seconds):
+    follower.apply_seconds = lambda: 0.5
+    for _ in range(2 * seconds):
+        await leader.put(b"backlog")
+
+
+async def elect(leader, successor):
+    await leader.call("Maintenance/MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=successor.id))
+
+
+async def catch_up(cluster, machine):
+    await cluster.until(lambda: machine.replica.core.applied_term == machine.replica.term)
+    machine.apply_seconds = float
+
+
+@pytest.mark.parametrize("backlog_seconds", [1, 12])
+async def test_a_lease_has_its_whole_ttl_when_a_new_leader_has_caught_up(autojump_clock, backlog_seconds):
+    async with slow_cluster() as (cluster, leader, successor, third):
+        lease = await leader.grant(3)
+        await leader.put(b"k", lease=lease)
+        await cluster.agree()
+        await build_backlog(leader, successor, backlog_seconds)
+        await elect(leader, successor)
+        await catch_up(cluster, successor)
+        await trio.sleep(2.9)
+        assert await third.value(b"k") == b""
+        await trio.sleep(2)
+        assert await third.value(b"k") is None
+
+
+@pytest.mark.parametrize("backlog_seconds", [3, 12])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+@pytest.mark.parametrize("call", ["renew", "time to live"])
+async def test_a_new_leader_reports_no_ttl_before_it_has_applied_a_renewal(
+    autojump_clock, backlog_seconds, is_forwarded, call
+):
+    async with slow_cluster() as (cluster, leader, successor, third):
+        lease = await leader.grant(50)
+        await trio.sleep(45)  # the last checkpoint has 10 s left
+        await build_backlog(leader, successor, backlog_seconds)
+        assert await renew(leader, [lease]) == [50]
+        await elect(leader, successor)
+        machine = third if is_forwarded else successor
+        try:
+            [result] = await renew(machine, [lease]) if call == "renew" else [await machine.remaining(lease)]
+        except StatusError as error:
+            result = error.code
+        assert result is Code.UNAVAILABLE if backlog_seconds > 7 else result >= 50
+        await catch_up(cluster, successor)
+        assert await third.remaining(lease) >= 45
+
+
+async def test_a_restarted_member_applies_its_log_before_its_leases_run(autojump_clock):
+    def prepare(machine):
+        machine.apply_seconds = float
+        machine.sizes = Sizes(apply_records=1)
+
+    async with running_cluster("a", prepare=prepare) as cluster:
+        machine = cluster["a"]
+        await machine.put(b"k", lease=await machine.grant(3))
+        for _ in range(30):
+            await machine.put(b"backlog")
+        await cluster.stop("a")
+        machine.apply_seconds = lambda: 0.5
+        await cluster.start("a")
+        machine.apply_seconds = float
+        assert await machine.value(b"k") == b""
+
+
+# -- renewals through a follower -------------------------------------------------------------------
+
+
+@asynccontextmanager
+async def distant_cluster(renewals_at_once=256):
+    def prepare(machine):
+        machine.sizes = Sizes(renewals_at_once=renewals_at_once)
+
+    network = MemoryTransport(latency=lambda: LATENCY_SECONDS)
+    async with running_cluster("a", "b", "c", network=network, prepare=prepare, bcrypt_cost=4) as cluster:
+        yield await cluster.leader(), (await cluster.followers())[0]
+
+
+async def grant_all(machine, leases):
+    async with trio.open_nursery() as nursery:
+        for lease in leases:
+            nursery.start_soon(machine.grant, 100 + abs(lease), lease)
+
+
+@pytest.mark.parametrize("count", [1, 2, 10, 11, 12, 100])
+@pytest.mark.parametrize("leader_has_batches", [True, False])
+async def test_a_follower_forwards_renewals_together_and_answers_in_order(
+    autojump_clock, monkeypatch, count, leader_has_batches
+):
+    if not leader_has_batches:  # as in releases up to 0.9.0
+        methods = lease_service.LeaseService.peer_methods
+        monkeypatch.setattr(
+            lease_service.LeaseService,
+            "peer_methods",
+            lambda self: {
+                name: each for name, each in methods(self).items() if name != lease_service.RENEW_MANY
+            },
+        )
+    async with distant_cluster(renewals_at_once=10) as (leader, follower):
+        leases = [number * (-1) ** number for number in range(1, count + 1)]
+        await grant_all(leader, [lease for lease in leases if lease % 7])
+        began = trio.current_time()
+        assert await renew(follower, leases) == [100 + abs(lease) if lease % 7 else 0 for lease in leases]
+        round_trips = (trio.current_time() - began) / (2 * LATENCY_SECONDS)
+        assert count // 10 <= round_trips < 5 + (1 if leader_has_batches else 2) * (count // 10 + 1)
+
+
+async def test_the_renewals_before_a_denied_one_are_answered(autojump_clock):
+    async with distant_cluster() as (leader, follower):
+        await grant_all(leader, range(1, 9))
+        await leader.put(b"secret", lease=6)
+        await access.add_user(leader, "alice")
+        await access.enable(leader)
+        options = await access.log_in(follower, "alice")
+        results = await renew(follower, range(1, 9), **options)
+        assert results == [101, 102, 103, 104, 105, Code.PERMISSION_DENIED]
+
+
+async def test_a_stream_of_renewals_continues_when_its_member_becomes_the_leader(autojump_clock):
+    async with distant_cluster() as (leader, follower), follower.open("Lease/LeaseKeepAlive") as stream:
+        await grant_all(leader, range(1, 4))
+        for old, new in ((leader, follower), (follower, leader)):
+            for lease in range(1, 4):
+                await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+            await elect(old, new)
+            for lease in range(1, 4):
+                await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+            assert [(await stream.receive()).TTL for _ in range(6)] == [101, 102, 103] * 2
