@@ -99,10 +99,11 @@ class OpenStream:
         self._serial_queue = (
             None if context.crash_point is None else SerialQueue(context.crash_point, context.clock)
         )
+        fragment_bytes = context.limits.max_request_bytes + RESPONSE_OVERHEAD_BYTES
         self.stream = context.hub.open_stream(
             self._queue_up,
             header_prefix=context.header.at,
-            max_response_bytes=context.limits.max_request_bytes + RESPONSE_OVERHEAD_BYTES,
+            max_response_bytes=context.work.sizes.fragment_bytes or fragment_bytes,
         )
         self._checks = WatchChecks(context.access, call, self.stream)
         responses.on_writable(self._writable_again)

@@ -18,6 +18,7 @@ from typing import Any
 
 from rusd.base.groups import leaves
 from rusd.testing.garbage import tune_collector
+from tests.cluster.seeded.line_coverage import run_measured
 from tests.cluster.seeded.long_jobs import reach
 from tests.cluster.seeded.long_jobs.run import Result, run_with_long_jobs
 from tests.cluster.seeded.run import play, run_with_administrator, run_with_operator
@@ -53,9 +54,12 @@ def summarise(results: list[Result]) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.cluster.seeded", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.cluster.seeded", description=__doc__, allow_abbrev=False
+    )
     parser.add_argument("seeds", help="a seed, or FIRST:END")
     parser.add_argument("--processes", type=int, default=1, help="how many seeds run at once")
+    parser.add_argument("--coverage", action="store_true", help="measure which lines the seeds reach")
     kinds = parser.add_mutually_exclusive_group()
     for flag, run, text in (
         ("--rights", run_with_administrator, "change only permissions, and test access during each change"),
@@ -63,6 +67,8 @@ def main() -> int:
     ):
         kinds.add_argument(flag, dest="run", action="store_const", const=run, help=text)
     options = parser.parse_args()
+    if options.coverage:
+        return run_measured([word for word in sys.argv[1:] if word != "--coverage"])
     first, _, end = options.seeds.partition(":")
     seeds = range(int(first), int(end or int(first) + 1))
     play_one = partial(attempt, options.run or run_with_operator, shows_trace=len(seeds) == 1)

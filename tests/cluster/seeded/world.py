@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import math
 import random
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
@@ -18,6 +20,7 @@ from rusd.server.listeners import StartError
 from rusd.server.server import RemovedError
 from rusd.testing import MemoryTransport
 from tests.support.cluster import Cluster, Machine, running_cluster
+from tests.support.task_order import current_scheduler
 from tests.support.waiting import until
 
 CALL_SECONDS = 4.0
@@ -63,6 +66,12 @@ class World:
         self.flags: Callable[[Machine], dict[str, Any]] = lambda _machine: {}
         self.root = Login("root")
         self.trace: list[str] = []
+        self.caught_up_at: dict[int, float] = {}
+        """For each term, when its leader had applied an entry of that term."""
+        self._leaders: dict[int, Machine] = {}  # by term
+        self._two_leaders_at = -math.inf
+        self._lines_read: Counter[Machine] = Counter()
+        self._broken_requirement = ""
         self._time = 0.0
 
     @asynccontextmanager
@@ -80,7 +89,43 @@ class World:
             **settings,
         ) as self.cluster:
             self.members = list(self.cluster.machines.values())
+            current_scheduler().before_step = self.observe
             yield
+
+    def observe(self) -> None:
+        """Add elections and warnings to the trace.  Called before each step of the event loop."""
+        leaders = 0
+        for machine in self.members:
+            for line in machine.sink.lines[self._lines_read[machine] :]:
+                self._lines_read[machine] += 1
+                event = json.loads(line)
+                self.log(f"{machine.name} logs: {event['msg']} {event.get('error', '')}")
+            replica = machine.latest_replica
+            if replica is None or not replica.is_leader or not machine.is_running:
+                continue
+            term, leaders = replica.term, leaders + 1
+            if term not in self._leaders:
+                self._leaders[term] = machine
+                backlog = replica.core.node.last_index - replica.applied_index
+                self.log(f"{machine.name} leads in term {term}, with {backlog} entries to apply")
+            if term not in self.caught_up_at and replica.core.applied_term == term:
+                self.caught_up_at[term] = trio.current_time()
+                self.log(f"{machine.name} has applied an entry of term {term}")
+        if leaders > 1:
+            self._two_leaders_at = trio.current_time()
+
+    def may_have_two_leaders(self, since: float) -> bool:
+        """Return whether a deposed leader has believed that it leads, at any time after ``since``."""
+        return self._two_leaders_at >= since
+
+    def require(self, holds: bool, failure: str) -> None:
+        """Like ``assert``, for code that runs inside a server or inside Trio, where it can't raise."""
+        if not holds and not self._broken_requirement:
+            self.log(failure)
+            self._broken_requirement = failure
+
+    def check_requirements(self) -> None:
+        assert not self._broken_requirement, self._broken_requirement
 
     def now(self) -> float:
         """Return a time that is later than all earlier ones.
@@ -118,6 +163,10 @@ class World:
         """Wait until some machines are serving, and return a random one."""
         serving = await until(self.serving, every=0.1)
         return self.random.choice(serving)
+
+    def applied_index(self) -> int:
+        """Return the index of an entry that a member has applied, so that no linearizable read is older."""
+        return max((machine.replica.applied_index for machine in self.serving()), default=0)
 
     def leader(self) -> Machine | None:
         leading = [machine for machine in self.serving() if machine.replica.is_leader]

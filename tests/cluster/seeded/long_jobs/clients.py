@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from functools import partial
-from typing import Any
 
 import attrs
 import trio
@@ -16,73 +14,41 @@ from google.protobuf.message import Message
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.base.sizes import SIZES
-from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Code, StatusError
 from rusd.rpc.net import connect
 from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.store.state import StateMachine
 from rusd.testing import ListSink, TrioClock, make_environment
-from tests.cluster.seeded.long_jobs.model import COMPACTED, FUTURE, NO_LEASE, Model
+from tests.cluster.seeded.long_jobs.administration import AdminJobs
+from tests.cluster.seeded.long_jobs.connection import Connection, Writer
+from tests.cluster.seeded.long_jobs.leases import Deadlines, LeaseJobs
+from tests.cluster.seeded.long_jobs.model import COMPACTED, Model
 from tests.cluster.seeded.long_jobs.oracle import Oracle
 from tests.cluster.seeded.long_jobs.plan import Plan
 from tests.cluster.seeded.long_jobs.reach import Reach
 from tests.cluster.seeded.long_jobs.requests import ALL, MAX_PUTS, Requests
 from tests.cluster.seeded.long_jobs.watches import Watches
-from tests.cluster.seeded.world import NO_LOGIN, World, log_in, metadata
-from tests.support.calls import ConnectedCalls, Stream
+from tests.cluster.seeded.world import NO_LOGIN, World
+from tests.support.calls import Stream
 from tests.support.cluster import Machine
 
 _SMALL_WINDOW = attrs.evolve(DEFAULT_LIMITS, stream_window=8192)
 
-_WRITERS = ("put", "bulk", "write", "delete", "lease", "compact")
+_WRITERS = ("put", "bulk", "write", "delete", "lease", "compact", "session", "single", "alarm", "elect")
+_ADMINS = ("compact", "delete", "hash", "backup", "defragment", "account", "alarm", "inspect", "elect")
 
 _TRANSIENT = (
     *NO_LOGIN,
     "request timed out",
     "no leader",
     "leader changed",
+    "not a primary lessor",
     "too many requests",
     "server stopped",
     "context deadline exceeded",
     "the disk was stopped",
 )
 """Substrings of the error messages that any fault can cause."""
-
-
-class Connection(ConnectedCalls):
-    """A connection to ``machine``.  The client awaits ``pace()`` before each message that it reads."""
-
-    def __init__(self, client: Any, machine: Machine, user: str, pace: Callable[[], Awaitable[None]]) -> None:
-        super().__init__(client)
-        self.machine = machine
-        self.server_ended = machine.ended
-        self._user = user  # empty without access control
-        self._token = ""
-        self.pace = pace
-
-    @property
-    def is_lost(self) -> bool:
-        """Whether the server has ended.  Its last responses may still arrive."""
-        return self.server_ended.is_set()
-
-    async def ask(self, name: str, request: Message) -> Any:
-        """Make a unary call.  It has no deadline, because that would hide a job that is stuck."""
-        return await self.call(name, request, metadata=await self.log_in())
-
-    @asynccontextmanager
-    async def stream(self, name: str, request: Message | None = None) -> AsyncIterator[Stream]:
-        async with self.open(name, request, metadata=await self.log_in()) as stream:
-            yield stream
-
-    async def log_in(self) -> list[tuple[str, bytes]]:
-        """Log in if that is necessary, and return the metadata for a call."""
-        if self._user and not self._token:
-            self._token = await log_in(self, self._user)
-        return metadata(self._token)
-
-    async def receive(self, stream: Stream) -> Any:
-        await self.pace()
-        return await stream.receive()
 
 
 class Client:
@@ -105,44 +71,27 @@ class Client:
 
 
 class Jobs:
-    """The jobs that clients run.  Each is a method that takes a :class:`Connection`."""
+    """The jobs that clients run.  Each is a method of this class or of its parts, and takes a connection."""
 
-    def __init__(self, world: World, plan: Plan, oracle: Oracle, reach: Reach) -> None:
+    def __init__(self, world: World, plan: Plan, oracle: Oracle, reach: Reach, deadlines: Deadlines) -> None:
         self._world = world
         self._random = world.random
         self._plan = plan
         self._oracle = oracle
         self._reach = reach
         self._requests = Requests(world.random, plan.keys, plan.value_bytes)
-        self._lease_ids = itertools.count(1)
+        # With access control, a compaction waits for its member's backlog before it is proposed.
+        writer = Writer(oracle, 2 if plan.uses_access_control and plan.is_saturated else 0.3)
+        self._write = writer.write
+        self._leases = LeaseJobs(world, oracle, writer, self._requests, deadlines)
+        self._admin = AdminJobs(world, oracle, writer)
         self._bulk_puts = world.random.randint(8, 20)
         self.last_backup: tuple[StateMachine, int] | None = None
         """The state in the last backup, and the index of its last entry."""
 
-    async def _write(self, connection: Connection, name: str, request: Message) -> bool:
-        """Make a write, check its response or its error, and return whether it succeeded."""
-        await connection.log_in()
-        start, patience = self._oracle.start(), trio.CancelScope()
-
-        async def give_up_if_lost() -> None:
-            """Don't wait for the server's timeout, during which there would be little load."""
-            # With access control, a compaction waits for its member's backlog before it is proposed.
-            await trio.sleep(2 if self._plan.uses_access_control and self._plan.is_saturated else 0.3)
-            if not any(self._oracle.outcomes(start, request)):
-                patience.cancel()
-            await trio.sleep_forever()
-
-        try:
-            with patience:
-                response = await with_background(give_up_if_lost, partial(connection.ask, name, request))
-            if patience.cancelled_caught:
-                raise StatusError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
-        except StatusError as error:
-            if error.message not in (COMPACTED, FUTURE, NO_LEASE):
-                raise
-            response = error.message
-        self._oracle.check_write(start, request, response)
-        return not isinstance(response, str)
+    async def run(self, job: str, connection: Connection) -> None:
+        [owner] = [each for each in (self, self._leases, self._admin) if hasattr(each, job)]
+        await getattr(owner, job)(connection)
 
     def _past_revision(self) -> int:
         """Return a revision that clients have seen.  It may have been compacted a moment ago."""
@@ -187,15 +136,16 @@ class Jobs:
             await self._write(connection, "KV/Compact", request)
         await self._write(connection, "KV/Txn", self._requests.puts(span))
 
-    async def lease(self, connection: Connection) -> None:
-        """Attach many keys to a new lease and list them.  Then revoke it, or let it expire."""
-        lease = next(self._lease_ids)
-        await self._write(connection, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=1))
-        await self._write(connection, "KV/Txn", self._requests.puts(self._requests.span(60), lease))
-        start, request = self._oracle.start(), rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
-        self._oracle.check_leased(start, await connection.ask("Lease/LeaseTimeToLive", request))
-        if self._random.random() < 0.5:
-            await self._write(connection, "Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+    async def single(self, connection: Connection) -> None:
+        """Make small calls with unusual options on a few keys, which several clients contend for."""
+        for _ in range(4):
+            name, request = self._requests.single(self._oracle.model, self._any_revision())
+            if name != "KV/Range":
+                await self._write(connection, name, request)
+                continue
+            start = self._oracle.start()
+            async with self._unless_compacted(request, request.revision or math.inf):
+                self._oracle.check_read(start, request, await connection.ask(name, request))
 
     async def compact(self, connection: Connection) -> None:
         revision = max(self._past_revision(), self._oracle.seen_revision - self._random.randint(0, 10))
@@ -262,16 +212,20 @@ class Jobs:
             size = sum(2 * change.kv.ByteSize() + 300 for change in changes)  # with their overhead
             return len(replaced) > snapshots or self._plan.drops_unsent_events or size > SIZES.unsent_bytes
 
-        watches = Watches(model, may_lose_events)
+        watches = Watches(model, may_lose_events, self._plan.sizes.fragment_bytes or math.inf)
         async with connection.stream("Watch/Watch") as stream:
-            for watch_id in range(1, self._random.randint(2, 4)):
+            for watch_id in range(1, self._random.randint(2, 6)):
                 request = self._requests.watch(watch_id, self._any_revision())
                 watches.add(request)
                 await stream.send(rpc_pb2.WatchRequest(create_request=request))
-                with trio.move_on_after(self._random.uniform(0, 0.5)):
+                with trio.move_on_after(self._random.uniform(0, 0.3)):
                     while True:
                         await self._next_response(connection, stream, watches)
                 await stream.send(rpc_pb2.WatchRequest(progress_request={}))
+                if self._random.random() < 0.25:
+                    cancelled = self._random.randint(1, watch_id)
+                    watches.cancel(cancelled)
+                    await stream.send(rpc_pb2.WatchRequest(cancel_request={"watch_id": cancelled}))
             await connection.pace()  # a stalled client then has to read all that it has missed
             last_revision = model.revision
             while watches.expects_more(last_revision):
@@ -359,8 +313,7 @@ class Clients:
             elif is_slow and self._random.random() < 0.2:
                 await self._world.pause(0.03 if client.job == "watch" else 0.3)
 
-        is_admin = client.job in ("compact", "delete", "hash", "backup", "defragment")
-        user = ("root" if is_admin else "alice") if self._plan.uses_access_control else ""
+        user = ("root" if client.job in _ADMINS else "bob") if self._plan.uses_access_control else ""
         limits = _SMALL_WINDOW if is_slow or client.is_stalled else DEFAULT_LIMITS
         log = make_logger(ListSink(), self._environment.clock)
         async with connect(self._environment, "127.0.0.1", machine.port, log, limits) as raw:
@@ -408,7 +361,7 @@ class Clients:
         cancels = self.may_cancel and not client.is_steady and self._random.random() < 0.15
         with trio.move_on_after(self._random.uniform(0, 0.15) if cancels else math.inf):
             try:
-                await getattr(self._jobs, client.job)(connection)
+                await self._jobs.run(client.job, connection)
             except StatusError as error:
                 client.error = error.message
                 if not await self._has_good_reason(error, connection):

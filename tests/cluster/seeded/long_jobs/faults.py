@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 
 import trio
 
@@ -52,6 +53,16 @@ class MemberFaults:
                     self._random.choice((*OUTAGES, "pause", "partition", "full disk")), machine
                 ):
                     await self._world.pause(1.0)
+
+    async def elect_a_slow_member(self) -> None:
+        """Let a follower build up a backlog, and make it the leader before it has applied that backlog."""
+        await self._world.pause(2.0)
+        machine = self._random.choice(self._followers() or self._world.members)
+        async with self.inject("slow applying", machine):
+            await self._world.pause(1.5)
+            with trio.move_on_after(1):
+                await self._move_leader(machine)
+            await self._world.pause(2.5)
 
     def _reset_connections(self, machine: Machine) -> None:
         for other in self._world.members:
@@ -142,7 +153,7 @@ class MemberFaults:
     async def _move_leader(self, successor: Machine) -> None:
         request = rpc_pb2.MoveLeaderRequest(targetID=successor.id)
         while (leader := self._world.leader()) is not successor:
-            if leader is not None:
+            if leader is not None and successor.is_serving:
                 with suppress(StatusError):
                     await self._world.root.call(leader, "Maintenance/MoveLeader", request)
             await trio.sleep(0.05)
@@ -175,6 +186,8 @@ class MemberFaults:
                     self._scheduler.suspended.add(machine)
                 case "partition":
                     world.cluster.cut(machine)
+                case "slow applying":
+                    machine.apply_seconds = partial(self._random.uniform, 0, self._random.choice((0.1, 1.0)))
                 case "full disk":
                     world.had_full_disk.add(machine)
                     machine.disk.capacity = machine.disk.used_bytes() + self._random.choice(
@@ -191,5 +204,7 @@ class MemberFaults:
             # Otherwise the entries that wait in the network's buffers would spare the member a snapshot.
             self._reset_connections(machine)
         machine.disk.capacity = math.inf
+        if fault == "slow applying":
+            machine.apply_seconds = float
         world.log(f"the {fault} at {machine.name} ends")
         await world.start(machine)

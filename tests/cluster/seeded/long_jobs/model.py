@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import operator
 import struct
 from collections import defaultdict
@@ -16,16 +17,21 @@ from etcdpb.kv_pb2 import Event, KeyValue
 from rusd.raft import Entry, EntryType
 from rusd.store.mvcc.requests import as_message
 from rusd.store.state import RequestKind, proposal
+from tests.cluster.seeded.long_jobs.access import DENIED, WRITE, Access, Identity, needs_of, operations_of
 from tests.simulation.model import within
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 FUTURE = "etcdserver: mvcc: required revision is a future revision"
 NO_LEASE = "etcdserver: requested lease not found"
+NO_KEY = "etcdserver: key not found"
+NO_SPACE = "etcdserver: mvcc: database space exceeded"
+REFUSALS = (COMPACTED, FUTURE, NO_LEASE, NO_KEY, NO_SPACE, DENIED)
+"""The errors that only applying an entry can cause, so the model must have the same."""
 
 Keys = dict[bytes, KeyValue]
 
 _SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
-_COMPARED_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
+COMPARED_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
 _OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)
 
 
@@ -47,6 +53,8 @@ class Position(NamedTuple):
     revision: int
     compacted: int
     leases: dict[int, int]
+    has_alarm: bool
+    access: Access
 
 
 class Outcome(NamedTuple):
@@ -64,16 +72,30 @@ class Model:
         self.revision = 1
         self.compacted = -1
         self.leases: dict[int, int] = {}
-        self.expired_leases = 0
+        self.granted_ttls: dict[int, int] = {}
+        """The TTLs of all leases that were ever granted."""
+        self.checkpoints: dict[int, int] = {}
+        self.term = 0
+        self.inherited: dict[int, dict[int, int]] = {0: {}}
+        """For each term, the seconds that its leader gives each lease of the earlier terms."""
+        self.expiries: list[tuple[int, int, int]] = []
+        """The id, the TTL and the term of each lease that has expired."""
+        self.has_alarm = False
+        self.is_called_corrupt = False
+        self.access = Access()
         self.keys_at: dict[int, Keys] = {1: {}}
         self.changes: dict[int, list[Change]] = {1: []}
-        self.positions = {0: Position(1, -1, {})}
+        self.positions = {0: Position(1, -1, {}, False, self.access)}
         self.outcomes: dict[int, Outcome] = {}
         self.entries: dict[int, Entry] = {}
         self._keys: Keys = {}
         self._new: list[Change] = []
 
     # -- reads ------------------------------------------------------------------------
+
+    def positions_from(self, index: int) -> list[Position]:
+        """Return the states after the entry ``index`` and after each later one."""
+        return [self.positions[each] for each in range(index, self.index + 1) if each in self.positions]
 
     def range(self, request: rpc_pb2.RangeRequest, revision: int) -> rpc_pb2.RangeResponse:
         """Return the response of a member that is at ``revision``."""
@@ -123,13 +145,29 @@ class Model:
         """Apply the next committed entry."""
         self.index = entry.index
         self.entries[entry.index] = entry
+        if entry.term > self.term:
+            self.term = entry.term
+            self.inherited[entry.term] = {
+                each: self.checkpoints.get(each) or ttl for each, ttl in self.leases.items()
+            }
         if entry.type == EntryType.NORMAL and entry.data:
             decoded = proposal.decode(entry.data)
             if decoded.term in (0, entry.term):  # otherwise an earlier leader decided it
-                self._apply(decoded.kind, as_message(decoded.request), is_expiry=bool(decoded.term))
-        self.positions[entry.index] = Position(self.revision, self.compacted, dict(self.leases))
+                self._apply(decoded.kind, as_message(decoded.request), decoded.identity, bool(decoded.term))
+        leases = dict(self.leases)
+        self.positions[entry.index] = Position(
+            self.revision, self.compacted, leases, self.has_alarm, self.access
+        )
 
-    def _apply(self, kind: RequestKind, request: Message, *, is_expiry: bool) -> None:
+    def _apply(
+        self, kind: RequestKind, request: Message, identity: Identity | None, is_by_leader: bool
+    ) -> None:
+        if kind == RequestKind.LEASE_CHECKPOINT:
+            self.checkpoints |= {each.ID: each.remaining_TTL for each in request.checkpoints}
+        elif kind == RequestKind.LEASE_REVOKE and is_by_leader and request.ID in self.leases:
+            self.expiries.append((request.ID, self.leases[request.ID], self.term))
+        elif self.access.is_admin(identity[0] if identity else ""):
+            self.access = self.access.after(request)
         handler = {
             RequestKind.PUT: self._put,
             RequestKind.DELETE_RANGE: self._delete,
@@ -137,28 +175,52 @@ class Model:
             RequestKind.COMPACT: self._compact,
             RequestKind.LEASE_GRANT: self._grant,
             RequestKind.LEASE_REVOKE: self._revoke,
+            RequestKind.ALARM: self._alarm,
         }.get(kind)
         if handler is None:
             return
         self._keys, self._new = dict(self.keys_at[self.revision]), []
         try:
+            self._admit(request, identity)
             self.outcomes[self.index] = Outcome(request, handler(request))
         except RefusedError as error:
             self.outcomes[self.index] = Outcome(request, str(error))
             return
-        self.expired_leases += is_expiry
         if self._new:
             self.revision += 1
             self.keys_at[self.revision], self.changes[self.revision] = self._keys, self._new
+
+    def _admit(self, request: Message, identity: Identity | None) -> None:
+        """Raise :class:`RefusedError` if an alarm or a missing permission forbids ``request``."""
+        puts = _puts_of(request)
+        if self.has_alarm and (puts or isinstance(request, rpc_pb2.LeaseGrantRequest)):
+            raise RefusedError(NO_SPACE)
+        needs, leases = needs_of(request), {put.lease for put in puts} - {0}
+        if isinstance(request, rpc_pb2.LeaseRevokeRequest):
+            leases = {request.ID}
+        if not self.access.is_admin(identity[0] if identity else ""):
+            needs += [(WRITE, key, b"") for lease in leases for key in self.leased(lease, self.revision)]
+        if refusal := self.access.refusal(identity, needs):
+            raise RefusedError(refusal)
+
+    def _alarm(self, request: rpc_pb2.AlarmRequest) -> rpc_pb2.AlarmResponse:
+        had_alarm = self.has_alarm
+        self.is_called_corrupt |= request.alarm == rpc_pb2.CORRUPT
+        if request.action != request.GET:
+            self.has_alarm = request.action == request.ACTIVATE
+        is_listed = had_alarm or self.has_alarm
+        return rpc_pb2.AlarmResponse(alarms=[{"memberID": 1, "alarm": "NOSPACE"}] * is_listed)
 
     def _put(self, request: rpc_pb2.PutRequest) -> rpc_pb2.PutResponse:
         if request.lease and request.lease not in self.leases:
             raise RefusedError(NO_LEASE)
         old, revision = self._keys.get(request.key), self.revision + 1
+        if old is None and (request.ignore_value or request.ignore_lease):
+            raise RefusedError(NO_KEY)
         kv = self._keys[request.key] = KeyValue(
             key=request.key,
-            value=request.value,
-            lease=request.lease,
+            value=old.value if request.ignore_value else request.value,
+            lease=old.lease if request.ignore_lease else request.lease,
             create_revision=old.create_revision if old else revision,
             mod_revision=revision,
             version=old.version + 1 if old else 1,
@@ -197,7 +259,7 @@ class Model:
         return rpc_pb2.CompactionResponse()
 
     def _grant(self, request: rpc_pb2.LeaseGrantRequest) -> rpc_pb2.LeaseGrantResponse:
-        self.leases[request.ID] = request.TTL
+        self.leases[request.ID] = self.granted_ttls[request.ID] = request.TTL
         return rpc_pb2.LeaseGrantResponse(ID=request.ID, TTL=request.TTL)
 
     def _revoke(self, request: rpc_pb2.LeaseRevokeRequest) -> rpc_pb2.LeaseRevokeResponse:
@@ -215,15 +277,26 @@ def keys_by_lease(keys: Keys) -> dict[int, list[bytes]]:
     return found
 
 
+def _puts_of(request: Message) -> list[rpc_pb2.PutRequest]:
+    if isinstance(request, rpc_pb2.TxnRequest):
+        return [put for operation in operations_of(request) for put in _puts_of(operation)]
+    return [request] if isinstance(request, rpc_pb2.PutRequest) else []
+
+
 def _select(request: Message, keys: Keys) -> list[KeyValue]:
     start, end = request.key, request.range_end
+    if not end:
+        return [keys[start]] if start in keys else []
     return [keys[key] for key in sorted(keys) if within(key, start, end)]
 
 
 def _holds(request: rpc_pb2.TxnRequest, keys: Keys) -> bool:
     for compare in request.compare:
-        field = _COMPARED_FIELDS[compare.target]
-        for kv in _select(compare, keys) or [KeyValue()]:
+        field = COMPARED_FIELDS[compare.target]
+        found = _select(compare, keys)
+        if not found and field == "value":
+            return False
+        for kv in found or [KeyValue()]:
             if not _OPERATORS[compare.result](getattr(kv, field), getattr(compare, field)):
                 return False
     return True
@@ -234,7 +307,12 @@ def _range(request: rpc_pb2.RangeRequest, keys: Keys) -> rpc_pb2.RangeResponse:
     count = len(kvs)
     if request.count_only:
         return rpc_pb2.RangeResponse(count=count)
-    kvs = [kv for kv in kvs if kv.mod_revision >= request.min_mod_revision]
+    kvs = [
+        kv
+        for kv in kvs
+        if request.min_mod_revision <= kv.mod_revision <= (request.max_mod_revision or math.inf)
+        and request.min_create_revision <= kv.create_revision <= (request.max_create_revision or math.inf)
+    ]
     is_descending = request.sort_order == rpc_pb2.RangeRequest.DESCEND
     kvs.sort(key=operator.attrgetter(_SORT_FIELDS[request.sort_target]), reverse=is_descending)
     limit = request.limit or len(kvs)

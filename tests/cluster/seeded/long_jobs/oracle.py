@@ -20,6 +20,7 @@ from rusd.etcd_files.bbolt import Database
 from rusd.etcd_files.database import HASH_BYTES, read_backend
 from rusd.raft import Node, Ready
 from rusd.store.state import StateMachine
+from tests.cluster.seeded.long_jobs.access import access_of
 from tests.cluster.seeded.long_jobs.model import Model, keys_by_lease
 
 
@@ -78,15 +79,17 @@ class Oracle:
                 continue
             if revision is None:
                 return
-            is_compaction = isinstance(request, rpc_pb2.CompactionRequest)
-            # The header of a physical compaction is made when the removal has finished.
-            if revision == model.positions[index].revision or is_compaction:
+            # The headers of these responses are made later, such as when the compaction has finished.
+            is_late = isinstance(request, rpc_pb2.CompactionRequest | rpc_pb2.AlarmRequest)
+            right = model.positions[index].revision
+            if revision == right or (is_late and revision > right):
                 self.seen_revision = max(self.seen_revision, revision)
                 self._seen_compaction = max(self._seen_compaction, model.positions[index].compacted)
                 return
         assert expected is not None, f"{brief(request)} got a response, but is not in the log"
         _require_equal(request, _without_headers(response), expected)
-        raise AssertionError(f"{brief(request)} got the wrong revision {revision}")
+        right = model.positions[index].revision
+        raise AssertionError(f"{brief(request)} got the revision {revision}, not {right}")
 
     def check_read(self, start: Start, request: Message, response: Message) -> None:
         """Check the response to a range or a read-only transaction."""
@@ -109,20 +112,19 @@ class Oracle:
     ) -> None:
         """Check a hash from a member that had compacted at ``min_compacted`` before the call."""
         revision, compacted = response.hash_revision, response.compact_revision
-        assert revision == (request.revision or response.header.revision), "another revision was hashed"
+        require_same("the hashed revision", revision, request.revision or response.header.revision)
         # The hash that a compaction has left behind has the compact revision before that one.
         assert compacted >= min_compacted or request.revision == min_compacted, "a hash ignores a compaction"
-        assert response.hash == self.model.hash(revision, compacted), (
-            f"the hash of revision {revision}, compacted at {compacted}, is wrong"
-        )
+        name = f"the hash of revision {revision}, compacted at {compacted}"
+        require_same(name, response.hash, self.model.hash(revision, compacted))
 
     def check_leased(self, start: Start, response: rpc_pb2.LeaseTimeToLiveResponse) -> None:
         """Check a lease's keys.  As in etcd, concurrent changes may or may not be visible."""
         model, listed = self.model, set(response.keys)
         leased = [model.leased(response.ID, each) for each in range(start.revision, model.revision + 1)]
         missing, extra = set.intersection(*leased) - listed, listed - set.union(*leased)
-        assert not missing, f"lease {response.ID} is listed without {len(missing)} of its keys"
-        assert not extra, f"lease {response.ID} is listed with {len(extra)} other keys"
+        assert not missing, f"lease {response.ID} is listed without its keys {sorted(missing)}"
+        assert not extra, f"lease {response.ID} is listed with the other keys {sorted(extra)}"
 
     def restore(self, file: bytes, min_index: int) -> tuple[StateMachine, int]:
         """Load a backup as ``rusdutl snapshot restore`` does, and check it.  Return it with its index."""
@@ -135,13 +137,14 @@ class Oracle:
         return state, index
 
     def check_state(self, state: StateMachine, index: int, name: str) -> None:
-        """Check the history and the leases of a state that has applied the entries up to ``index``."""
+        """Check all of a state that has applied the entries up to ``index``."""
         model, store = self.model, state.store
-        revision, compacted, leases = model.positions[index]
+        revision, compacted, leases, has_alarm, access = model.positions[index]
         name = f"{name} at entry {index}"
-        assert (store.current_revision, store.compact_revision) == (revision, compacted), (
-            f"{name} has the wrong revisions"
-        )
+        revisions = store.current_revision, store.compact_revision
+        require_same(f"the revisions of {name}", revisions, (revision, compacted))
+        require_same(f"the accounts of {name}", access_of(state.auth.state()), access)
+        require_same(f"the alarm of {name}", bool(state.alarms.nospace), has_alarm)
         records = []
         with closing(store.dump()) as dump:
             while some := dump.take():
@@ -150,16 +153,18 @@ class Oracle:
             (each.revision, each.sub, each.kv.SerializeToString())
             for each in model.history(revision, compacted)
         ]
-        assert records == expected, (
-            f"{name} has a wrong history of {len(records)} changes, not {len(expected)}"
-        )
-        assert {lease: state.leases.ttl(lease) for lease in state.leases.ids()} == leases, (
-            f"{name} has the wrong leases"
-        )
+        for got, wanted in zip_longest(records, expected):
+            require_same(f"a change in the history of {name}", got, wanted)
+        ttls = {lease: state.leases.ttl(lease) for lease in state.leases.ids()}
+        require_same(f"the leases of {name}", ttls, leases)
         attached = keys_by_lease(model.keys_at[revision])
         for lease in leases:
-            assert state.leases.keys(lease) == attached[lease], f"{name} has the wrong keys on lease {lease}"
+            require_same(f"the keys of lease {lease} in {name}", state.leases.keys(lease), attached[lease])
         state.check()
+
+
+def require_same(what: str, got: object, expected: object) -> None:
+    assert got == expected, f"{what}: got {got!r:.600}, not {expected!r:.600}"
 
 
 def brief(message: Message | str | None) -> str:

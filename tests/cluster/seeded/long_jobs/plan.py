@@ -32,6 +32,10 @@ _SMALL_SIZES = {
     "backup_records": (7, 30),
     "many_leased_keys": (3, 20),
     "lease_shards": (2, 5),
+    "spread_from_leases": (2, 6),
+    "spread_per_second": (5, 20),
+    "renewals_at_once": (1, 2, 5),
+    "fragment_bytes": (300, 3000, 20_000),
     "pull_bytes": (500, 8000),
     "pump_microseconds": (100, 1500),
     "long_publication": (5, 60),
@@ -68,7 +72,13 @@ _OPTIONAL_CLIENTS = (
     "defragment",
     "defragment",
     "compact",
+    "single",
+    "single",
+    "ask",
+    "inspect",
 )
+_RARE_CLIENTS = ("account", "alarm", "elect")
+_SESSION_CLIENTS = ("session", "renew", "renew")
 
 
 @attrs.frozen
@@ -82,6 +92,11 @@ class Plan:
     settings: dict[str, Any]
     """Fields of :class:`rusd.Config`."""
     uses_access_control: bool
+    changes_permissions: bool
+    signs_tokens: bool
+    uses_locks: bool
+    computes_slowly: bool
+    """Whether a fault can make a member take simulated time for each slice of applying entries."""
     keeps_history: bool
     """Whether compactions advance slowly, so that a stalled reader is checked instead of being cancelled."""
     clients: list[str]
@@ -109,6 +124,7 @@ class Plan:
     def __str__(self) -> str:
         return (
             f"{self.members} members, {self.keys} keys, {self.settings}; "
+            f"{', '.join(name for name, value in attrs.asdict(self).items() if value is True)}; "
             f"clients {self.clients}, steady {self.steady_clients}, stalled {self.stalled_clients}"
         )
 
@@ -122,7 +138,7 @@ def choose_plan(chance: random.Random) -> Plan:
         sizes |= {"unsent_bytes": chance.choice((500, 20_000)), "unsent_deliveries": chance.choice((3, 30))}
         sizes["large_revisions_bytes"] = chance.choice((10_000, 100_000))
         sizes["buffered_revisions"] = chance.choice((0, 3, 20))
-        sizes["reserve_bytes"] = chance.choice((5000, SIZES.reserve_bytes))
+        sizes["reserve_bytes"] = chance.choice((5000, 50_000, SIZES.reserve_bytes))
     value_bytes = chance.choice((10, 200, 2000, 2000))
     sizes["slice_bytes"] = (value_bytes + 40) * chance.choice((15, 60))
     steady = ["bulk"] * (8 if chance.random() < 0.22 else 0) + ["hash"] * (3 if chance.random() < 0.25 else 0)
@@ -133,6 +149,14 @@ def choose_plan(chance: random.Random) -> Plan:
     if snapshot_count == 10_000 and chance.random() < 0.5:  # the rules for the default count, at a small size
         sizes |= {"usual_snapshot_count": 40, "min_log_bytes": chance.choice((5000, 100_000))}
         snapshot_count = 40
+    clients = ["put", "compact", *(job for job in _OPTIONAL_CLIENTS if chance.random() < 0.5)]
+    clients += [job for job in _RARE_CLIENTS if chance.random() < 0.25]
+    clients += _SESSION_CLIENTS * (chance.random() < 0.5)
+    sizes["lease_checkpoint_seconds"] = 1
+    uses_access_control = chance.random() < 0.35
+    changes_permissions = uses_access_control and chance.random() < 0.6
+    keeps_history = "bulk" not in steady and chance.random() < 0.4
+    gates = ("LeaseCheckpoint", "CompactHashCheck", "InitialCorruptCheck")
     return Plan(
         members=chance.choices((1, 3, 5), (20, 75, 5))[0],
         keys=chance.randint(150, 300),
@@ -143,10 +167,19 @@ def choose_plan(chance: random.Random) -> Plan:
             "snapshot_catchup_entries": chance.choice((2, 5, 20)),
             "compaction_batch_limit": chance.choice((50, 130, 1000)),
             "compaction_sleep_interval": chance.choice((0.01, 0.04)),
+            "feature_gates": {gate: chance.random() < 0.4 for gate in gates},
+            "compact_hash_check_time": 1.0,
+            "corrupt_check_time": chance.choice((0.0, 0.0, 0.0, 2.0)),
+            "auto_compaction_retention": "2s" if not keeps_history and chance.random() < 0.3 else "0",
         },
-        uses_access_control=chance.random() < 0.25,
-        keeps_history="bulk" not in steady and chance.random() < 0.4,
-        clients=["put", "compact", *(job for job in _OPTIONAL_CLIENTS if chance.random() < 0.55)],
+        uses_access_control=uses_access_control,
+        changes_permissions=changes_permissions,
+        # Each change of an account makes all signed tokens stale, so a long job might never finish.
+        signs_tokens=uses_access_control and not changes_permissions and "account" not in clients,
+        uses_locks=chance.random() < 0.25,
+        computes_slowly=chance.random() < 0.4,
+        keeps_history=keeps_history,
+        clients=clients,
         steady_clients=steady,
         stalled_clients=[job for job in ("stream", "watch", "backup") if chance.random() < 0.4],
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from itertools import product
 
 import trio
@@ -35,6 +36,9 @@ IMPOSSIBLE = {
 }
 """Pairs of what begins and what is in progress."""
 
+_BRIEF_JOBS = {"large write", "large response"}
+"""These begin too often for the trace."""
+
 _BY_TASK = {
     "snapshot stream": "backup",
     "hash call": "hash",
@@ -55,7 +59,8 @@ Pairs = Counter[tuple[str, str]]
 class Reach:
     """Tracks the jobs of ``machines``.  Call :meth:`sample` between all iterations of the event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, log: Callable[[str], None]) -> None:
+        self._log = log
         self.pairs: Pairs = Counter()
         self.replaced: dict[Machine, list[Store]] = defaultdict(list)
         """The stores that snapshots have replaced in each machine's current server."""
@@ -95,10 +100,15 @@ class Reach:
             self.replaced[machine], self._compactions[machine] = [], []
         elif store is not machine.state.store:
             self.replaced[machine].append(store)
+            self._log(
+                f"{machine.name} has installed a snapshot, at revision {machine.state.store.current_revision}"
+            )
             # The transfer that brought this snapshot doesn't count as another job.
             others = [job for job in before if job[0] != "receiving a snapshot" or job in self._late]
             self.pairs.update(("installing a snapshot", kind) for kind in {kind for kind, _ in others})
         if begun := now - before:
+            if kinds := sorted({kind for kind, _ in begun} - {kind for kind, _ in before} - _BRIEF_JOBS):
+                self._log(f"{machine.name} begins: {', '.join(kinds)}")
             ongoing = {kind for kind, _ in now & before}
             self.pairs.update((new, kind) for new, _ in begun for kind in ongoing)
             self._compactions[machine] += [job for kind, job in begun if kind == "compaction"]

@@ -5,11 +5,17 @@ from __future__ import annotations
 import itertools
 import random
 
+from google.protobuf.message import Message
+
 from etcdpb import rpc_pb2
+from etcdpb.kv_pb2 import KeyValue
 from etcdpb.rpc_pb2 import Compare, RangeRequest
+from tests.cluster.seeded.long_jobs.model import COMPARED_FIELDS, Model
 
 ALL = {"key": b"k/", "range_end": b"k0"}
 MAX_PUTS = 100
+HOT_KEYS = 4
+REVISION_FILTERS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
 
 
 def key(number: int) -> bytes:
@@ -74,6 +80,44 @@ class Requests:
     def _compare(self, revision: int) -> Compare:
         return Compare(**self.bounds(), target=Compare.MOD, result=Compare.LESS, mod_revision=revision + 8)
 
+    def single(self, model: Model, revision: int) -> tuple[str, Message]:
+        """Return a method and a request for one of a few keys.  A read is at ``revision``."""
+        number = self._random.randrange(HOT_KEYS)
+        put = self.put(number, self._random.choice([0, 0, *list(model.leases)[-2:], 77]) * self._maybe(0.4))
+        if put.lease and put.lease < 1_000_000 and put.lease in model.leases:  # it is another user's
+            put.lease = 0
+        if self._maybe(0.15):
+            put.value, put.ignore_value = b"", True
+        elif self._maybe(0.15):
+            put.lease, put.ignore_lease = 0, True
+        delete = rpc_pb2.DeleteRangeRequest(key=key(number), prev_kv=self._maybe(0.5))
+        get = RangeRequest(key=key(number), keys_only=self._maybe(0.1), count_only=self._maybe(0.1))
+        match self._random.choice(("get", "get", "put", "delete", "txn", "txn")):
+            case "get":
+                get.revision, get.serializable = revision, not revision and self._maybe(0.3)
+                return "KV/Range", get
+            case "put":
+                return "KV/Put", put
+            case "delete":
+                return "KV/DeleteRange", delete
+        branches = [[{"request_put": put}], [{"request_delete_range": delete}]]
+        for branch in branches:
+            if self._maybe(0.5):
+                branch.insert(self._random.randint(0, 1), {"request_range": get})
+        for _ in range(self._random.choice((0, 0, 0, 2, 10))):
+            branches[0] = [{"request_txn": {"success": branches[0]}}]
+        self._random.shuffle(branches)
+        compares = [self._compare_key(model) for _ in range(self._random.randint(0, 2))]
+        return "KV/Txn", rpc_pb2.TxnRequest(compare=compares, success=branches[0], failure=branches[1])
+
+    def _compare_key(self, model: Model) -> Compare:
+        """Compare a key with one of its recent states."""
+        compared = key(self._random.randrange(HOT_KEYS))
+        kv = model.keys_at[model.revision].get(compared, KeyValue())
+        target = self._random.randrange(len(COMPARED_FIELDS))
+        value = {COMPARED_FIELDS[target]: getattr(kv, COMPARED_FIELDS[target])}
+        return Compare(key=compared, target=target, result=self._random.randrange(4), **value)
+
     def streamed_range(self, revision: int) -> RangeRequest:
         request = RangeRequest(
             **self.bounds(), revision=revision, keys_only=self._maybe(0.15), count_only=self._maybe(0.1)
@@ -91,17 +135,19 @@ class Requests:
             request.sort_order = self._random.choice((RangeRequest.ASCEND, RangeRequest.DESCEND))
         elif request.limit and self._maybe(0.4):
             request.sort_order = RangeRequest.DESCEND
-        if self._maybe(0.15):
-            request.min_mod_revision = self._random.randint(2, 100)
+        for name in REVISION_FILTERS:
+            if self._maybe(0.07):
+                setattr(request, name, self._random.randint(2, 100))
         return request
 
     def watch(self, watch_id: int, start_revision: int) -> rpc_pb2.WatchCreateRequest:
+        one_key = {"key": key(self._random.randrange(HOT_KEYS))}
         return rpc_pb2.WatchCreateRequest(
-            **self.bounds(self.span(15) if self._maybe(0.25) else None),  # a few keys are found by the index
+            **self._random.choice((one_key, self.bounds(self.span(15)), ALL, self.bounds(), self.bounds())),
             watch_id=watch_id,
             start_revision=start_revision,
             prev_kv=self._maybe(0.4),
             progress_notify=self._maybe(0.5),
-            fragment=self._maybe(0.2),
+            fragment=self._maybe(0.3),
             filters=[self._random.randint(0, 1)] if self._maybe(0.2) else [],
         )

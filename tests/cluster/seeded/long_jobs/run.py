@@ -16,6 +16,8 @@ import re
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -30,12 +32,16 @@ from rusd.server.bootstrap.creating import create_member, replay
 from rusd.server.bootstrap.founding import found
 from rusd.testing import local_config
 from rusd.testing.kit import member_settings
+from tests.cluster.seeded.locks import Locks
+from tests.cluster.seeded.long_jobs.administration import END_ALARM
 from tests.cluster.seeded.long_jobs.clients import Client, Clients, Jobs
 from tests.cluster.seeded.long_jobs.faults import OUTAGES, MemberFaults
-from tests.cluster.seeded.long_jobs.oracle import Oracle
+from tests.cluster.seeded.long_jobs.leases import Deadlines
+from tests.cluster.seeded.long_jobs.oracle import Oracle, require_same
 from tests.cluster.seeded.long_jobs.plan import choose_plan
 from tests.cluster.seeded.long_jobs.reach import Pairs, Reach
 from tests.cluster.seeded.long_jobs.requests import ALL
+from tests.cluster.seeded.rights import PermissionWorkload
 from tests.cluster.seeded.world import PASSWORD, World
 from tests.support.access import READWRITE, add_role, add_user
 from tests.support.cluster import Machine
@@ -74,8 +80,8 @@ async def run_with_long_jobs(seed: int) -> Result:
     """Play one seed.  Raises :class:`AssertionError` if a result is wrong, or a job doesn't finish."""
     world = World(seed)
     run = _Run(world)
-    with world.trace_on_failure(), run.counting_entries_that_overtake():
-        return await run.play()
+    with world.trace_on_failure(), run.counting_entries_that_overtake(), TemporaryDirectory() as folder:
+        return await run.play(Path(folder))
 
 
 class _Run:
@@ -84,22 +90,29 @@ class _Run:
         self._plan = choose_plan(world.random)
         self._scheduler = current_scheduler()
         self._oracle = Oracle()
-        self._reach = Reach()
-        self._jobs = Jobs(world, self._plan, self._oracle, self._reach)
+        self._reach = Reach(world.log)
+        self._deadlines = Deadlines(world, self._oracle.model)
+        self._permissions = PermissionWorkload(world)
+        self._locks = Locks(world)
+        self._jobs = Jobs(world, self._plan, self._oracle, self._reach, self._deadlines)
         self._faults = MemberFaults(world, self._scheduler, self._reach)
         self._max_steps = 0
-        self._overtaken = ""
         self._hashes: dict[str, int] = {}  # by the state that was hashed
 
-    async def play(self) -> Result:
+    async def play(self, folder: Path) -> Result:
         world, plan, model = self._world, self._plan, self._oracle.model
         world.log(str(plan))
         settings = _SETTINGS | plan.settings
+        if plan.signs_tokens:
+            (folder / "secret").write_bytes(bytes(range(65, 97)))
+            settings["auth_token"] = f"jwt,sign-method=HS256,priv-key={folder / 'secret'},ttl=1h"
         async with world.running(plan.members, prepare=self._prepare, **settings):
             clock = trio.lowlevel.current_clock()
 
             def before_step() -> None:
                 clock.jump(STEP_SECONDS)
+                world.observe()
+                self._deadlines.check_expiries()
                 for machine in world.members:
                     self._reach.sample(machine)
 
@@ -116,15 +129,18 @@ class _Run:
             for machine in world.members:
                 await world.start(machine)
             await self._check_members(clients)
+            await self._wait_for(self._short_leases, clients)
             await self._check_last_backup()
+            world.check_requirements()
         log = b"".join(b"%d %d %d" % (index, *each[:2]) for index, each in model.positions.items())
         fingerprint = zlib.crc32(repr((world.trace, self._scheduler.steps)).encode() + log)
-        return Result(self._reach.pairs, self._max_steps, model.expired_leases, fingerprint)
+        return Result(self._reach.pairs, self._max_steps, len(model.expiries), fingerprint)
 
     def _prepare(self, machine: Machine) -> None:
         machine.sizes = self._plan.sizes
         machine.node_class = self._oracle.node_class
         machine.after_slice = self._reach.after_slice
+        machine.apply_seconds = float if self._plan.computes_slowly else None
 
     @contextmanager
     def counting_entries_that_overtake(self) -> Iterator[None]:
@@ -139,8 +155,10 @@ class _Run:
             first, snapshots = replica.applied_index, replica.core.applied_configurations
             await wait(replica)
             entries = replica.applied_index - first
-            if entries > MAX_ENTRIES and replica.core.applied_configurations == snapshots:
-                self._overtaken = f"{trio.lowlevel.current_task().name} waited for {entries} entries"
+            self._world.require(
+                entries <= MAX_ENTRIES or replica.core.applied_configurations != snapshots,
+                f"{trio.lowlevel.current_task().name} waited for {entries} entries",
+            )
 
         with patch.object(Replica, "wait_between_entries", counted_wait):
             yield
@@ -148,27 +166,38 @@ class _Run:
     async def _set_up(self, clients: Clients) -> None:
         machine = self._world.members[0]
         if self._plan.uses_access_control:
-            await add_role(machine, "app", (READWRITE, ALL["key"], ALL["range_end"]))
-            await add_user(machine, "alice", PASSWORD, ("app",))
-            await add_user(machine, "root", PASSWORD, ("root",))
-            await machine.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+            await add_role(machine, "keys", (READWRITE, ALL["key"], ALL["range_end"]))
+            await add_user(machine, "bob", PASSWORD, ("keys",))
+            await self._permissions.prepare()
         async with clients.connect(machine, Client("fill")) as connection:
             await self._jobs.fill(connection)
 
-    async def _run_load(self, clients: Clients) -> None:
-        world, chance, model = self._world, self._world.random, self._oracle.model
+    async def _inject_faults(self) -> None:
+        world, chance = self._world, self._world.random
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(clients.run, name="the clients' last jobs")
+            if self._plan.changes_permissions:
+                nursery.start_soon(self._permissions.use)
             if len(world.members) == 5:
                 await self._faults.interrupt_transfers()
             elif len(world.members) == 3 and chance.random() < 0.08:
                 await chance.choice((self._faults.interrupt_installation, self._faults.elect_receiver))()
             else:
+                if self._plan.computes_slowly and len(world.members) > 1:
+                    await self._faults.elect_a_slow_member()
                 async with trio.open_nursery() as faults:
                     for _ in range(chance.choice((1, 1, 2))):
                         faults.start_soon(self._faults.play, FAULT_SECONDS)
+            nursery.cancel_scope.cancel()
+
+    async def _run_load(self, clients: Clients) -> None:
+        world, chance, model = self._world, self._world.random, self._oracle.model
+        async with trio.open_nursery() as contenders, trio.open_nursery() as nursery:
+            nursery.start_soon(clients.run, name="the clients' last jobs")
+            if self._plan.uses_locks:
+                contenders.start_soon(self._locks.use)
+            await self._inject_faults()
             clients.may_cancel = False
-            leases = set(model.leases)
+            leases = {lease for lease, ttl in model.leases.items() if ttl == 1}
             async with AsyncExitStack() as outage:
                 if len(world.members) > 1:
                     victim = chance.choice(world.members)
@@ -183,6 +212,10 @@ class _Run:
             clients.stop()
             # A stalled client may have to read all events of the run, through a small window.
             await self._wait_for(lambda: (task.name for task in nursery.child_tasks), clients, 3 * MAX_STEPS)
+            contenders.cancel_scope.cancel()
+        await world.root.call(world.members[0], "Maintenance/Alarm", END_ALARM)
+        if self._plan.changes_permissions:
+            await self._permissions.check(world.members)
 
     # -- liveness ---------------------------------------------------------------------
 
@@ -204,6 +237,9 @@ class _Run:
                 yield from self._background_jobs(machine, index, compacted)
 
         await self._wait_for(unfinished, clients)
+
+    def _short_leases(self) -> Iterator[str]:
+        return (f"lease {lease}" for lease, ttl in self._oracle.model.leases.items() if ttl < 10)
 
     def _background_jobs(self, machine: Machine, index: int, compacted: int) -> Iterator[str]:
         """Yield the work that ``machine`` has yet to do because of the entries up to ``index``."""
@@ -227,6 +263,7 @@ class _Run:
         world, first_step, first_index = self._world, self._scheduler.steps, self._oracle.model.index
         deadline = trio.current_time() + 2 * max_steps * STEP_SECONDS  # an idle cluster makes few steps
         while waiting := sorted(set(unfinished())):
+            world.check_requirements()
             steps, entries = self._scheduler.steps - first_step, self._oracle.model.index - first_index
             self._max_steps = max(self._max_steps, steps)
             assert steps < max_steps and trio.current_time() < deadline, (
@@ -236,7 +273,6 @@ class _Run:
                 if machine not in clients.unhealthy:
                     await world.start(machine)  # raises the error of a server that has crashed
             await trio.sleep(0.05)
-        assert not self._overtaken, self._overtaken
 
     # -- the end ----------------------------------------------------------------------
 
@@ -256,13 +292,17 @@ class _Run:
             errors = [line for line in machine.sink.events() if line["level"] == "error"]
             unexpected = [line for line in errors if not _DISK_FAULT.search(str(line))]
             assert not unexpected, f"{machine.name} logged {unexpected[0]}"
-        position = model.positions[model.index]
+        assert not model.is_called_corrupt, "a member has raised a false CORRUPT alarm"
+        position = model.positions[model.index], dict(model.checkpoints)
         for machine in world.members:
             with suppress(StatusError):  # with access control, this needs a leader
                 response = await world.root.call(machine, "Maintenance/Hash", rpc_pb2.HashRequest())
-                if model.positions[model.index] == position:  # no lease has expired meanwhile
+                if (
+                    model.positions[model.index],
+                    model.checkpoints,
+                ) == position:  # no lease has expired meanwhile
                     expected = self._hashes.setdefault(repr(position), response.hash)
-                    assert response.hash == expected, f"{machine.name} has another hash of the same state"
+                    require_same(f"the hash of {machine.name}", response.hash, expected)
 
     async def _check_last_backup(self) -> None:
         """Start a new cluster from the last backup, as after ``rusdutl snapshot restore``."""
@@ -270,7 +310,7 @@ class _Run:
             return
         world, model = self._world, self._oracle.model
         state, index = self._jobs.last_backup
-        revision, compacted, _ = model.positions[index]
+        revision, compacted, _, _, access = model.positions[index]
         world.cluster.prepare = lambda _machine: None  # the model doesn't follow the new cluster
         machine = world.cluster.add_machine("restored")
         settings = member_settings(machine.name, f"http://127.0.0.1:{machine.port}", machine.peer_url)
@@ -280,8 +320,8 @@ class _Run:
         marker = SnapshotMarker(last.index, last.term, replay(state, member.entries))
         create_member("/data", state, member.identity, member.hard_state, marker, disk=machine.disk)
         await world.cluster.start(**settings)
-        assert machine.state.auth.enabled == self._plan.uses_access_control, "a backup lost access control"
+        require_same("access control after a restore", machine.state.auth.enabled, access.enabled)
         response = await world.root.call(
             machine, "Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision)
         )
-        assert response.hash == model.hash(revision, compacted), "a restored cluster has the wrong history"
+        require_same("the hash of a restored cluster", response.hash, model.hash(revision, compacted))

@@ -17,6 +17,7 @@ class Watch:
         self.request = request
         self.next = 0
         self.fragments: list[Event] = []
+        self.is_cancelled = False  # by the client
 
 
 class Watches:
@@ -26,17 +27,31 @@ class Watches:
     to date.  Otherwise such a watch must survive every compaction.
     """
 
-    def __init__(self, model: Model, may_lose_events: Callable[[], bool]) -> None:
+    def __init__(self, model: Model, may_lose_events: Callable[[], bool], fragment_bytes: float) -> None:
+        self._fragment_bytes = fragment_bytes
         self._model = model
         self._may_lose_events = may_lose_events
         self._open: dict[int, Watch] = {}
+        self._compacted: dict[
+            int, bool
+        ] = {}  # the ids are still in use; whether the client has cancelled each
 
     def add(self, request: rpc_pb2.WatchCreateRequest) -> None:
         self._open[request.watch_id] = Watch(request)
 
+    def cancel(self, watch_id: int) -> None:
+        """Note that the client has asked to cancel a watch, which a compaction may have ended already."""
+        if watch_id in self._open:
+            self._open[watch_id].is_cancelled = True
+        elif watch_id in self._compacted:
+            self._compacted[watch_id] = True
+
     def expects_more(self, revision: int) -> bool:
-        """Return whether a watch has yet to be created, or to receive an event up to ``revision``."""
-        return any(not watch.next or self._is_owed(watch, revision) for watch in self._open.values())
+        """Return whether a watch awaits its creation, its cancellation, or an event up to ``revision``."""
+        watches = self._open.values()
+        return any(
+            not watch.next or watch.is_cancelled or self._is_owed(watch, revision) for watch in watches
+        )
 
     def _is_owed(self, watch: Watch, revision: int) -> bool:
         return any(self._model.events(watch.request, each) for each in range(watch.next, revision + 1))
@@ -48,16 +63,31 @@ class Watches:
                 is_early = watch.next and self._is_owed(watch, response.header.revision)
                 assert not is_early, f"progress to {response.header.revision} overtook an event"
             return
+        if response.canceled and self._compacted.pop(response.watch_id, False):
+            return
+        assert response.watch_id in self._open, f"{brief(response)} is for a watch that has ended"
         watch = self._open[response.watch_id]
         if response.created:
             watch.next = watch.request.start_revision or response.header.revision + 1
+        elif response.canceled and not response.compact_revision:
+            assert watch.is_cancelled, f"{brief(watch.request)} was cancelled for no reason"
+            del self._open[response.watch_id]
         elif response.canceled:
+            self._compacted[response.watch_id] = watch.is_cancelled
             self._check_cancellation(self._open.pop(response.watch_id), response.compact_revision)
         else:
+            self._check_size(watch, response)
             watch.fragments += response.events
             if not response.fragment:
                 self._check_events(watch, watch.fragments)
                 watch.fragments = []
+
+    def _check_size(self, watch: Watch, response: rpc_pb2.WatchResponse) -> None:
+        size, name = response.ByteSize(), brief(watch.request)
+        assert watch.request.fragment or not response.fragment, f"{name} got a fragment"
+        # The header may have grown by a byte since the response was begun.
+        is_too_long = watch.request.fragment and len(response.events) > 1 and size > self._fragment_bytes
+        assert not is_too_long, f"{name} got {size} bytes, more than {self._fragment_bytes}"
 
     def _check_cancellation(self, watch: Watch, compacted: int) -> None:
         name = f"{brief(watch.request)}, which needs revision {watch.next},"

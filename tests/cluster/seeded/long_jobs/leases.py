@@ -1,0 +1,184 @@
+"""Clients that renew and inspect each other's leases, and the oracle for the leases' time.
+
+The oracle: a lease lasts for its TTL after its grant, and after each renewal.  A new leader can't serve
+before it has applied its backlog.  From then on, it gives each lease its TTL, or the time of its checkpoint.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import defaultdict
+
+import trio
+
+from etcdpb import rpc_pb2
+from tests.cluster.seeded.long_jobs.connection import Connection, Writer
+from tests.cluster.seeded.long_jobs.model import Model
+from tests.cluster.seeded.long_jobs.oracle import Oracle
+from tests.cluster.seeded.long_jobs.requests import Requests
+from tests.cluster.seeded.world import World
+
+FIRST_ID = 1_000_000
+"""The leases of other workloads have lower ids."""
+
+RENEWED_SECONDS = 3.0
+"""How long after its grant clients keep renewing a lease."""
+
+DEPOSED_SECONDS = 0.6
+"""As in etcd, a leader that is cut off renews leases until it notices.  They may end this much earlier."""
+
+SAMPLE_SECONDS = 0.05
+"""How much later than a leader the test may learn that this leader has caught up."""
+
+
+class Deadlines:
+    """The earliest time at which each lease may expire.  Call :meth:`check_expiries` after each step."""
+
+    def __init__(self, world: World, model: Model) -> None:
+        self._world = world
+        self._model = model
+        self._granted_at: dict[int, float] = {}
+        self._renewed_at: dict[int, float] = defaultdict(lambda: -math.inf)
+        self._checked_expiries = 0
+
+    def granted(self, lease: int, began: float) -> None:
+        self._granted_at[lease] = began
+
+    def renewed(self, lease: int, began: float) -> None:
+        self._renewed_at[lease] = max(self._renewed_at[lease], began)
+
+    def earliest(self, lease: int, ttl: int, term: int) -> float:
+        """Return the time before which the leader of ``term`` must not let ``lease`` expire."""
+        caught_up = self._world.caught_up_at.get(term, math.inf) - SAMPLE_SECONDS
+        inherited = self._model.inherited[term].get(lease)
+        renewed_at = self._renewed_at[lease]
+        if inherited is None:
+            return max(self._granted_at.get(lease, 0), renewed_at - DEPOSED_SECONDS) + ttl
+        # As in etcd, a checkpoint that was in flight during an earlier renewal still counts.
+        if inherited < ttl and renewed_at < caught_up + DEPOSED_SECONDS:
+            return caught_up + inherited
+        return max(caught_up + inherited, renewed_at - DEPOSED_SECONDS + ttl)
+
+    def check_expiries(self) -> None:
+        now, expiries = trio.current_time(), self._model.expiries
+        for lease, ttl, term in expiries[self._checked_expiries :]:
+            earliest = self.earliest(lease, ttl, term)
+            self._world.require(
+                now >= earliest,
+                f"lease {lease} of {ttl} s expired in term {term}, but had to last until {earliest:.3f}",
+            )
+        self._checked_expiries = len(expiries)
+
+
+class LeaseJobs:
+    def __init__(
+        self, world: World, oracle: Oracle, writer: Writer, requests: Requests, deadlines: Deadlines
+    ) -> None:
+        self._world = world
+        self._random = world.random
+        self._oracle = oracle
+        self._model = oracle.model
+        self._writer = writer
+        self._requests = requests
+        self._deadlines = deadlines
+        self._ids = itertools.count(FIRST_ID)
+        self._sessions: dict[int, float] = {}  # when each of the leases that clients renew was granted
+
+    async def _grant(self, connection: Connection, ttl: int) -> int:
+        lease = next(self._ids)
+        self._deadlines.granted(lease, trio.current_time())
+        await self._writer.write(connection, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl))
+        return lease
+
+    async def lease(self, connection: Connection) -> None:
+        """Attach many keys to a new lease and list them.  Then revoke it, or let it expire."""
+        lease = await self._grant(connection, 1)
+        await self._writer.write(connection, "KV/Txn", self._requests.puts(self._requests.span(60), lease))
+        await self._look_up(connection, lease)
+        if self._random.random() < 0.5:
+            await self._writer.write(connection, "Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+
+    async def session(self, connection: Connection) -> None:
+        """Grant a lease that the other clients renew for a while, and attach a key to it."""
+        lease = await self._grant(connection, self._random.randint(2, 4))
+        self._sessions[lease] = trio.current_time()
+        put = self._requests.put(self._requests.span(1).start, lease)
+        await self._writer.write(connection, "KV/Put", put)
+
+    async def renew(self, connection: Connection) -> None:
+        """Renew some leases on one stream, without waiting for the responses in between."""
+        oldest = trio.current_time() - RENEWED_SECONDS
+        # Every third lease is renewed rarely, so that it gets a checkpoint in between.
+        leases = [
+            lease
+            for lease, granted_at in self._sessions.items()
+            if granted_at > oldest and self._random.random() < (0.8 if lease % 3 else 0.15)
+        ]
+        leases += [FIRST_ID - 1, self._any_lease()] * (self._random.random() < 0.2)
+        self._random.shuffle(leases)
+        async with connection.stream("Lease/LeaseKeepAlive") as stream:
+            first, began = self._world.applied_index(), trio.current_time()
+            for lease in leases:
+                await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+            stream.end()
+            for lease in leases:
+                response = await stream.receive()
+                assert response.ID == lease, (
+                    f"the renewal of lease {lease} got the response for {response.ID}"
+                )
+                self._check_renewal(first, began, response)
+            assert await stream.receive() is None, "a stream has more responses than renewals"
+
+    def _check_renewal(
+        self, first_index: int, began: float, response: rpc_pb2.LeaseKeepAliveResponse
+    ) -> None:
+        lease, ttls = response.ID, self._ttls(response.ID, first_index)
+        if response.TTL:
+            self._deadlines.renewed(lease, began)
+            ttls = {self._model.granted_ttls.get(lease)}  # its leader may not have applied a revocation yet
+        elif self._world.may_have_two_leaders(began):  # as in etcd, the old one doesn't know a new lease
+            return
+        assert response.TTL in ttls, f"lease {lease} was renewed for {response.TTL} s, not for one of {ttls}"
+
+    async def ask(self, connection: Connection) -> None:
+        """Look up another client's lease, and list all leases."""
+        await self._look_up(connection, self._any_lease())
+        first = connection.machine.replica.applied_index
+        if (
+            response := await connection.ask_or_denied("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
+        ) is None:
+            return
+        listed = {each.ID for each in response.leases}
+        states = [set(each.leases) for each in self._model.positions_from(first)]
+        assert set.intersection(*states) <= listed <= set.union(*states), (
+            f"the leases {sorted(listed)} were listed, not {sorted(states[0])} or {sorted(states[-1])}"
+        )
+
+    def _any_lease(self) -> int:
+        leases = [lease for lease in self._model.granted_ttls if lease >= FIRST_ID]
+        return self._random.choice(leases[-12:] or [FIRST_ID - 1])
+
+    def _ttls(self, lease: int, first_index: int) -> set[int]:
+        """Return the TTLs of a lease since the entry ``first_index``.  0 means that it was absent."""
+        return {each.leases.get(lease, 0) for each in self._model.positions_from(first_index)}
+
+    async def _look_up(self, connection: Connection, lease: int) -> None:
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=self._random.random() < 0.7)
+        await connection.log_in()
+        start, term, first = self._oracle.start(), self._model.term, self._world.applied_index()
+        promised = self._deadlines.earliest(lease, self._model.granted_ttls.get(lease, 0), term)
+        response = await connection.ask("Lease/LeaseTimeToLive", request)
+        granted, ttls = response.grantedTTL, self._ttls(lease, first)
+        assert granted in ttls, f"lease {lease} has a granted TTL of {granted} s, not one of {ttls}"
+        if request.keys:
+            self._oracle.check_leased(start, response)
+        if not granted:
+            assert (response.TTL, response.keys) == (-1, []), f"lease {lease} is gone, but has {response}"
+        elif term == self._model.term:
+            if promised == math.inf:  # the leader was still catching up when the call began
+                promised = self._world.caught_up_at.get(term, math.inf) + self._model.inherited[term][lease]
+            left = promised - SAMPLE_SECONDS - trio.current_time()
+            assert response.TTL > left - 1, (
+                f"lease {lease} has {response.TTL} s left, not at least {left:.2f}"
+            )
