@@ -88,9 +88,10 @@ class Publication:
 
     def taken_by(self, stream: WatchStream) -> None:
         """Record that ``stream`` has sent its deliveries or no longer needs them."""
-        taken, keeper = self.deliveries.pop(stream), self.keeper
+        taken, keeper = len(self.deliveries.pop(stream)), self.keeper
+        stream.unsent -= taken
         if isinstance(keeper, Reserve):
-            keeper.release(self, stream, len(taken))
+            keeper.release(self, stream, taken)
         elif not self.deliveries:
             keeper.remove(self)
         if self.blocks and not self.deliveries:

@@ -97,11 +97,11 @@ class WatchStream:
         "_queued",
         "_responder",
         "_synced_from",
-        "_trimmed_at",
         "_wake",
         "has_stalled",
         "held_bytes",
         "history_steps",
+        "unsent",
         "watchers",
         "woken",
     )
@@ -130,8 +130,9 @@ class WatchStream:
         self._catch_up: CatchUp | None = None
         self._pending: list[Publication | ProgressMark | Outgoing | Gap | Switch] = []
         self._marks = 0  # the number of progress marks in _pending
+        self.unsent = 0
+        """The number of this stream's deliveries in the pending publications."""
         self._awaiting_tick: list[Watcher] = []  # not yet checked for periodic progress; the next is last
-        self._trimmed_at = 0  # the hub's revision at the last keep_only_next_responses()
         self.has_stalled = False
         """Set by the owner when the stream is not writable.  It is reset when the stream has caught up."""
         self._synced_from = 0  # from this revision on, no watcher waits for its start, or is overtaken
@@ -467,6 +468,7 @@ class WatchStream:
         """Add a publication with deliveries for this stream."""
         for watcher, _, _ in publication.deliveries[self]:
             watcher.last_hit = publication.revision
+            self.unsent += 1
         if self._is_dropping():
             self._drop(publication)
         else:
@@ -475,11 +477,9 @@ class WatchStream:
 
     def keep_only_next_responses(self) -> None:
         """Fall behind after as many responses as etcd keeps for a stream, if more are pending."""
-        if self._trimmed_at == self._hub.current_revision:  # one write may displace many publications
+        responses, kept = 0, self._hub.sizes.buffered_revisions
+        if self.unsent <= kept or self._is_dropping():
             return
-        self._trimmed_at, responses, kept = self._hub.current_revision, 0, self._hub.sizes.buffered_revisions
-        if len(self._pending) * len(self.watchers) <= kept and not isinstance(self._pending[0], Outgoing):
-            return  # saves counting them
         for item in self._publications():
             if responses >= kept:
                 self._open_gap(item.revision, 0)
@@ -525,6 +525,7 @@ class WatchStream:
         revisions = [item.revision for item in publications]
         assert revisions == sorted(set(revisions)), "pending out of order"
         assert all(self in item.deliveries for item in publications), "a pending publication was dropped"
+        assert self.unsent == sum(len(item.deliveries[self]) for item in publications), "unsent"
         marks = reported = 0
         for item in pending:
             if isinstance(item, ProgressMark):
