@@ -93,7 +93,7 @@ class Sizes:
     lease_checkpoint_seconds: int = 300
     """How often a lease's remaining time is recorded.  Leases that expire sooner get no checkpoint."""
     renewals_at_once: int = 256
-    """How many renewals of one stream a follower forwards together.  As many more may wait behind them."""
+    """How many renewals of one stream a follower forwards together, and how many it reads ahead meanwhile."""
 
     # -- watches
 

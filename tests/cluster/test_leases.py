@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from contextlib import asynccontextmanager
 
 import pytest
@@ -10,6 +11,7 @@ import trio
 from etcdpb import rpc_pb2
 from rusd.api.services import lease as lease_service
 from rusd.base.sizes import Sizes
+from rusd.base.wire import length_delimited
 from rusd.rpc.grpc import Code, StatusError
 from rusd.testing import MemoryTransport
 from tests.support import access
@@ -40,7 +42,7 @@ async def renew(machine, leases, **options):
 @asynccontextmanager
 async def slow_cluster():
     def prepare(machine):
-        machine.apply_seconds = float
+        machine.apply_seconds = lambda: 0.0
         machine.sizes = Sizes(apply_records=1, lease_checkpoint_seconds=20)
 
     gates = {"LeaseCheckpoint": True}
@@ -60,7 +62,7 @@ async def elect(leader, successor):
 
 async def catch_up(cluster, machine):
     await cluster.until(lambda: machine.replica.core.applied_term == machine.replica.term)
-    machine.apply_seconds = float
+    machine.apply_seconds = lambda: 0.0
 
 
 @pytest.mark.parametrize("backlog_seconds", [1, 12])
@@ -102,7 +104,7 @@ async def test_a_new_leader_reports_no_ttl_before_it_has_applied_a_renewal(
 
 async def test_a_restarted_member_applies_its_log_before_its_leases_run(autojump_clock):
     def prepare(machine):
-        machine.apply_seconds = float
+        machine.apply_seconds = lambda: 0.0
         machine.sizes = Sizes(apply_records=1)
 
     async with running_cluster("a", prepare=prepare) as cluster:
@@ -113,7 +115,7 @@ async def test_a_restarted_member_applies_its_log_before_its_leases_run(autojump
         await cluster.stop("a")
         machine.apply_seconds = lambda: 0.5
         await cluster.start("a")
-        machine.apply_seconds = float
+        machine.apply_seconds = lambda: 0.0
         assert await machine.value(b"k") == b""
 
 
@@ -121,12 +123,12 @@ async def test_a_restarted_member_applies_its_log_before_its_leases_run(autojump
 
 
 @asynccontextmanager
-async def distant_cluster(renewals_at_once=256):
+async def distant_cluster(renewals_at_once=256, **settings):
     def prepare(machine):
-        machine.sizes = Sizes(renewals_at_once=renewals_at_once)
+        machine.sizes = Sizes(renewals_at_once=renewals_at_once, lease_checkpoint_seconds=20)
 
     network = MemoryTransport(latency=lambda: LATENCY_SECONDS)
-    async with running_cluster("a", "b", "c", network=network, prepare=prepare, bcrypt_cost=4) as cluster:
+    async with running_cluster("a", "b", "c", network=network, prepare=prepare, **settings) as cluster:
         yield await cluster.leader(), (await cluster.followers())[0]
 
 
@@ -159,8 +161,46 @@ async def test_a_follower_forwards_renewals_together_and_answers_in_order(
         assert count // 10 <= round_trips < 5 + (1 if leader_has_batches else 2) * (count // 10 + 1)
 
 
+async def test_the_checkpoints_of_a_batch_are_cleared_together(autojump_clock):
+    async with distant_cluster(feature_gates={"LeaseCheckpoint": True}) as (leader, follower):
+        leases = range(1, 251)
+        await grant_all(leader, leases)
+        await trio.sleep(25)
+        first = leader.replica.applied_index
+        assert await renew(follower, leases) == [100 + lease for lease in leases]
+        assert 0 < leader.replica.applied_index - first < 5
+        assert not any(map(leader.components.context.lessor.has_checkpoint, leases))
+
+
+async def test_a_lease_that_awaits_its_revocation_delays_no_earlier_response(autojump_clock, monkeypatch):
+    async with distant_cluster() as (leader, follower), follower.open("Lease/LeaseKeepAlive") as stream:
+        await grant_all(leader, range(1, 7))
+        with monkeypatch.context() as patch:
+            lessor = leader.components.context.lessor
+            patch.setattr(lessor, "expired", lambda _now, _limit: [])
+            patch.setattr(lessor, "next_deadline", lambda: None)
+            expired = await leader.grant(3)
+            await trio.sleep(5)
+            for lease in (1, 2, 3, 4, expired, 5, 6):
+                await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+            with trio.fail_after(1):
+                assert [(await stream.receive()).TTL for _ in range(4)] == [101, 102, 103, 104]
+            assert await leader.remaining(6) >= 105
+        assert [(await stream.receive()).TTL for _ in range(3)] == [0, 105, 106]
+
+
+async def test_a_follower_keeps_only_the_ids_of_waiting_renewals(autojump_clock):
+    async with distant_cluster() as (leader, follower), follower.open("Lease/LeaseKeepAlive") as stream:
+        await leader.crash(1.0)
+        padded = rpc_pb2.LeaseKeepAliveRequest.FromString(b"\x08\x01" + length_delimited(b"\x7a", bytes(999)))
+        for _ in range(20):
+            await stream.send(padded)
+        await trio.sleep(0.5)
+        assert sum(isinstance(each, lease_service.Renewal) for each in gc.get_objects()) <= 3
+
+
 async def test_the_renewals_before_a_denied_one_are_answered(autojump_clock):
-    async with distant_cluster() as (leader, follower):
+    async with distant_cluster(bcrypt_cost=4) as (leader, follower):
         await grant_all(leader, range(1, 9))
         await leader.put(b"secret", lease=6)
         await access.add_user(leader, "alice")

@@ -180,3 +180,15 @@ def test_a_delete_works_with_a_full_quota_and_access_control():
         etcd.put("k", "v")
         etcd.fill_quota()
         assert etcd.delete("k") == 1
+
+
+def test_the_renewals_before_a_held_one_have_reached_the_leader():
+    with Cluster() as cluster:
+        follower = cluster[(cluster.leader + 1) % 3]
+        cluster.sleep_at(cluster.leader, "beforeServeHTTPLeaseRenew", 0.2)  # so the follower reads ahead
+        with Client(follower.endpoint) as client, follower.hold("Lease/LeaseKeepAlive", skip=2) as held:
+            responses = client.keep_alive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=client.grant(60))] * 3))
+            held.wait(30)
+            assert str(follower.timeline).count("60 s left") == 2
+            held.release()
+            assert [each.TTL for each in responses] == [60] * 3

@@ -410,7 +410,7 @@ class Process:
     # -- leases ---------------------------------------------------------------------
 
     def _follow_leadership(self) -> None:
-        """Expire leases through the log while leading, like the server's ``LeaseExpiry``."""
+        """Expire leases through the log while leading.  Unlike the server, don't wait for the backlog."""
         if not self.leads:
             if self._promoted_in:
                 self._promoted_in = 0

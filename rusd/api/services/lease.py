@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, cast
 
 from etcdpb import rpc_pb2
@@ -45,7 +47,7 @@ if TYPE_CHECKING:
 
 RENEW = "lease_renew"
 RENEW_MANY = "lease_renew_many"
-"""Renews several leases.  The request has the auth version and the ids, and the response has the TTLs.
+"""Renews several leases.  The request has the auth version and the ids, and the response has the first TTLs.
 
 Each is a 64-bit integer.  Releases up to 0.9.0 answer this call with UNIMPLEMENTED, and never make it.
 """
@@ -147,17 +149,16 @@ class LeaseService:
             while True:
                 request = await requests.receive_rest(try_to_respond)
                 if context.leader.is_here:
-                    await respond([request])
+                    await respond([request.lease_id])
                 else:  # with a round trip to the leader for each renewal, thousands of leases would expire
-                    batches: RequestBatches[Renewal] = RequestBatches(
-                        requests, context.work.sizes.renewals_at_once
+                    batches: RequestBatches[int] = RequestBatches(
+                        requests, context.work.sizes.renewals_at_once, attrgetter("lease_id")
                     )
-                    await batches.serve(request, respond)
+                    await batches.serve(request.lease_id, respond)
         except EndOfRequests:
             return
 
-    async def _respond(self, call: Call, responses: Responses, renewals: list[Renewal]) -> None:
-        lease_ids = [renewal.lease_id for renewal in renewals]
+    async def _respond(self, call: Call, responses: Responses, lease_ids: list[int]) -> None:
         while lease_ids:
             # If a lease is revoked concurrently, the response must not report a revision after the
             # revocation.
@@ -172,8 +173,7 @@ class LeaseService:
     async def _check_and_renew(self, call: Call, lease_ids: list[int]) -> list[int]:
         """Authorize and renew leases, catching up first if this member's permissions prove stale.
 
-        Returns the TTLs of the leases before the first one that is denied.  If that is the first of all, this
-        raises the error instead.
+        Like :meth:`_renew_many`, this may return only the first TTLs, such as those before a denied lease.
 
         Catching up once is enough, because later changes are concurrent with the renewal.  With more retries,
         the lease could expire while an administrator keeps changing permissions.
@@ -282,14 +282,16 @@ class LeaseService:
         return rpc_pb2.LeaseKeepAliveResponse.FromString(encoded).TTL
 
     async def _renew_many(self, lease_ids: list[int], auth_version: int) -> list[int]:
-        """Like :meth:`renew`, for several leases."""
+        """Like :meth:`renew`, for several leases.
+
+        Returns the TTLs up to a renewal that fails or has to wait, so that it doesn't delay the earlier
+        responses.  Only the first lease's error is raised.  The caller asks again for the rest.
+        """
         if len(lease_ids) == 1:
             return [await self.renew(lease_ids[0], auth_version=auth_version)]
         try:
             request = _packed([auth_version, *lease_ids])
-            return _unpacked(
-                await self._context.leader.answer(RENEW_MANY, request, self._renew_many_for_peer)
-            )
+            return _unpacked(await self._context.leader.answer(RENEW_MANY, request, self._renew_many_here))
         except StatusError as error:
             if error.code is not Code.UNIMPLEMENTED:
                 raise
@@ -297,9 +299,12 @@ class LeaseService:
         for start in range(0, len(lease_ids), _SINGLE_RENEWALS_AT_ONCE):
             some = lease_ids[start : start + _SINGLE_RENEWALS_AT_ONCE]
             for result in await gather([partial(self._renew_or_error, each, auth_version) for each in some]):
-                if isinstance(result, StatusError):
+                if isinstance(result, int):
+                    ttls.append(result)
+                elif ttls:
+                    return ttls
+                else:
                     raise result
-                ttls.append(result)
         return ttls
 
     async def _renew_or_error(self, lease_id: int, auth_version: int) -> int | StatusError:
@@ -317,17 +322,20 @@ class LeaseService:
 
     async def _renew_many_for_peer(self, payload: bytes) -> bytes:
         await self._context.pass_point("beforeServeHTTPLeaseRenew")
-        if not payload or len(payload) % 8:
+        return await self._renew_many_here(payload)
+
+    async def _renew_many_here(self, payload: bytes) -> bytes:
+        if len(payload) < 16 or len(payload) % 8:
             raise StatusError(Code.INVALID_ARGUMENT, "a list of renewals must consist of 64-bit integers")
         numbers = _unpacked(payload)
         self._check_auth_version(numbers[0])
         lease_ids = numbers[1:]
-        # The leases that need no wait come first, because they could expire while another one is revoked.
-        ttls = [self._renew_nowait(lease_id) or 0 for lease_id in lease_ids]
-        for number, lease_id in enumerate(lease_ids):
-            if not ttls[number]:
-                ttls[number] = await self.renew_here(lease_id)
-        return _packed(ttls)
+        # The leases that need no wait come first, because they could expire while the others wait.
+        ttls = {lease_id: ttl for lease_id in lease_ids if (ttl := self._renew_nowait(lease_id))}
+        if others := [lease_id for lease_id in dict.fromkeys(lease_ids) if lease_id not in ttls]:
+            ttls |= await self._renew_unexpired(others)
+        finished = [ttls[lease_id] for lease_id in takewhile(ttls.__contains__, lease_ids)]
+        return _packed(finished or [await self._wait_until_revoked(lease_ids[0])])
 
     def _check_auth_version(self, version: int) -> None:
         """Raise an error if a peer has checked renewals against older permissions.  0 skips the check."""
@@ -340,26 +348,35 @@ class LeaseService:
         Returns its TTL in seconds, or 0 if there is no such lease.  Raises :class:`StatusError`, or
         :class:`NotLeaderHereError`, also while a new leader applies its backlog.  The sender then retries.
         """
+        ttls = await self._renew_unexpired([lease_id])
+        return ttls[lease_id] if ttls else await self._wait_until_revoked(lease_id)
+
+    async def _renew_unexpired(self, lease_ids: list[int]) -> dict[int, int]:
+        """Like :meth:`renew_here`, for several leases.  Omit those that await their revocation."""
         context = self._context
         lessor = context.lessor
         if not (context.leader.is_here and self._has_timers()):
             raise NotLeaderHereError
         if not await context.replica.leadership.confirm():
             raise errors.NOT_PRIMARY()  # so that the client tries another member
-        if not context.machine.leases.exists(lease_id):
-            await context.wait_applied()  # because its grant may be committed, but not applied yet
-        if context.crash_point is not None and self._renewal_sleeps(context.crash_point, lease_id):
-            await self._sleep(self._sleeps.pop(lease_id))
+        if not all(map(context.machine.leases.exists, lease_ids)):
+            await context.wait_applied()  # because a grant may be committed, but not applied yet
+        for lease_id in lease_ids:
+            if context.crash_point is not None and self._renewal_sleeps(context.crash_point, lease_id):
+                await self._sleep(self._sleeps.pop(lease_id))
+        ttls: dict[int, int] = {}
         try:
-            if lessor.has_checkpoint(lease_id):  # otherwise a new leader would use the shorter time
-                await context.replica.propose_and_wait(RequestKind.LEASE_CHECKPOINT, _no_checkpoint(lease_id))
-            return lessor.renew(lease_id, context.lease_clock.monotonic())
-        except LeaseExpiredError:
-            return await self._wait_until_revoked(lease_id)
+            # Otherwise a new leader would use the shorter time of the checkpoint.
+            if stale := [lease_id for lease_id in lease_ids if lessor.has_checkpoint(lease_id)]:
+                await context.replica.propose_and_wait(RequestKind.LEASE_CHECKPOINT, _no_checkpoints(stale))
+            for lease_id in lease_ids:
+                with suppress(LeaseExpiredError):
+                    ttls[lease_id] = lessor.renew(lease_id, context.lease_clock.monotonic())
         except NotPrimaryError as deposed:
             raise NotLeaderHereError from deposed
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
+        return ttls
 
     async def _wait_until_revoked(self, lease_id: int) -> int:
         revoked = Future()
@@ -609,5 +626,6 @@ def _lease_field(lease_id: int) -> bytes:
     return length_delimited(_LEASES, varint_field(_LEASE_ID, lease_id))
 
 
-def _no_checkpoint(lease_id: int) -> rpc_pb2.LeaseCheckpointRequest:
-    return rpc_pb2.LeaseCheckpointRequest(checkpoints=[rpc_pb2.LeaseCheckpoint(ID=lease_id, remaining_TTL=0)])
+def _no_checkpoints(lease_ids: list[int]) -> rpc_pb2.LeaseCheckpointRequest:
+    checkpoints = [rpc_pb2.LeaseCheckpoint(ID=lease_id, remaining_TTL=0) for lease_id in lease_ids]
+    return rpc_pb2.LeaseCheckpointRequest(checkpoints=checkpoints)

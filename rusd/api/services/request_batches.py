@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
@@ -14,9 +14,13 @@ T = TypeVar("T")
 
 
 class RequestBatches(Generic[T]):
-    """Reads ``requests`` ahead while a batch is handled.  At most ``limit`` of them wait for the next one."""
+    """Reads ``requests`` ahead while a batch is handled.  At most ``limit`` of them wait for the next one.
 
-    def __init__(self, requests: Requests, limit: int) -> None:
+    Only ``extract(request)`` is kept, because a client can make a request as large as it likes.
+    """
+
+    def __init__(self, requests: Requests, limit: int, extract: Callable[[Any], T]) -> None:
+        self._extract = extract
         self._requests = requests
         self._limit = limit
         self._waiting: list[T] = []
@@ -42,10 +46,10 @@ class RequestBatches(Generic[T]):
             self._end = error
             self._has_more.set()
 
-    def _take(self, request: T) -> bool:
+    def _take(self, request: Any) -> bool:
         if len(self._waiting) >= self._limit:
             return False
-        self._waiting.append(request)
+        self._waiting.append(self._extract(request))
         self._has_more.set()
         return True
 

@@ -38,7 +38,7 @@ class LeaseExpiry:
     """Revokes expired leases while this member is the leader.
 
     A new leader extends every lease by ``extension`` seconds.  ``on_elected`` is called when this member
-    becomes the leader.
+    has become the leader and has applied its backlog.
     """
 
     def __init__(
