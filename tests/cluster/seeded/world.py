@@ -60,8 +60,12 @@ class World:
         self.random = random.Random(seed)
         self.latency = LATENCY_SECONDS
         self.members: list[Machine] = []
+        self.joining: set[Machine] = set()
+        """The machines that may have been added to the cluster, but are not among ``members`` yet."""
         self.leaving: set[Machine] = set()
         """The machines that an operator has asked the cluster to remove."""
+        self.victims: dict[Machine, str] = {}
+        """The current fault of each machine that has one, in a run of long jobs."""
         self.had_full_disk: set[Machine] = set()
         self.flags: Callable[[Machine], dict[str, Any]] = lambda _machine: {}
         self.root = Login("root")
@@ -167,6 +171,11 @@ class World:
     def applied_index(self) -> int:
         """Return the index of an entry that a member has applied, so that no linearizable read is older."""
         return max((machine.replica.applied_index for machine in self.serving()), default=0)
+
+    def lowest_applied_index(self) -> int:
+        """Return the index of an entry that all running members have applied."""
+        replicas = [each.latest_replica for each in self.members if each.is_running]
+        return min((replica.applied_index for replica in replicas if replica is not None), default=0)
 
     def leader(self) -> Machine | None:
         leading = [machine for machine in self.serving() if machine.replica.is_leader]

@@ -6,12 +6,10 @@ import itertools
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import trio
-
 from etcdpb import auth_pb2, rpc_pb2, v3election_pb2
 from rusd.rpc.grpc import StatusError
 from tests.cluster.seeded.long_jobs.connection import Connection, Writer
-from tests.cluster.seeded.long_jobs.model import COMPACTED, NO_LEASE, NO_SPACE
+from tests.cluster.seeded.long_jobs.model import COMPACTED, NO_SPACE
 from tests.cluster.seeded.long_jobs.oracle import Oracle, brief
 from tests.cluster.seeded.world import PASSWORD, World
 
@@ -23,19 +21,11 @@ _IMPOSSIBLE = ("already exists", "not found", "is not granted to the user", "is 
 
 @contextmanager
 def _unless_refused() -> Iterator[None]:
-    """Ignore the errors of an election whose lease has expired, or whose writes or history are refused."""
+    """Ignore the errors of an election whose writes or history are refused."""
     try:
         yield
     except StatusError as error:
-        ends = (
-            NO_LEASE,
-            NO_SPACE,
-            COMPACTED,
-            "session is expired",
-            "election: not leader",
-            "election: no leader",
-        )
-        if not error.message.endswith(ends):
+        if not error.message.endswith((NO_SPACE, COMPACTED)):
             raise
 
 
@@ -107,9 +97,13 @@ class AdminJobs:
     async def inspect(self, connection: Connection) -> None:
         """Ask a member for its status and its list of members."""
         machine, start, first = connection.machine, self._oracle.start(), self._world.applied_index()
-        request = rpc_pb2.MemberListRequest(linearizable=True)
-        listed = {each.ID for each in (await connection.ask("Cluster/MemberList", request)).members}
-        assert listed == {each.id for each in self._world.members}, f"{machine.name} lists {listed}"
+        world, request = self._world, rpc_pb2.MemberListRequest(linearizable=True)
+        staying, before = set(world.members), {*world.members, *world.joining}
+        members = (await connection.ask("Cluster/MemberList", request)).members
+        listed = {each.peerURLs[0] for each in members}
+        certain = {each.peer_url for each in staying - world.leaving}
+        possible = {each.peer_url for each in (*before, *world.members, *world.joining)}
+        assert certain <= listed <= possible, f"{machine.name} lists {sorted(listed)}, not {sorted(certain)}"
         status = await connection.ask("Maintenance/Status", rpc_pb2.StatusRequest())
         applied, revision = status.raftAppliedIndex, status.header.revision
         assert first <= applied <= self._model.index, f"{machine.name} reports entry {applied} after {first}"
@@ -118,10 +112,11 @@ class AdminJobs:
     async def elect(self, connection: Connection) -> None:
         """Win an election, proclaim a value, and resign.  An observer must see the leader's values."""
         name, value = b"k0election/%s" % next(self._values), next(self._values)
-        lease = rpc_pb2.LeaseGrantRequest(ID=500_000 + int(value), TTL=2)
-        if not await self._writer.write(connection, "Lease/LeaseGrant", lease):
+        # Without a lease, the server grants one of 60 s.
+        lease = rpc_pb2.LeaseGrantRequest(ID=self._random.choice((0, 500_000 + int(value))), TTL=3600)
+        if lease.ID and not await self._writer.write(connection, "Lease/LeaseGrant", lease):
             return
-        with _unless_refused(), trio.move_on_after(2):
+        with _unless_refused():
             async with connection.stream("Election/Observe", v3election_pb2.LeaderRequest(name=name)) as seen:
                 campaign = v3election_pb2.CampaignRequest(name=name, lease=lease.ID, value=b"first")
                 leader = (await connection.ask("Election/Campaign", campaign)).leader

@@ -27,6 +27,7 @@ from tests.cluster.seeded.long_jobs.oracle import Oracle
 from tests.cluster.seeded.long_jobs.plan import Plan
 from tests.cluster.seeded.long_jobs.reach import Reach
 from tests.cluster.seeded.long_jobs.requests import ALL, MAX_PUTS, Requests
+from tests.cluster.seeded.long_jobs.unusual import UnusualJobs
 from tests.cluster.seeded.long_jobs.watches import Watches
 from tests.cluster.seeded.world import NO_LOGIN, World
 from tests.support.calls import Stream
@@ -34,8 +35,9 @@ from tests.support.cluster import Machine
 
 _SMALL_WINDOW = attrs.evolve(DEFAULT_LIMITS, stream_window=8192)
 
-_WRITERS = ("put", "bulk", "write", "delete", "lease", "compact", "session", "single", "alarm", "elect")
-_ADMINS = ("compact", "delete", "hash", "backup", "defragment", "account", "alarm", "inspect", "elect")
+_ADMIN_WRITERS = ("compact", "delete", "alarm", "elect", "replace", "downgrade")
+_WRITERS = (*_ADMIN_WRITERS, "put", "bulk", "write", "lease", "session", "single")
+_ADMINS = (*_ADMIN_WRITERS, "hash", "backup", "defragment", "account", "inspect")
 
 _TRANSIENT = (
     *NO_LOGIN,
@@ -79,18 +81,21 @@ class Jobs:
         self._plan = plan
         self._oracle = oracle
         self._reach = reach
-        self._requests = Requests(world.random, plan.keys, plan.value_bytes)
+        self._requests = Requests(
+            world.random, plan.keys, plan.value_bytes, may_read_all=not plan.uses_access_control
+        )
         # With access control, a compaction waits for its member's backlog before it is proposed.
         writer = Writer(oracle, 2 if plan.uses_access_control and plan.is_saturated else 0.3)
         self._write = writer.write
         self._leases = LeaseJobs(world, oracle, writer, self._requests, deadlines)
         self._admin = AdminJobs(world, oracle, writer)
+        self._unusual = UnusualJobs(world, oracle, writer, self._requests)
         self._bulk_puts = world.random.randint(8, 20)
         self.last_backup: tuple[StateMachine, int] | None = None
         """The state in the last backup, and the index of its last entry."""
 
     async def run(self, job: str, connection: Connection) -> None:
-        [owner] = [each for each in (self, self._leases, self._admin) if hasattr(each, job)]
+        [owner] = [each for each in (self, self._leases, self._admin, self._unusual) if hasattr(each, job)]
         await getattr(owner, job)(connection)
 
     def _past_revision(self) -> int:
@@ -174,6 +179,20 @@ class Jobs:
         request.serializable = not request.revision and self._random.random() < 0.4
         async with self._unless_compacted(request, request.revision or math.inf):
             self._oracle.check_read(start, request, await connection.ask("KV/Range", request))
+
+    async def paginate(self, connection: Connection) -> None:
+        """List a range in pages at one revision, as Kubernetes does."""
+        request = rpc_pb2.RangeRequest(**self._requests.bounds(), limit=self._random.randint(20, 80))
+        after_last_key = self._random.choice((b"\0", b""))  # some clients repeat the last key
+        while True:
+            start, response = self._oracle.start(), rpc_pb2.RangeResponse()
+            async with self._unless_compacted(request, request.revision or math.inf):
+                response = await connection.ask("KV/Range", request)
+                revision = request.revision or response.header.revision
+                self._oracle.check_read(start, request, response)
+            if not response.more:
+                return
+            request.key, request.revision = response.kvs[-1].key + after_last_key, revision
 
     async def read_all(self, connection: Connection) -> None:
         start, request = self._oracle.start(), rpc_pb2.RangeRequest(**ALL)

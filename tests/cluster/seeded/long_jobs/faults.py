@@ -40,7 +40,6 @@ class MemberFaults:
         self._random = world.random
         self._scheduler = scheduler
         self._reach = reach
-        self._victims: dict[Machine, str] = {}
 
     async def play(self, seconds: float) -> None:
         """Inject one fault after another for about ``seconds``.  Several tasks may do this at once."""
@@ -48,9 +47,9 @@ class MemberFaults:
         while trio.current_time() < end:
             await self._world.pause(0.4)
             machine = await self._choose_victim()
-            if machine not in self._victims:
+            if machine in self._world.members and machine not in self._world.victims:
                 async with self.inject(
-                    self._random.choice((*OUTAGES, "pause", "partition", "full disk")), machine
+                    self._random.choice((*OUTAGES, "pause", "partition", "full disk", "shutdown")), machine
                 ):
                     await self._world.pause(1.0)
 
@@ -177,11 +176,16 @@ class MemberFaults:
         world = self._world
         world.log(f"{fault} at {machine.name}, during: {', '.join(self._reach.jobs(machine))}")
         self._reach.note(fault, machine)
-        self._victims[machine] = fault
+        world.victims[machine] = fault
         try:
             match fault:
                 case "kill" | "power loss":
                     await machine.crash(1.0 if fault == "kill" else self._random.choice((0.0, 0.5)))
+                case "shutdown":
+                    if machine.is_serving:
+                        with trio.move_on_after(1.5):
+                            await machine.server.drain(0.3)
+                    await machine.crash(1.0)
                 case "pause":
                     self._scheduler.suspended.add(machine)
                 case "partition":
@@ -196,15 +200,15 @@ class MemberFaults:
             yield
         finally:  # a suspended task can't even be cancelled
             self._scheduler.suspended.discard(machine)
-        del self._victims[machine]
+        del world.victims[machine]
         world.cluster.heal()
-        for other in [each for each, its_fault in self._victims.items() if its_fault == "partition"]:
+        for other in [each for each, its_fault in world.victims.items() if its_fault == "partition"]:
             world.cluster.cut(other)
         if fault in ("pause", "partition") and self._random.random() < 0.8:
             # Otherwise the entries that wait in the network's buffers would spare the member a snapshot.
             self._reset_connections(machine)
         machine.disk.capacity = math.inf
         if fault == "slow applying":
-            machine.apply_seconds = float
+            machine.apply_seconds = lambda: 0.0
         world.log(f"the {fault} at {machine.name} ends")
         await world.start(machine)

@@ -16,6 +16,7 @@ from etcdpb import rpc_pb2
 from tests.cluster.seeded.long_jobs.connection import Connection, Writer
 from tests.cluster.seeded.long_jobs.model import Model
 from tests.cluster.seeded.long_jobs.oracle import Oracle
+from tests.cluster.seeded.long_jobs.plan import MIN_SPREAD_PER_SECOND
 from tests.cluster.seeded.long_jobs.requests import Requests
 from tests.cluster.seeded.world import World
 
@@ -64,9 +65,9 @@ class Deadlines:
         now, expiries = trio.current_time(), self._model.expiries
         for lease, ttl, term in expiries[self._checked_expiries :]:
             earliest = self.earliest(lease, ttl, term)
+            until = "its leader had caught up" if earliest == math.inf else f"{earliest:.3f}"
             self._world.require(
-                now >= earliest,
-                f"lease {lease} of {ttl} s expired in term {term}, but had to last until {earliest:.3f}",
+                now >= earliest, f"lease {lease} of {ttl} s expired in term {term}, before {until}"
             )
         self._checked_expiries = len(expiries)
 
@@ -82,6 +83,7 @@ class LeaseJobs:
         self._writer = writer
         self._requests = requests
         self._deadlines = deadlines
+        self._ever_renewed: set[int] = set()
         self._ids = itertools.count(FIRST_ID)
         self._sessions: dict[int, float] = {}  # when each of the leases that clients renew was granted
 
@@ -119,6 +121,8 @@ class LeaseJobs:
         self._random.shuffle(leases)
         async with connection.stream("Lease/LeaseKeepAlive") as stream:
             first, began = self._world.applied_index(), trio.current_time()
+            lowest = self._world.lowest_applied_index()
+            self._ever_renewed.update(leases)
             for lease in leases:
                 await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
             stream.end()
@@ -127,7 +131,8 @@ class LeaseJobs:
                 assert response.ID == lease, (
                     f"the renewal of lease {lease} got the response for {response.ID}"
                 )
-                self._check_renewal(first, began, response)
+                # A leader renews a lease until it has applied the revocation.
+                self._check_renewal(lowest if response.TTL else first, began, response)
             assert await stream.receive() is None, "a stream has more responses than renewals"
 
     def _check_renewal(
@@ -136,7 +141,6 @@ class LeaseJobs:
         lease, ttls = response.ID, self._ttls(response.ID, first_index)
         if response.TTL:
             self._deadlines.renewed(lease, began)
-            ttls = {self._model.granted_ttls.get(lease)}  # its leader may not have applied a revocation yet
         elif self._world.may_have_two_leaders(began):  # as in etcd, the old one doesn't know a new lease
             return
         assert response.TTL in ttls, f"lease {lease} was renewed for {response.TTL} s, not for one of {ttls}"
@@ -156,7 +160,7 @@ class LeaseJobs:
         )
 
     def _any_lease(self) -> int:
-        leases = [lease for lease in self._model.granted_ttls if lease >= FIRST_ID]
+        leases = [lease for lease in self._model.granted_ttls if FIRST_ID <= lease < 2 * FIRST_ID]
         return self._random.choice(leases[-12:] or [FIRST_ID - 1])
 
     def _ttls(self, lease: int, first_index: int) -> set[int]:
@@ -182,3 +186,13 @@ class LeaseJobs:
             assert response.TTL > left - 1, (
                 f"lease {lease} has {response.TTL} s left, not at least {left:.2f}"
             )
+            most = self._max_ttl(lease, term)
+            assert most >= response.TTL, f"lease {lease} has {response.TTL} s left, not at most {most:.2f}"
+
+    def _max_ttl(self, lease: int, term: int) -> float:
+        ttl, inherited = self._model.granted_ttls[lease], self._model.inherited[term]
+        if lease not in inherited:
+            return ttl
+        # A new leader adds an election timeout, and spreads out the leases that would expire together.
+        extension = 1 + len(inherited) / MIN_SPREAD_PER_SECOND
+        return (max(ttl, inherited[lease]) if lease in self._ever_renewed else inherited[lease]) + extension

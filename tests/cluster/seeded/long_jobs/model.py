@@ -247,10 +247,15 @@ class Model:
                 case "request_delete_range":
                     response.responses.add(response_delete_range=self._delete(op.request_delete_range))
                 case "request_range":
-                    response.responses.add(response_range=_range(op.request_range, self._keys))
+                    response.responses.add(response_range=self._range_in_txn(op.request_range))
                 case "request_txn":
                     response.responses.add(response_txn=self._txn(op.request_txn))
         return response
+
+    def _range_in_txn(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+        if request.revision and not self.compacted <= request.revision <= self.revision:
+            raise RefusedError(COMPACTED if request.revision < self.compacted else FUTURE)
+        return _range(request, self.keys_at[request.revision] if request.revision else self._keys)
 
     def _compact(self, request: rpc_pb2.CompactionRequest) -> rpc_pb2.CompactionResponse:
         if not self.compacted < request.revision <= self.revision:

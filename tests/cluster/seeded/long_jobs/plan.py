@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 from typing import Any
 
 import attrs
 
 from rusd.base.sizes import SIZES, Sizes
+from rusd.store.auth.signed_tokens import SignedTokens
+from rusd.store.mvcc.page_counts import PageCounts
+
+MIN_SPREAD_PER_SECOND = 5
 
 _SMALL_SIZES = {
     "page": (2, 5, 16),
@@ -33,7 +38,7 @@ _SMALL_SIZES = {
     "many_leased_keys": (3, 20),
     "lease_shards": (2, 5),
     "spread_from_leases": (2, 6),
-    "spread_per_second": (5, 20),
+    "spread_per_second": (MIN_SPREAD_PER_SECOND, 20),
     "renewals_at_once": (1, 2, 5),
     "fragment_bytes": (300, 3000, 20_000),
     "pull_bytes": (500, 8000),
@@ -51,6 +56,22 @@ _SMALL_SIZES = {
     "piece_bytes": (300, 5000),
 }
 """The choices for each field of ``Sizes``.  A job on a few hundred keys then takes tens of steps."""
+
+_SMALL_CONSTANTS = (
+    {"store.mvcc.requests._AT_ONCE": 16},
+    {"store.mvcc.history._CHUNK_BITS": 4, "store.mvcc.history._CHUNK_MASK": 15},
+    {"store.mvcc.space._CHUNK_BITS": 4, "store.mvcc.space._CHUNK_MASK": 15, "store.mvcc.space._TOTAL": 16},
+    {"store.mvcc.store._FEW_KEYS": 2},
+    {"store.mvcc.store.PageCounts": partial(PageCounts, 1)},
+    {"store.mvcc.hashing.REMEMBERED_HASHES": 2},
+    {"store.auth.signed_tokens.SignedTokens": partial(SignedTokens, remembered=1)},
+    {"store.lease.lessor.CHECKPOINT_LIMIT": 2},
+    {"store.watch.stream.CONGESTED_ANSWERS": 1},
+    {"store.watch.stream.MAX_PROGRESS_MARKS": 1},
+    {"member.replica.transfers.NEAR_ENTRIES": 10},
+    {"server.background.leases.MAX_REVOKES_IN_FLIGHT": 2},
+)
+"""The thresholds and cache sizes that are not in ``Sizes``, by their path in ``rusd``."""
 
 _ALWAYS_SMALL = (
     "apply_records",  # a large budget would let so many writes through that the run would be slow
@@ -76,8 +97,9 @@ _OPTIONAL_CLIENTS = (
     "single",
     "ask",
     "inspect",
+    "paginate",
 )
-_RARE_CLIENTS = ("account", "alarm", "elect")
+_RARE_CLIENTS = ("account", "alarm", "elect", "misuse", "replace")
 _SESSION_CLIENTS = ("session", "renew", "renew")
 
 
@@ -89,10 +111,12 @@ class Plan:
     keys: int
     value_bytes: int
     sizes: Sizes
+    constants: dict[str, Any]
     settings: dict[str, Any]
     """Fields of :class:`rusd.Config`."""
     uses_access_control: bool
     changes_permissions: bool
+    changes_members: bool
     signs_tokens: bool
     uses_locks: bool
     computes_slowly: bool
@@ -123,7 +147,7 @@ class Plan:
 
     def __str__(self) -> str:
         return (
-            f"{self.members} members, {self.keys} keys, {self.settings}; "
+            f"{self.members} members, {self.keys} keys, {self.settings}; small {list(self.constants)}; "
             f"{', '.join(name for name, value in attrs.asdict(self).items() if value is True)}; "
             f"clients {self.clients}, steady {self.steady_clients}, stalled {self.stalled_clients}"
         )
@@ -153,6 +177,8 @@ def choose_plan(chance: random.Random) -> Plan:
     clients += [job for job in _RARE_CLIENTS if chance.random() < 0.25]
     clients += _SESSION_CLIENTS * (chance.random() < 0.5)
     sizes["lease_checkpoint_seconds"] = 1
+    changes_members = chance.random() < 0.2
+    clients += ["downgrade"] * (not changes_members and chance.random() < 0.2)  # it keeps new members out
     uses_access_control = chance.random() < 0.35
     changes_permissions = uses_access_control and chance.random() < 0.6
     keeps_history = "bulk" not in steady and chance.random() < 0.4
@@ -162,12 +188,16 @@ def choose_plan(chance: random.Random) -> Plan:
         keys=chance.randint(150, 300),
         value_bytes=value_bytes,
         sizes=Sizes(**sizes),
+        constants=dict(item for each in _SMALL_CONSTANTS if chance.random() < 0.4 for item in each.items()),
         settings={
             "snapshot_count": snapshot_count,
             "snapshot_catchup_entries": chance.choice((2, 5, 20)),
             "compaction_batch_limit": chance.choice((50, 130, 1000)),
             "compaction_sleep_interval": chance.choice((0.01, 0.04)),
             "feature_gates": {gate: chance.random() < 0.4 for gate in gates},
+            "strict_reconfig_check": chance.random() < 0.3,
+            "quota_backend_bytes": chance.choice((0, 100_000_000)),  # with this, a Txn's cost is added up
+            "downgrade_check_time": 0.5,
             "compact_hash_check_time": 1.0,
             "corrupt_check_time": chance.choice((0.0, 0.0, 0.0, 2.0)),
             "auto_compaction_retention": "2s" if not keeps_history and chance.random() < 0.3 else "0",
@@ -176,6 +206,7 @@ def choose_plan(chance: random.Random) -> Plan:
         changes_permissions=changes_permissions,
         # Each change of an account makes all signed tokens stale, so a long job might never finish.
         signs_tokens=uses_access_control and not changes_permissions and "account" not in clients,
+        changes_members=changes_members,
         uses_locks=chance.random() < 0.25,
         computes_slowly=chance.random() < 0.4,
         keeps_history=keeps_history,

@@ -25,7 +25,8 @@ def key(number: int) -> bytes:
 class Requests:
     """Generates requests on ``keys`` keys.  A value has up to ``value_bytes`` bytes of padding."""
 
-    def __init__(self, chance: random.Random, keys: int, value_bytes: int) -> None:
+    def __init__(self, chance: random.Random, keys: int, value_bytes: int, *, may_read_all: bool) -> None:
+        self._may_read_all = may_read_all
         self._random = chance
         self.keys = keys
         self._value_bytes = value_bytes
@@ -75,6 +76,8 @@ class Requests:
     def read_txn(self, revision: int) -> rpc_pb2.TxnRequest:
         """Return a transaction that only reads."""
         success, failure = ([{"request_range": self.range(0)} for _ in range(size)] for size in (3, 1))
+        if self._maybe(0.3):
+            success += [{"request_range": {"key": key(number)}} for number in self.span(MAX_PUTS)]
         return rpc_pb2.TxnRequest(compare=[self._compare(revision)], success=success, failure=failure)
 
     def _compare(self, revision: int) -> Compare:
@@ -100,6 +103,7 @@ class Requests:
                 return "KV/Put", put
             case "delete":
                 return "KV/DeleteRange", delete
+        get.revision = revision * self._maybe(0.5)
         branches = [[{"request_put": put}], [{"request_delete_range": delete}]]
         for branch in branches:
             if self._maybe(0.5):
@@ -142,8 +146,9 @@ class Requests:
 
     def watch(self, watch_id: int, start_revision: int) -> rpc_pb2.WatchCreateRequest:
         one_key = {"key": key(self._random.randrange(HOT_KEYS))}
+        rest = {"key": key(self.span().start), "range_end": b"\0"} if self._may_read_all else ALL
         return rpc_pb2.WatchCreateRequest(
-            **self._random.choice((one_key, self.bounds(self.span(15)), ALL, self.bounds(), self.bounds())),
+            **self._random.choice((one_key, self.bounds(self.span(15)), ALL, rest, self.bounds())),
             watch_id=watch_id,
             start_revision=start_revision,
             prev_kv=self._maybe(0.4),

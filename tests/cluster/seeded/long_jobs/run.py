@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -37,6 +37,7 @@ from tests.cluster.seeded.long_jobs.administration import END_ALARM
 from tests.cluster.seeded.long_jobs.clients import Client, Clients, Jobs
 from tests.cluster.seeded.long_jobs.faults import OUTAGES, MemberFaults
 from tests.cluster.seeded.long_jobs.leases import Deadlines
+from tests.cluster.seeded.long_jobs.members import Membership
 from tests.cluster.seeded.long_jobs.oracle import Oracle, require_same
 from tests.cluster.seeded.long_jobs.plan import choose_plan
 from tests.cluster.seeded.long_jobs.reach import Pairs, Reach
@@ -55,6 +56,9 @@ FAULT_SECONDS = 2.0
 MAX_STEPS = 20_000
 """A job counts as starved if it doesn't finish within this many iterations of the event loop."""
 
+CHECK_EVERY_STEPS = 199
+"""How often the members check their own invariants during the load."""
+
 MAX_ENTRIES = 20
 """A job also counts as starved if this many entries are applied while it waits to begin."""
 
@@ -64,7 +68,9 @@ _SETTINGS = {
     "bcrypt_cost": 4,
     "log_level": "warn",
 }
-_DISK_FAULT = re.compile("no space left on device|the disk was stopped", re.IGNORECASE)
+_EXPECTED_ERROR = re.compile(
+    "no space left on device|the disk was stopped|learner is not ready", re.IGNORECASE
+)
 
 
 class Result(NamedTuple):
@@ -80,7 +86,12 @@ async def run_with_long_jobs(seed: int) -> Result:
     """Play one seed.  Raises :class:`AssertionError` if a result is wrong, or a job doesn't finish."""
     world = World(seed)
     run = _Run(world)
-    with world.trace_on_failure(), run.counting_entries_that_overtake(), TemporaryDirectory() as folder:
+    with (
+        world.trace_on_failure(),
+        run.small_constants(),
+        run.counting_entries_that_overtake(),
+        TemporaryDirectory() as folder,
+    ):
         return await run.play(Path(folder))
 
 
@@ -115,6 +126,8 @@ class _Run:
                 self._deadlines.check_expiries()
                 for machine in world.members:
                     self._reach.sample(machine)
+                    if self._scheduler.steps % CHECK_EVERY_STEPS == 0 and machine.is_serving:
+                        self._check_invariants(machine)
 
             self._scheduler.before_step = before_step
             clients = Clients(world, plan, self._jobs, self._reach, model)
@@ -140,7 +153,24 @@ class _Run:
         machine.sizes = self._plan.sizes
         machine.node_class = self._oracle.node_class
         machine.after_slice = self._reach.after_slice
-        machine.apply_seconds = float if self._plan.computes_slowly else None
+        machine.apply_seconds = (lambda: 0.0) if self._plan.computes_slowly else None
+
+    def _check_invariants(self, machine: Machine) -> None:
+        context = machine.components.context
+        try:
+            context.hub.check()
+            if machine.replica.core.between_entries:
+                context.lessor.check()
+                machine.replica.core.check()
+        except AssertionError as error:
+            self._world.require(False, f"an invariant of {machine.name} is broken: {error}")
+
+    @contextmanager
+    def small_constants(self) -> Iterator[None]:
+        with ExitStack() as patches:
+            for path, value in self._plan.constants.items():
+                patches.enter_context(patch(f"rusd.{path}", value))
+            yield
 
     @contextmanager
     def counting_entries_that_overtake(self) -> Iterator[None]:
@@ -151,7 +181,7 @@ class _Run:
         wait = Replica.wait_between_entries
 
         async def counted_wait(replica: Replica) -> None:
-            # The members never change, so only a snapshot from the leader brings a configuration.
+            # A snapshot from the leader skips many entries.  It also brings a configuration.
             first, snapshots = replica.applied_index, replica.core.applied_configurations
             await wait(replica)
             entries = replica.applied_index - first
@@ -172,7 +202,7 @@ class _Run:
         async with clients.connect(machine, Client("fill")) as connection:
             await self._jobs.fill(connection)
 
-    async def _inject_faults(self) -> None:
+    async def _inject_faults(self, clients: Clients) -> None:
         world, chance = self._world, self._world.random
         async with trio.open_nursery() as nursery:
             if self._plan.changes_permissions:
@@ -185,21 +215,29 @@ class _Run:
                 if self._plan.computes_slowly and len(world.members) > 1:
                     await self._faults.elect_a_slow_member()
                 async with trio.open_nursery() as faults:
+                    if self._plan.changes_members:
+                        faults.start_soon(Membership(world, clients.unhealthy).change)
                     for _ in range(chance.choice((1, 1, 2))):
                         faults.start_soon(self._faults.play, FAULT_SECONDS)
             nursery.cancel_scope.cancel()
 
     async def _run_load(self, clients: Clients) -> None:
         world, chance, model = self._world, self._world.random, self._oracle.model
-        async with trio.open_nursery() as contenders, trio.open_nursery() as nursery:
+        contending = trio.CancelScope()
+
+        async def use_locks() -> None:
+            with contending:
+                await self._locks.use()
+
+        async with trio.open_nursery() as nursery:
             nursery.start_soon(clients.run, name="the clients' last jobs")
             if self._plan.uses_locks:
-                contenders.start_soon(self._locks.use)
-            await self._inject_faults()
+                nursery.start_soon(use_locks)
+            await self._inject_faults(clients)
             clients.may_cancel = False
             leases = {lease for lease, ttl in model.leases.items() if ttl == 1}
             async with AsyncExitStack() as outage:
-                if len(world.members) > 1:
+                if len(world.members) > 2:
                     victim = chance.choice(world.members)
                     clients.unhealthy.add(victim)
                     await outage.enter_async_context(self._faults.inject(chance.choice(OUTAGES), victim))
@@ -210,12 +248,20 @@ class _Run:
             await self._wait_for(lambda: (f"lease {each}" for each in leases & model.leases.keys()), clients)
             world.log("the load ends")
             clients.stop()
+            contending.cancel()
             # A stalled client may have to read all events of the run, through a small window.
             await self._wait_for(lambda: (task.name for task in nursery.child_tasks), clients, 3 * MAX_STEPS)
-            contenders.cancel_scope.cancel()
         await world.root.call(world.members[0], "Maintenance/Alarm", END_ALARM)
+        if self._plan.settings["feature_gates"]["LeaseCheckpoint"]:  # or the members would never be idle
+            await world.eventually("the long leases are revoked", self._revoke_long_leases)
         if self._plan.changes_permissions:
             await self._permissions.check(world.members)
+
+    async def _revoke_long_leases(self) -> bool:
+        for lease in [lease for lease, ttl in self._oracle.model.leases.items() if ttl >= 10]:
+            request = rpc_pb2.LeaseRevokeRequest(ID=lease)
+            await self._world.root.call(self._world.members[0], "Lease/LeaseRevoke", request)
+        return True
 
     # -- liveness ---------------------------------------------------------------------
 
@@ -288,9 +334,13 @@ class _Run:
         await self._wait_for(unfinished, clients)
         for machine in world.members:
             self._oracle.check_state(machine.state, machine.replica.applied_index, machine.name)
+            listed = sorted((each.id, each.is_learner) for each in machine.state.members.all())
+            require_same(
+                f"the members at {machine.name}", listed, sorted((m.id, False) for m in world.members)
+            )
             machine.components.context.hub.check()
             errors = [line for line in machine.sink.events() if line["level"] == "error"]
-            unexpected = [line for line in errors if not _DISK_FAULT.search(str(line))]
+            unexpected = [line for line in errors if not _EXPECTED_ERROR.search(str(line))]
             assert not unexpected, f"{machine.name} logged {unexpected[0]}"
         assert not model.is_called_corrupt, "a member has raised a false CORRUPT alarm"
         position = model.positions[model.index], dict(model.checkpoints)
