@@ -477,14 +477,14 @@ class WatchStream:
 
     def keep_only_next_responses(self) -> None:
         """Fall behind after as many responses as etcd keeps for a stream, if more are pending."""
-        responses, kept = 0, self._hub.sizes.buffered_revisions
-        if self.unsent <= kept or self._is_dropping():
-            return
-        for item in self._publications():
-            if responses >= kept:
-                self._open_gap(item.revision, 0)
-                return
-            responses += len(item.deliveries[self])
+        earlier, first_dropped = self.unsent, 0
+        for item in self._newest_publications():
+            earlier -= len(item.deliveries[self])
+            if earlier < self._hub.sizes.buffered_revisions:
+                break
+            first_dropped = item.revision
+        if first_dropped:
+            self._open_gap(first_dropped, 0)
 
     def fall_behind(self, revision: int = 0) -> None:
         """Drop the pending publications from ``revision`` on, and have :meth:`pull` read the history instead.
@@ -519,7 +519,7 @@ class WatchStream:
 
     def _check_pending(self) -> None:
         """Check the table at the top of this module."""
-        pending, publications = self._pending, list(self._publications())
+        pending, publications = self._pending, list(self._newest_publications())[::-1]
         assert not any(isinstance(item, Outgoing | Switch) for item in pending[1:]), "an item is not first"
         assert not any(isinstance(item, Gap) for item in pending[:-1]), "a gap is not last"
         revisions = [item.revision for item in publications]
@@ -537,7 +537,7 @@ class WatchStream:
     def _check_unsent_events_have_a_source(self) -> None:
         switching = {each for item in self._pending[:1] if isinstance(item, Switch) for each in item.watchers}
         sent_up_to = {watcher: watcher.next - 1 for watcher in self.watchers.values()}
-        for item in self._publications():
+        for item in reversed(list(self._newest_publications())):
             for watcher, _, follows in item.deliveries[self]:
                 if follows <= sent_up_to.get(watcher, -1) < item.revision:
                     sent_up_to[watcher] = item.revision
@@ -557,10 +557,10 @@ class WatchStream:
     def _is_dropping(self) -> bool:
         return bool(self._pending) and isinstance(self._pending[-1], Gap)
 
-    def _publications(self) -> Iterator[Publication]:
-        for item in self._pending:
+    def _newest_publications(self) -> Iterator[Publication]:
+        for item in reversed(self._pending):
             if isinstance(item, Outgoing):
-                yield from item.publications
+                yield from reversed(item.publications)
             elif isinstance(item, Publication):
                 yield item
 
