@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from etcdpb import rpc_pb2
+from rusd.base.tasks.signal import Signal
 from rusd.control.calls import SeenCall
 from rusd.control.connections import Origin
 from rusd.control.handlers import Injector
@@ -41,6 +42,7 @@ class RenewalStream(FaultyStream):
         self._on_single_renewal = on_single_renewal
         self._max_leases = max_leases
         self._renewals = 0
+        self._answered = Signal()
 
     @property
     def is_hindered(self) -> bool:
@@ -66,6 +68,10 @@ class RenewalStream(FaultyStream):
             raise
 
     async def _admit(self, request: Any) -> tuple[Entry, Effect | None]:
+        # A follower reads renewals ahead.  But when a fault hits one, a test expects that the earlier ones
+        # have taken effect.  The proxy, which doesn't decode requests, leaves that order to etcd.
+        while self._unanswered and isinstance(request, Request) and self.is_hindered:
+            await self._answered.wait()
         self._renewals += 1
         for lease in SeenCall(
             RENEWAL, request.encoded if isinstance(request, Request) else request
@@ -75,6 +81,10 @@ class RenewalStream(FaultyStream):
         if len(self.leases) > self._max_leases:
             self.leases.popitem(last=False)
         return await super()._admit(request)
+
+    def _record_response(self, payload: bytes) -> Entry | None:
+        self._answered.set()
+        return super()._record_response(payload)
 
 
 def renewal_streams(streams: OpenStreams) -> list[RenewalStream]:

@@ -70,7 +70,6 @@ class FaultyStream:
         self._scope = trio.CancelScope()
         self._error: StatusError | None = None
         self._unanswered: deque[Entry] = deque()
-        self._answered = Signal()
         self._latest: Entry | None = None
         self._has_noted_error = False
 
@@ -127,19 +126,9 @@ class FaultyStream:
 
     async def receive(self) -> Any:
         request = await self._requests.receive()
-        while self._unanswered and self._must_not_overtake(request):
-            await self._answered.wait()
         entry, _ = await self._admit(request)
         self._expect_response(entry, is_due=self.name != "Election/Observe")
         return request
-
-    def _must_not_overtake(self, request: Any) -> bool:
-        """Return whether a fault may hit a renewal that a follower has read ahead.
-
-        A test expects that the earlier ones have taken effect by then.  The proxy leaves their order to etcd.
-        """
-        is_proxied = isinstance(request, bytes)
-        return not is_proxied and self._injector.affects(self.name, origin_of(self._call))
 
     async def receive_rest(self, take: Callable[[Any], bool]) -> Any:
         # Don't delegate to the underlying receive_rest(), which offers a refused message again.  Each message
@@ -235,7 +224,6 @@ class FaultyStream:
         if not self._unanswered:
             return None
         entry = self._unanswered.popleft()
-        self._answered.set()
         self._timeline.answer(entry, payload)
         self._timeline.finish(entry)
         return entry

@@ -158,7 +158,8 @@ async def test_a_follower_forwards_renewals_together_and_answers_in_order(
         began = trio.current_time()
         assert await renew(follower, leases) == [100 + abs(lease) if lease % 7 else 0 for lease in leases]
         round_trips = (trio.current_time() - began) / (2 * LATENCY_SECONDS)
-        assert count // 10 <= round_trips < 5 + (1 if leader_has_batches else 2) * (count // 10 + 1)
+        # A batch takes a second call if one of its leases is gone, or if the leader has no batches.
+        assert count // 10 <= round_trips < 5 + 2 * (count // 10 + 1)
 
 
 async def test_the_checkpoints_of_a_batch_are_cleared_together(autojump_clock):
@@ -187,6 +188,14 @@ async def test_a_lease_that_awaits_its_revocation_delays_no_earlier_response(aut
                 assert [(await stream.receive()).TTL for _ in range(4)] == [101, 102, 103, 104]
             assert await leader.remaining(6) >= 105
         assert [(await stream.receive()).TTL for _ in range(3)] == [0, 105, 106]
+
+
+async def test_a_renewal_that_times_out_loses_no_earlier_response(autojump_clock):
+    async with slow_cluster() as (_, leader, follower, _):
+        await grant_all(leader, range(1, 5))
+        leader.apply_seconds = lambda: 5.0
+        await follower.put(b"backlog")
+        assert await renew(follower, [1, 2, 3, 99, 4]) == [101, 102, 103, Code.UNAVAILABLE]
 
 
 async def test_a_follower_keeps_only_the_ids_of_waiting_renewals(autojump_clock):

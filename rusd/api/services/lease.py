@@ -284,8 +284,8 @@ class LeaseService:
     async def _renew_many(self, lease_ids: list[int], auth_version: int) -> list[int]:
         """Like :meth:`renew`, for several leases.
 
-        Returns the TTLs up to a renewal that fails or has to wait, so that it doesn't delay the earlier
-        responses.  Only the first lease's error is raised.  The caller asks again for the rest.
+        This may return only the first TTLs, so that a renewal that fails or has to wait doesn't hold back the
+        earlier responses.  The caller asks again for the rest.
         """
         if len(lease_ids) == 1:
             return [await self.renew(lease_ids[0], auth_version=auth_version)]
@@ -330,10 +330,11 @@ class LeaseService:
         numbers = _unpacked(payload)
         self._check_auth_version(numbers[0])
         lease_ids = numbers[1:]
+        await self._confirm_leadership()
         # The leases that need no wait come first, because they could expire while the others wait.
         ttls = {lease_id: ttl for lease_id in lease_ids if (ttl := self._renew_nowait(lease_id))}
-        if others := [lease_id for lease_id in dict.fromkeys(lease_ids) if lease_id not in ttls]:
-            ttls |= await self._renew_unexpired(others)
+        if lease_ids[0] not in ttls:
+            ttls |= await self._renew_unexpired([each for each in lease_ids if each not in ttls])
         finished = [ttls[lease_id] for lease_id in takewhile(ttls.__contains__, lease_ids)]
         return _packed(finished or [await self._wait_until_revoked(lease_ids[0])])
 
@@ -348,17 +349,20 @@ class LeaseService:
         Returns its TTL in seconds, or 0 if there is no such lease.  Raises :class:`StatusError`, or
         :class:`NotLeaderHereError`, also while a new leader applies its backlog.  The sender then retries.
         """
+        await self._confirm_leadership()
         ttls = await self._renew_unexpired([lease_id])
         return ttls[lease_id] if ttls else await self._wait_until_revoked(lease_id)
 
+    async def _confirm_leadership(self) -> None:
+        if not (self._context.leader.is_here and self._has_timers()):
+            raise NotLeaderHereError
+        if not await self._context.replica.leadership.confirm():
+            raise errors.NOT_PRIMARY()  # so that the client tries another member
+
     async def _renew_unexpired(self, lease_ids: list[int]) -> dict[int, int]:
-        """Like :meth:`renew_here`, for several leases.  Omit those that await their revocation."""
+        """Renew leases, and return their TTLs.  Omit the expired ones that await their revocation."""
         context = self._context
         lessor = context.lessor
-        if not (context.leader.is_here and self._has_timers()):
-            raise NotLeaderHereError
-        if not await context.replica.leadership.confirm():
-            raise errors.NOT_PRIMARY()  # so that the client tries another member
         if not all(map(context.machine.leases.exists, lease_ids)):
             await context.wait_applied()  # because a grant may be committed, but not applied yet
         for lease_id in lease_ids:

@@ -16,7 +16,7 @@ T = TypeVar("T")
 class RequestBatches(Generic[T]):
     """Reads ``requests`` ahead while a batch is handled.  At most ``limit`` of them wait for the next one.
 
-    Only ``extract(request)`` is kept, because a client can make a request as large as it likes.
+    Only ``extract(request)`` is kept, because a client can pad each request up to the size limit.
     """
 
     def __init__(self, requests: Requests, limit: int, extract: Callable[[Any], T]) -> None:
