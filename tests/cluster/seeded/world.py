@@ -185,12 +185,16 @@ class World:
         """Start the server unless it is running.  If it exited without a valid reason, raise its error."""
         if machine.is_running:
             return
-        if machine.failure is not None and not self._had_to_exit(machine, machine.failure):
-            raise machine.failure
+        self.check_exit(machine)
         self.log(f"start {machine.name}")
         machine.syncs_in_thread = self.random.random() < 0.5
         machine.thread_seconds = self.disk_seconds
         await self.cluster.launch(machine.name, **self.flags(machine))
+
+    def check_exit(self, machine: Machine) -> None:
+        """Raise the error of a server that exited without a valid reason."""
+        if machine.failure is not None and not self._had_to_exit(machine, machine.failure):
+            raise machine.failure
 
     async def kill(self, machine: Machine) -> None:
         """Kill a process, or cut the machine's power."""

@@ -39,7 +39,11 @@ class AdminJobs:
         self._values = (b"%d" % number for number in itertools.count(1))
 
     async def account(self, connection: Connection) -> None:
-        """Change a user or role that no client uses, and read them back."""
+        """Change users and roles that no client uses, and read them back."""
+        for _ in range(self._random.choice((1, 4))):
+            await self._change_account(connection)
+
+    async def _change_account(self, connection: Connection) -> None:
         user, role = self._random.choice(("carol", "dave")), self._random.choice(("one", "two"))
         key, kind = self._random.choice((b"a", b"b")), self._random.randrange(3)
         permission = auth_pb2.Permission(permType=kind, key=key, range_end=self._random.choice((b"", b"c")))

@@ -49,6 +49,10 @@ class Deadlines:
     def renewed(self, lease: int, began: float) -> None:
         self._renewed_at[lease] = max(self._renewed_at[lease], began)
 
+    def may_precede_leader(self, lease: int, term: int) -> bool:
+        """Return whether ``lease`` may have existed when the leader of ``term`` started its timers."""
+        return self._granted_at[lease] <= self._world.caught_up_at.get(term, math.inf)
+
     def earliest(self, lease: int, ttl: int, term: int) -> float:
         """Return the time before which the leader of ``term`` must not let ``lease`` expire."""
         caught_up = self._world.caught_up_at.get(term, math.inf) - SAMPLE_SECONDS
@@ -190,9 +194,10 @@ class LeaseJobs:
             assert most >= response.TTL, f"lease {lease} has {response.TTL} s left, not at most {most:.2f}"
 
     def _max_ttl(self, lease: int, term: int) -> float:
-        ttl, inherited = self._model.granted_ttls[lease], self._model.inherited[term]
-        if lease not in inherited:
+        model, ttl = self._model, self._model.granted_ttls[lease]
+        if not self._deadlines.may_precede_leader(lease, term):
             return ttl
+        inherited = model.inherited[term].get(lease, ttl)
         # A new leader adds an election timeout, and spreads out the leases that would expire together.
-        extension = 1 + len(inherited) / MIN_SPREAD_PER_SECOND
-        return (max(ttl, inherited[lease]) if lease in self._ever_renewed else inherited[lease]) + extension
+        extension = 1 + max(len(each.leases) for each in model.positions.values()) / MIN_SPREAD_PER_SECOND
+        return (max(ttl, inherited) if lease in self._ever_renewed else inherited) + extension

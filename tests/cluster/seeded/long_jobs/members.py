@@ -26,6 +26,7 @@ class Membership:
         self._world = world
         self._unhealthy = unhealthy
         self._listed: MemberList = {}
+        self._has_response = False
 
     async def change(self) -> None:
         world, founders = self._world, list(self._world.members)
@@ -43,7 +44,8 @@ class Membership:
         promote = rpc_pb2.MemberPromoteRequest(ID=self._listed[url].ID)
         await self._repeat(f"promote {new.name}", promote, lambda: not self._listed[url].isLearner, new)
         update = rpc_pb2.MemberUpdateRequest(ID=promote.ID, peerURLs=[url])
-        await self._repeat(f"update {new.name}", update, lambda: new.is_serving, new)
+        self._has_response = False
+        await self._repeat(f"update {new.name}", update, lambda: self._has_response and new.is_serving, new)
         self._unhealthy.discard(new)
         if world.random.random() < 0.6:
             await self._remove(world.random.choice(founders))
@@ -56,6 +58,7 @@ class Membership:
         await world.cluster.until(lambda: machine not in world.victims)
         world.members.remove(machine)
         await world.kill(machine)
+        world.check_exit(machine)
 
     async def _repeat(
         self, what: str, request: Message, is_done: Callable[[], bool], new: Machine | None = None
@@ -73,6 +76,7 @@ class Membership:
             machine, method = world.random.choice(voters), type(request).__name__.removesuffix("Request")
             with suppress(StatusError):
                 await world.root.call(machine, f"Cluster/{method}", request, timeout=1)
+                self._has_response = True
             listing = rpc_pb2.MemberListRequest(linearizable=True)
             response = await world.root.call(machine, "Cluster/MemberList", listing, timeout=1)
             self._listed = {each.peerURLs[0]: each for each in response.members}

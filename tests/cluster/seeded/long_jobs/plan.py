@@ -65,10 +65,10 @@ _SMALL_CONSTANTS = (
     {"store.mvcc.store.PageCounts": partial(PageCounts, 1)},
     {"store.mvcc.hashing.REMEMBERED_HASHES": 2},
     {"store.auth.signed_tokens.SignedTokens": partial(SignedTokens, remembered=1)},
-    {"store.lease.lessor.CHECKPOINT_LIMIT": 2},
     {"store.watch.stream.CONGESTED_ANSWERS": 1},
     {"store.watch.stream.MAX_PROGRESS_MARKS": 1},
     {"member.replica.transfers.NEAR_ENTRIES": 10},
+    {"server.background.auto_compaction.REVISION_INTERVAL_SECONDS": 1.0},
     {"server.background.leases.MAX_REVOKES_IN_FLIGHT": 2},
 )
 """The thresholds and cache sizes that are not in ``Sizes``, by their path in ``rusd``."""
@@ -182,6 +182,7 @@ def choose_plan(chance: random.Random) -> Plan:
     uses_access_control = chance.random() < 0.35
     changes_permissions = uses_access_control and chance.random() < 0.6
     keeps_history = "bulk" not in steady and chance.random() < 0.4
+    mode, retention = chance.choice((("periodic", "2s"), ("revision", "30")))
     gates = ("LeaseCheckpoint", "CompactHashCheck", "InitialCorruptCheck")
     return Plan(
         members=chance.choices((1, 3, 5), (20, 75, 5))[0],
@@ -200,7 +201,8 @@ def choose_plan(chance: random.Random) -> Plan:
             "downgrade_check_time": 0.5,
             "compact_hash_check_time": 1.0,
             "corrupt_check_time": chance.choice((0.0, 0.0, 0.0, 2.0)),
-            "auto_compaction_retention": "2s" if not keeps_history and chance.random() < 0.3 else "0",
+            "auto_compaction_mode": mode,
+            "auto_compaction_retention": retention if not keeps_history and chance.random() < 0.4 else "0",
         },
         uses_access_control=uses_access_control,
         changes_permissions=changes_permissions,
