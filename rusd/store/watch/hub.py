@@ -8,7 +8,7 @@ Watchers that don't match cost nothing.
 Measured on two shared cores with Python 3.11 and 256-byte values:
 
 * A write that matches none of 10,000 single-key watchers and 1,000 prefix watchers costs 1.6 µs here.
-* Encoding and pulling a delivery costs 1.9 µs with 1,000 streams and 0.7 µs with one stream.
+* Encoding and pulling a delivery costs 2.1 µs with 1,000 streams and 0.8 µs with one stream.
 * An idle watcher uses 0.6 kB, or 1.2 kB with its own stream (``tests/store/watch/test_memory.py``).
 """
 
