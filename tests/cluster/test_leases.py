@@ -190,12 +190,23 @@ async def test_a_lease_that_awaits_its_revocation_delays_no_earlier_response(aut
         assert [(await stream.receive()).TTL for _ in range(3)] == [0, 105, 106]
 
 
-async def test_a_renewal_that_times_out_loses_no_earlier_response(autojump_clock):
+@pytest.mark.parametrize("has_checkpoints", [False, True])
+async def test_a_renewal_that_times_out_loses_no_earlier_response(autojump_clock, has_checkpoints):
     async with slow_cluster() as (_, leader, follower, _):
         await grant_all(leader, range(1, 5))
-        leader.apply_seconds = lambda: 5.0
-        await follower.put(b"backlog")
-        assert await renew(follower, [1, 2, 3, 99, 4]) == [101, 102, 103, Code.UNAVAILABLE]
+        await trio.sleep(25 * has_checkpoints)
+        leader.apply_seconds = lambda: 1.5
+
+        async def keep_a_backlog():
+            while True:
+                await follower.put(b"backlog")
+                await trio.sleep(1.2)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_a_backlog)
+            await trio.sleep(0.1)
+            assert await renew(follower, [1, 2, 3, 99, 4]) == [101, 102, 103, Code.UNAVAILABLE]
+            nursery.cancel_scope.cancel()
 
 
 async def test_a_follower_keeps_only_the_ids_of_waiting_renewals(autojump_clock):

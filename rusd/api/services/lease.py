@@ -334,7 +334,11 @@ class LeaseService:
         # The leases that need no wait come first, because they could expire while the others wait.
         ttls = {lease_id: ttl for lease_id in lease_ids if (ttl := self._renew_nowait(lease_id))}
         if lease_ids[0] not in ttls:
-            ttls |= await self._renew_unexpired([each for each in lease_ids if each not in ttls])
+            exists = self._context.machine.leases.exists
+            others = [each for each in lease_ids if each not in ttls]
+            if exists(lease_ids[0]):  # an unknown lease would make it wait for the backlog
+                others = list(filter(exists, others))
+            ttls |= await self._renew_unexpired(others)
         finished = [ttls[lease_id] for lease_id in takewhile(ttls.__contains__, lease_ids)]
         return _packed(finished or [await self._wait_until_revoked(lease_ids[0])])
 
