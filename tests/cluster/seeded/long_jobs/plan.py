@@ -68,7 +68,6 @@ _SMALL_CONSTANTS = (
     {"store.watch.stream.CONGESTED_ANSWERS": 1},
     {"store.watch.stream.MAX_PROGRESS_MARKS": 1},
     {"member.replica.transfers.NEAR_ENTRIES": 10},
-    {"server.background.auto_compaction.REVISION_INTERVAL_SECONDS": 1.0},
     {"server.background.leases.MAX_REVOKES_IN_FLIGHT": 2},
 )
 """The thresholds and cache sizes that are not in ``Sizes``, by their path in ``rusd``."""
@@ -184,12 +183,14 @@ def choose_plan(chance: random.Random) -> Plan:
     keeps_history = "bulk" not in steady and chance.random() < 0.4
     mode, retention = chance.choice((("periodic", "2s"), ("revision", "30")))
     gates = ("LeaseCheckpoint", "CompactHashCheck", "InitialCorruptCheck")
+    constants = dict(item for each in _SMALL_CONSTANTS if chance.random() < 0.4 for item in each.items())
+    constants["server.background.auto_compaction.RevisionSchedule.interval"] = 1.0
     return Plan(
         members=chance.choices((1, 3, 5), (20, 75, 5))[0],
         keys=chance.randint(150, 300),
         value_bytes=value_bytes,
         sizes=Sizes(**sizes),
-        constants=dict(item for each in _SMALL_CONSTANTS if chance.random() < 0.4 for item in each.items()),
+        constants=constants,
         settings={
             "snapshot_count": snapshot_count,
             "snapshot_catchup_entries": chance.choice((2, 5, 20)),
