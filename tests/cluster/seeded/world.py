@@ -225,15 +225,17 @@ class World:
 
     # -- oracles ----------------------------------------------------------------------
 
-    async def eventually(self, promise: str, holds: Callable[[], Awaitable[bool]]) -> None:
+    async def eventually(
+        self, promise: str, holds: Callable[[], Awaitable[bool]], seconds: float = RECOVERY_SECONDS
+    ) -> None:
         """Poll until ``holds`` returns True.  Raises :class:`AssertionError` if that takes too long."""
-        with trio.move_on_after(RECOVERY_SECONDS):
+        with trio.move_on_after(seconds):
             while True:
                 with suppress(StatusError):
                     if await holds():
                         return
                 await trio.sleep(0.2)
-        raise AssertionError(f"not true after {RECOVERY_SECONDS:g} s: {promise}")
+        raise AssertionError(f"not true after {seconds:g} s: {promise}")
 
 
 async def send(machine: Machine, name: str, request: Message, token: str = "", **options: Any) -> Any:

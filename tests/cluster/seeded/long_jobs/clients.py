@@ -84,8 +84,8 @@ class Jobs:
         self._requests = Requests(
             world.random, plan.keys, plan.value_bytes, may_read_all=not plan.uses_access_control
         )
-        # With access control, a compaction waits for its member's backlog before it is proposed.
-        writer = Writer(oracle, 2 if plan.uses_access_control and plan.is_saturated else 0.3)
+        # Under full load, each write may wait for a backlog before it is committed.
+        writer = Writer(oracle, 2 if plan.is_saturated else 0.3)
         self._write = writer.write
         self._leases = LeaseJobs(world, oracle, writer, self._requests, deadlines)
         self._admin = AdminJobs(world, oracle, writer)

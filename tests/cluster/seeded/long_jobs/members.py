@@ -15,8 +15,17 @@ from rusd.rpc.grpc import StatusError
 from tests.cluster.seeded.world import World
 from tests.support.cluster import Machine
 
+CHANGE_SECONDS = 120.0
+"""How long a change may take.  With small steps and full load, one snapshot can take 20 s to transfer."""
+
 MemberList = dict[str, rpc_pb2.Member]
 """The members by their peer URL."""
+
+
+def _is_voter(machine: Machine) -> bool:
+    """Return whether a member serves as a voter.  Until it applies its promotion, it refuses calls."""
+    own = machine.state.members.get(machine.id) if machine.is_serving else None
+    return own is not None and not own.is_learner
 
 
 class Membership:
@@ -45,7 +54,7 @@ class Membership:
         await self._repeat(f"promote {new.name}", promote, lambda: not self._listed[url].isLearner, new)
         update = rpc_pb2.MemberUpdateRequest(ID=promote.ID, peerURLs=[url])
         self._has_response = False
-        await self._repeat(f"update {new.name}", update, lambda: self._has_response and new.is_serving, new)
+        await self._repeat(f"update {new.name}", update, lambda: self._has_response and _is_voter(new), new)
         self._unhealthy.discard(new)
         if world.random.random() < 0.6:
             await self._remove(world.random.choice(founders))
@@ -82,4 +91,4 @@ class Membership:
             self._listed = {each.peerURLs[0]: each for each in response.members}
             return is_done()
 
-        await world.eventually(what, attempt)
+        await world.eventually(what, attempt, CHANGE_SECONDS)
