@@ -203,7 +203,11 @@ launch() {
 # Show the first errors since the member's start, and its last line.
 check_alive() {
     if up "$1"; then return; fi
-    if tail -n 1 "$dir/n$1/log" | grep -q 'data directory belongs to etcd'; then wrong_server etcd; fi
+    if tail -n 1 "$dir/n$1/log" | grep -q 'data directory belongs to etcd'; then
+        # The other new members will exit too.  Until then, the next start would take them for running.
+        for other in ${starting:-}; do within 30 gone "$other" || :; done
+        wrong_server etcd
+    fi
     warn "n$1 has exited; $dir/n$1/log has:"
     tail -c "+$(($(cat "$dir/n$1/log-start" 2>/dev/null || echo 0) + 1))" "$dir/n$1/log" | cut -c 1-500 |
         awk '{ last = $0 } !/"level":"(debug|info|warn)"/ && ++n < 4 { print; last = "" }

@@ -303,11 +303,14 @@ def test_reset_removes_only_the_files_of_the_script_and_its_members(shell: Shell
 
 def test_rusd_says_in_one_line_that_the_folder_has_the_data_of_etcd(shell: Shell) -> None:
     shell.install("curl")
-    shell.use_server(RUSD)
+    # n1 starts only after n0 has exited, as on a busy machine.
+    after_n0 = 'until grep -q "belongs to etcd" "$CHAOS_DIR/n0/log"; do sleep 0.1; done'
+    shell.use_server(f'if [ "$1" = --name=n1 ]; then {after_n0}; fi\n{RUSD}')
     shell.run("cluster.sh", "start", "2", CHAOS_SERVER=str(etcd_binary()))
     shell.run("cluster.sh", "down")
     (line,) = shell.run("cluster.sh", "start", status=2).splitlines()
     assert "has etcd's data" in line
+    assert shell.up() == []
     assert "leader: n" in shell.run("cluster.sh", "start", CHAOS_SERVER="")
 
 
