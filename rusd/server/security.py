@@ -16,8 +16,8 @@ from rusd.environment import RealDisk
 from rusd.member.storage.datadir import make_durably
 from rusd.rpc.net.certificates import HTTP2_SUITES, TlsSettings, read_file
 from rusd.rpc.net.self_signed import CERTIFICATE_FILE, KEY_FILE, make_certificate
-from rusd.rpc.net.tls import MAX_WAITING_HANDSHAKES, TlsDialer, TlsListener
-from rusd.server.listeners import StartError, connection_limit
+from rusd.rpc.net.tls import TlsDialer, TlsListener
+from rusd.server.listeners import StartError
 
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
@@ -71,23 +71,12 @@ async def prepare(
     _warn_about_unused_rules(config, clients, log, "client")
     _check_urls(config, client_urls, clients, peers)
 
-    # Clients that stall in the handshake must not use up all connection slots.
-    room = connection_limit()
-    max_waiting = MAX_WAITING_HANDSHAKES if room is None else min(MAX_WAITING_HANDSHAKES, room // 4)
-
     async def listener(
         urls: Sequence[Url], settings: TlsSettings, endpoint: str, *, check_address: bool
     ) -> TlsListener | None:
         if not any(url.is_tls for url in urls):
             return None
-        made = TlsListener(
-            settings,
-            environment,
-            log,
-            endpoint=endpoint,
-            check_address=check_address,
-            max_waiting=max_waiting,
-        )
+        made = TlsListener(settings, environment, log, endpoint=endpoint, check_address=check_address)
         try:
             await made.load()
         except OSError as error:

@@ -33,24 +33,10 @@ class ConnectionLimits:
     :mod:`rusd.rpc.net.pace`.
     """
     handshake_window: int = 64
-    """A host may be throttled once it has this many unfinished TLS handshakes; see
-    :mod:`rusd.rpc.net.admission`.
-    """
     flood_seconds: float = 0.1
-    """The time span that defines a flood of TLS handshakes.
-
-    A host with ``handshake_window`` unfinished handshakes is throttled if it opened that many connections
-    within this time.
-    """
     handshake_delay: float = 0.25
-    """The maximum interval between two handshakes of a throttled host.
-
-    A P-384 handshake takes 4 ms.  With an interval of 0.05 seconds, the throttled handshakes alone would
-    delay 0.5 % of all calls.
-    """
     max_delayed_handshakes: int = 2000
-    """The maximum number of throttled connections, across all hosts, that wait for their handshake to start.
-    """
+    """These four fields have no effect.  Earlier releases throttled TLS handshakes with them."""
     turn_frames: int = 256
     """The maximum number of HTTP/2 frames to parse from one connection before serving others."""
     receive_bytes: int = 64 * 1024
@@ -69,8 +55,9 @@ class ConnectionLimits:
     buffered_bytes: int = 512 * 1024 * 1024
     """The total memory that all connections may use for their clients; see :mod:`rusd.rpc.grpc.budget`."""
     first_bytes_timeout: float = 10.0
-    """The time allowed, after a connection's first byte, to identify its protocol or finish its TLS
-    handshake.
+    """The time allowed, after a connection's first byte, to identify its protocol.
+
+    A client has as long to finish its TLS handshake, after the server's first response.
     """
     opening_timeout: float = 10.0
     """The time allowed for the client's first SETTINGS frame, once the protocol is known."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 from typing import Protocol as Interface
@@ -24,7 +24,6 @@ from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.grpc.registry import Registry
 from rusd.rpc.grpc.request_checks import CallFilter
 from rusd.rpc.grpc.server_call import SlowCalls
-from rusd.rpc.net.admission import Admission
 from rusd.rpc.net.flusher import Flusher
 from rusd.rpc.net.grpc_connection import GrpcConnection
 from rusd.rpc.net.http import HttpHandler
@@ -83,22 +82,24 @@ class _NewConnection:
     """A connection whose protocol is still being detected.  Closing it cancels the detection."""
 
     def __init__(self, scope: trio.CancelScope) -> None:
-        self._scope = scope
+        self.scope = scope
+        self.waits_for_server = False  # for the next step of its TLS handshake
+        self.steps = 0
 
     def drain(self) -> None:
-        self._scope.cancel()
+        self.scope.cancel()
 
     def is_busy(self) -> bool:
-        return False
+        return self.waits_for_server
 
     def is_transferring(self) -> bool:
         return False
 
     def activity(self) -> int:
-        return 0
+        return self.steps
 
     def close(self) -> None:
-        self._scope.cancel()
+        self.scope.cancel()
 
 
 @frozen
@@ -164,15 +165,11 @@ class Server:
         self._newcomers = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
         # A separate poller, so that clients in mid-handshake don't wait behind newly connected ones.
         self._handshakes = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
-        self._admission = Admission(
-            self._timer.deadlines, monotonic, limits, serve=self._start, refuse=self._refuse
-        )
-        self._nursery: trio.Nursery | None = None  # runs the connection tasks; set by serve()
         self._helpers: trio.Nursery | None = None
         self._streams: Poller | None = None  # see _stream_poller
         self._accepting = trio.CancelScope()
         self._connections: dict[_Connection, None] = {}
-        self._serving = 0  # open connections, including throttled ones and those of unknown protocol
+        self._serving = 0  # open connections, including those of unknown protocol
         self._ended = Signal()  # tells drain that a connection has ended
         self._slots = slots or Slots(limits.max_connections)
         self._room = self._slots.subscribe()  # tells the accept loop that a slot is free
@@ -208,10 +205,9 @@ class Server:
                 if self._runs_poller:
                     helpers.start_soon(self._poller.run, name=f"read requests at {listener.name}")
                 async with trio.open_nursery() as connections:
-                    self._nursery = connections
                     task_status.started()
                     with self._accepting:
-                        await self._accept(listener)
+                        await self._accept(listener, connections)
                     listener.close()
                 helpers.cancel_scope.cancel()
         finally:
@@ -248,21 +244,19 @@ class Server:
 
     # -- accepting --------------------------------------------------------------------------
 
-    async def _accept(self, listener: Listener) -> None:
+    async def _accept(self, listener: Listener, connections: trio.Nursery) -> None:
         """Accept incoming connections, and start serving a few of them in each event loop iteration.
 
         With TLS, the newest connection is served first, so that a new client doesn't wait behind thousands of
-        earlier ones, most of which are likely to stall.  If the connection limit is reached and many are
-        queued, a new connection replaces the oldest queued one, whose client can retry.
+        earlier ones, which may have stalled.
         """
         monotonic = self._clock.monotonic
         slots = self._slots
         backoff = _ACCEPT_BACKOFF_SECONDS
         waiting: deque[Channel] = deque()
-        refused = 0
         try:
             while True:
-                while slots.is_full and not waiting and not self._admission.make_room():
+                while slots.is_full and not waiting:
                     await self._wait_for_room(listener)
                 try:
                     if waiting:
@@ -272,17 +266,10 @@ class Server:
                         slots.take()
                     end = monotonic() + _ACCEPTING_SECONDS
                     for _ in range(_ACCEPTED_AT_ONCE):
-                        is_full = slots.is_full
-                        if is_full and (self._tls is None or len(waiting) <= self._tls.max_waiting):
-                            break
-                        if (channel := listener.try_accept()) is None:
+                        if slots.is_full or (channel := listener.try_accept()) is None:
                             break
                         waiting.append(channel)
                         slots.take()
-                        if is_full:
-                            waiting.popleft().close()
-                            slots.give_back()
-                            refused += 1
                         if monotonic() > end:
                             break
                     backoff = _ACCEPT_BACKOFF_SECONDS
@@ -296,12 +283,11 @@ class Server:
                 for _ in range(min(self._pace.next(), len(waiting))):
                     self._serving += 1
                     channel = waiting.popleft() if self._tls is None else waiting.pop()
-                    self._admission.add(channel)
-                if refused and not waiting:
-                    self._log.warn("closed connections because too many clients connected", count=refused)
-                    refused = 0
+                    connections.start_soon(self._serve_channel, channel, name=f"connection of {channel.peer}")
         finally:
-            self._close_unserved(waiting)
+            for channel in waiting:
+                channel.close()
+                slots.give_back()
 
     async def _wait_for_room(self, listener: Listener) -> None:
         """Wait until a connection slot may be free.  If allowed, close an idle connection to free one."""
@@ -323,22 +309,6 @@ class Server:
         finally:
             self._timer.deadlines.cancel(entry)
 
-    def _close_unserved(self, waiting: deque[Channel]) -> None:
-        for channel in waiting:
-            channel.close()
-            self._slots.give_back()
-        for channel in self._admission.take_delayed():
-            self._close(channel)
-
-    def _start(self, channel: Channel) -> None:
-        assert self._nursery is not None
-        self._nursery.start_soon(self._serve_channel, channel, name=f"connection of {channel.peer}")
-
-    def _refuse(self, channel: Channel) -> None:
-        assert self._tls is not None
-        self._tls.report_refusal(channel, "too many unfinished handshakes from this host")
-        self._close(channel)
-
     async def _serve_channel(self, channel: Channel) -> None:
         """Serve one connection until it closes.  Errors don't propagate."""
         try:
@@ -348,19 +318,16 @@ class Server:
         except Exception as error:
             self._log.error("connection failed", remote_addr=channel.peer, error=error)
         finally:
-            self._close(channel)
-
-    def _close(self, channel: Channel) -> None:
-        channel.close()
-        self._serving -= 1
-        self._ended.set()
-        self._slots.give_back()
+            channel.close()
+            self._serving -= 1
+            self._ended.set()
+            self._slots.give_back()
 
     async def _serve_protocol(self, channel: Channel) -> None:
         """Detect the client's protocol, and serve the connection with it."""
-        client = None
-        with trio.CancelScope() as scope, self._listed(_NewConnection(scope)):
-            client = await self._detect_protocol(channel, scope)
+        client, new = None, _NewConnection(trio.CancelScope())
+        with new.scope, self._listed(new):
+            client = await self._detect_protocol(channel, new)
         if client is None or client.protocol is Protocol.NONE:
             return
         if client.protocol is Protocol.HTTP2 and self.registry is not None:
@@ -377,17 +344,17 @@ class Server:
                 protocol=client.protocol.value,
             )
 
-    async def _detect_protocol(self, channel: Channel, scope: trio.CancelScope) -> _Client | None:
+    async def _detect_protocol(self, channel: Channel, new: _NewConnection) -> _Client | None:
         """Detect the protocol, with a TLS handshake if needed.  Return None if the client was refused.
 
-        ``scope`` is cancelled if this takes too long.
+        ``new.scope`` is cancelled if the client takes too long.
         """
+        scope = new.scope
         protocol, first = await self._sniff(channel, partial(_wait_in_poller, self._newcomers), scope)
         if self._tls is None or protocol is Protocol.NONE:
             return _Client(protocol, channel, first)
         if protocol is Protocol.TLS:
-            with self._in_time(scope):
-                secured = await self._secure(self._tls, channel, first, scope)
+            secured = await self._secure(self._tls, channel, first, new)
             if secured is None:
                 return None
             protocol, first = await self._sniff(secured, wait_readable, scope)
@@ -409,23 +376,37 @@ class Server:
 
     @contextmanager
     def _in_time(self, scope: trio.CancelScope) -> Iterator[None]:
-        deadline = self._clock.monotonic() + self.limits.first_bytes_timeout
-        entry = self._timer.deadlines.add(deadline, scope.cancel)
+        """Cancel ``scope`` after ``first_bytes_timeout``.  A pause of this process uses up only one half."""
+        deadlines, half = self._timer.deadlines, self.limits.first_bytes_timeout / 2
+
+        def begin_second_half() -> None:
+            nonlocal entry
+            entry = deadlines.add(self._clock.monotonic() + half, scope.cancel)
+
+        entry = deadlines.add(self._clock.monotonic() + half, begin_second_half)
         try:
             yield
         finally:
-            self._timer.deadlines.cancel(entry)
+            deadlines.cancel(entry)
 
     async def _secure(
-        self, tls: TlsListener, channel: Channel, first: bytes, scope: trio.CancelScope
+        self, tls: TlsListener, channel: Channel, first: bytes, new: _NewConnection
     ) -> TlsChannel | None:
         """Perform the TLS handshake.  Return None if the client was refused."""
-        self._admission.begin_handshake(channel)
-        secured: TlsChannel | None = None
-        try:
-            secured = await tls.accept(channel, first, scope, partial(_wait_in_poller, self._handshakes))
-        finally:
-            self._admission.end_handshake(channel, succeeded=secured is not None)
+        timeout = ExitStack()
+
+        async def wait_for_client(channel: Channel) -> None:
+            if not new.steps:  # the wait for the first step, which can be long, is not the client's fault
+                timeout.enter_context(self._in_time(new.scope))
+            new.waits_for_server = False
+            new.steps += 1
+            await _wait_in_poller(self._handshakes, channel)
+            new.waits_for_server = True
+
+        new.waits_for_server = True
+        with timeout:
+            secured = await tls.accept(channel, first, new.scope, wait_for_client)
+        new.waits_for_server = False
         return secured
 
     async def _serve_grpc(self, client: _Client, registry: Registry) -> None:

@@ -33,12 +33,6 @@ HTTP1: Final = "http/1.1"
 NO_PROTOCOL_ALERT: Final = "remote error: tls: no application protocol"
 """The handshake error when the server doesn't support the client's ALPN protocol."""
 
-MAX_WAITING_HANDSHAKES: Final = 1000
-"""The maximum number of handshakes per listener that wait for their clients.
-
-The same limit applies separately to handshakes that wait for a worker thread.
-"""
-
 _MAX_PARALLEL_THREADS: Final = 4
 """The maximum number of concurrent handshake threads.  They come from the same pool as log syncs."""
 
@@ -204,7 +198,7 @@ class TlsListener:
 
     ``endpoint`` is "client" or "peer", and appears in log messages.  If ``check_address`` is true, a client's
     certificate must be valid for the address that it connects from.  By default, ``parallel_threads`` depends
-    on the number of CPUs.
+    on the number of CPUs.  ``max_waiting`` has no effect.
     """
 
     def __init__(
@@ -215,7 +209,7 @@ class TlsListener:
         *,
         endpoint: str,
         check_address: bool = False,
-        max_waiting: int = MAX_WAITING_HANDSHAKES,
+        max_waiting: int = 1000,
         parallel_threads: int | None = None,
     ) -> None:
         self._settings = settings
@@ -225,10 +219,7 @@ class TlsListener:
         self._endpoint = endpoint
         self._check_address = check_address and not settings.skip_address_check
         self._revoked = RevocationList(settings.crl_file, environment.threads) if settings.crl_file else None
-        self._steps = _Steps(environment, max_waiting, parallel_threads)
-        self.max_waiting = max_waiting
-        """The maximum number of waiting handshakes.  Beyond that, the oldest one is aborted."""
-        self._waiting: dict[trio.CancelScope, None] = {}  # handshakes waiting for their client, oldest first
+        self._steps = _Steps(environment, parallel_threads)
 
     async def load(self) -> None:
         """Load the certificates.  Raises :class:`OSError` if a file can't be used."""
@@ -244,14 +235,19 @@ class TlsListener:
         """Perform the handshake with a client.  ``first`` is the data that was already read from it.
 
         Returns the encrypted channel.  If the client is refused, logs the reason and returns None.  ``scope``
-        must enclose this call.  Either the caller or this listener cancels it if the client is too slow.
+        must enclose this call.  The caller cancels it if the client is too slow.
         """
         secured: TlsChannel | None = None
+        steps = 0
+
+        async def compute(step: Callable[[], Any]) -> Any:
+            nonlocal steps
+            steps += 1
+            return await self._steps.run(step, is_newcomer=steps == 1)
+
         try:
             secured = TlsChannel(channel, _begin(await self._credentials.context()))
-            await secured.handshake(
-                partial(self._compute, scope), first, partial(self._wait_for_client, scope, wait)
-            )
+            await secured.handshake(compute, first, wait)
             certificate = secured.session.certificate
             if certificate is not None:
                 if self._check_address:
@@ -269,24 +265,7 @@ class TlsListener:
             raise
         else:
             return secured
-        finally:
-            self._waiting.pop(scope, None)
         return None
-
-    async def _compute(self, scope: trio.CancelScope, step: Callable[[], Any]) -> Any:
-        """Run one step of a handshake in a worker thread.  ``scope`` identifies the handshake."""
-        has_answered = scope in self._waiting
-        self._waiting.pop(scope, None)
-        return await self._steps.run(step, None if has_answered else scope)
-
-    async def _wait_for_client(self, scope: trio.CancelScope, wait: WaitReadable, channel: Channel) -> None:
-        self._waiting[scope] = None
-        if len(self._waiting) > self.max_waiting:
-            # Drop the oldest, because a legitimate client responds within a round trip.
-            oldest = next(iter(self._waiting))
-            del self._waiting[oldest]
-            oldest.cancel()
-        await wait(channel)
 
     def report_refusal(self, channel: Channel, reason: str) -> None:
         """Log that a client was refused before its handshake began."""
@@ -362,38 +341,32 @@ def _begin(context: Context, host: str = "", protocol: str = "") -> Session:
 class _Steps:
     """Runs handshake steps in worker threads, a few at a time.
 
-    When thousands of clients connect simultaneously, most are likely to stall, so clients that have already
-    responded get priority.  New clients are served newest first, because the oldest may have given up.  If
-    more than ``max_newcomers`` are waiting, the oldest is cancelled.  If it reconnects, it becomes the
-    newest.
+    This is the only limit on handshakes, and it refuses no client.  Clients that have already responded get
+    priority.  New clients are served newest first, so that they don't wait behind a flood, or behind the
+    clients that gave up while the server was paused.
 
     Each thread call runs a single step.  Batching steps would save time, but their tasks would then all
     resume together and delay other clients' requests.
     """
 
-    def __init__(
-        self,
-        environment: Environment,
-        max_newcomers: int = MAX_WAITING_HANDSHAKES,
-        parallel_threads: int | None = None,
-    ) -> None:
+    def __init__(self, environment: Environment, parallel_threads: int | None = None) -> None:
         self._threads = environment.threads
         self._free = parallel_threads or _parallel_threads()
-        self._max_newcomers = max_newcomers
         self._ahead = 0  # consecutive steps of ongoing handshakes while new clients were waiting
         self._known: dict[trio.lowlevel.Task, None] = {}
-        self._newcomers: dict[trio.lowlevel.Task, trio.CancelScope] = {}
+        self._newcomers: dict[trio.lowlevel.Task, None] = {}
 
-    async def run(self, compute: Callable[[], Any], newcomer: trio.CancelScope | None = None) -> Any:
+    async def run(self, compute: Callable[[], Any], *, is_newcomer: bool = False) -> Any:
         """Run ``compute`` in a thread once one is free, and return its result.  Its exceptions propagate.
 
-        For a client's first step, pass its cancel scope as ``newcomer``.  It is cancelled if too many clients
-        are waiting.
+        Set ``is_newcomer`` for a client's first step.
         """
         if self._free:
             self._free -= 1
         else:
-            await self._wait(newcomer)
+            task = trio.lowlevel.current_task()  # _next chooses it when another step has ended
+            (self._newcomers if is_newcomer else self._known)[task] = None
+            await trio.lowlevel.wait_task_rescheduled(partial(self._abort, task))
         try:
             return await self._threads.run(compute)
         except RuntimeError as error:  # for example, the container's thread limit was reached
@@ -404,17 +377,6 @@ class _Steps:
                 self._free += 1
             else:
                 trio.lowlevel.reschedule(following)
-
-    async def _wait(self, newcomer: trio.CancelScope | None) -> None:
-        """Wait until another step has ended, and :meth:`_next` has chosen this task."""
-        task = trio.lowlevel.current_task()
-        if newcomer is None:
-            self._known[task] = None
-        else:
-            self._newcomers[task] = newcomer
-            if len(self._newcomers) > self._max_newcomers:
-                next(iter(self._newcomers.values())).cancel()
-        await trio.lowlevel.wait_task_rescheduled(partial(self._abort, task))
 
     def _next(self) -> trio.lowlevel.Task | None:
         """Dequeue and return the next task to run, or None if none is waiting."""

@@ -187,7 +187,6 @@ async def serving(
     transport: Transport | None = None,
     tls: TlsSettings | None = None,
     plain: bool = False,
-    max_waiting: int = 1000,
     threads: Threads | None = None,
     slots: Slots | None = None,
 ) -> AsyncIterator[Running]:
@@ -202,11 +201,7 @@ async def serving(
     )
     log = make_logger(sink, environment.clock, level="debug")
     flusher = Flusher()
-    listener = (
-        None
-        if tls is None
-        else TlsListener(tls, environment, log, endpoint="client", max_waiting=max_waiting)
-    )
+    listener = None if tls is None else TlsListener(tls, environment, log, endpoint="client")
     server = Server(
         registry,
         http,

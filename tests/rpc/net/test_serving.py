@@ -97,10 +97,11 @@ async def test_half_a_preface_is_disconnected_after_ten_seconds_but_silence_is_n
         silent, half = await running.connect(), await running.connect()
         half.try_send(b"PRI * HT")
         await trio.testing.wait_all_tasks_blocked()
-        clock.advance(9.9)
-        await trio.testing.wait_all_tasks_blocked()
+        for seconds in (5, 4.75):
+            clock.advance(seconds)
+            await trio.testing.wait_all_tasks_blocked()
         assert running.server.connections == 2
-        clock.advance(0.1)
+        clock.advance(0.25)
         assert await read_all(half) == b""
         await trio.testing.wait_all_tasks_blocked()
         assert silent.try_receive(1) is None

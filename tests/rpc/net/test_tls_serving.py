@@ -7,6 +7,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ from rusd.environment.memory_network import channel_pair
 from rusd.rpc.http2 import PREFACE
 from rusd.rpc.net import ConnectionLimits, HttpRequest, HttpResponse
 from rusd.rpc.net.certificates import TlsSettings
+from rusd.rpc.net.slots import Slots
 from rusd.rpc.net.tls import TlsDialer, TlsListener
 from rusd.testing import ListSink, ManualClock, make_environment
 from rusd.testing.threads import InlineThreads
@@ -191,68 +193,34 @@ async def test_replacing_certificates_makes_no_request_fail(
         nursery.cancel_scope.cancel()
 
 
-async def test_if_too_many_handshakes_stall_the_oldest_ends(
-    serve: Any, service: Any, authority: Authority, mutual: TlsSettings, alice: Issued
-) -> None:
-    async with serve(service.registry, health, tls=mutual, max_waiting=2) as running:
-        stalled = []
-        for _ in range(3):
-            stalled.append(await running.connect())
-            stalled[-1].try_send(client_hello())
-            await stalled[-1].wait_readable()
-            assert len(stalled[-1].try_receive(10000)) > 100, "the server has not answered"
-        await stalled[0].wait_readable()
-        assert stalled[0].try_receive(100) == b""
-        assert (await get(running, authority, alice)).endswith(b"GET /health")
-        for channel in stalled:
-            channel.close()
+async def test_a_handshake_times_out_only_while_its_client_is_silent(serve, service, network, mutual) -> None:
+    """The server is slow, and then paused.  It has more clients than connection slots."""
+    clock, threads, slots = ManualClock(), OneCallAtATime(), Slots(2, closes_idle=True, spares_active=True)
+
+    async def pass_time(*steps: float) -> None:
+        for seconds in steps:
+            await trio.testing.wait_all_tasks_blocked()
+            clock.advance(seconds)
+        await trio.testing.wait_all_tasks_blocked()
+
+    async with serve(
+        service.registry, health, transport=network, tls=mutual, clock=clock, threads=threads, slots=slots
+    ) as running:
+        clients = [await running.connect() for _ in range(3)]
+        for client in clients:
+            client.try_send(client_hello())
+        await pass_time(*[10] * 6)
+        assert [client.try_receive(10_000) for client in clients] == [None] * 3
+        slots.limit = 4
+        threads.allow(100)
+        await pass_time(0.25, 60, 4.5)
+        assert all(client.try_receive(100_000) for client in clients)
+        assert [client.try_receive(100) for client in clients] == [None] * 3
+        await pass_time(0.5)
+        assert [client.try_receive(100) for client in clients] == [b""] * 3
 
 
-async def test_a_host_with_many_stalled_handshakes_has_to_wait(
-    serve: Any, service: Any, mutual: TlsSettings
-) -> None:
-    limits = ConnectionLimits(handshake_window=1, max_delayed_handshakes=1)
-    clock = ManualClock()
-    async with serve(service.registry, health, tls=mutual, limits=limits, clock=clock) as running:
-        stalled = await running.connect()
-        stalled.try_send(client_hello())
-        await stalled.wait_readable()
-        late = [await running.connect() for _ in range(2)]
-        for channel in late:
-            channel.try_send(client_hello())
-        with trio.fail_after(60):
-            while not (refused := [line for line in running.sink.lines if line["msg"] == REFUSED]):
-                await trio.lowlevel.checkpoint()
-        assert [line["error"] for line in refused] == ["too many unfinished handshakes from this host"]
-        stalled.close()
-        clock.advance(limits.handshake_delay)
-        answered = 0
-        for channel in late:
-            await channel.wait_readable()
-            with contextlib.closing(channel), contextlib.suppress(ConnectionResetError):
-                answered += bool(channel.try_receive(10000))
-        assert answered == 1
-
-
-async def test_delayed_connections_make_room_in_a_full_server_and_end_with_it(
-    serve: Any, service: Any, mutual: TlsSettings
-) -> None:
-    limits = ConnectionLimits(handshake_window=1, max_connections=4)
-    async with serve(service.registry, health, tls=mutual, limits=limits, clock=ManualClock()) as running:
-        stalled = await running.connect()
-        stalled.try_send(client_hello())
-        await stalled.wait_readable()
-        late = [await running.connect() for _ in range(3)]
-        with trio.fail_after(60):
-            while not any(line["msg"] == REFUSED for line in running.sink.lines):
-                await trio.lowlevel.checkpoint()
-            assert running.server.connections == 3
-            await running.server.drain(float("inf"))
-        assert running.server.connections == 0
-        for channel in (stalled, *late):
-            channel.close()
-
-
+@cache
 def client_hello() -> bytes:
     """The first bytes of a client, which then says nothing more."""
     outgoing = ssl.MemoryBIO()
@@ -262,24 +230,11 @@ def client_hello() -> bytes:
     return outgoing.read()
 
 
-async def test_if_too_many_clients_connect_at_once_the_newest_are_served(
-    serve: Any, service: Any, mutual: TlsSettings
-) -> None:
-    """The oldest are disconnected at once, and can try again."""
-    limits = ConnectionLimits(max_connections=5)
-    async with serve(
-        service.registry, health, tls=mutual, plain=True, max_waiting=4, limits=limits, clock=ManualClock()
-    ) as running:
-        assert await ask_at_once(running, clients=10) == [False] * 5 + [True] * 5
-    (line,) = [line for line in running.sink.lines if "too many clients" in line["msg"]]
-    assert line["count"] == 5
-
-
-async def test_clients_that_connect_at_once_are_all_served_if_there_is_room(
-    serve: Any, service: Any, mutual: TlsSettings
-) -> None:
-    async with serve(service.registry, health, tls=mutual, plain=True, max_waiting=4) as running:
-        assert all(await ask_at_once(running, clients=10))
+@pytest.mark.parametrize("max_connections", [None, 5])
+async def test_clients_that_connect_at_once_are_all_served(serve, service, mutual, max_connections) -> None:
+    limits = ConnectionLimits(max_connections=max_connections)
+    async with serve(service.registry, health, tls=mutual, plain=True, limits=limits) as running:
+        assert all(await ask_at_once(running, clients=30))
 
 
 async def ask_at_once(running: Any, clients: int) -> list[bool]:
@@ -357,19 +312,12 @@ class Handshakes:
 
 @asynccontextmanager
 async def handshakes(
-    tls: TlsSettings, sink: ListSink, max_waiting: int = 100, parallel_threads: int | None = 1
+    tls: TlsSettings, sink: ListSink, parallel_threads: int | None = 1
 ) -> AsyncIterator[Handshakes]:
     threads = OneCallAtATime()
     environment = make_environment(threads=threads, log_sink=sink)
     log = make_logger(sink, environment.clock)
-    listener = TlsListener(
-        tls,
-        environment,
-        log,
-        endpoint="client",
-        max_waiting=max_waiting,
-        parallel_threads=parallel_threads,
-    )
+    listener = TlsListener(tls, environment, log, endpoint="client", parallel_threads=parallel_threads)
     threads.allow()
     await listener.load()
     async with trio.open_nursery() as nursery:
@@ -402,15 +350,14 @@ async def test_a_client_that_answers_goes_before_new_ones(mutual: TlsSettings) -
         assert await server.compute() == "d"
 
 
-async def test_if_too_many_clients_wait_for_the_server_the_oldest_is_refused(mutual: TlsSettings) -> None:
+async def test_any_number_of_clients_can_wait_for_the_server(mutual: TlsSettings) -> None:
     sink = ListSink()
-    async with handshakes(mutual, sink, max_waiting=2) as server:
-        await server.connect("abcde")
-        refused = [(line["remote-addr"], line["error"]) for line in sink.events(REFUSED)]
-        assert refused == [(name, "handshake not finished in time") for name in "bc"]
-        assert await server.compute() == "a"
-        assert await server.compute() == "e"
-        assert await server.compute() == "d"
+    async with handshakes(mutual, sink) as server:
+        await server.connect([str(number) for number in range(1100)])
+        server.threads.allow(1100)
+        await trio.testing.wait_all_tasks_blocked()
+        assert all(client.try_receive(100_000) for client in server.clients.values())
+        assert sink.events(REFUSED) == []
 
 
 async def test_a_thread_that_cannot_be_started_only_refuses_the_clients_that_need_it(
@@ -446,13 +393,17 @@ async def test_clients_that_stall_are_disconnected_and_harm_no_others(
 ) -> None:
     limits = ConnectionLimits(first_bytes_timeout=1.0)
     clock = ManualClock()
-    async with serve(service.registry, health, tls=mutual, limits=limits, clock=clock) as running:
+    async with serve(
+        service.registry, health, tls=mutual, limits=limits, clock=clock, threads=InlineThreads()
+    ) as running:
         stalled = [await running.connect() for _ in range(50)]
         for channel in stalled:
             channel.try_send(b"\x16\x03\x01\x02\x00\x01")
         assert (await get(running, authority, alice)).endswith(b"GET /health")
         await trio.testing.wait_all_tasks_blocked()  # closing a socket with unread bytes would reset it
-        clock.advance(limits.first_bytes_timeout)
+        for _ in range(2):
+            clock.advance(limits.first_bytes_timeout / 2)
+            await trio.testing.wait_all_tasks_blocked()
         for channel in stalled:
             await channel.wait_readable()
             assert channel.try_receive(100) == b""
