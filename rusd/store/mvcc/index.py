@@ -344,10 +344,14 @@ class KeyIndex:
         start, stop = self._span(key, range_end)
         keys = self._keys[start : min(stop, start + size)]
         histories: list[Any] = list(map(self._dict.get, keys))
-        newest: list[Record] = [history[-1] if type(history) is list else history for history in histories]
-        # A key that exists now has existed ever since it was created.
-        others = [record.key for record in newest if not 0 < record.create_revision <= revision]
-        count = len(keys) - len(others) + len(self._existing(others, revision))
+        count = 0
+        for history in histories:
+            record: Record | None = history[-1] if type(history) is list else history
+            # A key that exists now has existed ever since it was created.
+            if record is not None and not 0 < record.create_revision <= revision:
+                record = newest_at(history, revision)
+            if record is not None and record.version:
+                count += 1
         return count, keys[-1] + b"\x00" if start + size < stop else None
 
     def _span(self, key: bytes, range_end: bytes) -> tuple[int, int]:

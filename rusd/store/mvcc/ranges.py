@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from rusd.base.compiling import mypyc_attr
 from rusd.base.sorting import sort_by_steps
 from rusd.base.steps import CHEAP, Steps, TimeBudget, discard_steps
-from rusd.store.mvcc.index import contains
+from rusd.store.mvcc.keys import FROM_KEY
 from rusd.store.mvcc.record import Record
 from rusd.store.mvcc.requests import (
     ORDER_ASCEND,
@@ -319,15 +319,25 @@ def _growth_steps(
     allowed = 2 * store.index.width(key, range_end)
     while revisions.stop - revision <= allowed:
         changes = store.history.since(revision, sub, revisions.stop - 1, budget.page, budget.sizes)
-        marks = [change for change in changes if change.version < 2]
-        growth += sum([1 if mark.version else -1 for mark in marks if contains(key, range_end, mark.key)])
+        growth += growth_of(changes, key, range_end)
         if len(changes) < budget.page:
             return growth
         revision, sub = changes[-1].mod_revision, changes[-1].sub + 1
-        allowed -= len(changes) + 4 * len(marks)
-        if budget.spend(len(changes) / CHEAP + len(marks) / _COUNTED_PER_RECORD):
+        allowed -= len(changes)
+        if budget.spend(len(changes) / _COUNTED_PER_RECORD):
             yield
     return None
+
+
+def growth_of(changes: Sequence[Record], key: bytes, range_end: bytes) -> int:
+    """Return how many more keys ``changes`` create in a range than they delete."""
+    has_no_end = range_end == FROM_KEY
+    versions = [
+        change.version
+        for change in changes
+        if change.version < 2 and key <= change.key and (has_no_end or change.key < range_end)
+    ]
+    return versions.count(1) - versions.count(0)
 
 
 def _count_steps(store: Store, key: bytes, range_end: bytes, at: int, budget: TimeBudget) -> Steps[int]:

@@ -21,7 +21,7 @@ from rusd.base.compiling import mypyc_attr
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, discard_steps, finish
 from rusd.store.mvcc.index import PASSED_PER_RECORD, Garbage, by_key
 from rusd.store.mvcc.keys import span, take_chunks
-from rusd.store.mvcc.ranges import RangeResult, read_page, read_steps
+from rusd.store.mvcc.ranges import RangeResult, growth_of, read_page, read_steps
 from rusd.store.mvcc.record import Record, next_record, tombstone_record
 
 if TYPE_CHECKING:
@@ -165,19 +165,34 @@ class WriteTransaction:
     ) -> Steps[RangeResult]:
         """Read a range, including this transaction's unpublished changes."""
         records: list[Record] = []
-        total = 0
+        total, size = 0, limit if limit > 0 else budget.page
         start: bytes | None = key
         yield from self._sort_overlay(budget)
         while start is not None:
-            page, start = self._page(start, range_end, budget)
+            has_enough = count_only or 0 < limit <= len(records)
+            if has_enough and range_end and len(self._records) < self._store.index.width(start, range_end):
+                total += yield from self._count_steps(start, range_end, budget)
+                break
+            page, start = self._page(start, range_end, budget, size)
             total += len(page)
-            if not count_only and not 0 < limit <= len(records):
+            size = min(2 * size, budget.page)  # some of the keys may have been deleted
+            if not has_enough:
                 records += page
             if budget.left <= 0:
                 yield
         if limit > 0:
             del records[limit:]
         return RangeResult(records, total, not count_only and len(records) < total, self.view_revision)
+
+    def _count_steps(self, key: bytes, range_end: bytes, budget: TimeBudget) -> Steps[int]:
+        """Count the keys in a range without visiting them.  O(n) in this transaction's changes."""
+        count = self._store.index.count(key, range_end)
+        for start in range(0, len(self._records), budget.page):
+            changes = self._records[start : start + budget.page]
+            count += growth_of(changes, key, range_end)
+            if budget.spend(1 + len(changes) / PASSED_PER_RECORD):
+                yield
+        return count
 
     def _sort_overlay(self, budget: TimeBudget) -> Steps[None]:
         """Sort the overlay's keys.  Put-only transactions don't need this."""
@@ -196,8 +211,10 @@ class WriteTransaction:
             if budget.left <= 0:
                 yield
 
-    def _page(self, key: bytes, range_end: bytes, budget: TimeBudget) -> tuple[list[Record], bytes | None]:
-        """Read one page of a range.  Return its records and the next key, which is ``None`` at the end.
+    def _page(
+        self, key: bytes, range_end: bytes, budget: TimeBudget, size: int
+    ) -> tuple[list[Record], bytes | None]:
+        """Read up to ``size`` keys.  Return their records and the next key, which is ``None`` at the end.
 
         This sees the changes that were made before :meth:`_sort_overlay`.
         """
@@ -205,7 +222,7 @@ class WriteTransaction:
             record = self.get(key)
             budget.left -= 1
             return ([] if record is None else [record]), None
-        size = int(max(1, min(budget.left, budget.page)))
+        size = int(max(1, min(size, budget.left, budget.page)))
         page, stop = read_page(self._store, key, range_end, self.revision, size)
         budget.left -= len(page) if stop is None else max(len(page), size / PASSED_PER_RECORD)
         if self._gaps and page and not self._is_between_gaps(page[0].key, page[-1].key):
@@ -285,7 +302,7 @@ class WriteTransaction:
         yield from self._sort_overlay(turn)
         while start is not None:
             # The next page begins after the keys that are deleted here.
-            victims, start = self._page(start, range_end, turn)
+            victims, start = self._page(start, range_end, turn, turn.page)
             self._add_tombstones(victims)
             if victims and not alone:
                 self._hide(self._records[-len(victims) :])

@@ -99,3 +99,20 @@ def test_only_a_new_position_displaces_the_oldest(store):
     for revision in (1, 2, 3, 3, 3):
         counts.remember(b"l", revision, records, 10)
     assert [counts.count(records[2].key, b"l", revision) for revision in (1, 2, 3)] == [None, 8, 8]
+
+
+@pytest.mark.parametrize("options", [{"limit": 1}, {"limit": 700}, {"count_only": True}])
+@pytest.mark.parametrize("end", [b"l", b"\0", b"k0010", b"k3500"])
+def test_a_read_after_a_write_in_a_transaction_visits_only_the_keys_that_it_returns(store, options, end):
+    transaction = store.begin()
+    transaction.delete_range(b"k0002")
+    transaction.delete_range(b"k3000", b"k3010")
+    for key in (b"a", b"k0003", b"k0004", b"k3002", b"k3601", b"k3601", b"z"):
+        transaction.put(key, b"", 0)
+    transaction.delete_range(b"k3601")
+    budget = TimeBudget(BUDGET)
+    result = finish(transaction.range_steps(b"k", end, budget, **options))
+    transaction.publish()
+    expected = store.range(b"k", end, **options)
+    assert (result.records, result.count, result.more) == (expected.records, expected.count, expected.more)
+    assert BUDGET - budget.left < 40 + 2 * len(result.records)
