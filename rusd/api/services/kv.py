@@ -116,7 +116,10 @@ class KVService:
 
     def _range(self, call: Call, request: RangeRequest) -> Answer:
         store = self._store
-        since = self._check_range(call, request) if self._auth.enabled else 0
+        since = 0
+        if self._auth.enabled:
+            since = self._check_range(call, request)
+            self._auth.check_unchanged(since)  # a signed token can claim a revision in the future
         if is_plain_get(request) and not call.is_congested:  # this fast path saves 10 % per call
             return key_response(
                 self._header.at(store.current_revision), store.get(request.key, request.revision)

@@ -15,7 +15,7 @@ another call gives up (:mod:`rusd.api.services.abandoned_keys`).
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import deque
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
@@ -63,7 +63,6 @@ _NAME_COPIES = 6
 """How many copies of its name a waiting call keeps, for example in its own key and in its watcher."""
 
 _PULL_BYTES = 16 * 1024
-_REMEMBERED_GRANTS = 1024
 _ACCESS_ERRORS = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED, Code.INVALID_ARGUMENT)  # the last: no login
 
 
@@ -138,8 +137,8 @@ class Recipes:
         self._entering = trio.Semaphore(max_entering)
         self._entered_at = 0.0  # when a call last completed its entry step successfully
         self._queues: WeakValueDictionary[bytes, _Queue] = WeakValueDictionary()  # kept by the waiting calls
-        # The create revisions of the keys that most recently won a lock or election through this member.
-        self._granted: deque[int] = deque(maxlen=_REMEMBERED_GRANTS)
+        # The keys that have won a lock or election through this member, with their create revisions.
+        self._granted: OrderedDict[bytes, int] = OrderedDict()
 
     # -- requests ------------------------------------------------------------------------
 
@@ -193,7 +192,7 @@ class Recipes:
             await _cancel_if_abandoned(call)
             if call.deadline is not None and context.clock.monotonic() >= call.deadline:
                 raise deadline_exceeded()
-            self._granted.append(entry.revision)
+            self._note_grant(entry)
         except BaseException as error:
             # etcd deletes the key with the caller's token.
             is_denied = isinstance(error, StatusError) and error.code in _ACCESS_ERRORS
@@ -201,6 +200,15 @@ class Recipes:
             raise
         finally:
             abandoned.in_flight -= 1
+
+    def _note_grant(self, entry: QueueEntry) -> None:
+        """Remember that ``entry`` has won.  Check the two oldest grants, and forget those that have ended."""
+        self._granted[entry.key] = entry.revision
+        for _ in range(min(2, len(self._granted))):
+            key, revision = self._granted.popitem(last=False)
+            record = self._context.machine.store.get(key)
+            if record is not None and record.create_revision == revision:
+                self._granted[key] = revision
 
     async def enter(
         self, call: Call, entry: QueueEntry, *before: rpc_pb2.RequestOp, value: bytes | None = None
@@ -232,7 +240,7 @@ class Recipes:
         entry.revision = found.create_revision
         if value is not None and value != found.value:
             put = rpc_pb2.PutRequest(key=entry.key, value=value, lease=entry.lease, prev_kv=True)
-        elif entry.revision in self._granted:
+        elif self._granted.get(entry.key) == entry.revision:
             return True  # the holder's claim keeps the key, so a repeated call adds no revision, as in etcd
         else:
             put = rpc_pb2.PutRequest(key=entry.key, ignore_value=True, ignore_lease=True, prev_kv=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from google.protobuf.message import Message
 from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.environment.memory import MemoryDisk
 from rusd.rpc.grpc import StatusError
+from rusd.store.auth import signed_tokens
 from rusd.store.auth.store import AuthStore
 from rusd.testing import ApplyGate
 from tests.support.access import READ, READWRITE, WRITE, add_role, add_user, enable, log_in
@@ -356,8 +358,8 @@ async def test_using_a_lease_requires_write_access_to_its_keys() -> None:
                 await renewals.receive()
 
 
-@pytest.mark.full
-async def test_a_stream_outlasts_the_json_web_tokens_of_many_other_clients(tmp_path: Path) -> None:
+async def test_a_stream_outlasts_the_json_web_tokens_of_many_other_clients(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(signed_tokens, "SignedTokens", partial(signed_tokens.SignedTokens, remembered=3))
     secret = tmp_path / "secret"
     secret.write_text("s" * 32)
     async with running(bcrypt_cost=4, auth_token=f"jwt,priv-key={secret},sign-method=HS256") as etcd:
@@ -368,13 +370,26 @@ async def test_a_stream_outlasts_the_json_web_tokens_of_many_other_clients(tmp_p
         async with etcd.open("Lease/LeaseKeepAlive", **root) as renewals:
             await renewals.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
             assert (await renewals.receive()).TTL == 1000
-            for number in range(1025):  # more than the server remembers
+            for number in range(4):  # more than the server remembers
                 token = jwt.encode({"username": "root", "revision": revision, "jti": str(number)}, "s" * 32)
                 await etcd.call(
                     "KV/Range", rpc_pb2.RangeRequest(key=b"k"), metadata=[("token", token.encode())]
                 )
             await renewals.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
             assert (await renewals.receive()).TTL == 1000
+
+
+async def test_a_token_with_a_revision_in_the_future_cannot_read(tmp_path: Path) -> None:
+    secret = tmp_path / "secret"
+    secret.write_text("s" * 32)
+    async with running(bcrypt_cost=4, auth_token=f"jwt,priv-key={secret},sign-method=HS256") as etcd:
+        await enable(etcd)
+        metadata = [("token", jwt.encode({"username": "root", "revision": 1000}, "s" * 32).encode())]
+        for fields in ({}, {"range_end": b"z"}, {"serializable": True}, {"revision": 99}):
+            _, text = await etcd.refused(
+                "KV/Range", rpc_pb2.RangeRequest(key=b"k", **fields), metadata=metadata
+            )
+            assert text == "etcdserver: revision of auth store is old"
 
 
 class Checks(trio.abc.Instrument):

@@ -104,6 +104,18 @@ async def test_locks_with_other_names_are_free() -> None:
             assert (await etcd.call("Lock/Lock", LockRequest(name=name, lease=number + 1))).key
 
 
+async def test_a_holder_that_calls_again_writes_nothing_however_many_locks_were_granted_since() -> None:
+    async with running() as etcd:
+        await etcd.grant(60, 7)
+        mine = (await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=7))).key
+        for number in range(1100):
+            other = await etcd.call("Lock/Lock", LockRequest(name=b"%d" % number, lease=7))
+            if number % 20 == 0:
+                await etcd.call("Lock/Unlock", UnlockRequest(key=other.key))
+        await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=7))
+        assert (await etcd.get(mine)).kvs[0].version == 1
+
+
 async def test_a_waiter_that_gives_up_leaves_the_queue_and_wakes_no_other_waiter() -> None:
     async with running() as etcd, trio.open_nursery() as nursery:
         first, second, third = await enqueue(etcd, nursery, 3)

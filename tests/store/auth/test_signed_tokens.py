@@ -19,7 +19,7 @@ from rusd.base.logs import make_logger
 from rusd.environment import WorkerThreads
 from rusd.store.auth.signed_tokens import SignedTokens, load_keys
 from rusd.store.auth.tokens import Identity, Login, TokenOptionsError, Tokens, VerifyOnlyError, make_tokens
-from rusd.testing import ListSink, ManualClock, make_environment
+from rusd.testing import InlineThreads, ListSink, ManualClock, make_environment
 
 RSA, OTHER_RSA = rsa.generate_private_key(65537, 2048), rsa.generate_private_key(65537, 2048)
 P256, P384, P521 = (ec.generate_private_key(curve()) for curve in (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1))
@@ -210,6 +210,24 @@ async def test_only_kept_tokens_and_the_last_verified_ones_are_remembered() -> N
     assert tokens.identify(second, 1) == Identity("b", 1)
     del kept
     assert tokens.identify(second, 1) is None
+
+
+async def test_thousands_of_tokens_are_cached_until_they_expire() -> None:
+    clock, keys = ManualClock(), load_keys("HS256", b"secret", b"")
+    log = make_logger(ListSink(), clock)
+    tokens = SignedTokens("HS256", keys, 300, clock=clock, threads=InlineThreads(), log=log)
+
+    async def log_in(count: int) -> list[bytes]:
+        issued = [(await tokens.issue(Login(str(user), 1, "", 1))).encode() for user in range(count)]
+        for token in issued:
+            await tokens.verify(token, 1, no_waiting)
+        return issued
+
+    old = await log_in(2000)
+    assert all(tokens.identify(token, 1) for token in old)
+    clock.advance(301)
+    await log_in(1000)
+    assert not any(tokens.keep(token) for token in old)
 
 
 async def test_a_signature_without_its_leading_zero_is_refused() -> None:
