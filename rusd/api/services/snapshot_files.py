@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections.abc import Callable, Iterator
-from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -18,6 +17,7 @@ import trio
 
 from rusd.base.histogram import Histogram, doubling
 from rusd.base.steps import TimeBudget
+from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.timeouts import finish_by
 from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint, varint_field
 from rusd.environment import WorkerThreads
@@ -41,16 +41,27 @@ A slice takes less than a millisecond, while a busy server's other work takes se
 only one slice per iteration, a backup under load takes three times as long (benchmark "backup").
 """
 
+_CHECKS_PER_STALL = 5
+"""A stall is measured in checks, so that a pause of this member doesn't count against a client."""
+
 # SnapshotResponse
 _REMAINING, _BLOB, _VERSION = tag(2, VARINT), tag(3, LENGTH_DELIMITED), tag(4, LENGTH_DELIMITED)
+
+
+class _Transfer:
+    """A snapshot that is being sent."""
+
+    def __init__(self) -> None:
+        self.scope = trio.CancelScope()
+        self.stalled_checks: int | None = None  # None unless the transfer is waiting for its client
 
 
 class SnapshotFiles:
     """Streams snapshot files to clients.
 
     Each transfer keeps its unsent records in memory, even after a compaction, so at most ``max_files`` run at
-    a time.  Additional calls wait, and are refused after ``patience_seconds``.  A transfer is aborted if its
-    client reads nothing for half that time.  ``open_file`` has no effect.
+    a time.  Further calls wait.  While one is waiting, a transfer is aborted if its client reads nothing for
+    ``patience_seconds``.  ``open_file`` has no effect.
     """
 
     def __init__(
@@ -60,12 +71,14 @@ class SnapshotFiles:
         threads: Threads | None = None,
         *,
         max_files: int = 4,
-        patience_seconds: float = 300.0,
+        patience_seconds: float = 5.0,
     ) -> None:
         self._context = context
         self._threads = threads or WorkerThreads()
         self._max_files = max_files
-        self._slots = trio.Semaphore(max_files)
+        self._transfers: list[_Transfer] = []
+        self._first_in_line = trio.Lock()
+        self._ended = Signal()
         self._patience_seconds = patience_seconds
         self.seconds = Histogram(doubling(0.01, 17))
         """How long it took to send each snapshot."""
@@ -74,24 +87,39 @@ class SnapshotFiles:
         """Send the current state, followed by the file's SHA-256.
 
         ``check`` is called just before the state is captured, with no checkpoint in between, and may raise an
-        error to refuse the request.  Raises :class:`~rusd.rpc.grpc.StatusError` if the wait for other
-        snapshot transfers times out.
+        error to refuse the request.  Raises :class:`~rusd.rpc.grpc.StatusError` if the transfer is aborted.
         """
+        transfer = _Transfer()
+        async with self._first_in_line:
+            while len(self._transfers) >= self._max_files:
+                await self._wait_for_an_end()
+            self._transfers.append(transfer)
+        try:
+            with transfer.scope:
+                await self._send_file(transfer, responses, check)
+        finally:
+            self._transfers.remove(transfer)
+            self._ended.set()
+        if transfer.scope.cancelled_caught:
+            raise StatusError(
+                Code.UNAVAILABLE, "the client stopped reading the snapshot, and others are waiting"
+            )
+
+    async def _wait_for_an_end(self) -> None:
+        """Wait briefly for a transfer to end.  If none does, abort one that has stalled."""
         clock = self._context.clock
-        with contextlib.ExitStack() as held:
-            try:
-                deadline = clock.monotonic() + self._patience_seconds
-                await finish_by(clock, deadline, partial(self._acquire_slot, held))
-            except trio.TooSlowError:
-                text = f"etcdserver: {self._max_files} snapshots are already being sent; try again later"
-                raise StatusError(Code.RESOURCE_EXHAUSTED, text) from None
-            await self._send_file(responses, check)
+        try:
+            deadline = clock.monotonic() + self._patience_seconds / _CHECKS_PER_STALL
+            await finish_by(clock, deadline, self._ended.wait)
+        except trio.TooSlowError:
+            for transfer in self._transfers:
+                if transfer.stalled_checks is not None:
+                    transfer.stalled_checks += 1
+            slowest = max(self._transfers, key=lambda each: each.stalled_checks or 0, default=_Transfer())
+            if (slowest.stalled_checks or 0) > _CHECKS_PER_STALL:
+                slowest.scope.cancel()
 
-    async def _acquire_slot(self, held: contextlib.ExitStack) -> None:
-        await self._slots.acquire()
-        held.callback(self._slots.release)
-
-    async def _send_file(self, responses: Responses, check: Callable[[], None]) -> None:
+    async def _send_file(self, transfer: _Transfer, responses: Responses, check: Callable[[], None]) -> None:
         context = self._context
         replica, machine, work = context.replica, context.machine, context.work
         started = context.clock.monotonic()
@@ -125,55 +153,35 @@ class SnapshotFiles:
             about = {"total_bytes": size, "storage_version": version}
             context.log.info("sending database snapshot to client", **about)
             with replica.delays.transfer(size):
-                await self._send_pages(contents, meta_pages, size, version, responses)
+                await self._send_pages(transfer, contents, _Blobs(meta_pages, size, version), responses)
         took = context.clock.monotonic() - started
         self.seconds.observe(took)
         context.log.info("successfully sent database snapshot to client", **about, took=f"{took:.6f}s")
 
     async def _send_pages(
-        self, contents: Contents, meta_pages: bytes, size: int, version: str, responses: Responses
+        self, transfer: _Transfer, contents: Contents, blobs: _Blobs, responses: Responses
     ) -> None:
         from rusd.etcd_files.bbolt import Writer
 
-        clock, work, patience = self._context.clock, self._context.work, self._patience_seconds
-        writer, budget, blobs = Writer(), TimeBudget(0, work.sizes), _Blobs(meta_pages, size, version)
+        work, writer = self._context.work, Writer()
+        budget = TimeBudget(0, work.sizes)
         steps = contents.write_steps(writer, budget)
-
-        unsent: Iterator[bytes] = iter(())
         is_written = False
-
-        async def send_for_a_while() -> bool:
-            """Send more of the file, and return whether it is complete.
-
-            Several steps share one deadline, because setting one per step would be too slow.
-            """
-            nonlocal unsent, is_written
-            stop = clock.monotonic() + patience / 1000
-            while clock.monotonic() <= stop:
-                has_room = False  # once the client has taken the previous pages, all of these are queued
-                for message in unsent:
-                    has_room = has_room or responses.writable
-                    if has_room:
-                        responses.send_nowait(message)
-                        continue
+        while not is_written:
+            async with work.turn():
+                budget.left = _SLICES_PER_ITERATION * budget.sizes.turn_records
+                is_written = next(steps, True) is True
+            if is_written and writer.finish() != blobs.meta_pages:
+                raise AssertionError("the snapshot differs from its dry run")
+            has_room = False  # once the client has taken the previous pages, all of these are queued
+            for message in blobs.messages(writer.take(), is_end=is_written):
+                has_room = has_room or responses.writable
+                if has_room:
+                    responses.send_nowait(message)
+                else:
+                    transfer.stalled_checks = 0
                     await responses.send(message)
-                    if clock.monotonic() > stop:
-                        return False
-                if is_written:
-                    return True
-                async with work.turn():
-                    budget.left = _SLICES_PER_ITERATION * budget.sizes.turn_records
-                    is_written = next(steps, True) is True
-                if is_written and writer.finish() != meta_pages:
-                    raise AssertionError("the snapshot differs from its dry run")
-                unsent = blobs.messages(writer.take(), is_end=is_written)
-            return False
-
-        try:
-            while not await finish_by(clock, clock.monotonic() + patience / 2, send_for_a_while):
-                pass
-        except trio.TooSlowError:
-            raise StatusError(Code.UNAVAILABLE, "the client stopped reading the snapshot") from None
+                    transfer.stalled_checks = None
 
 
 class _Blobs:
@@ -183,6 +191,7 @@ class _Blobs:
     """
 
     def __init__(self, meta_pages: bytes, size: int, version: str) -> None:
+        self.meta_pages = meta_pages
         self.remaining = size
         self._end = length_delimited(_VERSION, version.encode()) if version else b""
         self._digest = hashlib.sha256()

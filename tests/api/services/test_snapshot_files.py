@@ -143,7 +143,7 @@ async def test_many_clients_take_turns() -> None:
             await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_clients_that_do_not_read_cannot_exhaust_memory() -> None:
+async def test_a_client_that_does_not_read_loses_its_transfer_only_if_another_one_is_waiting() -> None:
     class Stalled:
         writable = False
 
@@ -162,21 +162,23 @@ async def test_clients_that_do_not_read_cannot_exhaust_memory() -> None:
 
     async with running() as etcd, trio.open_nursery() as nursery:
         files = SnapshotFiles(etcd.server.components.context, max_files=1)
-        first, second, third = clients = Stalled(), Stalled(), Stalled()
-        for client in clients:
-            nursery.start_soon(client.ask, files)
-            await first.is_served.wait()
-            await trio.testing.wait_all_tasks_blocked()
+        first, second = Stalled(), Stalled()
+        nursery.start_soon(first.ask, files)
+        await first.is_served.wait()
+        await etcd.pass_time(1000)
+        nursery.start_soon(second.ask, files)
+        await trio.testing.wait_all_tasks_blocked()
+        for seconds in (60, 1, 1, 1, 1):  # a pause of the member counts as one check
+            await etcd.pass_time(seconds)
+        assert not first.error
         assert not second.is_served.is_set()
-        await etcd.pass_time(151)
+        await etcd.pass_time(1)
         await second.is_served.wait()
         assert "stopped reading" in first.error
-        await etcd.pass_time(149.5)
-        assert "snapshots are already being sent" in third.error
         nursery.cancel_scope.cancel()
 
 
-async def test_a_slow_client_that_keeps_reading_gets_one_message_at_a_time() -> None:
+async def test_a_slow_client_that_keeps_reading_keeps_its_transfer_while_another_one_waits() -> None:
     class Slow:
         writable = False  # and it has no send_nowait
 
@@ -189,6 +191,9 @@ async def test_a_slow_client_that_keeps_reading_gets_one_message_at_a_time() -> 
         for _ in range(6):
             await etcd.put(b"k", bytes(1_000_000))
         # All messages together take about twice as long as the client may pause.
-        files = SnapshotFiles(etcd.server.components.context, patience_seconds=2)
-        await files.send(Slow())  # type: ignore[arg-type]
-    assert hashlib.sha256(b"".join(blobs[:-1])).digest() == blobs[-1]
+        files = SnapshotFiles(etcd.server.components.context, max_files=1, patience_seconds=1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(files.send, Slow())
+            nursery.start_soon(files.send, Slow())
+    first, second = blobs[: len(blobs) // 2], blobs[len(blobs) // 2 :]
+    assert hashlib.sha256(b"".join(first[:-1])).digest() == first[-1] == second[-1]
