@@ -16,9 +16,6 @@ And these entries must meet two more conditions:
 Large values don't count towards this size while they are still in the state.  A snapshot would write them
 again, and would neither free space nor load faster.
 
-When the writes pause, a snapshot delays no client, so a quarter of both sizes is enough.  A server that has
-been loaded with data then restarts quickly.
-
 A few large entries can fill the disk too.  So whatever their number, a snapshot is also written when their
 total size reaches both ``max_log_bytes`` and twice the size of the state.  Such a snapshot adds at most half
 to the bytes written, and a state that only grows never gets one.
@@ -62,11 +59,6 @@ if TYPE_CHECKING:
 
 RETRY_SECONDS = 10.0
 """How long to wait before retrying a failed snapshot."""
-
-IDLE_SECONDS = 10.0
-"""The writes have paused if the log doesn't grow for this long."""
-
-_IDLE_DIVISOR = 4
 
 MAX_REST_SECONDS = 0.02
 """The maximum pause between snapshot chunks.
@@ -208,8 +200,6 @@ class Snapshotter:
         self._must_prune = False  # whether a snapshot from the leader has made the other files obsolete
         self._threads = threads or WorkerThreads()
         self._due = Signal()
-        self._awaits_pause = False  # if so, a write wakes run() only if a snapshot is due at once
-        self._idle_at = -1  # the writes have paused while ``log_bytes_written`` has this value
         self.writing = trio.Lock()
         """Held while a snapshot file is written, so that only one file is written at a time."""
         self._next_shrinking = _Shrinking()
@@ -222,7 +212,7 @@ class Snapshotter:
 
     def entries_applied(self) -> None:
         """Called after entries have been applied.  Wakes :meth:`run` if a snapshot is due."""
-        if self._is_due(1 if self._awaits_pause else _IDLE_DIVISOR):
+        if self._is_due():
             self._due.set()
 
     def shrink(self) -> Awaitable[None]:
@@ -242,10 +232,7 @@ class Snapshotter:
                 await self._prune()
             if self._next_shrinking.wanted.is_set():
                 await self._shrink()
-            is_idle = self._replica.log_bytes_written == self._idle_at
-            if not self._is_due(_IDLE_DIVISOR if is_idle else 1):
-                if self._is_due(_IDLE_DIVISOR):
-                    await self._wait_for_pause()
+            if not self._is_due():
                 continue
             try:
                 await self.take()
@@ -255,16 +242,6 @@ class Snapshotter:
                 with contextlib.suppress(trio.TooSlowError):
                     await finish_by(self._clock, retry, self._next_shrinking.wanted.wait)
                 self._due.set()
-
-    async def _wait_for_pause(self) -> None:
-        """Wait for :data:`IDLE_SECONDS`, unless there is other work.  Then have :meth:`run` check again."""
-        written, self._awaits_pause = self._replica.log_bytes_written, True
-        try:
-            await finish_by(self._clock, self._clock.monotonic() + IDLE_SECONDS, self._due.wait)
-        except trio.TooSlowError:
-            self._idle_at = written
-        self._awaits_pause = False
-        self._due.set()
 
     async def _prune(self) -> None:
         async with self.writing:
@@ -403,8 +380,9 @@ class Snapshotter:
         self._newest = SnapshotName(index, term)
         self._last_index, self._last = index, sizes
         self._log.info("saved snapshot", snapshot_index=index, snapshot_bytes=writer.bytes_written)
+        self._log.info("saved snapshot to disk", snapshot_index=index)  # etcd 3.7's wording
 
-    def _is_due(self, divisor: int = 1) -> bool:
+    def _is_due(self) -> bool:
         entries = self._replica.core.applied_index - self._last_index
         logged = self._replica.log_bytes_written - self._last.log
         if entries > 0 and logged >= self._work.sizes.max_log_bytes and logged >= 2 * self._state_bytes():
@@ -412,14 +390,12 @@ class Snapshotter:
         if self._only_count:
             return entries > self._snapshot_count
         last = self._last
-        if logged < self._work.sizes.min_log_bytes // divisor:
+        if logged < self._work.sizes.min_log_bytes:
             return False
         if max(entries, self._changes() - last.changes) <= self._snapshot_count:
             return False
         state_bytes = self._state_bytes()
-        minimum = max(self._work.sizes.min_log_bytes, state_bytes // 2) // divisor
-        if logged < minimum:
-            return False
+        minimum = max(self._work.sizes.min_log_bytes, state_bytes // 2)
         in_large_values = min(self._large_put_bytes() - last.large_puts, state_bytes - last.state)
         return logged - max(0, in_large_values) >= minimum
 

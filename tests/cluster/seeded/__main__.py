@@ -29,6 +29,7 @@ MIN_SEEDS_FOR_REACH = 1000
 
 def attempt(run: Callable[..., Any], seed: int, *, shows_trace: bool) -> Result | str | None:
     """Play one seed.  Return the text of its error, or else the result if it is a run of long jobs."""
+    gc.collect()  # the previous seed's servers, which the tuned collector would keep for a long time
     try:
         result = play(run, seed)
     except Exception as error:

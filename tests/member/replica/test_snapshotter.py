@@ -22,7 +22,7 @@ from etcdpb.rpc_pb2 import (
 from rusd.base.sizes import Sizes
 from rusd.environment import WorkerThreads
 from rusd.member.replica import SyncPolicy, snapshotter
-from rusd.member.replica.snapshotter import IDLE_SECONDS, RETRY_SECONDS
+from rusd.member.replica.snapshotter import RETRY_SECONDS
 from rusd.member.storage import WalFailedError
 from rusd.member.storage.snapshot import SnapshotWriter
 from rusd.rpc.grpc import StatusError
@@ -423,17 +423,20 @@ async def test_each_put_of_a_transaction_counts_unless_the_count_is_small(count,
         assert bool(await settled_files(etcd, disk)) == is_due
 
 
-@pytest.mark.parametrize(("min_log_bytes", "is_due"), [(30_000, True), (100_000, False)])
-async def test_a_shorter_log_causes_a_snapshot_when_the_writes_pause(autojump_clock, min_log_bytes, is_due):
-    async with running_cluster("a", snapshot_count=20, prepare=sized(min_log_bytes)) as cluster:
+async def test_bursts_of_changes_cause_a_snapshot_only_when_they_add_up_to_half_the_state(autojump_clock):
+    async with running_cluster("a", snapshot_count=20, prepare=sized(1000)) as cluster:
         machine = cluster["a"]
-        await put_in_one_txn(machine, 90)
-        for _ in range(8):
-            await trio.sleep(IDLE_SECONDS / 2)
-            await machine.put(b"k")
-        assert not machine.sink.events("saved snapshot")
-        await trio.sleep(5 * IDLE_SECONDS)
-        assert len(machine.sink.events("saved snapshot")) == is_due
+        await put_in_one_txn(machine, 128)
+        counts = []
+        for _ in range(5):
+            await trio.sleep(30)
+            counts.append(len(machine.sink.events("saved snapshot to disk")))
+            await put_in_one_txn(machine, 24)
+            await machine.call(
+                "KV/Compact", CompactionRequest(revision=await machine.put(b"k"), physical=True)
+            )
+        assert counts[:3] == [1, 1, 1]
+        assert counts[-1] == 2
 
 
 def sized(min_log_bytes: int):

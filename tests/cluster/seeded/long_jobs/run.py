@@ -25,7 +25,6 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.member.replica import Replica
-from rusd.member.replica.snapshotter import IDLE_SECONDS
 from rusd.member.storage import SnapshotMarker
 from rusd.rpc.grpc import StatusError
 from rusd.server.bootstrap.creating import create_member, replay
@@ -133,8 +132,6 @@ class _Run:
             clients = Clients(world, plan, self._jobs, self._reach, model)
             await self._set_up(clients)
             await self._run_load(clients)
-            if plan.snapshots_by_size:
-                await trio.sleep(2 * IDLE_SECONDS)  # the restart below may then load a snapshot of this pause
             await self._check_members(clients)
             world.log("power loss at all members")
             for machine in world.members:
