@@ -40,6 +40,7 @@ something different than in etcd."""
 
 LABELS = {
     "alarm_type": "`NOSPACE` or `CORRUPT`",
+    "client_api_version": "the version that the client states, such as `3.5`, or `unknown`",
     "cluster_version": "a version such as `3.7`",
     "code": "the HTTP status of the response",
     "From": "the id of the sending member, in hexadecimal",
@@ -58,7 +59,7 @@ LABELS = {
     "status": "`success` or `error`",
     "success": "`true`, or `false` if the request failed",
     "To": "the id of the receiving member, in hexadecimal",
-    "type": "`livez` or `readyz` for a health check; otherwise the kind of request, such as `Put`",
+    "type": "`livez` or `readyz` for a health check; otherwise the kind of request, such as `Put` or `unary`",
     "version": "always `v3`, the version of the API",
 }
 
@@ -98,14 +99,7 @@ MISSING = (
     (code("etcd_debugging_server_watch_send_loop_*"), "rusd has no such loop."),
     (code("etcd_debugging_store_*"), "They describe etcd's v2 store."),
     (code("etcd_grpc_proxy_*"), "Only `etcd grpc-proxy` uses them."),
-    (
-        code("etcd_server_client_requests_total"),
-        "rusd does not count by the client's version. Use `grpc_server_started_total`.",
-    ),
-    (
-        code("etcd_server_range_duration_seconds", "etcd_server_request_duration_seconds"),
-        "They need `--metrics=extensive`.",
-    ),
+    (code("etcd_server_request_duration_seconds"), "It needs `--metrics=extensive`."),
 )
 """The metrics that a new etcd server has and a new rusd server doesn't.  A test checks the list."""
 
@@ -128,7 +122,7 @@ def _parts() -> Iterator[str]:
     histograms = sorted(name for name, metric in METRICS.items() if metric.kind == HISTOGRAM)
     yield table(("histogram", "limits"), [(code(it), _limits(BUCKETS[it])) for it in histograms], "terms")
     yield "## Which metrics exist"
-    yield "A new etcd server has 131 metrics. A new rusd server has 82 of them. These are missing:"
+    yield "A new etcd server has 131 metrics. A new rusd server has 84 of them. These are missing:"
     yield table(("missing", "reason"), MISSING, "terms")
 
 

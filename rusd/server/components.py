@@ -36,7 +36,7 @@ from rusd.api.gateway import (
 )
 from rusd.api.gateway.clean_paths import CleanPaths
 from rusd.api.gateway.routes import MAX_VALUES, OPEN_BODY_PATHS, VALUE_BYTES
-from rusd.api.metrics.histograms import call_histograms
+from rusd.api.metrics.histograms import time_calls
 from rusd.api.services import Context, HeaderWriter, Limits, Quota, Services
 from rusd.api.services import errors as api_errors
 from rusd.api.services.access import Access
@@ -67,7 +67,7 @@ from rusd.server.crash_points import MachineWithCrashPoints
 from rusd.server.listeners import StartError
 from rusd.server.logins import Logins
 from rusd.server.observer import ApplyFollower, ServerObserver
-from rusd.server.slow_requests import log_slow_calls, time_calls
+from rusd.server.slow_requests import log_slow_calls
 from rusd.server.timed_machine import TimedMachine
 from rusd.store.auth.passwords import Passwords
 from rusd.store.auth.tokens import TokenOptionsError, make_tokens
@@ -196,10 +196,7 @@ def build(inputs: Inputs) -> Components:
         limit=config.warning_unary_request_duration,
         read_limit=config.warning_apply_duration,
     )
-    call_seconds = None
-    if config.metrics == "extensive":
-        call_seconds = call_histograms(registry)
-        slow_calls = time_calls(call_seconds, slow_calls)
+    time_calls(registry, is_extensive=config.metrics == "extensive")
     metrics = Metrics(
         MetricSources(
             config=config,
@@ -213,7 +210,6 @@ def build(inputs: Inputs) -> Components:
             transfers=replication.transfers,
             slow_applies=lambda: replication.timed_machine.slow,
             apply_seconds=replication.timed_machine.seconds,
-            call_seconds=call_seconds,
         )
     )
     client_servers, gateway_calls = _build_client_servers(

@@ -26,7 +26,6 @@ from rusd.store.mvcc.requests import RangeRequest, Request, TxnRequest, WideTxn,
 from rusd.store.state import RequestKind
 
 if TYPE_CHECKING:
-    from rusd.api.metrics.histograms import CallSeconds
     from rusd.base.logs import Logger
     from rusd.environment import Clock
     from rusd.store.state.proposal import AnyRequest
@@ -133,17 +132,6 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
     follow_level()
     log.on_level_change(follow_level)
     return slow_calls
-
-
-def time_calls(histograms: CallSeconds, slow_calls: SlowCalls) -> SlowCalls:
-    """Wrap ``slow_calls`` so that it also records the duration of every unary call in ``histograms``."""
-
-    def report(call: TimedCall, seconds: float, size: int, encoded: bytes) -> None:
-        histograms[call.path, size > 0].observe(seconds)
-        if seconds > slow_calls.limit:
-            slow_calls.report(call, seconds, size, encoded)
-
-    return SlowCalls(-1.0, report)
 
 
 def _prefix_of_read(request: object) -> str:

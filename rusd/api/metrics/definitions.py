@@ -140,6 +140,12 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             "a watch, is one call.",
             _METHOD,
         ),
+        "etcd_server_client_requests_total": Metric(
+            COUNTER,
+            "Client gRPC calls that have started, by the API version that the client states in the header "
+            "client-api-version. The type is unary or stream.",
+            "client_api_version type",
+        ),
         "grpc_server_handled_total": Metric(
             COUNTER,
             "Client gRPC calls that have completed, by status. Requests to the JSON gateway count too.",
@@ -169,7 +175,6 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             HISTOGRAM,
             "How long Range calls took, including the wait for the leader to confirm a linearizable read.",
             "success",
-            only=_EXTENSIVE,
         ),
     },
     "Keys": {

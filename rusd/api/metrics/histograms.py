@@ -31,9 +31,6 @@ RANGE_SECONDS = doubling(0.0001, 20)
 CALL_SECONDS = sorted({*HANDLING_SECONDS, *REQUEST_SECONDS, *RANGE_SECONDS})
 """The bucket bounds of the three histograms above, combined so that each call is recorded only once."""
 
-CallSeconds = Mapping[tuple[str, bool], Histogram]
-"""How long unary calls took, by path and by whether they succeeded."""
-
 _RANGE = "/etcdserverpb.KV/Range"
 
 Histograms = Iterator[tuple[str, str, Mapping[str, Histogram]]]
@@ -42,14 +39,11 @@ Histograms = Iterator[tuple[str, str, Mapping[str, Histogram]]]
 _Values = Iterator[tuple[str, Mapping[str, Histogram]]]
 
 
-def call_histograms(registry: Registry) -> CallSeconds:
-    """Return the histograms that ``--metrics=extensive`` needs: two for each unary method."""
-    return {
-        (method.path, succeeded): Histogram(CALL_SECONDS)
-        for method in registry.methods.values()
-        if method.kind in (HandlerKind.INLINE, HandlerKind.TASK)
-        for succeeded in (True, False)
-    }
+def time_calls(registry: Registry, *, is_extensive: bool) -> None:
+    """Have the durations of Range calls recorded, or of all unary calls if ``is_extensive`` is true."""
+    for method in registry.methods.values():
+        if method.path == _RANGE or (is_extensive and method_kind(method) == "unary"):
+            method.counts.seconds = (Histogram(CALL_SECONDS), Histogram(CALL_SECONDS))
 
 
 def histograms(sources: MetricSources) -> Histograms:
@@ -69,8 +63,7 @@ def _values(sources: MetricSources) -> _Values:
         },
     )
     yield from _peers(sources)
-    if sources.call_seconds is not None:
-        yield from _calls(sources.call_seconds)
+    yield from _calls(sources.registry, is_extensive=sources.config.metrics == "extensive")
 
 
 def _single(sources: MetricSources) -> Iterator[tuple[str, Histogram]]:
@@ -114,21 +107,22 @@ def _peers(sources: MetricSources) -> _Values:
     )
 
 
-def _calls(call_seconds: CallSeconds) -> _Values:
+def _calls(registry: Registry, *, is_extensive: bool) -> _Values:
     """Yield the durations of unary calls as three metrics with different buckets."""
     handling: defaultdict[str, Histogram] = defaultdict(lambda: Histogram(HANDLING_SECONDS))
     requests: dict[str, Histogram] = {}
     ranges: dict[str, Histogram] = {}
-    for (path, succeeded), histogram in call_seconds.items():
-        handling[method_labels(path, "unary")].add(histogram)
-        success = f'success="{str(succeeded).lower()}"'
-        request = _request_type(path)
-        if request and any(histogram.counts):
-            requests[f'{success},type="{request}"'] = _with_limits(REQUEST_SECONDS, histogram)
-        if path == _RANGE:
-            ranges[success] = _with_limits(RANGE_SECONDS, histogram)
-    yield "grpc_server_handling_seconds", handling
-    yield "etcd_server_request_duration_seconds", requests
+    for method in registry.methods.values():
+        for succeeded, histogram in zip(("false", "true"), method.counts.seconds or (), strict=False):
+            handling[method_labels(method.path, "unary")].add(histogram)
+            success, request = f'success="{succeeded}"', _request_type(method.path)
+            if request and any(histogram.counts):
+                requests[f'{success},type="{request}"'] = _with_limits(REQUEST_SECONDS, histogram)
+            if method.path == _RANGE:
+                ranges[success] = _with_limits(RANGE_SECONDS, histogram)
+    if is_extensive:
+        yield "grpc_server_handling_seconds", handling
+        yield "etcd_server_request_duration_seconds", requests
     yield "etcd_server_range_duration_seconds", ranges
 
 

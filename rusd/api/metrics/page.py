@@ -9,12 +9,13 @@ of etcd's counters don't have that suffix.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Protocol
 
 from rusd.api.metrics.definitions import METRICS
-from rusd.api.metrics.histograms import CallSeconds, histograms, method_kind, method_labels
+from rusd.api.metrics.histograms import histograms, method_kind, method_labels
 from rusd.api.responses import method_not_allowed
 from rusd.base.values import frozen
 from rusd.config.gates import GATES, STAGES
@@ -59,7 +60,6 @@ class MetricSources:
     """The server components that metrics are read from.
 
     ``apply_seconds`` holds the durations of applied requests, keyed by request kind and success.
-    ``call_seconds`` is ``None`` without ``--metrics=extensive``.
     """
 
     config: Config
@@ -73,7 +73,6 @@ class MetricSources:
     transfers: SnapshotTransfers
     slow_applies: Callable[[], int]
     apply_seconds: Mapping[tuple[RequestKind, bool], Histogram]
-    call_seconds: CallSeconds | None
 
 
 class Metrics:
@@ -111,6 +110,7 @@ class Metrics:
         yield from self._state()
         yield from self._cluster()
         yield from _calls(self.sources.registry.methods.values())
+        yield "etcd_server_client_requests_total", _calls_by_version(self.sources.registry.methods.values())
         yield from _process()
         yield "promhttp_metric_handler_requests_in_flight", {"": 1}
         yield (
@@ -298,6 +298,18 @@ def _calls(methods: Iterable[Method]) -> Iterator[tuple[str, Samples]]:
         {"": sum(counts.received_bytes for _, counts in counted)},
     )
     yield "etcd_network_client_grpc_sent_bytes_total", {"": sum(counts.sent_bytes for _, counts in counted)}
+
+
+def _calls_by_version(methods: Iterable[Method]) -> Samples:
+    samples: Counter[str] = Counter()
+    for method in methods:
+        kind, versions = "unary" if method_kind(method) == "unary" else "stream", method.counts.versions
+        for version, count in (
+            *versions.items(),
+            (b"unknown", method.counts.started - sum(versions.values())),
+        ):
+            samples[f'client_api_version="{version.decode()}",type="{kind}"'] += count
+    return samples
 
 
 def _process() -> Iterator[tuple[str, Samples]]:

@@ -5,12 +5,14 @@ A registry is populated once, when the server is built, and is read-only afterwa
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from enum import Enum
-from typing import Any
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from rusd.base.histogram import Histogram
 from rusd.rpc.grpc.call import Call, Feed, LongAnswer, PendingAnswer, Requests, Responses, Shortcut
 from rusd.rpc.grpc.quote import quote
 from rusd.rpc.grpc.status import Code, StatusError
@@ -33,14 +35,29 @@ TaskHandler = Callable[[Call, Any], Awaitable[bytes]]
 StreamHandler = Callable[[Call, Requests, Responses], Awaitable[None]]
 FeedHandler = Callable[[Call, Callable[[StatusError], None]], Feed]
 
+_VERSION: Final = re.compile(rb"[\w.+-]{1,32}")
+_MAX_VERSIONS: Final = 16
+"""The number of client versions that are counted separately.  Further ones count as unknown."""
+
 
 class CallCounts:
     """Call and message counters for one method, which are exported as metrics.
 
     ``ended`` holds the number of finished calls for each status code.  The byte counters count message bytes.
+    ``versions`` counts the calls that state their client's API version.  If a unary method's calls are timed,
+    ``seconds`` has the durations of the failed and of the successful ones.
     """
 
-    __slots__ = ("ended", "received", "received_bytes", "sent", "sent_bytes", "started")
+    __slots__ = (
+        "ended",
+        "received",
+        "received_bytes",
+        "seconds",
+        "sent",
+        "sent_bytes",
+        "started",
+        "versions",
+    )
 
     def __init__(self) -> None:
         self.started = 0
@@ -49,6 +66,15 @@ class CallCounts:
         self.received_bytes = 0
         self.sent = 0
         self.sent_bytes = 0
+        self.versions: dict[bytes, int] = {}
+        self.seconds: tuple[Histogram, Histogram] | None = None
+
+    def count_version(self, version: bytes) -> None:
+        """Count a call with this value of the header ``client-api-version``."""
+        if version in self.versions:
+            self.versions[version] += 1
+        elif len(self.versions) < _MAX_VERSIONS and _VERSION.fullmatch(version):
+            self.versions[version] = 1
 
 
 class Method:

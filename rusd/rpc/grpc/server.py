@@ -382,6 +382,8 @@ class ServerConnection:
         self._calls[stream_id] = call
         call_limit.open += 1
         method.counts.started += 1
+        if b"client-api-version" in fields:
+            method.counts.count_version(fields[b"client-api-version"])
         if deadline is not None:
             self._unarmed.append(call)
         if isinstance(call, StreamCall):
@@ -637,10 +639,12 @@ class ServerConnection:
         self.wrote()
 
     def note_answered(self, call: ServerCall, size: int, answer: bytes = b"") -> None:
-        """Report a unary call if handling it took too long.  See :class:`SlowCalls` for the arguments."""
+        """Time a unary call, and report it if it took too long.  See :class:`SlowCalls` for the arguments."""
         slow = self._slow_calls
         if slow is not None and call.began:
             seconds, call.began = self._now() - call.began, 0.0
+            if (histograms := call.method.counts.seconds) is not None:
+                (histograms[1] if size else histograms[0]).observe(seconds)
             if seconds > slow.limit:
                 slow.report(call, seconds, size, answer)
 

@@ -185,6 +185,8 @@ class LocalCall(Call):
         if deadline is not None:
             self._timeout = owner.timer.deadlines.add(deadline, self._expire)
         method.counts.started += 1
+        if version := self.header(b"client-api-version"):
+            method.counts.count_version(version)
         owner.open_calls[self] = None
 
     @property
@@ -317,6 +319,8 @@ class LocalCall(Call):
         slow = self._owner.slow_calls
         if slow is not None and self._began:
             seconds, self._began = self._owner.clock.monotonic() - self._began, 0.0
+            if (histograms := self.method.counts.seconds) is not None:
+                (histograms[1] if size else histograms[0]).observe(seconds)
             if seconds > slow.limit:
                 slow.report(self, seconds, size, answer)
 

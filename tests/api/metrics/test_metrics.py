@@ -278,7 +278,23 @@ async def test_extensive_metrics_show_how_long_calls_take(metrics: str) -> None:
         if metrics == "extensive":
             assert found.of("grpc_server_handling_seconds_count", "Put") == 1
             assert found.of("etcd_server_request_duration_seconds_count", "Put", "true") == 1
-            assert found.of("etcd_server_range_duration_seconds_count", "true") == 0
+        assert found.of("etcd_server_range_duration_seconds_count", "true") == 0
+        await etcd.value(b"k")
+        await etcd.refused("KV/Range", rpc_pb2.RangeRequest(key=b"k", revision=99))
+        found = await scrape(etcd)
+        assert found.of("etcd_server_range_duration_seconds_count", "true") == 1
+        assert found.of("etcd_server_range_duration_seconds_count", "false") == 1
+
+
+async def test_calls_are_counted_by_a_limited_number_of_client_versions() -> None:
+    async with running() as etcd:
+        for version in ("3.5", 'a"b', *map(str, range(20)), "3.5"):
+            await etcd.call(
+                "KV/Put", rpc_pb2.PutRequest(key=b"k"), metadata=[("client-api-version", version.encode())]
+            )
+        found = await scrape(etcd)
+    assert found.of("etcd_server_client_requests_total", "3.5", "unary") == 2
+    assert found.of("etcd_server_client_requests_total", "unknown", "unary") == 6
 
 
 async def test_each_description_can_be_understood_alone() -> None:
