@@ -34,6 +34,8 @@ class Sizes:
     """A response with more records than this is large."""
     large_bytes: int = 1 << 20
     """A response with more bytes than this is large, unless it has only one record."""
+    small_bytes: int = 16 << 10
+    """A response up to this size never waits for memory.  See :mod:`rusd.rpc.grpc.budget`."""
     part_bytes: int = 256 << 10
     """The approximate size of the parts in which a large response is sent."""
     stream_keys: int = 1000

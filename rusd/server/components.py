@@ -52,6 +52,7 @@ from rusd.member.replica.serial_queues import SerialQueues
 from rusd.rpc.grpc import Budget, CallFilter, Registry, SlowCalls
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpHandler
 from rusd.rpc.net import Server as NetServer
+from rusd.rpc.net.backpressure import Backpressure
 from rusd.rpc.net.limits import GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES
 from rusd.rpc.net.poller import Poller
 from rusd.rpc.net.slots import Slots
@@ -159,6 +160,7 @@ class Components:
 
     inputs: Inputs
     replication: ReplicaComponents
+    backpressure: Backpressure
     context: Context
     services: Services
     background: BackgroundTasks
@@ -177,7 +179,8 @@ def build(inputs: Inputs) -> Components:
     config = inputs.config
     replication = _build_replication(inputs)
     observer = _observe_state(inputs, replication)
-    context = _build_context(inputs, replication, observer)
+    backpressure = Backpressure(_client_limits(config).buffered_bytes, inputs.environment.clock)
+    context = _build_context(inputs, replication, observer, backpressure.budget)
     services = Services(
         context,
         progress_interval=config.watch_progress_notify_interval,
@@ -227,6 +230,7 @@ def build(inputs: Inputs) -> Components:
     return Components(
         inputs=inputs,
         replication=replication,
+        backpressure=backpressure,
         context=context,
         services=services,
         background=background,
@@ -414,7 +418,9 @@ def _read_file(path: str) -> bytes:
         return file.read()
 
 
-def _build_context(inputs: Inputs, replication: ReplicaComponents, observer: ServerObserver) -> Context:
+def _build_context(
+    inputs: Inputs, replication: ReplicaComponents, observer: ServerObserver, budget: Budget
+) -> Context:
     config, environment, member = inputs.config, inputs.environment, inputs.member
     replica, machine = replication.replica, member.machine
     call_filter = CallFilter(lambda: replica.leader_id != 0, refusal=api_errors.LEARNER)
@@ -461,6 +467,7 @@ def _build_context(inputs: Inputs, replication: ReplicaComponents, observer: Ser
         wait_for_compactions=observer.compactor.wait,
         hurry_compactions=observer.compactor.hurry,
         crash_point=environment.crash_point,
+        budget=budget,
     )
 
 
@@ -501,7 +508,6 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
     # As in etcd, a client may stop reading indefinitely, for example in a debugger.  The memory budget still
     # applies.
     limits = attrs.evolve(_client_limits(config), stall_timeout=math.inf)
-    budget = Budget(limits.buffered_bytes)
     slots = Slots(inputs.listeners.shares().clients, closes_idle=True, grace_seconds=2.0, spares_active=True)
 
     def make_server(
@@ -515,7 +521,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
             limits,
             replication.flusher,
             poller=replication.poller,
-            budget=budget,
+            budget=context.budget,
             slots=slots,
             call_filter=context.call_filter,
             slow_calls=slow_calls,

@@ -27,7 +27,6 @@ from tests.floods.conftest import (
     request,
 )
 from tests.floods.conftest import watch_create as create
-from tests.support.waiting import until
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
 TOO_MUCH = (CALM, "too much data is buffered for this client")
@@ -176,7 +175,7 @@ async def test_streams_beyond_the_limit_are_refused(arena: MakeArena) -> None:
 
 
 async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
-    """No connection holds much.  The largest are closed, and the victim stays."""
+    """No connection holds much.  Some wait, those that have stalled are closed, and the victim stays."""
     async with arena() as field:
         await prepare(field)
         attackers = [await field.connect((4, 0)) for _ in range(30)]
@@ -184,12 +183,13 @@ async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
         async def attack() -> None:
             for attacker in attackers:
                 await attacker.send(call(1, RANGE, RANGE_FIRST, end=True))
-            await until(lambda: field.budget.evicted >= 14, every=0)
+            while not field.budget.evicted:
+                await field.pass_time(1)
 
         await field.under(attack)
         assert field.budget.total <= BUDGET
         field.clock.advance(2.0)
-        await field.until(lambda: field.connections <= 31 - 14)
+        await field.until(lambda: field.connections <= 31 - field.budget.evicted)
 
 
 async def test_a_watcher_behind_a_closed_window(arena: MakeArena) -> None:

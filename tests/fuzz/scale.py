@@ -54,8 +54,8 @@ STATE_SCALES: Final = (
 CALL_SCALES: Final = (
     BOUNDS,
     Bounds(grain_bytes=400, stream_bytes=100),
-    Bounds(lingering_streams=2, lingering_bytes=100, unread_bytes=1000),
-    Bounds(grain_bytes=2000, stream_bytes=2000, lingering_streams=1, unread_bytes=0),
+    Bounds(lingering_streams=2, lingering_bytes=100),
+    Bounds(grain_bytes=2000, stream_bytes=2000, lingering_streams=1),
 )
 """For the gRPC engine."""
 

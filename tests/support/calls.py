@@ -18,7 +18,8 @@ from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import Environment
 from rusd.rpc.grpc import StatusError
-from rusd.rpc.net import Client, connect
+from rusd.rpc.net import Client, ConnectionLimits, connect
+from rusd.rpc.net.client import DEFAULT_LIMITS
 from tests.support.methods import METHODS
 
 SILENCE_SECONDS = 120.0
@@ -141,9 +142,11 @@ class ConnectedCalls(Calls):
 
 
 @asynccontextmanager
-async def connected(server: rusd.Server, environment: Environment) -> AsyncIterator[ConnectedCalls]:
+async def connected(
+    server: rusd.Server, environment: Environment, limits: ConnectionLimits = DEFAULT_LIMITS
+) -> AsyncIterator[ConnectedCalls]:
     """Connect to ``server`` for the duration of the ``async with`` block."""
     host, _, port = server.client_urls[0].removeprefix("http://").rpartition(":")
     log = make_logger(environment.log_sink, environment.clock)
-    async with connect(environment, host, int(port), log) as client:
+    async with connect(environment, host, int(port), log, limits) as client:
         yield ConnectedCalls(client)

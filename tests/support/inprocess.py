@@ -16,7 +16,7 @@ import trio
 import trio.testing
 
 import rusd
-from rusd.environment import Disk, Environment, Hooks
+from rusd.environment import Disk, Environment, Hooks, Threads
 from rusd.rpc.net import Client
 from rusd.testing import ListSink, ManualClock, MemoryTransport, local_config, make_environment
 from tests.support.calls import Calls, connected
@@ -73,6 +73,7 @@ async def running(
     clock: ManualClock | None = None,
     disk: Disk | None = None,
     hooks: Hooks | None = None,
+    threads: Threads | None = None,
     seed: int = 0,
     seconds: float = NEVER,
     **settings: Any,
@@ -86,7 +87,13 @@ async def running(
     if disk is not None:
         settings.setdefault("data_dir", "/data")
     environment = make_environment(
-        clock=clock, disk=disk, transport=MemoryTransport(), seed=seed, hooks=hooks, log_sink=sink
+        clock=clock,
+        disk=disk,
+        transport=MemoryTransport(),
+        seed=seed,
+        hooks=hooks,
+        log_sink=sink,
+        threads=threads,
     )
     with trio.fail_after(seconds):
         async with (

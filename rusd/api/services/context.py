@@ -18,8 +18,9 @@ from rusd.base.tasks.timeouts import finish_by
 from rusd.base.values import frozen
 from rusd.base.wire import varint
 from rusd.member.replica import ReplicaError
-from rusd.rpc.grpc import AnswerParts, Call, CallFilter, Code, LongAnswer, PendingAnswer, StatusError
+from rusd.rpc.grpc import AnswerParts, Budget, Call, CallFilter, Code, LongAnswer, PendingAnswer, StatusError
 from rusd.rpc.grpc.status import CANCELLED_TEXT
+from rusd.rpc.net.backpressure import wait_for_room
 from rusd.store.auth.errors import AuthError
 from rusd.store.state import NOSPACE, RequestKind, proposal
 from rusd.store.watch.budget import DEFAULT_LIMIT_BYTES
@@ -136,7 +137,8 @@ class Context:
 
     ``request_timeout`` is in seconds.  ``wait_for_compactions`` returns when all compactions so far have
     finished, and is None if no background task runs them.  ``hurry_compactions`` makes that task skip its
-    pauses.  ``crash_point`` is the environment's crash point hook.
+    pauses.  ``crash_point`` is the environment's crash point hook.  Large responses wait while
+    ``budget`` is full.
     """
 
     def __init__(
@@ -162,7 +164,9 @@ class Context:
         wait_for_compactions: Callable[[], Awaitable[None]] | None = None,
         hurry_compactions: Callable[[], None] = lambda: None,
         crash_point: Callable[[str], float | None] | None = None,
+        budget: Budget | None = None,
     ) -> None:
+        self.budget = budget or Budget(0)  # which is never full
         self.replica = replica
         self.machine = machine
         self.access = access
@@ -347,17 +351,20 @@ class Context:
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
 
-    def answer_later(self, work: Callable[[], Awaitable[bytes]]) -> LongAnswer:
+    def answer_later(self, work: Callable[[], Awaitable[Answer]]) -> LongAnswer:
         """Return a deferred response that runs ``work`` in its own task and sends the result."""
         return LongAnswer(partial(self._send_result, work))
 
-    async def _send_result(self, work: Callable[[], Awaitable[bytes]], out: AnswerParts) -> None:
+    async def _send_result(self, work: Callable[[], Awaitable[Answer]], out: AnswerParts) -> None:
         try:
-            encoded = await work()
+            answer = await work()
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
-        out.begin(len(encoded))
-        await out.send(encoded)
+        if isinstance(answer, LongAnswer):
+            await answer.send(out)
+        else:
+            out.begin(len(answer))
+            await out.send(answer)
 
     async def wait_applied(self) -> None:
         """Wait until all currently committed entries have been applied.
@@ -382,4 +389,10 @@ class Context:
             message = await self.work.run(make(budget), budget)
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
+        await self.wait_for_room(message.size)
         await message.send(out, self.work)
+
+    async def wait_for_room(self, size: int) -> None:
+        """Wait until the memory budget has room for a response of ``size`` bytes, unless it is small."""
+        if size > self.work.sizes.small_bytes:
+            await wait_for_room(self.budget, size)

@@ -50,7 +50,7 @@ def large(result: Result, sizes: Sizes = SIZES) -> bool:
     if isinstance(result, DeleteResult):
         return _many(result.previous, sizes)
     if isinstance(result, TxnResult) and result.weight > 1:
-        return result.weight > sizes.large_records or _bytes(result) > sizes.large_bytes
+        return result.weight > sizes.large_records or record_bytes(result) > sizes.large_bytes
     return False
 
 
@@ -61,7 +61,7 @@ def _many(records: Sequence[Record], sizes: Sizes) -> bool:
     return count > sizes.large_records or sum([len(record.field) for record in records]) > sizes.large_bytes
 
 
-def _bytes(result: Result) -> int:
+def record_bytes(result: Result) -> int:
     """Return the total size of the records in ``result``.  Use this only if there are few records."""
     match result:
         case RangeResult(records=records) | DeleteResult(previous=records):
@@ -69,7 +69,7 @@ def _bytes(result: Result) -> int:
         case PutResult(previous=previous):
             return 0 if previous is None else len(previous.field)
         case TxnResult(responses=responses):
-            return sum(map(_bytes, responses))
+            return sum(map(record_bytes, responses))
     return 0
 
 
@@ -104,6 +104,15 @@ def long_range_response(header: bytes, result: RangeResult, budget: TimeBudget) 
 def put_response(header: bytes, result: PutResult) -> bytes:
     """Encode a ``PutResponse``."""
     return header if result.previous is None else header + result.previous.field
+
+
+def long_put_response(header: bytes, result: PutResult, budget: TimeBudget) -> Steps[LongMessage]:
+    """Encode a ``PutResponse`` without copying its previous value."""
+    message = LongMessage()
+    message.add(header)
+    if result.previous is not None:
+        yield from message.add_records((result.previous,), budget)
+    return message
 
 
 def delete_response(header: bytes, result: DeleteResult) -> bytes:
@@ -146,7 +155,7 @@ def long_txn_response(header: bytes, result: TxnResult, budget: TimeBudget) -> S
     for response in result.responses:
         if budget.spend(4):
             yield
-        if isinstance(response, PutResult) or (isinstance(response, DeleteResult) and not response.previous):
+        if isinstance(response, PutResult | DeleteResult) and not response.previous:
             message.add(length_delimited(_TXN_RESPONSES, _op_response(response)))
             continue
         operation = LongMessage()
@@ -154,6 +163,9 @@ def long_txn_response(header: bytes, result: TxnResult, budget: TimeBudget) -> S
             case RangeResult():
                 inner = yield from long_range_response(revision_only(response.revision), response, budget)
                 operation.add_field(_OP_RANGE, inner)
+            case PutResult():
+                inner = yield from long_put_response(revision_only(response.revision), response, budget)
+                operation.add_field(_OP_PUT, inner)
             case DeleteResult():
                 inner = yield from long_delete_response(revision_only(response.revision), response, budget)
                 operation.add_field(_OP_DELETE_RANGE, inner)

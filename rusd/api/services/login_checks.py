@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.api.services.catching_up import DENIAL, RULES, When
+from rusd.api.services.context import Answer, settled
 from rusd.api.services.kv import is_serializable
-from rusd.api.services.recipes import wait_for_answer
 from rusd.rpc.grpc import Call, HandlerKind, LongAnswer, Method, PendingAnswer, StatusError
 from rusd.store.mvcc.requests import RangeRequest, TxnRequest
 
@@ -81,17 +81,17 @@ class LoginChecks:
             return self._context.answer_later(partial(self._answer_slowly, handler, call, request))
         return self._answer(handler, call, request)
 
-    async def _answer_slowly(self, handler: InlineHandler, call: Call, request: Any) -> bytes:
+    async def _answer_slowly(self, handler: InlineHandler, call: Call, request: Any) -> Answer:
         await self._get_ready(call)
-        return await wait_for_answer(handler(call, request))
+        return await settled(handler(call, request))
 
-    async def _answer_again(self, handler: InlineHandler, call: Call, request: Any) -> bytes:
+    async def _answer_again(self, handler: InlineHandler, call: Call, request: Any) -> Answer:
         """Catch up with the leader, and retry a call that was denied and had no side effects.
 
         The denial may have been caused by stale permissions on this member.
         """
         await self._catching_up.wait(DENIAL)
-        return await wait_for_answer(handler(call, request))
+        return await settled(handler(call, request))
 
     async def _get_ready(self, call: Call) -> None:
         if call.path in _CATCH_UP_FIRST:

@@ -71,8 +71,9 @@ class LongMessage:
         The caller must not use the list afterwards, because it is emptied once the message has been sent.
         """
         for start in range(0, len(records), budget.page):
-            self.size += sum([len(record.field) for record in records[start : start + budget.page]])
-            budget.left -= budget.page * _MEASURE_COST
+            page = records[start : start + budget.page]
+            self.size += sum([len(record.field) for record in page])
+            budget.left -= len(page) * _MEASURE_COST
             if budget.left <= 0:
                 yield
         self._items.append(_Run(records, tag))

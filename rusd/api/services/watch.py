@@ -84,6 +84,8 @@ class OpenStream:
         self._responses = responses
         self._call = call
         self._auth = context.machine.auth
+        self._memory = context.budget
+        self._small_bytes = context.work.sizes.small_bytes
         self._pull_bytes = context.work.sizes.pull_bytes
         self._watchers_at_once = context.work.sizes.leaving_at_once
         self._slice_steps: int = context.work.sizes.catch_up_steps
@@ -186,7 +188,8 @@ class OpenStream:
             if self._checks.is_behind:
                 self._checks.check_again()
             room = self._service.backlog_room + self._backlog_bytes
-            messages = stream.pull(self._pull_bytes, room, self._responses.may_batch)
+            pull_bytes = self._pull_bytes_while_full() if self._memory.is_full else self._pull_bytes
+            messages = stream.pull(pull_bytes, room, self._responses.may_batch and not self._memory.is_full)
             if serial_queue is not None:
                 serial_queue.do(self._send_steps(messages))
             elif messages:
@@ -199,12 +202,20 @@ class OpenStream:
         except Exception as error:
             self._fail(error)
             return HISTORY_MICROSECONDS
-        if stream.woken:
+        if stream.woken and pull_bytes:
             self._queue_up()
         if not stream.congested:
             self._uncongested.set()
         history = HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
         return self._slice_microseconds + 2 * len(messages) + history
+
+    def _pull_bytes_while_full(self) -> int:
+        """Return the budget for one small response, or 0 if the next one has to wait for memory."""
+        size = self.stream.next_size()
+        if size <= self._small_bytes:
+            return 1
+        self._memory.wait(self._writable_again, size)
+        return 0
 
     def _keep_pieces(self, messages: Sequence[Payload]) -> None:
         for message in messages:
@@ -240,6 +251,7 @@ class OpenStream:
         """Cancel all watches when the call ends.  If there are many, this takes several time slices."""
         if self._share is not None:
             self._service.budget.report(self._share, 0)
+            self._memory.stop_waiting(self._writable_again)
             self._hold_backlog(0)
             self._share = None
             self._close_some()
@@ -284,6 +296,10 @@ class OpenStream:
     def _handle_request(self, request: rpc_pb2.WatchRequest, has_caught_up: bool = False) -> None:
         share = self._share
         assert share is not None
+        if (
+            self.stream.woken
+        ):  # its events may be waiting for memory, but the response to this request doesn't
+            self._queue_up()
         match request.WhichOneof("request_union"):
             case "create_request":
                 create = request.create_request

@@ -31,8 +31,6 @@ class Bounds:
     """The maximum number of streams per connection that may keep receiving data after the response."""
     lingering_bytes: int = 64 << 10
     """How many bytes a client may send on a stream after the response, before the stream is reset."""
-    unread_bytes: int = 256 << 20
-    """The maximum number of response bytes per connection that may be blocked on flow control."""
 
 
 BOUNDS: Final = Bounds()

@@ -1,6 +1,6 @@
-"""Streams that stay open after the response, because the client is still sending or isn't reading.
+"""Streams that stay open after the response, because the client is still sending.
 
-Both are legal, but both need a limit.
+That is legal, but needs a limit.
 
 RFC 9113 §8.1 allows a server to reset a stream right after the response if the client has not half-closed.
 That breaks clients that half-close in a separate frame, so we accept and discard their data for a while.
@@ -9,7 +9,7 @@ That breaks clients that half-close in a separate frame, so we accept and discar
 from __future__ import annotations
 
 from rusd.rpc.grpc.bounds import BOUNDS, Bounds
-from rusd.rpc.http2 import Connection, ErrorCode, Sender
+from rusd.rpc.http2 import Connection, ErrorCode
 
 
 class Lingering:
@@ -72,11 +72,3 @@ class Lingering:
     def check(self) -> None:
         """Assert that the number of tracked streams is within the limit."""
         assert len(self._streams) <= self._bounds.lingering_streams, "too many lingering streams"
-
-
-def too_much_unread(sender: Sender, max_bytes: int = BOUNDS.unread_bytes) -> bool:
-    """Return whether more than ``max_bytes`` of responses are queued because the client isn't reading them.
-
-    The largest response is not counted, because a client is allowed to be slow with one response of any size.
-    """
-    return sender.queued_bytes > max_bytes and sender.queued_bytes - sender.largest_queue() > max_bytes

@@ -40,7 +40,7 @@ from rusd.rpc.grpc.framing import (
     unsupported_encoding,
 )
 from rusd.rpc.grpc.keepalive import TOO_MANY_PINGS, PingPolicy
-from rusd.rpc.grpc.lingering import Lingering, too_much_unread
+from rusd.rpc.grpc.lingering import Lingering
 from rusd.rpc.grpc.metadata import Header, decode_timeout
 from rusd.rpc.grpc.registry import HandlerKind, Method, Registry
 from rusd.rpc.grpc.request_checks import (
@@ -56,7 +56,14 @@ from rusd.rpc.grpc.request_checks import (
     status_trailers,
     wants_leader,
 )
-from rusd.rpc.grpc.server_call import NOT_PROTOBUF, USUAL_REQUEST_BYTES, ServerCall, SlowCalls, StreamCall
+from rusd.rpc.grpc.server_call import (
+    LARGE_RESPONSE_BYTES,
+    NOT_PROTOBUF,
+    USUAL_REQUEST_BYTES,
+    ServerCall,
+    SlowCalls,
+    StreamCall,
+)
 from rusd.rpc.grpc.shortcut import ShortcutCall
 from rusd.rpc.grpc.status import Code, StatusError, deadline_exceeded, unexpected_error
 from rusd.rpc.grpc.web_call import WebCall
@@ -76,9 +83,6 @@ _unpack_prefix: Final = PREFIX.unpack_from
 
 _timeout_seconds: Final = lru_cache(maxsize=2048)(decode_timeout)
 """A cached ``decode_timeout``.  Clients repeat the same timeouts, and a cache hit is five times faster."""
-
-_NOT_COPIED: Final = 32 * 1024
-"""Responses of at least this size are sent separately from their prefix, to avoid copying them."""
 
 _DECOMPRESSED_BYTES_PER_CALLBACK: Final = 64 * 1024
 """A read callback ends after decompressing this many bytes, the same amount that it reads from the socket.
@@ -165,7 +169,6 @@ class ServerConnection:
         "_reset_tasks",
         "_slow_calls",
         "_unarmed",
-        "_unread_bytes",
         "_web_bytes",
         "_yielded_iterations",
         "_yielding",
@@ -228,7 +231,6 @@ class ServerConnection:
         self._host = host
         self._now = host.monotonic
         self._lingering = Lingering(self.http2, bounds)
-        self._unread_bytes = bounds.unread_bytes
         self._draining = Draining(self.http2, self._lingering, deadlines, host.wrote)
         self._ping_policy = ping_policy
         self._call_filter = call_filter or CallFilter()
@@ -542,20 +544,18 @@ class ServerConnection:
         if call.encoding:
             head, payload = b"", frame(payload, call.encoding)
         sender = self.sender
-        if size < _NOT_COPIED:
-            waits = sender.send_message(stream_id, call.block, head + payload, OK_TRAILERS_BLOCK)
+        if size < LARGE_RESPONSE_BYTES:
+            unsent = sender.send_message(stream_id, call.block, head + payload, OK_TRAILERS_BLOCK)
         else:
             sender.send_encoded_headers(stream_id, call.block)
             sender.send_data(stream_id, head)
             sender.send_data(stream_id, payload)
             sender.send_encoded_headers(stream_id, OK_TRAILERS_BLOCK, end_stream=True)
-            waits = sender.queued(stream_id)
+            unsent = size
         if not call.ended:
             self._lingering.add(stream_id)
-        if waits:  # either of these may end the connection
-            self.held.check_growth()
-            if too_much_unread(sender, self._unread_bytes):
-                self._host.end(ErrorCode.ENHANCE_YOUR_CALM, "the client is not reading its responses")
+        if unsent:
+            self.held.check_growth()  # this may end the connection
         if not self._in_read_callback:
             self._host.wrote()
 

@@ -42,6 +42,8 @@ NOT_PROTOBUF = "proto: cannot parse invalid wire-format data"
 CONGESTED_BYTES: Final = 16 * 1024 * 1024
 """A connection counts as congested if more than this many bytes are blocked on flow control."""
 
+LARGE_RESPONSE_BYTES: Final = 32 * 1024
+"""A response of this size is not copied, and is charged to the memory budget even before it is flushed."""
 
 USUAL_REQUEST_BYTES: Final = 1024
 """Requests up to this size are covered by the fixed cost per stream, and not charged to the memory budget."""
@@ -84,6 +86,7 @@ class ServerCall(Call):
     """
 
     __slots__ = (
+        "_expected_bytes",
         "_held_bytes",
         "_on_writable",
         "_request_bytes",
@@ -140,7 +143,7 @@ class ServerCall(Call):
         self.began = 0.0  # 0 except while the request is being handled
         self.on_cancelled = None
         self._on_writable: list[Callable[[], None]] | None = None
-        self._held_bytes = 0
+        self._held_bytes = self._expected_bytes = 0
         self._request_bytes = 0  # the latest request's share of _held_bytes
 
     @property
@@ -165,6 +168,10 @@ class ServerCall(Call):
             self._held_bytes += size
             self.connection.held.change_partial(size)
 
+    @property
+    def held_bytes(self) -> int:
+        return self._held_bytes
+
     # -- the request ---------------------------------------------------------------------
 
     def hold_request(self, size: int) -> None:
@@ -182,6 +189,11 @@ class ServerCall(Call):
         held.partial += change
         if held.partial >= held.max_partial:
             held.check_growth()
+
+    def expect(self, size: int) -> None:
+        """Record that ``size`` bytes of the request have yet to arrive."""
+        self.connection.held.expected += size - self._expected_bytes
+        self._expected_bytes = size
 
     def receive(self, data: bytes, end_stream: bool) -> None:
         """Handle a DATA frame on the slow path, for frames that aren't exactly one uncompressed message."""
@@ -204,9 +216,11 @@ class ServerCall(Call):
             payload = reader.next_message()
         except StatusError as error:
             self.partial = None
+            self.expect(0)
             connection.held.change_partial(-size)
             connection.fail(self, error)
             return
+        self.expect(reader.missing)
         if payload is not None:
             self.partial = None
             connection.held.change_partial(-size)
@@ -241,6 +255,8 @@ class ServerCall(Call):
         """Start a multi-part response of ``size`` bytes.  Send the parts with :meth:`send_part`."""
         if self.open:
             self.connection.note_answered(self, size)
+            self.hold(-self._request_bytes)
+            self.request, self._request_bytes = None, 0
             self._send_chunks((prefix(size),))
 
     def send_part(self, part: bytes) -> None:
@@ -255,8 +271,9 @@ class ServerCall(Call):
         if not self.headers_sent:
             self.headers_sent = True
             sender.send_encoded_headers(self.stream_id, self.block)
-        self.method.counts.sent_bytes += sender.send_chunks(self.stream_id, chunks)
-        if sender.queued_bytes:
+        size = sender.send_chunks(self.stream_id, chunks)
+        self.method.counts.sent_bytes += size
+        if sender.queued_bytes or size > LARGE_RESPONSE_BYTES:
             connection.held.check_growth()
         connection.wrote()
 
@@ -303,6 +320,7 @@ class ServerCall(Call):
             if pending.payload is None and pending.error is None:
                 self._give_up(pending)
         if self.partial is not None:
+            self.expect(0)
             self.connection.held.change_partial(-self.partial.size)
             self.partial = None
         if self._held_bytes:

@@ -81,6 +81,9 @@ class WebCall(ServerCall):
         if self._complete:
             return
         self.body += data
+        length = self.header(b"content-length") or b""
+        if length.isdigit():
+            self.expect(0 if end_stream else max(0, min(int(length), self._max_bytes) - len(self.body)))
         connection.held.change_partial(len(data))
         if not self.open:  # the memory budget closed the connection
             return
@@ -99,6 +102,7 @@ class WebCall(ServerCall):
 
     def release(self) -> None:
         super().release()
+        self.expect(0)
         self.connection.held.change_partial(-len(self.body))
         if self.is_streamed:
             self.connection.http2.acknowledge(self.stream_id, len(self.body))

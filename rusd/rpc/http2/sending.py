@@ -310,6 +310,11 @@ class Sender:
         """The approximate amount sent so far: all DATA payload bytes, plus 64 for each header block."""
         return self.window_given - self.flow.send_window + _SENT_PER_BLOCK * self._blocks_sent
 
+    @property
+    def unsent_bytes(self) -> int:
+        """The approximate size of the data that :meth:`data_to_send` has yet to return."""
+        return self.queued_bytes + self._output_limit - self._room
+
     def queued(self, stream_id: int) -> int:
         """Return how many of the stream's bytes are blocked on flow control."""
         stream = self.streams.get(stream_id)
@@ -318,6 +323,13 @@ class Sender:
     def largest_queue(self) -> int:
         """Return the size of the largest stream queue, in bytes.  This scans all streams."""
         return max((stream.queued for stream in self.streams.values()), default=0)
+
+    def last_buffers(self, min_bytes: int) -> list[memoryview]:
+        """Return the unsent part of each stream's last buffer, if it has at least ``min_bytes``."""
+        if self.queued_bytes < min_bytes:
+            return []
+        buffers = [stream.queue[-1][1] for stream in self.streams.values() if stream.queue]
+        return [memoryview(buffer) for buffer in buffers if len(buffer) >= min_bytes]
 
     def peer_accepts(self, headers: Headers) -> bool:
         """Return whether ``headers`` fit within the peer's advisory MAX_HEADER_LIST_SIZE (§6.5.2)."""

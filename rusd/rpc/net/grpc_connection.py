@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
 from functools import partial
+from typing import Final
 
 import trio
 
 from rusd.base.logs import Logger
 from rusd.base.tasks.gradual import Gradual
 from rusd.environment import Channel, Clock
+from rusd.rpc.grpc.bounds import BOUNDS
 from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.grpc.call import LongAnswer
 from rusd.rpc.grpc.deadlines import Deadlines
@@ -29,6 +32,9 @@ from rusd.rpc.net.link import Link
 from rusd.rpc.net.poller import Poller
 from rusd.rpc.net.streams import LongAnswerParts, StreamRequests, StreamResponses
 from rusd.rpc.net.watchdog import Watchdog
+
+_UNANNOUNCED_BYTES: Final = 4 * BOUNDS.grain_bytes
+"""How much of a large request may be read before it waits for memory.  It doesn't count during that wait."""
 
 
 class GrpcConnection:
@@ -130,6 +136,7 @@ class GrpcConnection:
                 self._log_end(ErrorCode.ENHANCE_YOUR_CALM, self.engine.flood)
             self._watchdog.stop()
             self._budget.forget(self)
+            self._budget.stop_waiting(self._resume_reading)
             self._nursery.cancel_scope.cancel()
 
     def dispose(self) -> None:
@@ -185,15 +192,27 @@ class GrpcConnection:
         self.link.close()
 
     def weigh(self) -> int:
-        """Return the number of bytes buffered for this client."""
-        return self.engine.held.weigh() + self.link.left_bytes
+        """Return the number of bytes buffered for this client, or reserved for its requests."""
+        held = self.engine.held
+        weight = held.weigh() + max(0, self.link.left_bytes - held.reserved)
+        if self.link.is_suspended:
+            return max(0, weight - _UNANNOUNCED_BYTES)
+        return weight + held.expected
+
+    def transferred(self) -> int:
+        """Return the number of bytes sent and received so far."""
+        return self.engine.sender.sent - self.link.left_bytes + self.link.received_bytes
+
+    def shared(self) -> Sequence[memoryview]:
+        """Return the large unsent buffers that other connections may hold too, such as watch events."""
+        return self.engine.sender.last_buffers(BOUNDS.grain_bytes)
 
     def largest(self) -> int:
         """Return the size of the largest buffered response, in bytes."""
         return self.engine.sender.largest_queue()
 
     def evict(self) -> None:
-        """Close the connection, because the memory budget is exceeded and this client uses the most."""
+        """Close the connection, because others need the memory that this client uses."""
         self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much data is buffered for this client")
 
     # -- for the engine ---------------------------------------------------------------
@@ -212,7 +231,20 @@ class GrpcConnection:
         self._flusher.mark(self.link)
 
     def grew(self) -> None:
-        if not self.engine.http2.closed:  # otherwise its last streams are about to end
+        if self.engine.http2.closed:  # its last streams are about to end
+            return
+        budget, expected = self._budget, self.engine.held.expected
+        if budget.is_full and expected > BOUNDS.grain_bytes and not budget.has_share(self):
+            self.link.suspend()
+            budget.wait(self._resume_reading, expected)
+        budget.report(self, self.weigh())
+        if self.link.is_suspended and budget.has_share(self):  # it can give that share back only if we read
+            self._resume_reading()
+
+    def _resume_reading(self) -> None:
+        self._budget.stop_waiting(self._resume_reading)
+        self.link.resume()
+        if not self.engine.http2.closed:
             self._budget.report(self, self.weigh())
 
     def crashed(self, call: ServerCall, error: Exception) -> None:
@@ -234,13 +266,14 @@ class GrpcConnection:
 
     async def _send_parts(self, call: ServerCall, answer: LongAnswer) -> None:
         """Send a multi-part response.  Only a limited number of large ones are sent concurrently."""
-        if answer.is_large:
-            if self._long_answers is None:
-                self._long_answers = trio.Semaphore(self._limits.long_answers)
-            async with self._long_answers:
-                await answer.send(LongAnswerParts(call))
-        else:
-            await answer.send(LongAnswerParts(call))
+        with closing(LongAnswerParts(call)) as parts:
+            if answer.is_large:
+                if self._long_answers is None:
+                    self._long_answers = trio.Semaphore(self._limits.long_answers)
+                async with self._long_answers:
+                    await answer.send(parts)
+            else:
+                await answer.send(parts)
         self.engine.finish(call)
 
 

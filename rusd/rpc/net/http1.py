@@ -12,7 +12,7 @@ import re
 import select
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
 
 import h11
@@ -23,6 +23,7 @@ from rusd.environment import Channel, Clock
 from rusd.rpc.grpc.bounds import BOUNDS
 from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.grpc.deadlines import Deadline, Deadlines
+from rusd.rpc.net.backpressure import wait_for_room
 from rusd.rpc.net.http import Header, HttpHandler, HttpRequest, HttpResponse, Parts, WebSocketResponse
 from rusd.rpc.net.http1_head import Head, Received
 from rusd.rpc.net.http1_response import LAST_CHUNK, has_length, response_head
@@ -101,6 +102,7 @@ class HttpConnection:
         self._draining = False
         self._has_ended = False  # the client will send nothing more, or the server has closed the connection
         self._reads = 0
+        self._transferred_bytes = 0
 
     async def run(self, initial: bytes) -> None:
         """Serve requests until either side closes the connection.
@@ -154,8 +156,16 @@ class HttpConnection:
         """Return the size of the largest buffered response.  HTTP/1.1 has only one at a time."""
         return max(self._held_bytes, self._stalled_bytes)
 
+    def transferred(self) -> int:
+        """Return the number of bytes sent and received so far."""
+        return self._transferred_bytes
+
+    def shared(self) -> Sequence[memoryview]:
+        """Return no buffers, because each connection has its own."""
+        return ()
+
     def evict(self) -> None:
-        """Close the connection, because the memory budget is exceeded and this client uses the most."""
+        """Close the connection, because others need the memory that this client uses."""
         self._log.warn(
             "closing a connection",
             remote_addr=self._channel.peer,
@@ -247,11 +257,15 @@ class HttpConnection:
         if line.method == b"CONNECT":
             raise h11.RemoteProtocolError("CONNECT is not supported", error_status_hint=405)
         body = bytearray()
+        length = min(int(dict(line.headers).get(b"content-length", 0)), self._limits.max_body_bytes)
+        if self._budget is not None and length > BOUNDS.grain_bytes:
+            await wait_for_room(self._budget, 2 * length)
+        self._hold(2 * length)  # for the body and its decoded form
         is_chunked = any(name == b"transfer-encoding" for name, _ in line.headers)
         piece_bytes = _CHUNKED_PIECE_BYTES if is_chunked else self._limits.receive_bytes
         while isinstance(event := await self._next_event(parser, piece_bytes), h11.Data):
             body += event.data
-            self._hold(len(body))
+            self._hold(max(2 * length, len(body)))
             if len(body) > self._limits.max_body_bytes:
                 raise _TooLargeError
         self._received.put_back(parser.trailing_data[0])
@@ -300,6 +314,7 @@ class HttpConnection:
             await self._channel.wait_readable()
             data = self._channel.try_receive(self._limits.receive_bytes)
         self._reads += 1
+        self._transferred_bytes += len(data)
         self._has_ended = not data
         self._received.add(data)
         self._hold(self._held_bytes)
@@ -518,6 +533,7 @@ class HttpConnection:
         try:
             while data:
                 sent = self._channel.try_send(data)
+                self._transferred_bytes += sent
                 data = data[sent:]
                 if data:
                     if stall is not None:

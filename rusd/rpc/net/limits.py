@@ -52,7 +52,7 @@ class ConnectionLimits:
 
     It limits only data in flight; see ``buffered_bytes``.
     """
-    buffered_bytes: int = 512 * 1024 * 1024
+    buffered_bytes: int = 768 * 1024 * 1024
     """The total memory that all connections may use for their clients; see :mod:`rusd.rpc.grpc.budget`."""
     first_bytes_timeout: float = 10.0
     """The time allowed, after a connection's first byte, to identify its protocol.

@@ -178,6 +178,7 @@ class LocalCall(Call):
         self._max_queued_bytes = DEFAULT_LOW_WATER_MARK
         self._held_bytes = 0
         self._reported_bytes = 0
+        self._taken_bytes = 0  # the parts collected, and the responses that the caller has taken
         self._wake_caller: Callable[[], None] | None = None
         self._on_writable: list[Callable[[], None]] = []
         self._room: Signal | None = None
@@ -249,7 +250,9 @@ class LocalCall(Call):
             return None
         response = self._responses.popleft()
         was_writable = self.writable
-        self._queued_bytes -= _size(response)
+        size = _size(response)
+        self._queued_bytes -= size
+        self._taken_bytes += size
         if self._reported_bytes:
             self._report()
         if not was_writable and self.writable:
@@ -314,6 +317,7 @@ class LocalCall(Call):
             self._queued_bytes += len(payload)
             self._note_duration(len(payload), payload)
             self._end(Code.OK)
+            self._report()
 
     def _note_duration(self, size: int, answer: bytes = b"") -> None:
         slow = self._owner.slow_calls
@@ -365,15 +369,17 @@ class LocalCall(Call):
             await self._room.wait()
 
     def begin_parts(self, size: int) -> None:
-        """Record the start of a multi-part response of ``size`` bytes."""
+        """Record the start of a multi-part response of ``size`` bytes, and reserve its memory."""
         self._note_duration(size)
+        if self.open:
+            self._queued_bytes += size
+            self._report()
 
     def add_part(self, part: bytes) -> None:
         """Buffer the next part of a multi-part response."""
         if self.open:
             self._parts.append(part)
-            self._queued_bytes += len(part)
-            self._report()
+            self._taken_bytes += len(part)
 
     def end_parts(self) -> None:
         """Join the buffered parts, and complete the call with them as its response."""
@@ -399,6 +405,10 @@ class LocalCall(Call):
             self._held_bytes += size
             self._report()
 
+    @property
+    def held_bytes(self) -> int:
+        return self._held_bytes
+
     def weigh(self) -> int:
         """Return the number of bytes buffered for this call."""
         return self._held_bytes + self._queued_bytes
@@ -407,8 +417,16 @@ class LocalCall(Call):
         """Return the size of the buffered responses, which the budget treats as a single response."""
         return self._queued_bytes
 
+    def transferred(self) -> int:
+        """Return a count of bytes that grows while the call makes progress."""
+        return self._taken_bytes
+
+    def shared(self) -> Sequence[memoryview]:
+        """Return no buffers, because the caller makes its own copy of each response."""
+        return ()
+
     def evict(self) -> None:
-        """End the call, because the server is over its memory budget and this call uses the most."""
+        """End the call, because others need the memory that it uses."""
         reason = "too much data is buffered for this client"
         self._owner.log_eviction(self, reason)
         error = StatusError(Code.UNAVAILABLE, reason)

@@ -380,14 +380,13 @@ class Server:
         deadlines, half = self._timer.deadlines, self.limits.first_bytes_timeout / 2
 
         def begin_second_half() -> None:
-            nonlocal entry
-            entry = deadlines.add(self._clock.monotonic() + half, scope.cancel)
+            entries.append(deadlines.add(self._clock.monotonic() + half, scope.cancel))
 
-        entry = deadlines.add(self._clock.monotonic() + half, begin_second_half)
+        entries = [deadlines.add(self._clock.monotonic() + half, begin_second_half)]
         try:
             yield
         finally:
-            deadlines.cancel(entry)
+            deadlines.cancel(entries.pop())
 
     async def _secure(
         self, tls: TlsListener, channel: Channel, first: bytes, new: _NewConnection

@@ -297,6 +297,13 @@ class WatchStream:
         first = self._pending[0] if self._pending else None
         return held + first.held if isinstance(first, Outgoing) else held
 
+    def next_size(self) -> int:
+        """Estimate the size of the next response with events, in bytes."""
+        first = self._pending[0] if self._pending else None
+        if self.reads_history or isinstance(first, Outgoing):
+            return self._hub.sizes.batch_bytes
+        return first.size_for(self, self._hub.history) if isinstance(first, Publication) else 0
+
     def pull(self, budget_bytes: int, room_bytes: int = 0, may_batch: bool = True) -> list[Message]:
         """Return the next encoded ``WatchResponse`` messages, in order, totalling about ``budget_bytes``.
 
@@ -307,7 +314,7 @@ class WatchStream:
         A single response may exceed the budget, and a large one is returned in pieces.  As in etcd, a
         response from the history covers up to 1000 revisions.  It ends early if it is large and
         :attr:`unfinished_bytes` has reached ``room_bytes``.  New revisions are batched only if ``may_batch``
-        is true.
+        is true.  With a budget of 0, only the responses to requests are returned.
 
         Raises :class:`~rusd.store.watch.responder.EventOrderError` instead of repeating or skipping events.
         """
@@ -318,9 +325,9 @@ class WatchStream:
         if self._queued:
             messages += self._queued
             self._queued.clear()
-        if self._catch_up is not None:
+        if self._catch_up is not None and budget_bytes:
             self._take_history(self._catch_up, messages, budget_bytes, room_bytes)
-        if self._pending:
+        if self._pending and budget_bytes:
             left = budget_bytes - sum(map(message_size, messages)) if messages else budget_bytes
             may_batch = may_batch and (self.has_stalled or len(self.watchers) > 1)
             self._take_pending(messages, max(1, left), may_batch)  # a catch-up must not starve live watchers

@@ -92,6 +92,17 @@ def test_a_single_connection_is_limited_apart_from_its_largest_response() -> Non
     assert budget.total == 0
 
 
+def test_a_response_of_any_size_may_be_buffered_beside_other_connections() -> None:
+    budget = Budget(1000)
+    small, large = Holder(budget), Holder(budget)
+    small.hold(900)
+    large.answer = 4500
+    large.hold(4600)
+    assert budget.evicted == 0
+    small.hold(901)
+    assert (small.gone, large.gone) == (False, True)
+
+
 def test_a_closed_connection_is_not_counted() -> None:
     budget = Budget(1000)
     one, two = Holder(budget), Holder(budget)
@@ -141,6 +152,7 @@ def test_a_complete_request_is_counted_until_it_is_answered(
     stream_id = pair.request(message("x" * size), path=b"/test.Test/Task", end=end)
     assert size < pair.server.held.weigh() < 2 * size + 100
     pair.server.answer(pair.started[0], b"")
+    pair.exchange()
     if not end:
         pair.send(stream_id, b"", end=True)
     assert pair.server.held.weigh() == 0

@@ -15,7 +15,7 @@ import pytest
 from google.protobuf.wrappers_pb2 import StringValue
 
 from rusd.rpc.grpc import Call, Code, EndOfRequests, LongAnswer, PendingAnswer, Registry, StatusError
-from rusd.rpc.grpc.bounds import BOUNDS, Bounds
+from rusd.rpc.grpc.bounds import BOUNDS
 from rusd.rpc.http2 import ErrorCode, Settings
 from tests.rpc.grpc.conftest import REQUEST
 
@@ -623,18 +623,8 @@ def test_the_number_of_lingering_streams_is_limited(pair: Any) -> None:
     assert [i for i in ids if pair.streams[i].reset is not None] == ids[:3]
 
 
-def test_unread_responses_are_limited(make_pair: Callable[..., Any], message: Any) -> None:
-    pair = make_pair(bounds=Bounds(unread_bytes=100_000), client_settings=Settings(initial_window_size=0))
-    sent = 0
-    while not pair.server.http2.closed:
-        pair.request(message("x" * 5000))
-        sent += 1
-        assert sent < 30
-    assert pair.goaways[-1][1] == ErrorCode.ENHANCE_YOUR_CALM
-
-
 def test_responses_may_be_read_late(make_pair: Callable[..., Any], message: Any) -> None:
-    pair = make_pair(bounds=Bounds(unread_bytes=100_000), client_settings=Settings(initial_window_size=1000))
+    pair = make_pair(client_settings=Settings(initial_window_size=1000))
     for _ in range(60):
         stream_id = pair.request(message("x" * 5000))
         assert pair.streams[stream_id].status == OK
@@ -703,16 +693,6 @@ def test_a_client_that_does_not_answer_the_ping_is_still_told_the_last_stream(pa
     pair.pass_time(0.2)
     assert pair.goaways == [(0, ErrorCode.NO_ERROR)]
     assert pair.server.drained
-
-
-def test_a_single_response_of_any_size_may_be_queued(make_pair: Callable[..., Any], message: Any) -> None:
-    pair = make_pair(bounds=Bounds(unread_bytes=100_000), client_settings=Settings(initial_window_size=0))
-    pair.request(message("x" * 300_000))
-    for _ in range(19):
-        pair.request(message("x" * 5_000))
-    assert not pair.server.http2.closed
-    pair.request(message("x" * 5_000))
-    assert pair.goaways[-1][1] == ErrorCode.ENHANCE_YOUR_CALM
 
 
 def test_a_status_over_the_clients_header_limit_becomes_a_reset(

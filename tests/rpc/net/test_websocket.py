@@ -152,10 +152,12 @@ async def test_the_server_stops_reading_if_the_handler_does(client: Any) -> None
 async def test_unfinished_messages_count_towards_the_memory_budget(serve: Any, network: Any) -> None:
     limits = ConnectionLimits(buffered_bytes=1_000_000)
     async with serve(None, site, transport=network, limits=limits) as running:
-        greedy, modest = await running.connect(), await running.connect()
+        greedy, modest, third = [await running.connect() for _ in range(3)]
         await on(modest, OPENING + frame(BINARY, bytes(400_000), last=False))
+        await on(greedy, OPENING + frame(BINARY, bytes(1_500_000), last=False))
+        await on(third, OPENING + frame(BINARY, bytes(800_000), last=False))
         with pytest.raises(OSError, match=r"closed|pipe|reset"):
-            await on(greedy, OPENING + frame(BINARY, bytes(1_500_000), last=False))
+            await on(greedy, frame(MORE))
         assert await on(modest, frame(MORE)) == text(b"400000")
         assert running.sink.messages() == ["closing a connection"]
-        assert running.server.connections == 1
+        assert running.server.connections == 2

@@ -1,0 +1,277 @@
+"""Ordinary clients that all act at once, and together need several times the memory budget."""
+
+from __future__ import annotations
+
+import base64
+import json
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from unittest.mock import Mock
+
+import attrs
+import pytest
+import trio
+import trio.testing
+
+from etcdpb import rpc_pb2 as pb
+from rusd.rpc.grpc.budget import PATIENCE_CHECKS
+from rusd.rpc.net.backpressure import CHECK_SECONDS
+from rusd.rpc.net.client import DEFAULT_LIMITS
+from rusd.testing import InlineThreads
+from tests.floods.conftest import FRAMES, RANGE, WATCH, message, request, watch_create
+from tests.support import http
+from tests.support.calls import connected
+from tests.support.inprocess import running
+from tests.support.scale import Scaled
+
+pytestmark = pytest.mark.usefixtures("mock_clock")  # the checks also follow Trio's clock
+
+CLIENTS = 60
+LIMIT = 9 << 20
+VALUE = b"v" * 400_000
+ALL = {"key": b"k", "range_end": b"l"}
+
+
+def budget_of(etcd):
+    return etcd.server.components.context.budget
+
+
+@asynccontextmanager
+async def crowded(limit=LIMIT, **settings):
+    """Yield a server with a small budget.  Its clock advances whenever the clients have nothing to do."""
+
+    async def keep_checking():
+        while True:
+            await trio.testing.wait_all_tasks_blocked()
+            etcd.clock.advance(CHECK_SECONDS)
+
+    async with running(threads=InlineThreads(), **settings) as etcd, trio.open_nursery() as nursery:
+        budget_of(etcd).limit = limit
+        await etcd.put(b"k", VALUE)
+        nursery.start_soon(keep_checking)
+        yield etcd
+        nursery.cancel_scope.cancel()
+
+
+async def all_at_once(etcd, act, window=1 << 20):
+    """Run ``act`` for each client.  Return whether the budget was full, and check that none was evicted."""
+    budget = budget_of(etcd)
+    budget.resume_some = Mock(wraps=budget.resume_some)
+    async with AsyncExitStack() as stack:
+        limits = attrs.evolve(DEFAULT_LIMITS, stream_window=window)
+        connecting = partial(connected, etcd.server, etcd.environment, limits)
+        clients = [await stack.enter_async_context(connecting()) for _ in range(CLIENTS)]
+        async with trio.open_nursery() as nursery:
+            for client in clients:
+                nursery.start_soon(act, client)
+    assert budget.evicted == 0
+    return budget.is_full or budget.resume_some.called
+
+
+async def get(client):
+    assert await client.value(b"k") == VALUE
+
+
+async def list_keys(client):
+    assert (await client.get(**ALL)).kvs[0].value == VALUE
+
+
+async def stream_range(client):
+    async with client.open("KV/RangeStream", pb.RangeRequest(**ALL)) as stream:
+        assert (await stream.receive()).range_response.kvs[0].value == VALUE
+
+
+async def read_in_txn(client):
+    response = await client.call("KV/Txn", pb.TxnRequest(success=[{"request_range": ALL}]))
+    assert response.responses[0].response_range.kvs[0].value == VALUE
+
+
+async def lose_a_compare_and_swap(client):
+    swap = pb.TxnRequest(
+        compare=[{"key": b"k", "target": "VERSION", "version": 0}],
+        success=[{"request_put": {"key": b"k"}}],
+        failure=[{"request_range": {"key": b"k"}}],
+    )
+    assert (await client.call("KV/Txn", swap)).responses[0].response_range.kvs[0].value == VALUE
+
+
+async def put(client):
+    await client.put(b"k", VALUE)
+
+
+async def swap(client):
+    response = await client.call("KV/Put", pb.PutRequest(key=b"k", value=VALUE, prev_kv=True))
+    assert response.prev_kv.value == VALUE
+
+
+async def touch(client):
+    response = await client.call("KV/Put", pb.PutRequest(key=b"k", ignore_value=True, prev_kv=True))
+    assert response.prev_kv.value == VALUE
+
+
+async def touch_in_txn(client):
+    put = {"request_put": {"key": b"k", "ignore_value": True, "prev_kv": True}}
+    response = await client.call("KV/Txn", pb.TxnRequest(success=[put]))
+    assert response.responses[0].response_put.prev_kv.value == VALUE
+
+
+@pytest.mark.parametrize("limit", [LIMIT, 20 * LIMIT], ids=["above the limit", "below it"])
+@pytest.mark.parametrize(
+    "act",
+    [get, list_keys, stream_range, read_in_txn, lose_a_compare_and_swap, put, touch, touch_in_txn, swap],
+)
+async def test_all_calls_succeed(act, limit):
+    async with crowded(limit) as etcd:
+        assert await all_at_once(etcd, act, 4096 if act is stream_range else 1 << 20) == (limit == LIMIT)
+
+
+async def test_all_lists_that_are_sent_in_parts_succeed():
+    async with crowded(hooks=Scaled(large_bytes=1000)) as etcd:
+        await etcd.put(b"k2", VALUE)
+        assert await all_at_once(etcd, list_keys)
+
+
+def text(data):
+    return base64.b64encode(data).decode()
+
+
+@pytest.mark.parametrize(
+    ("path", "fields"), [("range", {}), ("put", {"value": text(VALUE), "prev_kv": True})], ids=["get", "put"]
+)
+async def test_all_json_calls_succeed(path, fields):
+    body = json.dumps({"key": text(b"k"), **fields}).encode()
+
+    async def post(_client):
+        answer = await http.ask(etcd.environment, etcd.server.client_urls[0], f"/v3/kv/{path}", "POST", body)
+        assert text(VALUE) in answer.body
+
+    async with crowded() as etcd:
+        assert await all_at_once(etcd, post)
+
+
+@pytest.mark.parametrize("start", [0, 2], ids=["live", "from the history"])
+@pytest.mark.parametrize("excerpts_bytes", [8 << 20, 0], ids=["shared", "copied"])
+async def test_all_watchers_get_large_events(start, excerpts_bytes, monkeypatch):
+    if not excerpts_bytes:
+        monkeypatch.setattr("rusd.store.watch.excerpts._STALE_FACTOR", 10**9)
+        monkeypatch.setattr("rusd.store.watch.excerpts.EVENT_BYTES", 10**7)
+    created = []
+
+    async def watch(client):
+        async with client.open("Watch/Watch") as stream:
+            await stream.send(
+                pb.WatchRequest(create_request={**ALL, "start_revision": start, "prev_kv": True})
+            )
+            created.append(await stream.receive())
+            if len(created) == CLIENTS:
+                await etcd.delete(b"k")
+                await etcd.put(b"k", b"small")
+            events = []
+            while not events or events[-1].kv.value != b"small":
+                events += (await stream.receive()).events
+            assert [event.kv.mod_revision for event in events] == list(range(start or 3, 5))
+            assert events[-2].prev_kv.value == VALUE
+
+    async with crowded(hooks=Scaled(backlog_bytes=LIMIT // 3)) as etcd:
+        was_full = await all_at_once(etcd, watch, 4096)
+        assert was_full or excerpts_bytes
+
+
+async def connect_without_reading(etcd, data):
+    host, _, port = etcd.server.client_urls[0].removeprefix("http://").rpartition(":")
+    channel = await etcd.environment.transport.connect(host, int(port))
+    assert channel.try_send(data) == len(data)
+    return channel
+
+
+def grpc_call(path, body, *, end):
+    opening = FRAMES.preface + FRAMES.settings() + FRAMES.settings_ack()
+    return opening + FRAMES.headers(1, request(path)) + FRAMES.data(1, body, end=end)
+
+
+def json_call(path, body, length=0):
+    return b"POST /v3/%s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%s" % (
+        path,
+        length or len(body),
+        body,
+    )
+
+
+async def test_paused_watchers_share_one_copy_of_an_event():
+    async with running() as etcd:
+        budget_of(etcd).limit = 3 * LIMIT
+        for _ in range(CLIENTS):
+            await connect_without_reading(etcd, grpc_call(WATCH, watch_create(b"k"), end=False))
+        await etcd.until(lambda: etcd.server.components.context.hub.watcher_count == CLIENTS)
+        await etcd.put(b"k", bytes(1_000_000))
+        await trio.testing.wait_all_tasks_blocked()
+        assert (budget_of(etcd).is_full, budget_of(etcd).evicted) == (False, 0)
+
+
+STALLING = {
+    "gRPC read": grpc_call(RANGE, message(pb.RangeRequest(key=b"k")), end=True),
+    "JSON read": json_call(b"kv/range", b'{"key":"aw=="}'),
+    "JSON watch": json_call(b"watch", b'{"create_request":{"key":"aw==","start_revision":2}}'),
+    "JSON write": json_call(b"kv/put", b"{", 400_000),
+}
+
+
+@pytest.mark.parametrize("stalling", STALLING)
+async def test_stalled_clients_delay_only_large_responses_and_only_for_a_while(stalling):
+    async def pass_checks(count):
+        for _ in range(count):
+            await etcd.pass_time(CHECK_SECONDS * 1.01)
+
+    async def get_large():
+        await get(etcd)
+        served.set()
+
+    served = trio.Event()
+    async with (
+        running(threads=InlineThreads(), hooks=Scaled(backlog_bytes=LIMIT // 3)) as etcd,
+        trio.open_nursery() as nursery,
+    ):
+        budget = budget_of(etcd)
+        budget.limit = LIMIT
+        await etcd.put(b"k", VALUE)
+        while not budget.is_full:
+            await connect_without_reading(etcd, STALLING[stalling])
+            await trio.testing.wait_all_tasks_blocked()
+        await pass_checks(2 * PATIENCE_CHECKS)
+        assert budget.evicted == 0, "no other client is waiting"
+        for _ in range(CLIENTS):
+            await connect_without_reading(etcd, STALLING[stalling])
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.start_soon(get_large)
+
+        async with etcd.open("Watch/Watch") as watch:
+            await watch.send(pb.WatchRequest(create_request={"key": b"small"}))
+            await watch.receive()
+            await etcd.put(b"small", bytes(10_000))
+            assert (await watch.receive()).events[0].kv.value == await etcd.value(b"small")
+        await etcd.pass_time(100)  # a pause of the member counts as one check
+        await pass_checks(PATIENCE_CHECKS - 1)
+        assert (served.is_set(), budget.evicted) == (False, 0)
+        await pass_checks(1)
+        await served.wait()
+        assert budget.evicted > 0
+        assert budget.total <= LIMIT
+
+
+async def test_a_watch_is_created_and_cancelled_while_its_events_wait_for_memory():
+    async with running() as etcd, etcd.open("Watch/Watch") as watch:
+        budget = budget_of(etcd)
+        budget.limit = LIMIT
+        await etcd.put(b"k", VALUE)
+        while not budget.is_full:
+            await connect_without_reading(etcd, STALLING["gRPC read"])
+            await trio.testing.wait_all_tasks_blocked()
+        for _ in range(2):
+            await watch.send(pb.WatchRequest(create_request={"key": b"k", "start_revision": 2}))
+            assert (await watch.receive()).created
+        await watch.send(pb.WatchRequest(cancel_request={"watch_id": 0}))
+        assert (await watch.receive()).canceled
+        budget.limit = 20 * LIMIT
+        await etcd.pass_time(2 * CHECK_SECONDS)
+        response = await watch.receive()
+        assert (response.watch_id, response.events[0].kv.value) == (1, VALUE)
