@@ -28,27 +28,20 @@ class HeaderWriter:
         self._identity = varint_field(_CLUSTER_ID, cluster_id) + varint_field(_MEMBER_ID, member_id)
         self._revision = revision
         self._term = term
-        # Cache the last header, because all reads between two writes share it.
-        self._last_revision = self._last_term = -1
-        self._last = b""
+        self._last_term = -1
         self._encoded_term = b""
-        self._heads: list[bytes] = []  # precomputed prefixes, which halve the encoding time after a write
+        self._heads: list[bytes] = []  # precomputed prefixes, which halve the encoding time
 
     def at(self, revision: int) -> bytes:
         """Return a header with ``revision``, omitting that field if it is 0."""
         term = self._term()
         if term != self._last_term:
-            self._encoded_term = varint_field(_RAFT_TERM, term)
+            self._last_term, self._encoded_term = term, varint_field(_RAFT_TERM, term)
             self._heads = varint_heads(self._up_to_term)
-        elif revision == self._last_revision:
-            return self._last
-        self._last_term, self._last_revision = term, revision
-        if revision:
-            encoded = varint(revision)
-            self._last = self._heads[len(encoded)] + encoded + self._encoded_term
-        else:
-            self._last = self._up_to_term(0) + self._encoded_term
-        return self._last
+        if not revision:
+            return self._up_to_term(0) + self._encoded_term
+        encoded = varint(revision)
+        return self._heads[len(encoded)] + encoded + self._encoded_term
 
     def _up_to_term(self, revision: int) -> bytes:
         """Return a header without its last field, the term."""

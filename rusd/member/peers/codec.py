@@ -70,13 +70,7 @@ class MalformedError(ValueError):
 
 
 class Encoder:
-    """Encodes messages.  It caches the last entries, because the next message often has the same ones."""
-
-    __slots__ = ("_entries", "_packed")
-
-    def __init__(self) -> None:
-        self._entries: Sequence[Entry] = ()
-        self._packed = b""
+    """Encodes messages."""
 
     def messages(self, messages: Iterable[Message]) -> bytes:
         """Encode messages that go to the same member."""
@@ -116,26 +110,8 @@ class Encoder:
             parts.append(context)
         if snapshot is not None:
             parts += _pack_snapshot(snapshot)
-        if entries:
-            parts.append(self._pack(entries))
-
-    def _pack(self, entries: Sequence[Entry]) -> bytes:
-        """Encode consecutive log entries.
-
-        The previous result is reused if the number of entries is the same, and the first and last entries are
-        the same objects.  The ones in between can't differ, because a log is only truncated or appended to.
-        """
-        known = self._entries
-        if len(known) == len(entries) and known[0] is entries[0] and known[-1] is entries[-1]:
-            return self._packed
-        parts: list[bytes] = []
-        append, pack = parts.append, _ENTRY.pack
         for entry in entries:
-            data = entry.data
-            append(pack(entry.type, len(data), entry.term))
-            append(data)
-        self._entries, self._packed = entries, b"".join(parts)
-        return self._packed
+            parts += (_ENTRY.pack(entry.type, len(entry.data), entry.term), entry.data)
 
 
 def encode_forward(forward: Forward) -> bytes:

@@ -18,7 +18,6 @@ client half-closes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Final, Protocol
 from urllib.parse import unquote
 
@@ -80,9 +79,6 @@ _STREAM: Final = HandlerKind.STREAM
 _FEED: Final = HandlerKind.FEED
 _OK: Final = Code.OK
 _unpack_prefix: Final = PREFIX.unpack_from
-
-_timeout_seconds: Final = lru_cache(maxsize=2048)(decode_timeout)
-"""A cached ``decode_timeout``.  Clients repeat the same timeouts, and a cache hit is five times faster."""
 
 _DECOMPRESSED_BYTES_PER_CALLBACK: Final = 64 * 1024
 """A read callback ends after decompressing this many bytes, the same amount that it reads from the socket.
@@ -346,7 +342,7 @@ class ServerConnection:
         deadline = None
         if b"grpc-timeout" in fields:
             try:
-                seconds = _timeout_seconds(fields[b"grpc-timeout"])
+                seconds = decode_timeout(fields[b"grpc-timeout"])
             except StatusError as malformed:
                 self._abort(stream_id, b"400", malformed, end_stream)
                 return

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from http import HTTPStatus
 from typing import Final
 from wsgiref.handlers import format_date_time
@@ -23,8 +22,18 @@ def response_head(
 
     ``now`` is used for the Date header.  ``is_last`` means that the connection closes after this response.
     """
-    lines, gives_length = _fixed_lines(response.status, tuple(response.headers), int(now))
-    if not gives_length:
+    status, headers = response.status, response.headers
+    reason = _REASONS.get(status) or f"status code {status}"  # as in Go
+    fields = b"".join(
+        [b"%b: %b\r\n" % (name, value.translate(_WITHOUT_LINE_BREAKS)) for name, value in headers]
+    )
+    lines = b"HTTP/1.1 %d %b\r\n%bDate: %b\r\n" % (
+        status,
+        reason.encode(),
+        fields,
+        format_date_time(now).encode(),
+    )
+    if not has_length(headers):
         if length is not None:
             lines += b"content-length: %d\r\n" % length
         elif may_chunk:
@@ -35,13 +44,3 @@ def response_head(
 def has_length(headers: Sequence[Header]) -> bool:
     """Return whether ``headers`` include Content-Length."""
     return any(name.lower() == b"content-length" for name, _ in headers)
-
-
-@lru_cache(maxsize=16)
-def _fixed_lines(status: int, headers: tuple[Header, ...], second: int) -> tuple[bytes, bool]:
-    """Return the part of the head that can be cached for a second, and whether it includes Content-Length."""
-    reason = _REASONS.get(status, f"status code {status}")  # as in Go
-    fields = [b"%b: %b\r\n" % (name, value.translate(_WITHOUT_LINE_BREAKS)) for name, value in headers]
-    date = format_date_time(second)
-    lines = b"HTTP/1.1 %d %b\r\n%bDate: %b\r\n" % (status, reason.encode(), b"".join(fields), date.encode())
-    return lines, has_length(headers)
