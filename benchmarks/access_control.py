@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 
 import trio
@@ -32,17 +32,17 @@ def measure_access(bench: Bench, subject: Subject) -> Iterator[Reading]:
         for server in (guarded, unguarded):
             bench.generator.start(server)
             bench.generator.fill(server, GET_KEYS, prefix="get/", value=VALUE_BYTES)
-        trio.run(_add_users, guarded)
+        trio.run(enable_access_control, guarded, PREFIXES)
         # The other server gets the same token, and ignores it.
-        flags: dict[str, Flag] = {"header": f"token:{trio.run(_enable, guarded)}"}
+        flags: dict[str, Flag] = {"header": f"token:{trio.run(log_in, guarded, USER)}"}
         for found in compare_rates(bench, Side(guarded, flags), Side(unguarded, flags)):
             yield rate(TABLE, found.row, "enabled", found.rate_with)
             yield rate(TABLE, found.row, "disabled", found.rate_without)
             yield Reading(TABLE, found.row, "enabled / disabled", "", Better.HIGHER, found.ratio)
 
 
-async def _add_users(server: Server) -> None:
-    """Add root, and a user with few permissions."""
+async def enable_access_control(server: Server, prefixes: Sequence[str]) -> None:
+    """Add root, and a user who may use ``prefixes``.  Then enable access control."""
     grants = [
         rpc_pb2.AuthRoleGrantPermissionRequest(
             name=ROLE,
@@ -52,7 +52,7 @@ async def _add_users(server: Server) -> None:
                 range_end=prefix[:-1].encode() + b"0",
             ),
         )
-        for prefix in PREFIXES
+        for prefix in prefixes
     ]
     async with _connect(server) as client:
         for name in ("root", USER):
@@ -62,13 +62,13 @@ async def _add_users(server: Server) -> None:
             await _call(client, "RoleGrantPermission", grant)
         for user, role in (("root", "root"), (USER, ROLE)):
             await _call(client, "UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role))
-
-
-async def _enable(server: Server) -> str:
-    """Enable access control, and return a token for the user with few permissions."""
-    async with _connect(server) as client:
         await _call(client, "AuthEnable", rpc_pb2.AuthEnableRequest())
-        login = rpc_pb2.AuthenticateRequest(name=USER, password=PASSWORD)
+
+
+async def log_in(server: Server, user: str) -> str:
+    """Return a token for ``user``."""
+    async with _connect(server) as client:
+        login = rpc_pb2.AuthenticateRequest(name=user, password=PASSWORD)
         return rpc_pb2.AuthenticateResponse.FromString(await _call(client, "Authenticate", login)).token
 
 

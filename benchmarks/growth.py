@@ -14,7 +14,7 @@ from benchmarks.bench import ONLY, Bench, Part, megabytes, milliseconds, rate
 from benchmarks.calls import waits
 from benchmarks.generator import Flag, Latency, Outcome, UnimplementedCallError
 from benchmarks.readings import Reading
-from benchmarks.servers import Server, Subject
+from benchmarks.servers import Server, Subject, cpu_seconds_when_idle
 
 VALUE_BYTES = 256
 PAGE_KEYS = 1_000
@@ -44,6 +44,7 @@ def _load(bench: Bench, server: Server, table: str, keys: int) -> Iterator[Readi
     yield megabytes(table, "peak memory while creating them", ONLY, server.peak_memory_bytes())
     bench.settle()
     yield megabytes(table, "memory afterwards", ONLY, server.memory_bytes())
+    cpu_seconds_when_idle([server], bench.sizes.settle_seconds)  # an unfinished snapshot needs extra space
     yield megabytes(table, "disk space afterwards", ONLY, server.disk_bytes())
 
 

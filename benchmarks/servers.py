@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -21,6 +21,11 @@ from rusd.testing.process import Program, ServerProcess
 
 QUOTA_BYTES = 8 * 1024**3
 """More than any part writes, so that the storage quota is never reached."""
+
+POLL_SECONDS = 0.12
+"""A little longer than the interval at which etcd commits its writes to its database."""
+
+IDLE_SHARE = 0.05
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
@@ -172,6 +177,16 @@ def cpu_seconds(pid: int) -> float:
     # This is the id that clock_getcpuclockid(3) returns on Linux. /proc/PID/stat counts only in steps of
     # 10 ms, and /proc/PID/task forgets the threads that have exited.
     return time.clock_gettime(~pid << 3 | 2)
+
+
+def cpu_seconds_when_idle(servers: Sequence[Server], poll_seconds: float = POLL_SECONDS) -> float:
+    """Wait until ``servers`` have been nearly idle for ``poll_seconds``, and return their total CPU time."""
+    used = sum(map(Server.cpu_seconds, servers))
+    while True:
+        time.sleep(poll_seconds)
+        before, used = used, sum(map(Server.cpu_seconds, servers))
+        if used - before < IDLE_SHARE * poll_seconds * len(servers):
+            return used
 
 
 def memory_bytes(pid: int) -> int:

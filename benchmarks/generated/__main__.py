@@ -13,7 +13,7 @@ from typing import NamedTuple
 from benchmarks.bench import Bench
 from benchmarks.command import run_command, working_folder
 from benchmarks.generated.calls import KINDS
-from benchmarks.generated.choices import OPTIONS, Load, cover, variants
+from benchmarks.generated.choices import OPTIONS, Load, cover
 from benchmarks.generated.data import Data
 from benchmarks.generated.measuring import cpu_seconds, with_all_modules
 from benchmarks.generator import build
@@ -43,26 +43,29 @@ class Result(NamedTuple):
 
 def choose_loads(names: Sequence[str], seed: int) -> list[Load]:
     """Return the loads with these names.  A name that ends with ``+`` stands for that call's usual loads."""
-    usual = cache(lambda: cover([list(variants(call, KINDS[call].unsupported)) for call in KINDS], seed))
+    usual = cache(lambda: cover({call: kind.unsupported for call, kind in KINDS.items()}, seed))
     loads = []
     for name in names:
         load = Load.parse(name.removesuffix("+"))
         if load.call not in KINDS:
             raise BenchmarkError(f"unknown call {load.call!r}; the calls are {', '.join(KINDS)}")
-        if load not in variants(load.call, KINDS[load.call].unsupported):
+        if not load.is_possible(KINDS[load.call].unsupported):
             raise BenchmarkError(f"{name}: this call can't have these options together")
         loads += [each for each in usual() if each.call == load.call] if name.endswith("+") else [load]
     return loads or usual()
 
 
-def measure(bench: Bench, load: Load, reference: Subject, subject: Subject) -> Result:
-    """Run ``load`` on both servers.  Raises :class:`BenchmarkError`, which names the server."""
+def measure(bench: Bench, load: Load, reference: Subject, subject: Subject) -> Result | None:
+    """Run ``load`` on both servers.  Return None if etcd fails it.  Raises :class:`BenchmarkError`."""
     times = []
     for server, is_tenth in ((reference, False), (subject, False), (subject, True)):
         try:
             times.append(cpu_seconds(bench, server, Data(load, is_tenth=is_tenth)))
         except BenchmarkError as error:
-            raise BenchmarkError(f"{load} on {server.label}: {error}") from error
+            if server is not reference:
+                raise BenchmarkError(f"{load} on {server.label}: {error}") from error
+            print(f"benchmarks: {load} is left out, because it fails on etcd: {error}", file=sys.stderr)
+            return None
     return Result(load, *times)
 
 
@@ -73,22 +76,24 @@ def run(options: argparse.Namespace) -> int:
         print(*loads, sep="\n")
         return 0
     subject = with_all_modules(rusd(compiled(options.checkout) if options.compiled else options.checkout))
-    reference, results = etcd(), []
+    reference, results, failed = etcd(), [], 0
     with working_folder(options.directory) as folder:
         bench = Bench(build(folder), folder)
         for number, load in enumerate(loads, 1):
             try:
-                results.append(measure(bench, load, reference, subject))
-                print(f"{number}/{len(loads)} {results[-1]}", file=sys.stderr, flush=True)
+                if result := measure(bench, load, reference, subject):
+                    results.append(result)
+                    print(f"{number}/{len(loads)} {result}", file=sys.stderr, flush=True)
             except BenchmarkError as error:
+                failed += 1
                 print(f"benchmarks: {error}", file=sys.stderr, flush=True)
     if results:
         print(HEADER, *sorted(results, key=lambda result: result.ratio), sep="\n")
         ratios = [result.ratio for result in results]
         print(f"\nThe worst of {len(ratios)} ratios is {min(ratios):.2f}.", end=" ")
         print(f"The median is {statistics.median(ratios):.2f}.")
-    if failed := len(loads) - len(results):
-        print(f"{failed} of the loads failed, and are not in the table.")
+    if len(results) < len(loads):
+        print(f"{failed} of the loads failed on rusd, and {len(loads) - len(results) - failed} on etcd.")
     return 1 if failed else 0
 
 
@@ -98,7 +103,7 @@ def main(words: Sequence[str]) -> int:
         prog="python -m benchmarks.generated",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        epilog="options of a load:\n" + "\n".join(f"  {name:14}{text}" for name, text in OPTIONS.items()),
+        epilog="options of a load:\n" + "\n".join(f"  {name:16}{text}" for name, text in OPTIONS.items()),
     )
     parser.add_argument(
         "loads",

@@ -261,9 +261,9 @@ def _grant(lease: int = 0) -> Call:
     return Call("Lease/LeaseGrant", [request], 0, pb.LeaseGrantResponse(TTL=TTL_SECONDS))
 
 
-def grant_leases(_data: Data) -> Stages:
-    """Grant a lease for each folder.  The ids begin at 1."""
-    return [[[_grant(folder + 1)] for folder in range(FOLDERS)]]
+def grant_leases(data: Data) -> Stages:
+    """Grant a lease for each folder or client.  The ids begin at 1."""
+    return [[[_grant(number + 1)] for number in range(max(FOLDERS, data.clients))]]
 
 
 def attach_keys(data: Data) -> Stages:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Iterator
-from itertools import combinations, product
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import combinations
 
 import attrs
 
@@ -20,9 +20,19 @@ OPTIONS = {
     "one-range": "the clients use the same keys, instead of each its own folder",
     "json": "the JSON gateway instead of gRPC",
     "old-revision": "read or watch from the revision before the later changes",
+    "tls": "the clients use TLS",
+    "access-control": "the clients send a token",
+    "three-members": "the clients call a follower in a cluster of three",
+    "crowd": "1,000 clients connect at once, instead of 200 one by one",
+    "pause": "the member is paused while the clients send their first requests",
     "restart": "right after a restart; watches resume from the old revision",
 }
 """What a load can choose besides its call.  Each option is on or off."""
+
+_NEED_MANY = frozenset({"one-stream", "crowd"})
+
+_SLOW = frozenset({"three-members", "crowd", "access-control", "pause"})
+"""The options that take the longest to set up."""
 
 
 @attrs.frozen
@@ -52,35 +62,46 @@ class Load:
         choices = [self.call, *(option if option in self.options else f"no {option}" for option in OPTIONS)]
         return set(combinations(choices, 2))
 
+    def is_possible(self, unsupported: Iterable[str] = ()) -> bool:
+        """Return whether the options make sense together, and none of them is ``unsupported``."""
+        # HTTP/1.1 has one call at a time on each connection.
+        conflicts = (("one-stream", "json"), ("one-stream", "crowd"), ("old-revision", "restart"))
+        if any(self.options.issuperset(pair) for pair in conflicts) or not self.options.isdisjoint(
+            unsupported
+        ):
+            return False
+        return "many-clients" in self or self.options.isdisjoint(_NEED_MANY)
 
-def variants(call: str, unsupported: Iterable[str] = ()) -> Iterator[Load]:
-    """Yield every load of ``call`` that makes sense, and has none of the ``unsupported`` options."""
-    allowed = [option for option in OPTIONS if option not in unsupported]
-    for switches in product((False, True), repeat=len(allowed)):
-        load = Load(call, frozenset(option for option, is_on in zip(allowed, switches, strict=True) if is_on))
-        if "one-stream" in load and ("json" in load or "many-clients" not in load):
-            continue  # HTTP/1.1 has one call at a time on each connection
-        if "old-revision" not in load or "restart" not in load:
-            yield load
 
-
-def cover(groups: Iterable[list[Load]], seed: int) -> list[Load]:
-    """Choose a few loads from each group, so that they cover every pair that any of the loads has.
+def cover(unsupported: Mapping[str, Sequence[str]], seed: int) -> list[Load]:
+    """Choose a few loads for each call in ``unsupported``, so that they cover every possible pair.
 
     ``seed`` decides between equally good loads, so another seed tries other combinations of three choices.
     """
     chance, chosen = random.Random(seed), []
     covered: set[tuple[str, str]] = set()
-    for loads in groups:
-        missing = {load: load.pairs() - covered for load in chance.sample(loads, len(loads))}
-        while any(missing.values()):
-            best = max(missing, key=lambda load: _worth(load, missing[load]))
+
+    def worth(load: Load) -> tuple[int, int, int, float]:
+        """Prefer the pairs with the call, because the loads of other calls can't cover them."""
+        new_pairs = load.pairs() - covered
+        with_call = sum(first == load.call for first, _ in new_pairs)
+        return with_call, len(new_pairs), -len(load.options & _SLOW), chance.random()
+
+    for call, excluded in unsupported.items():
+        simplest = list(_neighbours(Load(call, frozenset()), excluded))  # they have every possible pair
+        while (best := max(simplest, key=worth)).pairs() - covered:
+            for _ in range(len(OPTIONS) // 2):
+                best = max(_neighbours(best, excluded), key=worth)
             chosen.append(best)
             covered |= best.pairs()
-            missing = {load: pairs - covered for load, pairs in missing.items()}
     return chosen
 
 
-def _worth(load: Load, new_pairs: set[tuple[str, str]]) -> tuple[int, int]:
-    """Prefer the pairs with the call, because the loads of other calls can't cover them."""
-    return sum(first == load.call for first, _ in new_pairs), len(new_pairs)
+def _neighbours(load: Load, unsupported: Sequence[str]) -> Iterator[Load]:
+    """Yield the possible loads that differ from ``load`` in at most two options, besides ``many-clients``."""
+    for size in range(3):
+        for changed in combinations(OPTIONS, size):
+            options = load.options.symmetric_difference(changed)
+            other = Load(load.call, options | {"many-clients"} if options & _NEED_MANY else options)
+            if other.is_possible(unsupported):
+                yield other

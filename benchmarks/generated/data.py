@@ -11,6 +11,7 @@ from benchmarks.generated.script import PREFIX, Call, Stage
 from etcdpb import rpc_pb2
 
 FOLDERS = 200
+CROWD = 1_000
 WRITERS = 16
 
 WORK = 200_000
@@ -44,7 +45,7 @@ class Data:
         self.passes = 20_000 // full_size if "long-history" in load else 0
         self.value = random.Random(0).randbytes(2_000 if "large-values" in load else 50)
         self.txn_puts = 100 if "large-txns" in load else 5
-        self.clients = FOLDERS if "many-clients" in load else 1
+        self.clients = CROWD if "crowd" in load else FOLDERS if "many-clients" in load else 1
         self.old_revision = 1 + len(self.keys) // self.txn_puts
         self._folder_keys = len(self.keys) // FOLDERS
         self._full_folder_keys = full_size // FOLDERS

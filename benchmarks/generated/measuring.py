@@ -1,23 +1,24 @@
-"""Runs one load on a new server, and measures the server's CPU time."""
+"""Runs one load on a new server or cluster, and measures its CPU time."""
 
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 
 import attrs
+import trio
 
+from benchmarks.access_control import USER, enable_access_control, log_in
 from benchmarks.bench import Bench
 from benchmarks.generated.calls import KINDS
 from benchmarks.generated.data import Data
 from benchmarks.generated.script import PREFIX, Stage, write_script
-from benchmarks.servers import Server, Subject
+from benchmarks.generator import Flag
+from benchmarks.servers import Server, Subject, TlsPort, cpu_seconds_when_idle
+from chaos.certificates import Authority
 
-POLL_SECONDS = 0.12
-"""A little longer than the interval at which etcd commits its writes to its database."""
-
-IDLE_SHARE = 0.05
+_FOR_ROOT = ("Maintenance/", "Cluster/", "KV/Compact")
 
 _START = """
 from rusd.server.process import MODULES_FOR_LATER
@@ -45,8 +46,9 @@ def cpu_seconds(bench: Bench, subject: Subject, data: Data) -> float:
         write_script(script, stages, is_json=False, connections=1)
         generator.play(server, script)
 
-    with bench.server(subject) as server:
-        generator.start(server)
+    authority = Authority(bench.folder.resolve()) if "tls" in load else None
+    with _started(bench, subject, 3 if "three-members" in load else 1, authority) as members:
+        server = members[0]
         for seed in range(1 + data.passes):
             sizes = {"span": data.txn_puts, "calls": len(data.keys) // data.txn_puts, "streams": 16}
             generator.fill(
@@ -54,19 +56,40 @@ def cpu_seconds(bench: Bench, subject: Subject, data: Data) -> float:
             )
         prepare([data.last_changes(), *kind.prepare(data)])
         connections = 1 if "one-stream" in load else data.clients
-        write_script(script, kind.stages(data), is_json="json" in load, connections=connections)
+        stages = kind.stages(data)
+        write_script(script, stages, is_json="json" in load, connections=connections, at_once="crowd" in load)
+        if "access-control" in load:
+            trio.run(enable_access_control, server, [PREFIX.decode()])
         if "restart" in load:
             server.stop()
             generator.start(server)
-        before = _cpu_seconds_when_idle(server) if "restart" not in load else server.cpu_seconds()
-        generator.play(server, script, timeout="120s")
-        return _cpu_seconds_when_idle(server) - before
+        flags: dict[str, Flag] = {"timeout": "120s", "pause": server.pid if "pause" in load else 0}
+        if authority is not None and server.tls is not None:
+            flags |= {"address": server.tls.address, "cacert": str(authority.cert)}
+        if "access-control" in load:
+            user = "root" if stages[0][0][0].method.startswith(_FOR_ROOT) else USER
+            flags["header"] = f"authorization:{trio.run(log_in, server, user)}"
+        before = (
+            sum(map(Server.cpu_seconds, members)) if "restart" in load else cpu_seconds_when_idle(members)
+        )
+        generator.play(server, script, **flags)
+        return cpu_seconds_when_idle(members) - before
 
 
-def _cpu_seconds_when_idle(server: Server) -> float:
-    used = server.cpu_seconds()
-    while True:
-        time.sleep(POLL_SECONDS)
-        before, used = used, server.cpu_seconds()
-        if used - before < IDLE_SHARE * POLL_SECONDS:
-            return used
+@contextmanager
+def _started(
+    bench: Bench, subject: Subject, size: int, authority: Authority | None
+) -> Iterator[list[Server]]:
+    """Yield the running members.  The clients call the first, which in a cluster is a follower."""
+    cluster = bench.cluster(subject) if size > 1 else None
+    members = cluster.members if cluster else [bench.server(subject)]
+    if authority is not None:
+        issued = authority.issue("server")
+        for member in members:
+            member.tls = TlsPort(issued.cert, issued.key)
+    with ExitStack() as stack:
+        if cluster is None:
+            bench.generator.start(stack.enter_context(members[0]))
+        else:
+            members = [*stack.enter_context(cluster).followers(), cluster.leader()]
+        yield members

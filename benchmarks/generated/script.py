@@ -39,11 +39,14 @@ Stage = Sequence[Sequence[Call]]
 """The calls of clients that run at the same time.  The next stage begins when all of them have finished."""
 
 
-def write_script(path: Path, stages: Sequence[Stage], *, is_json: bool, connections: int) -> None:
+def write_script(
+    path: Path, stages: Sequence[Stage], *, is_json: bool, connections: int, at_once: bool = False
+) -> None:
     """Write a script in the format of ``load/script.go``."""
     script = {
         "JSON": is_json,
         "Connections": connections,
+        "AtOnce": at_once,
         # The prefix has a multiple of three bytes, so the rest of a key doesn't affect its encoding.
         "Marker": _text(base64.b64encode(PREFIX) if is_json else PREFIX),
         "Stages": [[[_step(call, is_json) for call in calls] for calls in stage] for stage in stages],

@@ -28,7 +28,7 @@ const (
 	readBytes        = 256 << 10
 	frameHeadBytes   = 9
 	messageHeadBytes = 5
-	dialTimeout      = 5 * time.Second
+	dialTimeout      = time.Minute // a thousand clients may connect at once, to a server that is paused
 )
 
 // receiver handles the response to a call.
@@ -99,6 +99,13 @@ func dial(
 	if err != nil {
 		return nil, err
 	}
+	return over(loop, file, session, address, with, seed, failed)
+}
+
+// over sends the preface on a socket from connect.
+func over(
+	loop *eventLoop, file *os.File, session *session, address string, with headers, seed uint64, failed func(error),
+) (*connection, error) {
 	with.scheme, with.authority = "http", address
 	if session != nil {
 		with.scheme = "https"

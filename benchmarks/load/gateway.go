@@ -8,6 +8,7 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"crypto/tls"
 	"encoding/base64"
 	"fmt"
 	"net"
@@ -53,6 +54,8 @@ func jsonRange(keys keySpace) string {
 // jsonClient makes one call at a time.  It keeps its connection, except after a watch.
 type jsonClient struct {
 	address  string
+	secure   *tls.Config // nil without TLS
+	header   string      // a further header line, or empty
 	deadline time.Time
 	socket   net.Conn // nil while there is no connection
 	reader   *bufio.Reader
@@ -87,18 +90,32 @@ func (c *jsonClient) call(call jsonCall) error {
 	return nil
 }
 
+func (c *jsonClient) connect() error {
+	socket, err := net.DialTimeout("tcp", c.address, dialTimeout)
+	if err != nil {
+		return err
+	}
+	socket.SetDeadline(c.deadline)
+	if c.secure != nil {
+		secured := tls.Client(socket, &tls.Config{RootCAs: c.secure.RootCAs, ServerName: c.secure.ServerName})
+		if err := secured.Handshake(); err != nil {
+			return err
+		}
+		socket = secured
+	}
+	c.socket, c.reader = socket, bufio.NewReader(socket)
+	return nil
+}
+
 func (c *jsonClient) post(path, body string) (*http.Response, error) {
 	if c.socket == nil {
-		socket, err := net.DialTimeout("tcp", c.address, dialTimeout)
-		if err != nil {
+		if err := c.connect(); err != nil {
 			return nil, err
 		}
-		socket.SetDeadline(c.deadline)
-		c.socket, c.reader = socket, bufio.NewReader(socket)
 	}
 	const request = "POST %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: load\r\nContent-Type: application/json\r\n" +
-		"Content-Length: %d\r\n\r\n%s"
-	if _, err := fmt.Fprintf(c.socket, request, path, c.address, len(body), body); err != nil {
+		"%sContent-Length: %d\r\n\r\n%s"
+	if _, err := fmt.Fprintf(c.socket, request, path, c.address, c.header, len(body), body); err != nil {
 		return nil, err
 	}
 	return http.ReadResponse(c.reader, nil)

@@ -40,6 +40,7 @@ type options struct {
 	connections, streams                    int
 	warmup, calls, keys, valueBytes         int
 	span, limit, expect, writers, behind    int
+	pause                                   int
 	seed                                    int64
 	seconds, deadline, probe, lead, timeout time.Duration
 	prefixes                                bool
@@ -52,6 +53,7 @@ func parse() options {
 		"delete-range compact defragment hashkv snapshot fan-out hold-watchers ready old-pages burst "+
 		"json-put json-get json-list json-watch script")
 	flag.StringVar(&o.script, "script", "", "the file with the calls of -op script")
+	flag.IntVar(&o.pause, "pause", 0, "the id of the server's process, if -op script should pause it as the calls begin")
 	flag.StringVar(&o.address, "address", "127.0.0.1:2379", "host:port of the server")
 	flag.IntVar(&o.connections, "connections", 1, "the number of connections")
 	flag.IntVar(&o.streams, "streams", 1, "the number of calls in flight, or of watchers, on each connection")
@@ -180,12 +182,16 @@ func withExpectation(with settings) settings {
 	return with
 }
 
-func mustDial(loop *eventLoop, o options, seed uint64) *connection {
+func (o options) headers() headers {
 	with := headers{deadline: o.deadline}
 	if name, value, given := strings.Cut(o.header, ":"); given {
 		with.extra = append(with.extra, hpack.HeaderField{Name: name, Value: value})
 	}
-	made, err := dial(loop, o.address, o.secure, with, seed+uint64(o.seed)<<32, fail)
+	return with
+}
+
+func mustDial(loop *eventLoop, o options, seed uint64) *connection {
+	made, err := dial(loop, o.address, o.secure, o.headers(), seed+uint64(o.seed)<<32, fail)
 	if err != nil {
 		fail(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -33,6 +34,9 @@ func tryOnce(loop *eventLoop, address string, secure *tls.Config) error {
 	waiting := &single{work: anyGet{getWork{space}}}
 	waiting.start(connection)
 	loop.until(func() bool { return waiting.done || trouble != nil })
+	if waiting.err != nil && strings.Contains(waiting.err.Error(), "user name is empty") {
+		return nil // access control is enabled, and the server checks it after confirming the read
+	}
 	return cmp.Or(trouble, waiting.err)
 }
 

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -20,6 +21,7 @@ import (
 type script struct {
 	JSON        bool
 	Connections int    // for gRPC, the clients of a stage use this many connections in turn
+	AtOnce      bool   // whether the clients connect at the same time, as their calls begin, or one by one beforehand
 	Marker      []byte // each key in a response begins with these bytes
 	Stages      [][][]*step
 }
@@ -72,6 +74,45 @@ func runScript(loop *eventLoop, o options) {
 	}
 }
 
+// pauseTime is shorter than an election timeout, and long enough for all clients to send their first request.
+const pauseTime = 500 * time.Millisecond
+
+// pauseServer stops the process of -pause, if there is one, and lets it continue after pauseTime.
+func pauseServer(o options) {
+	if o.pause == 0 {
+		return
+	}
+	if err := syscall.Kill(o.pause, syscall.SIGSTOP); err != nil {
+		fail(err)
+	}
+	time.AfterFunc(pauseTime, func() { syscall.Kill(o.pause, syscall.SIGCONT) })
+}
+
+// connectAll calls connect for each of count clients.  The pause begins before that if they connect at once, and
+// otherwise afterwards.
+func (s *script) connectAll(o options, count int, connect func(client int) error) {
+	if s.AtOnce {
+		pauseServer(o)
+	}
+	var clients sync.WaitGroup
+	for client := range count {
+		clients.Add(1)
+		go func() {
+			defer clients.Done()
+			if err := connect(client); err != nil {
+				fail(err)
+			}
+		}()
+		if !s.AtOnce {
+			clients.Wait()
+		}
+	}
+	clients.Wait()
+	if !s.AtOnce {
+		pauseServer(o)
+	}
+}
+
 // -- gRPC -----------------------------------------------------------------------------
 
 // grpcClient makes a series of calls.
@@ -117,9 +158,16 @@ func (c grpcCall) closed(_ *call, err error) {
 
 func (s *script) playGRPC(loop *eventLoop, o options) {
 	connections := make([]*connection, s.Connections)
-	for i := range connections {
-		connections[i] = mustDial(loop, o, uint64(i+1))
-	}
+	var adding sync.Mutex // the event loop is not safe for goroutines
+	s.connectAll(o, len(connections), func(i int) error {
+		file, session, err := connect(o.address, o.secure)
+		if err == nil {
+			adding.Lock()
+			defer adding.Unlock()
+			connections[i], err = over(loop, file, session, o.address, o.headers(), uint64(i+1), fail)
+		}
+		return err
+	})
 	var all []*step
 	for _, stage := range s.Stages {
 		busy := len(stage)
@@ -141,14 +189,25 @@ func (s *script) playGRPC(loop *eventLoop, o options) {
 
 func (s *script) playJSON(o options) {
 	var streams sync.WaitGroup
-	deadline := time.Now().Add(o.timeout)
-	for _, stage := range s.Stages {
+	fresh := jsonClient{address: o.address, secure: o.secure, deadline: time.Now().Add(o.timeout)}
+	if o.header != "" {
+		fresh.header = o.header + "\r\n"
+	}
+	connected := make([]jsonClient, len(s.Stages[0]))
+	s.connectAll(o, len(connected), func(i int) error {
+		connected[i] = fresh
+		return connected[i].connect()
+	})
+	for number, stage := range s.Stages {
 		var clients sync.WaitGroup
-		for _, steps := range stage {
+		for i, steps := range stage {
 			clients.Add(1)
 			go func() {
 				defer clients.Done()
-				client := jsonClient{address: o.address, deadline: deadline}
+				client := fresh
+				if number == 0 {
+					client = connected[i]
+				}
 				for _, step := range steps {
 					s.postStep(&client, step, &streams)
 				}

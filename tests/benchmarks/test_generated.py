@@ -1,12 +1,14 @@
 """The generated loads cover all pairs, can be run by name, and check their responses."""
 
+from itertools import combinations
+
 import attrs
 import pytest
 
 from benchmarks.bench import Bench
 from benchmarks.generated import __main__ as command
 from benchmarks.generated.calls import KINDS
-from benchmarks.generated.choices import Load, variants
+from benchmarks.generated.choices import OPTIONS, Load
 from benchmarks.generated.data import Data
 from benchmarks.generated.measuring import cpu_seconds
 from benchmarks.generator import build
@@ -25,9 +27,11 @@ def bench(tmp_path_factory):
 @pytest.mark.parametrize("seed", [0, 1])
 def test_a_few_loads_cover_every_possible_pair(seed):
     loads = command.choose_loads([], seed)
-    possible = [load for call, kind in KINDS.items() for load in variants(call, kind.unsupported)]
+    small = [frozenset(some) for size in range(4) for some in combinations(OPTIONS, size)]
+    loads_of_calls = [(Load(call, options), kind) for call, kind in KINDS.items() for options in small]
+    possible = [load for load, kind in loads_of_calls if load.is_possible(kind.unsupported)]
     assert set().union(*map(Load.pairs, loads)) == set().union(*map(Load.pairs, possible))
-    assert len(loads) < 3 * len(KINDS)
+    assert len(loads) < 4 * len(KINDS)
     assert [Load.parse(str(load)) for load in loads] == loads
 
 
@@ -66,6 +70,13 @@ def test_a_name_runs_one_load(tmp_path, capsys):
     assert command.main(["watch-quiet+large-txns+many-clients+restart", f"--directory={tmp_path}"]) == 0
     assert "| `watch-quiet+large-txns+many-clients+restart` |" in capsys.readouterr().out
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("protocol", ["", "+json"])
+def test_a_crowd_is_served_over_tls_after_a_restart_and_a_pause(protocol, bench):
+    load = Load.parse(f"get+many-clients{protocol}+tls+access-control+three-members+crowd+pause+restart")
+    assert cpu_seconds(bench, rusd(command.ROOT), Data(load, is_tenth=True)) > 0
 
 
 @pytest.mark.long
