@@ -596,7 +596,7 @@ def _client_limits(config: Config) -> ConnectionLimits:
         keepalive_interval=config.grpc_keepalive_interval,
         keepalive_timeout=config.grpc_keepalive_timeout,
         # Large enough for a high-latency client to send any request without waiting for a window update.  The
-        # memory budget limits how much is buffered.
+        # server narrows it if it has many clients, or many large requests.
         stream_window=min(config.max_request_bytes + GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES),
         connection_window=MAX_WINDOW_BYTES,
         open_body_paths=OPEN_BODY_PATHS,

@@ -14,11 +14,11 @@ import trio
 import trio.testing
 
 from etcdpb import rpc_pb2 as pb
-from rusd.rpc.grpc.budget import PATIENCE_CHECKS
+from rusd.rpc.grpc.uploads import PATIENCE_CHECKS
 from rusd.rpc.net.backpressure import CHECK_SECONDS
 from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.testing import InlineThreads
-from tests.floods.conftest import FRAMES, RANGE, WATCH, message, request, watch_create
+from tests.floods.conftest import FRAMES, PUT, RANGE, WATCH, message, request, watch_create
 from tests.support import http
 from tests.support.calls import connected
 from tests.support.inprocess import running
@@ -26,10 +26,15 @@ from tests.support.scale import Scaled
 
 pytestmark = pytest.mark.usefixtures("mock_clock")  # the checks also follow Trio's clock
 
-CLIENTS = 60
-LIMIT = 9 << 20
+CLIENTS = 50
+LIMIT = 12 << 20
 VALUE = b"v" * 400_000
 ALL = {"key": b"k", "range_end": b"l"}
+
+
+@pytest.fixture(autouse=True)
+def few_wide_connections(monkeypatch):
+    monkeypatch.setattr("rusd.rpc.net.server._MAX_WIDE_CONNECTIONS", 2)
 
 
 def budget_of(etcd):
@@ -46,7 +51,7 @@ async def crowded(limit=LIMIT, **settings):
             etcd.clock.advance(CHECK_SECONDS)
 
     async with running(threads=InlineThreads(), **settings) as etcd, trio.open_nursery() as nursery:
-        budget_of(etcd).limit = limit
+        budget_of(etcd).limit, budget_of(etcd).uploads.limit = limit, limit // 6
         await etcd.put(b"k", VALUE)
         nursery.start_soon(keep_checking)
         yield etcd
@@ -125,6 +130,19 @@ async def test_all_calls_succeed(act, limit):
         assert await all_at_once(etcd, act, 4096 if act is stream_range else 1 << 20) == (limit == LIMIT)
 
 
+@pytest.mark.parametrize(("connections", "calls"), [(1, 40), (5, 8), (40, 1)])
+async def test_concurrent_large_writes_succeed_however_they_share_connections(connections, calls):
+    async with crowded() as etcd, AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(connected(etcd.server, etcd.environment))
+            for _ in range(connections)
+        ]
+        async with trio.open_nursery() as nursery:
+            for client in clients * calls:
+                nursery.start_soon(client.put, b"k", bytes(1_000_000))
+        assert (await etcd.get(b"k")).kvs[0].version == 41
+
+
 async def test_all_lists_that_are_sent_in_parts_succeed():
     async with crowded(hooks=Scaled(large_bytes=1000)) as etcd:
         await etcd.put(b"k2", VALUE)
@@ -180,7 +198,8 @@ async def test_all_watchers_get_large_events(start, excerpts_bytes, monkeypatch)
 async def connect_without_reading(etcd, data):
     host, _, port = etcd.server.client_urls[0].removeprefix("http://").rpartition(":")
     channel = await etcd.environment.transport.connect(host, int(port))
-    assert channel.try_send(data) == len(data)
+    while data := data[channel.try_send(data) :]:
+        await channel.wait_writable()
     return channel
 
 
@@ -195,6 +214,29 @@ def json_call(path, body, length=0):
         length or len(body),
         body,
     )
+
+
+async def test_all_json_watchers_get_a_large_event_in_one_chunk():
+    async def watch(_client):
+        channel = await connect_without_reading(
+            etcd, json_call(b"watch", b'{"create_request":{"key":"aw=="}}')
+        )
+        received = b""
+        while not received.endswith(b"]}}\n\r\n"):
+            await channel.wait_readable()
+            data = channel.try_receive(1 << 20)
+            assert data != b""
+            received += data or b""
+        assert text(VALUE).encode() in received
+
+    async def write():
+        await etcd.until(lambda: etcd.server.components.context.hub.watcher_count == CLIENTS)
+        await etcd.put(b"k", VALUE)
+
+    async with crowded(2 * LIMIT) as etcd, trio.open_nursery() as nursery:
+        nursery.start_soon(write)
+        assert await all_at_once(etcd, watch)
+        assert not [event for event in etcd.events() if "memory is low" in event["msg"]]
 
 
 async def test_paused_watchers_share_one_copy_of_an_event():
@@ -212,7 +254,6 @@ STALLING = {
     "gRPC read": grpc_call(RANGE, message(pb.RangeRequest(key=b"k")), end=True),
     "JSON read": json_call(b"kv/range", b'{"key":"aw=="}'),
     "JSON watch": json_call(b"watch", b'{"create_request":{"key":"aw==","start_revision":2}}'),
-    "JSON write": json_call(b"kv/put", b"{", 400_000),
 }
 
 
@@ -244,8 +285,10 @@ async def test_stalled_clients_delay_only_large_responses_and_only_for_a_while(s
         await trio.testing.wait_all_tasks_blocked()
         nursery.start_soon(get_large)
 
+        async with etcd.open("KV/RangeStream", pb.RangeRequest(**ALL, keys_only=True)) as keys:
+            assert (await keys.receive()).range_response.count == 1
         async with etcd.open("Watch/Watch") as watch:
-            await watch.send(pb.WatchRequest(create_request={"key": b"small"}))
+            await watch.send(pb.WatchRequest(create_request={"key": b"small", "start_revision": 1}))
             await watch.receive()
             await etcd.put(b"small", bytes(10_000))
             assert (await watch.receive()).events[0].kv.value == await etcd.value(b"small")
@@ -258,8 +301,34 @@ async def test_stalled_clients_delay_only_large_responses_and_only_for_a_while(s
         assert budget.total <= LIMIT
 
 
+@pytest.mark.parametrize("protocol", ["gRPC", "JSON"])
+async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(protocol):
+    if protocol == "JSON":
+        begun = json_call(b"kv/put", b" " * 70_000, 1_000_000)
+    else:
+        begun = (
+            grpc_call(PUT, message(bytes(1_000_000))[:10_000], end=False) + FRAMES.data(1, bytes(10_000)) * 6
+        )
+    async with running(threads=InlineThreads()) as etcd, trio.open_nursery() as nursery:
+        budget_of(etcd).uploads.limit = 2_000_000
+        await etcd.put(b"k", VALUE)
+        for _ in range(10):
+            await connect_without_reading(etcd, begun)
+        await trio.testing.wait_all_tasks_blocked()
+        async with connected(etcd.server, etcd.environment) as client:
+            nursery.start_soon(client.put, b"large", bytes(1_000_000))
+            for _ in range(PATIENCE_CHECKS):
+                await client.put(b"small", bytes(20_000))
+                assert (await client.get(b"k", count_only=True)).count == 1
+                await etcd.pass_time(CHECK_SECONDS * 1.01)
+            assert await etcd.value(b"large") is None
+            await etcd.pass_time(CHECK_SECONDS * 1.01)
+            assert await etcd.value(b"large") == bytes(1_000_000)
+        assert budget_of(etcd).evicted == 0
+
+
 async def test_a_watch_is_created_and_cancelled_while_its_events_wait_for_memory():
-    async with running() as etcd, etcd.open("Watch/Watch") as watch:
+    async with running(hooks=Scaled(backlog_bytes=0)) as etcd, etcd.open("Watch/Watch") as watch:
         budget = budget_of(etcd)
         budget.limit = LIMIT
         await etcd.put(b"k", VALUE)

@@ -20,7 +20,6 @@ from rusd.base.wire import varint
 from rusd.member.replica import ReplicaError
 from rusd.rpc.grpc import AnswerParts, Budget, Call, CallFilter, Code, LongAnswer, PendingAnswer, StatusError
 from rusd.rpc.grpc.status import CANCELLED_TEXT
-from rusd.rpc.net.backpressure import wait_for_room
 from rusd.store.auth.errors import AuthError
 from rusd.store.state import NOSPACE, RequestKind, proposal
 from rusd.store.watch.budget import DEFAULT_LIMIT_BYTES
@@ -393,6 +392,14 @@ class Context:
         await message.send(out, self.work)
 
     async def wait_for_room(self, size: int) -> None:
-        """Wait until the memory budget has room for a response of ``size`` bytes, unless it is small."""
-        if size > self.work.sizes.small_bytes:
-            await wait_for_room(self.budget, size)
+        """Wait until the memory budget has room for a response of ``size`` bytes, unless it is small.
+
+        The caller must begin the response before it next yields.  This is a checkpoint only if it waits.
+        """
+        if self.budget.is_full and size > self.work.sizes.small_bytes:
+            has_room = trio.Event()
+            self.budget.wait(has_room.set, size)
+            try:
+                await has_room.wait()
+            finally:
+                self.budget.stop_waiting(has_room.set)

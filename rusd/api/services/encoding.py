@@ -64,6 +64,8 @@ def _many(records: Sequence[Record], sizes: Sizes) -> bool:
 def record_bytes(result: Result) -> int:
     """Return the total size of the records in ``result``.  Use this only if there are few records."""
     match result:
+        case RangeResult(records=records, keys_only=True):
+            return sum([len(record.key) for record in records])
         case RangeResult(records=records) | DeleteResult(previous=records):
             return sum([len(record.field) for record in records])
         case PutResult(previous=previous):

@@ -60,8 +60,8 @@ class SnapshotFiles:
     """Streams snapshot files to clients.
 
     Each transfer keeps its unsent records in memory, even after a compaction, so at most ``max_files`` run at
-    a time.  Further calls wait.  While one is waiting, a transfer is aborted if its client reads nothing for
-    ``patience_seconds``.  ``open_file`` has no effect.
+    a time.  Further calls wait.  While one is waiting, a transfer is aborted if its client takes more than
+    ``patience_seconds`` to read one slice of the file.  ``open_file`` has no effect.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class SnapshotFiles:
         transfer = _Transfer()
         async with self._first_in_line:
             while len(self._transfers) >= self._max_files:
-                await self._wait_for_an_end()
+                await self._wait_for_slot()
             self._transfers.append(transfer)
         try:
             with transfer.scope:
@@ -105,7 +105,7 @@ class SnapshotFiles:
                 Code.UNAVAILABLE, "the client stopped reading the snapshot, and others are waiting"
             )
 
-    async def _wait_for_an_end(self) -> None:
+    async def _wait_for_slot(self) -> None:
         """Wait briefly for a transfer to end.  If none does, abort one that has stalled."""
         clock = self._context.clock
         try:

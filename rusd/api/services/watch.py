@@ -187,7 +187,7 @@ class OpenStream:
         try:
             if self._checks.is_behind:
                 self._checks.check_again()
-            room = self._service.backlog_room + self._backlog_bytes
+            room = 0 if self._memory.is_full else self._service.backlog_room + self._backlog_bytes
             pull_bytes = self._pull_bytes_while_full() if self._memory.is_full else self._pull_bytes
             messages = stream.pull(pull_bytes, room, self._responses.may_batch and not self._memory.is_full)
             if serial_queue is not None:
@@ -212,7 +212,10 @@ class OpenStream:
     def _pull_bytes_while_full(self) -> int:
         """Return the budget for one small response, or 0 if the next one has to wait for memory."""
         size = self.stream.next_size()
-        if size <= self._small_bytes:
+        # The size of a response from the history is unknown, so a few of those are always allowed.  The
+        # backlog doesn't include responses that are being converted to JSON.
+        may_try = self.stream.reads_history and self._service.has_little_backlog and not self._call.is_local
+        if size <= self._small_bytes or may_try:
             return 1
         self._memory.wait(self._writable_again, size)
         return 0
@@ -296,9 +299,8 @@ class OpenStream:
     def _handle_request(self, request: rpc_pb2.WatchRequest, has_caught_up: bool = False) -> None:
         share = self._share
         assert share is not None
-        if (
-            self.stream.woken
-        ):  # its events may be waiting for memory, but the response to this request doesn't
+        # The response to this request must not wait behind events that wait for memory.
+        if self.stream.woken:
             self._queue_up()
         match request.WhichOneof("request_union"):
             case "create_request":
@@ -355,6 +357,11 @@ class WatchService:
         self.any_queued = Signal()
         self._rest_is_due = False  # the queue will be served in the next event loop iteration
         self.spent_in_callbacks = 0  # microseconds spent on requests since one was last left to a task
+
+    @property
+    def has_little_backlog(self) -> bool:
+        """Whether the responses from the history use less than a sixteenth of their memory limit."""
+        return self.backlog_room > self.context.work.sizes.backlog_bytes * 15 // 16
 
     def register(self, registry: Registry) -> None:
         """Add the service's methods to ``registry``."""

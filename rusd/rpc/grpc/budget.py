@@ -5,11 +5,11 @@ calls, and a fixed charge for each stream that outlives its call.  A connection 
 it grows by ``grain_bytes``, so the total is approximate.  Before the budget acts, it measures all connections
 again.
 
-1. Above two thirds of the limit, the budget is *full*.  New large responses and requests wait for room, and
-   small ones don't.  So any number of clients can be served, if they read.
-2. If work has waited for five seconds without room, the connections that have stalled are closed.
-3. Above the limit, the connections that buffer the most are closed.  Only what can't wait gets that far, such
-   as a flood of small calls whose responses are never read.
+1. When unsent responses take two thirds of the limit, the budget is *full*.  New responses then wait for
+   room, unless they are small.  After five seconds without room, the stalled connections are closed.
+2. Large requests share a sixth of the limit, and wait for their turn (:mod:`rusd.rpc.grpc.uploads`).
+3. Above the limit, the connections that buffer the most are closed.  That takes a flood of what can't wait,
+   such as small calls whose responses are never read.
 
 The number of open calls is limited separately, because a new call can be rejected without affecting others.
 """
@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence, Sized
 from typing import Final, Protocol
 
 from rusd.rpc.grpc.bounds import BOUNDS, Bounds
+from rusd.rpc.grpc.uploads import PATIENCE_CHECKS, Uploads
 from rusd.rpc.http2 import Sender
 
 DEFAULT_MAX_CALLS: Final = 120_000
@@ -28,14 +29,8 @@ DEFAULT_MAX_CALLS: Final = 120_000
 jetcd opens one per watch, and a large service can have 100,000 watches.
 """
 
-PATIENCE_CHECKS: Final = 50
-"""How many checks work waits before stalled connections are closed.
-
-A stall is measured in checks, so that a pause of this member doesn't count against its clients.
-"""
-
 _STALLED_FRACTION: Final = 16
-"""A connection has stalled if it transfers less than 1/16 of its weight during those checks."""
+"""A connection has stalled if it reads less than 1/16 of its unsent responses in ``PATIENCE_CHECKS``."""
 
 _ALWAYS_ALLOWED_CALLS: Final = 8
 _SHARES_OF_RESERVE: Final = 16
@@ -79,7 +74,6 @@ class Holdings:
         "_sender",
         "_stream_bytes",
         "_weighed",
-        "expected",
         "max_partial",
         "max_streams",
         "partial",
@@ -97,8 +91,6 @@ class Holdings:
         self._grew = grew
         self.partial = 0
         """The total size of the requests that are partly received, or whose calls are still open."""
-        self.expected = 0
-        """How many bytes of the partly received requests have yet to arrive.  They are not in the weight."""
         self.reserved = 0
         """The memory that the responses which are sent in parts may queue."""
         self.max_partial = bounds.grain_bytes
@@ -143,8 +135,11 @@ class Holder(Protocol):
     def largest(self) -> int:
         """Return the size of the largest buffered response, in bytes."""
 
-    def transferred(self) -> int:
-        """Return the number of bytes sent and received so far."""
+    def unsent(self) -> int:
+        """Return the part of the memory use that is freed when the client reads."""
+
+    def sent(self) -> int:
+        """Return the number of bytes that the client has read so far."""
 
     def shared(self) -> Sequence[memoryview]:
         """Return the large unsent buffers that other connections may hold too."""
@@ -168,13 +163,15 @@ class Budget:
         self.evicted = 0
         """How many connections have been closed for using too much memory."""
         self.is_full = False
-        """Whether large work has to wait."""
+        """Whether responses have to wait, unless they are small."""
+        self.uploads = None if on_full is None else Uploads(limit // 6, on_full)
         self._on_full = on_full
         self._reported: dict[Holder, int] = {}
-        self._sum = 0
-        self._waiting: dict[Callable[[], None], int] = {}  # the size of each waiting piece of work, in order
-        self._checks = 0  # how many checks in a row have found waiting work and no room
-        self._transferred: dict[Holder, int] = {}  # at the first of these checks
+        self._unsent: dict[Holder, int] = {}  # only if work can wait
+        self._sum = self._unsent_sum = 0
+        self._waiting: dict[Callable[[], None], int] = {}  # the size of each waiting response, in order
+        self._checks = 0  # how many checks in a row have found waiting responses and no room
+        self._sent: dict[Holder, int] = {}  # at the first of these checks
 
     @property
     def total(self) -> int:
@@ -185,41 +182,43 @@ class Budget:
         """Record that ``holder`` now uses ``weight`` bytes.  This may evict it or other connections."""
         self._sum += weight - self._reported.get(holder, 0)
         self._reported[holder] = weight
+        if self._on_full is not None:
+            unsent = holder.unsent()
+            self._unsent_sum += unsent - self._unsent.get(holder, 0)
+            self._unsent[holder] = unsent
+            if not self.is_full and self._unsent_sum > self._full_bytes():
+                self._measure()
+                self.is_full = self._unsent_sum > self._roomy_bytes()
+                self._on_full()
         if self._sum > self.limit:
             self._make_room()
-        if self._on_full is not None and not self.is_full and self._sum > self._full_bytes():
-            self._measure()
-            if self._sum > self._roomy_bytes():
-                self.is_full = True
-                self._on_full()
 
     def forget(self, holder: Holder) -> None:
         """Remove a closed connection from the total."""
         self._sum -= self._reported.pop(holder, 0)
-        self._transferred.pop(holder, 0)
-
-    def has_share(self, holder: Holder) -> bool:
-        """Return whether ``holder`` was using a significant amount of memory when it was last measured."""
-        return self._reported.get(holder, 0) >= BOUNDS.grain_bytes
+        self._unsent_sum -= self._unsent.pop(holder, 0)
+        self._sent.pop(holder, 0)
 
     def _full_bytes(self) -> int:
         return self.limit * 2 // 3
 
     def _roomy_bytes(self) -> int:
-        """Return the total at which a full budget has room again.  The gap keeps measurements rare."""
+        """Return the unsent bytes at which a full budget has room again.  The gap keeps measurements rare."""
         return self._full_bytes() * 7 // 8
 
     def _measure(self) -> None:
         """Weigh all connections.  A buffer that several of them hold counts only for the first."""
-        seen: set[int] = set()
         for holder in self._reported:
-            weight = holder.weigh()
-            for view in () if self._on_full is None else holder.shared():
+            self._reported[holder] = holder.weigh()
+        seen: set[int] = set()
+        for holder in self._unsent:
+            self._unsent[holder] = holder.unsent()
+            for view in holder.shared():
                 if id(view.obj) in seen:
-                    weight -= len(view)
+                    self._reported[holder] -= len(view)
+                    self._unsent[holder] -= len(view)
                 seen.add(id(view.obj))
-            self._reported[holder] = weight
-        self._sum = sum(self._reported.values())
+        self._sum, self._unsent_sum = sum(self._reported.values()), sum(self._unsent.values())
 
     def _make_room(self) -> None:
         self._measure()
@@ -245,33 +244,36 @@ class Budget:
         self._waiting.pop(resume, 0)
 
     def resume_some(self) -> bool:
-        """Resume waiting work, oldest first, if there is room.  Return whether further checks are needed."""
+        """Resume waiting work if there is room.  Return whether further checks are needed."""
+        if self.is_full or self._waiting:
+            self._check_responses()
+        return (self.uploads is not None and self.uploads.check()) or self.is_full or bool(self._waiting)
+
+    def _check_responses(self) -> None:
         self._measure()
-        if self._sum > self._roomy_bytes() and self._checks < PATIENCE_CHECKS:
-            if not self._waiting or not self._checks:
-                self._transferred = {holder: holder.transferred() for holder in self._reported}
+        if self._unsent_sum > self._roomy_bytes() and self._checks < PATIENCE_CHECKS:
+            if not self._checks:
+                self._sent = {holder: holder.sent() for holder in self._unsent}
             self._checks = self._checks + 1 if self._waiting else 0
-            return True
-        is_overdue = self._sum > self._roomy_bytes()
-        if is_overdue:
-            self._evict_stalled()
+            return
+        evicted = self.evicted
+        if self._waiting and self._unsent_sum > self._roomy_bytes():
+            self._evict_stalled(self._roomy_bytes() - sum(self._waiting.values()))
         self.is_full, self._checks = False, 0
-        # New work competes for the room before the resumed work has used it, so hand out only a part.
-        room = min(self._full_bytes() - self._sum, self._full_bytes() // 4)
-        # Behind stalled clients, more of their kind are likely to wait.  The newest work then goes first.
-        for resume in list(reversed(self._waiting) if is_overdue else self._waiting):
-            room -= self._waiting.pop(resume, 0)
+        # New responses compete for the room before the resumed ones have used it, so hand out only a part.
+        room = min(self._full_bytes() - self._unsent_sum, self._full_bytes() // 4)
+        # After an eviction, serve the newest first, because older waiters may have stalled too.
+        for resume in list(self._waiting if self.evicted == evicted else reversed(self._waiting)):
+            room -= self._waiting.pop(resume)
             resume()
             if room <= 0:  # the first is resumed even without room, so that no client can block the others
                 break
-        return self.is_full or bool(self._waiting)
 
-    def _evict_stalled(self) -> None:
-        wanted = sum(self._waiting.values())
-        for holder in sorted(self._transferred, key=self._reported.__getitem__, reverse=True):
-            progress = holder.transferred() - self._transferred.get(holder, 0)
-            has_stalled = self.has_share(holder) and progress * _STALLED_FRACTION < self._reported[holder]
-            if has_stalled and wanted and self._sum + wanted > self._roomy_bytes():
+    def _evict_stalled(self, target_bytes: int) -> None:
+        for holder in sorted(self._sent, key=self._unsent.__getitem__, reverse=True):
+            unsent = self._unsent.get(holder, 0)
+            has_stalled = (holder.sent() - self._sent.get(holder, 0)) * _STALLED_FRACTION < unsent
+            if has_stalled and unsent >= BOUNDS.grain_bytes and self._unsent_sum > target_bytes:
                 self._evict(holder)
 
     def check(self) -> None:

@@ -110,11 +110,6 @@ class Call:
         This may close the connection (:mod:`rusd.rpc.grpc.budget`).  The request itself is already counted.
         """
 
-    @property
-    def held_bytes(self) -> int:
-        """How much the call has charged to the memory budget, apart from its responses."""
-        return 0
-
     def drop(self) -> None:
         """Mark the call as cancelled, and notify its handler."""
         self.cancelled = True

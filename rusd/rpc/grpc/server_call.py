@@ -30,6 +30,7 @@ from rusd.rpc.grpc.framing import (
 from rusd.rpc.grpc.metadata import Header
 from rusd.rpc.grpc.request_checks import wants_leader
 from rusd.rpc.grpc.status import CANCELLED_TEXT, Code, StatusError
+from rusd.rpc.grpc.uploads import NARROW_WINDOW, Upload
 
 if TYPE_CHECKING:
     from rusd.rpc.grpc.deadlines import Deadline
@@ -86,7 +87,6 @@ class ServerCall(Call):
     """
 
     __slots__ = (
-        "_expected_bytes",
         "_held_bytes",
         "_on_writable",
         "_request_bytes",
@@ -105,6 +105,7 @@ class ServerCall(Call):
         "request",
         "served",
         "stream_id",
+        "upload",
     )
 
     def __init__(  # noqa: PLR0917  sets the base's fields itself, because this runs for every call
@@ -143,7 +144,8 @@ class ServerCall(Call):
         self.began = 0.0  # 0 except while the request is being handled
         self.on_cancelled = None
         self._on_writable: list[Callable[[], None]] | None = None
-        self._held_bytes = self._expected_bytes = 0
+        self.upload: Upload | None = None  # only for a large request
+        self._held_bytes = 0
         self._request_bytes = 0  # the latest request's share of _held_bytes
 
     @property
@@ -168,10 +170,6 @@ class ServerCall(Call):
             self._held_bytes += size
             self.connection.held.change_partial(size)
 
-    @property
-    def held_bytes(self) -> int:
-        return self._held_bytes
-
     # -- the request ---------------------------------------------------------------------
 
     def hold_request(self, size: int) -> None:
@@ -190,19 +188,33 @@ class ServerCall(Call):
         if held.partial >= held.max_partial:
             held.check_growth()
 
-    def expect(self, size: int) -> None:
-        """Record that ``size`` bytes of the request have yet to arrive."""
-        self.connection.held.expected += size - self._expected_bytes
-        self._expected_bytes = size
+    def acknowledge(self, length: int, received: int, size: int) -> None:
+        """Give the client credit for ``length`` bytes of its request, unless that has to wait for its turn.
+
+        ``received`` of the request's ``size`` bytes have arrived.
+        """
+        connection, uploads = self.connection, self.connection.uploads
+        if (
+            self.upload is None
+            and uploads is not None
+            and NARROW_WINDOW // 2 <= received < NARROW_WINDOW < size
+        ):
+            self.upload = Upload(connection.http2, self.stream_id, size, connection.wrote)
+            uploads.enter(self, size, self.upload.resume)
+            if self.upload.is_waiting:
+                connection.http2.narrow_windows(NARROW_WINDOW)
+        if self.upload is None:
+            connection.http2.acknowledge(self.stream_id, length)
+        else:
+            self.upload.acknowledge(length)
 
     def receive(self, data: bytes, end_stream: bool) -> None:
         """Handle a DATA frame on the slow path, for frames that aren't exactly one uncompressed message."""
         connection = self.connection
-        # Acknowledge immediately, because a partial message can't be consumed, and its length is bounded.
-        connection.http2.acknowledge(self.stream_id, len(data))
         if end_stream:
             self.ended = True
         if self.served:  # a second message, which grpc-go ignores too
+            connection.http2.acknowledge(self.stream_id, len(data))
             return
         reader = self.partial
         if reader is None:
@@ -216,11 +228,11 @@ class ServerCall(Call):
             payload = reader.next_message()
         except StatusError as error:
             self.partial = None
-            self.expect(0)
+            connection.http2.acknowledge(self.stream_id, len(data))
             connection.held.change_partial(-size)
             connection.fail(self, error)
             return
-        self.expect(reader.missing)
+        self.acknowledge(len(data), size, size + reader.missing)
         if payload is not None:
             self.partial = None
             connection.held.change_partial(-size)
@@ -255,8 +267,6 @@ class ServerCall(Call):
         """Start a multi-part response of ``size`` bytes.  Send the parts with :meth:`send_part`."""
         if self.open:
             self.connection.note_answered(self, size)
-            self.hold(-self._request_bytes)
-            self.request, self._request_bytes = None, 0
             self._send_chunks((prefix(size),))
 
     def send_part(self, part: bytes) -> None:
@@ -320,9 +330,10 @@ class ServerCall(Call):
             if pending.payload is None and pending.error is None:
                 self._give_up(pending)
         if self.partial is not None:
-            self.expect(0)
             self.connection.held.change_partial(-self.partial.size)
             self.partial = None
+        if self.upload is not None and self.connection.uploads is not None:
+            self.connection.uploads.leave(self)
         if self._held_bytes:
             self.connection.held.partial -= self._held_bytes
             self._held_bytes = 0

@@ -33,7 +33,16 @@ class WebCall(ServerCall):
     notified of new data.
     """
 
-    __slots__ = ("_complete", "_max_bytes", "body", "headers", "is_streamed", "on_body", "too_large")
+    __slots__ = (
+        "_complete",
+        "_length",
+        "_max_bytes",
+        "body",
+        "headers",
+        "is_streamed",
+        "on_body",
+        "too_large",
+    )
 
     def __init__(
         self, connection: ServerConnection, stream_id: int, headers: list[Header], max_bytes: int
@@ -43,6 +52,8 @@ class WebCall(ServerCall):
         self.path = dict(headers).get(b":path", b"").decode("latin-1")
         self.body = bytearray()
         self._max_bytes = max_bytes
+        length = self.header(b"content-length") or b""
+        self._length = min(int(length), max_bytes) if length.isdigit() else 0
         self._complete = False
         self.served = True  # so that the connection does not look for gRPC messages in the body
         self.too_large = False
@@ -77,13 +88,10 @@ class WebCall(ServerCall):
             if self.on_body is not None:
                 self.on_body()
             return
-        connection.http2.acknowledge(self.stream_id, len(data))
+        self.acknowledge(len(data), len(self.body) + len(data), self._length)
         if self._complete:
             return
         self.body += data
-        length = self.header(b"content-length") or b""
-        if length.isdigit():
-            self.expect(0 if end_stream else max(0, min(int(length), self._max_bytes) - len(self.body)))
         connection.held.change_partial(len(data))
         if not self.open:  # the memory budget closed the connection
             return
@@ -102,7 +110,6 @@ class WebCall(ServerCall):
 
     def release(self) -> None:
         super().release()
-        self.expect(0)
         self.connection.held.change_partial(-len(self.body))
         if self.is_streamed:
             self.connection.http2.acknowledge(self.stream_id, len(self.body))

@@ -21,6 +21,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NoReturn
 
+import attrs
+
 from rusd.rpc.http2 import frames
 from rusd.rpc.http2.errors import (
     ConnectionViolationError,
@@ -220,6 +222,22 @@ class Connection:
         if stream is None or not length:
             return
         self._announce(stream, stream.consume(length))
+
+    def widen_window(self, stream_id: int, increment: int) -> None:
+        """Enlarge one stream's receive window.  Does nothing on a closed stream."""
+        stream = self._streams.get(stream_id)
+        if stream is not None:
+            increment = min(increment, MAX_WINDOW - stream.receive_limit)
+            stream.resize_receive_window(stream.receive_limit + increment)
+            self._announce(stream, increment)
+
+    def narrow_windows(self, size: int) -> None:
+        """Ask the peer to lower the initial receive window of all streams to ``size``, if it is larger."""
+        if size < self._settings.initial_window_size and not self.closed:
+            self._settings = attrs.evolve(self._settings, initial_window_size=size)
+            payload = encode_settings(self._settings, client=self._client)
+            self.sender.out.append(frames.frame(frames.SETTINGS, 0, 0, payload))
+            self._settings_unacknowledged += 1
 
     def ping(self, payload: bytes) -> None:
         """Send a PING.  Raises :class:`ValueError` unless ``payload`` is exactly eight bytes long."""
@@ -637,11 +655,11 @@ class Connection:
             return
         self._settings_unacknowledged -= 1
         self._decoder.set_limit(self._settings.header_table_size)
-        limit = self._settings.initial_window_size
-        if limit != self._initial_receive_window:
-            self._initial_receive_window = limit
+        change = self._settings.initial_window_size - self._initial_receive_window
+        if change and not self._settings_unacknowledged:
+            self._initial_receive_window += change
             for stream in self._streams.values():
-                stream.resize_receive_window(limit)
+                stream.resize_receive_window(stream.receive_limit + change)
                 # Credit that we haven't sent yet may cover the whole of the smaller window, so send it now.
                 self._announce(stream, stream.consume(0))
 

@@ -6,7 +6,6 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from functools import partial
-from typing import Final
 
 import trio
 
@@ -32,9 +31,6 @@ from rusd.rpc.net.link import Link
 from rusd.rpc.net.poller import Poller
 from rusd.rpc.net.streams import LongAnswerParts, StreamRequests, StreamResponses
 from rusd.rpc.net.watchdog import Watchdog
-
-_UNANNOUNCED_BYTES: Final = 4 * BOUNDS.grain_bytes
-"""How much of a large request may be read before it waits for memory.  It doesn't count during that wait."""
 
 
 class GrpcConnection:
@@ -95,6 +91,7 @@ class GrpcConnection:
             open_body_paths=limits.open_body_paths,
             call_limit=budget.calls,
             gradually=gradual.for_each,
+            uploads=budget.uploads,
         )
         self.link = Link(
             channel,
@@ -136,7 +133,6 @@ class GrpcConnection:
                 self._log_end(ErrorCode.ENHANCE_YOUR_CALM, self.engine.flood)
             self._watchdog.stop()
             self._budget.forget(self)
-            self._budget.stop_waiting(self._resume_reading)
             self._nursery.cancel_scope.cancel()
 
     def dispose(self) -> None:
@@ -192,16 +188,16 @@ class GrpcConnection:
         self.link.close()
 
     def weigh(self) -> int:
-        """Return the number of bytes buffered for this client, or reserved for its requests."""
-        held = self.engine.held
-        weight = held.weigh() + max(0, self.link.left_bytes - held.reserved)
-        if self.link.is_suspended:
-            return max(0, weight - _UNANNOUNCED_BYTES)
-        return weight + held.expected
+        """Return the number of bytes buffered for this client."""
+        return self.engine.held.weigh() + max(0, self.link.left_bytes - self.engine.held.reserved)
 
-    def transferred(self) -> int:
-        """Return the number of bytes sent and received so far."""
-        return self.engine.sender.sent - self.link.left_bytes + self.link.received_bytes
+    def unsent(self) -> int:
+        """Return the size of the unsent responses, or the memory that is reserved for them."""
+        return max(self.engine.sender.unsent_bytes + self.link.left_bytes, self.engine.held.reserved)
+
+    def sent(self) -> int:
+        """Return the number of bytes written to the socket so far."""
+        return self.engine.sender.sent - self.link.left_bytes
 
     def shared(self) -> Sequence[memoryview]:
         """Return the large unsent buffers that other connections may hold too, such as watch events."""
@@ -231,20 +227,7 @@ class GrpcConnection:
         self._flusher.mark(self.link)
 
     def grew(self) -> None:
-        if self.engine.http2.closed:  # its last streams are about to end
-            return
-        budget, expected = self._budget, self.engine.held.expected
-        if budget.is_full and expected > BOUNDS.grain_bytes and not budget.has_share(self):
-            self.link.suspend()
-            budget.wait(self._resume_reading, expected)
-        budget.report(self, self.weigh())
-        if self.link.is_suspended and budget.has_share(self):  # it can give that share back only if we read
-            self._resume_reading()
-
-    def _resume_reading(self) -> None:
-        self._budget.stop_waiting(self._resume_reading)
-        self.link.resume()
-        if not self.engine.http2.closed:
+        if not self.engine.http2.closed:  # otherwise its last streams are about to end
             self._budget.report(self, self.weigh())
 
     def crashed(self, call: ServerCall, error: Exception) -> None:

@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
-from typing import Final
 
 import trio
 
 from rusd.rpc.grpc.call import Call
 from rusd.rpc.grpc.status import StatusError
-
-CURRENT_CALL: Final[ContextVar[Call | None]] = ContextVar("current_call", default=None)
-"""The call whose handler or response this task is running."""
 
 
 async def run_handler(
@@ -25,7 +20,6 @@ async def run_handler(
 
     A :class:`StatusError` is passed to ``fail``, and any other exception to ``crash``.
     """
-    CURRENT_CALL.set(call)
     try:
         with trio.CancelScope() as scope:
             if call.cancelled:

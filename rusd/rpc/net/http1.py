@@ -23,7 +23,7 @@ from rusd.environment import Channel, Clock
 from rusd.rpc.grpc.bounds import BOUNDS
 from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.grpc.deadlines import Deadline, Deadlines
-from rusd.rpc.net.backpressure import wait_for_room
+from rusd.rpc.grpc.uploads import NARROW_WINDOW
 from rusd.rpc.net.http import Header, HttpHandler, HttpRequest, HttpResponse, Parts, WebSocketResponse
 from rusd.rpc.net.http1_head import Head, Received
 from rusd.rpc.net.http1_response import LAST_CHUNK, has_length, response_head
@@ -102,7 +102,8 @@ class HttpConnection:
         self._draining = False
         self._has_ended = False  # the client will send nothing more, or the server has closed the connection
         self._reads = 0
-        self._transferred_bytes = 0
+        self._sent_bytes = 0
+        self._uploads = None if budget is None else budget.uploads
 
     async def run(self, initial: bytes) -> None:
         """Serve requests until either side closes the connection.
@@ -156,9 +157,13 @@ class HttpConnection:
         """Return the size of the largest buffered response.  HTTP/1.1 has only one at a time."""
         return max(self._held_bytes, self._stalled_bytes)
 
-    def transferred(self) -> int:
-        """Return the number of bytes sent and received so far."""
-        return self._transferred_bytes
+    def unsent(self) -> int:
+        """Return the size of the unsent response."""
+        return self.largest() if self._answering else 0
+
+    def sent(self) -> int:
+        """Return the number of bytes written to the socket so far."""
+        return self._sent_bytes
 
     def shared(self) -> Sequence[memoryview]:
         """Return no buffers, because each connection has its own."""
@@ -203,6 +208,9 @@ class HttpConnection:
         except _TooLargeError:
             await self._refuse(413, "request body too large")
             return False
+        finally:
+            if self._uploads is not None:
+                self._uploads.leave(self)
         if isinstance(response, WebSocketResponse):
             await self._converse(request, response)
             return False
@@ -258,20 +266,26 @@ class HttpConnection:
             raise h11.RemoteProtocolError("CONNECT is not supported", error_status_hint=405)
         body = bytearray()
         length = min(int(dict(line.headers).get(b"content-length", 0)), self._limits.max_body_bytes)
-        if self._budget is not None and length > BOUNDS.grain_bytes:
-            await wait_for_room(self._budget, 2 * length)
-        self._hold(2 * length)  # for the body and its decoded form
         is_chunked = any(name == b"transfer-encoding" for name, _ in line.headers)
         piece_bytes = _CHUNKED_PIECE_BYTES if is_chunked else self._limits.receive_bytes
         while isinstance(event := await self._next_event(parser, piece_bytes), h11.Data):
             body += event.data
-            self._hold(max(2 * length, len(body)))
+            self._hold(len(body))
+            if len(body) - len(event.data) < NARROW_WINDOW // 2 <= len(body) and length > NARROW_WINDOW:
+                await self._wait_for_turn(length)
             if len(body) > self._limits.max_body_bytes:
                 raise _TooLargeError
         self._received.put_back(parser.trailing_data[0])
         self._reads_chunks = line.http_version >= b"1.1"
         self._keeps_alive = self._reads_chunks and not head.asks_to_close
         return self._request(head, line.method.decode("ascii"), line.target.decode("ascii"), bytes(body))
+
+    async def _wait_for_turn(self, size: int) -> None:
+        """Wait until the rest of a large request may be received."""
+        if self._uploads is not None:
+            is_admitted = trio.Event()
+            self._uploads.enter(self, size, is_admitted.set)
+            await is_admitted.wait()
 
     async def _next_event(self, parser: h11.Connection, piece_bytes: int) -> h11.Event:
         while True:
@@ -314,7 +328,6 @@ class HttpConnection:
             await self._channel.wait_readable()
             data = self._channel.try_receive(self._limits.receive_bytes)
         self._reads += 1
-        self._transferred_bytes += len(data)
         self._has_ended = not data
         self._received.add(data)
         self._hold(self._held_bytes)
@@ -533,7 +546,7 @@ class HttpConnection:
         try:
             while data:
                 sent = self._channel.try_send(data)
-                self._transferred_bytes += sent
+                self._sent_bytes += sent
                 data = data[sent:]
                 if data:
                     if stall is not None:

@@ -36,7 +36,7 @@ class ConnectionLimits:
     flood_seconds: float = 0.1
     handshake_delay: float = 0.25
     max_delayed_handshakes: int = 2000
-    """These four fields have no effect.  Earlier releases throttled TLS handshakes with them."""
+    """Has no effect, nor have the three fields above.  Earlier releases throttled TLS handshakes."""
     turn_frames: int = 256
     """The maximum number of HTTP/2 frames to parse from one connection before serving others."""
     receive_bytes: int = 64 * 1024

@@ -82,8 +82,7 @@ class Link:
         self._left: list[bytes] = []  # output that didn't fit into the socket
         self._left_bytes = 0
         # A client never pauses reading.  If both ends paused until they could send, they would deadlock.
-        self._max_left_bytes = sys.maxsize if limits.two_way or self._server is None else limits.output_bytes
-        self._pause_bytes = self._max_left_bytes  # -1 while the reading is suspended
+        self._pause_bytes = sys.maxsize if limits.two_way or self._server is None else limits.output_bytes
         self._reads_before_stall = 0
         self._writing = False
         self._stall: Deadline | None = None  # set as long as the writer runs
@@ -93,8 +92,6 @@ class Link:
         self._more = False  # whether complete frames remain after the poller's last read callback
         self.reads = 0
         """The number of read callbacks so far."""
-        self.received_bytes = 0
-        """The number of bytes read so far."""
         self.relieved = 0
         """How many times a full socket has accepted more data, which shows that the peer is reading."""
         self.on_kept: Callable[[], None] | None = None
@@ -111,13 +108,11 @@ class Link:
             more = self._process(initial)
             while True:
                 poller = self._poller
-                if self.paused and not self._closed:
+                if self.paused:
                     # This is deliberately not a `while`.  The writer immediately refills the buffer if there
                     # is more to send, so we would not read from a slow client again until everything was
                     # sent.
                     await self._room.wait()
-                    while self.is_suspended and not self._closed:
-                        await self._room.wait()
                     poller = None  # for the same reason: its callback would pause again without reading
                 if self._http2.closed or self._closed:
                     break
@@ -137,20 +132,6 @@ class Link:
             self.flush()
             self.close()
             self._http2.abandon()  # break its reference cycle with the engine
-
-    @property
-    def is_suspended(self) -> bool:
-        """Whether the owner has stopped the reading."""
-        return self._pause_bytes < 0
-
-    def suspend(self) -> None:
-        """Read nothing more until :meth:`resume` is called."""
-        self._pause_bytes = -1
-
-    def resume(self) -> None:
-        """Undo :meth:`suspend`."""
-        self._pause_bytes = self._max_left_bytes
-        self._room.set()
 
     async def _receive(self) -> bytes:
         """Wait for data and return it.  Return ``b""`` if the connection is closed or broken."""
@@ -194,7 +175,6 @@ class Link:
         if self._closed:
             return False
         self.reads += 1
-        self.received_bytes += len(data)
         server = self._server
         try:
             if server is None or poller is None:
@@ -248,7 +228,7 @@ class Link:
 
     @property
     def paused(self) -> bool:
-        """Whether reading is suspended, or paused because too much output is buffered."""
+        """Whether reading is paused because too much output is buffered."""
         return self._left_bytes > self._pause_bytes
 
     def is_sending(self) -> bool:

@@ -40,6 +40,9 @@ It is a checkpoint, and loses no request if it is cancelled.  A :class:`StatusEr
 
 _GRAIN_BYTES: Final = BOUNDS.grain_bytes
 
+TEXT_FACTOR: Final = 3
+"""A stream's response counts this many times, because its caller keeps both a decoded copy and the text."""
+
 _LONG_QUEUE_BYTES: Final = 1 << 20
 """How much a stream may queue while nearly all of the memory budget is free.
 
@@ -405,19 +408,19 @@ class LocalCall(Call):
             self._held_bytes += size
             self._report()
 
-    @property
-    def held_bytes(self) -> int:
-        return self._held_bytes
-
     def weigh(self) -> int:
         """Return the number of bytes buffered for this call."""
-        return self._held_bytes + self._queued_bytes
+        return self._held_bytes + self.largest()
 
     def largest(self) -> int:
         """Return the size of the buffered responses, which the budget treats as a single response."""
-        return self._queued_bytes
+        return self._queued_bytes * (TEXT_FACTOR if self.method.kind is HandlerKind.STREAM else 1)
 
-    def transferred(self) -> int:
+    def unsent(self) -> int:
+        """Return the size of the responses, including the one that a stream's caller is converting."""
+        return self.weigh() if self.method.kind is HandlerKind.STREAM else self._queued_bytes
+
+    def sent(self) -> int:
         """Return a count of bytes that grows while the call makes progress."""
         return self._taken_bytes
 

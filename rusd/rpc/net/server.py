@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from typing import Protocol as Interface
 
+import attrs
 import trio
 
 from rusd.base.logs import Logger
@@ -24,6 +25,7 @@ from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.grpc.registry import Registry
 from rusd.rpc.grpc.request_checks import CallFilter
 from rusd.rpc.grpc.server_call import SlowCalls
+from rusd.rpc.grpc.uploads import NARROW_WINDOW
 from rusd.rpc.net.flusher import Flusher
 from rusd.rpc.net.grpc_connection import GrpcConnection
 from rusd.rpc.net.http import HttpHandler
@@ -45,6 +47,11 @@ _ACCEPT_BACKOFF_SECONDS = 0.05
 _ACCEPT_BACKOFF_LIMIT_SECONDS = 1.0
 _WARNING_SECONDS = 60.0
 _IDLE_CHECK_SECONDS = 0.25
+_MAX_WIDE_CONNECTIONS = 32
+"""Further connections begin with a narrow stream window, which costs a large request one round trip.
+
+A wide window can't be taken back in time if all clients send at once, for example during a pause.
+"""
 
 
 async def _wait_in_poller(poller: Poller, channel: Channel) -> None:
@@ -148,6 +155,7 @@ class Server:
         self._clock = environment.clock
         self._log = log.of_module(__name__)
         self.limits = limits
+        self._narrow_limits = attrs.evolve(limits, stream_window=min(limits.stream_window, NARROW_WINDOW))
         self._flusher = flusher
         self.call_filter = call_filter or CallFilter()
         self.slow_calls = slow_calls
@@ -376,7 +384,7 @@ class Server:
 
     @contextmanager
     def _in_time(self, scope: trio.CancelScope) -> Iterator[None]:
-        """Cancel ``scope`` after ``first_bytes_timeout``.  A pause of this process uses up only one half."""
+        """Cancel ``scope`` after ``first_bytes_timeout``, in two halves, so that a pause can't use it up."""
         deadlines, half = self._timer.deadlines, self.limits.first_bytes_timeout / 2
 
         def begin_second_half() -> None:
@@ -409,6 +417,9 @@ class Server:
         return secured
 
     async def _serve_grpc(self, client: _Client, registry: Registry) -> None:
+        limits = self.limits
+        if self.budget.uploads is not None and self._serving > _MAX_WIDE_CONNECTIONS:
+            limits = self._narrow_limits
         async with trio.open_nursery() as nursery:
             connection = GrpcConnection(
                 client.channel,
@@ -417,7 +428,7 @@ class Server:
                 clock=self._clock,
                 deadlines=self._timer.deadlines,
                 flusher=self._flusher,
-                limits=self.limits,
+                limits=limits,
                 budget=self.budget,
                 log=self._log,
                 poller=self._poller,

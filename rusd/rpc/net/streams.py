@@ -160,14 +160,17 @@ class LongAnswerParts:
         call.on_writable(self._room.set)
 
     def begin(self, size: int) -> None:
-        self._reserved = min(size, _RESERVED_BYTES)
-        held = self._call.connection.held
-        held.reserved += self._reserved
+        self.reserve(min(size, _RESERVED_BYTES))
         self._call.begin_answer(size)
-        held.check_growth()
+
+    def reserve(self, size: int) -> None:
+        """Charge ``size`` bytes to the connection's unsent responses, until :meth:`close`."""
+        self._reserved += size
+        self._call.connection.held.reserved += size
+        self._call.connection.held.check_growth()
 
     def close(self) -> None:
-        """Return the memory that :meth:`begin` has reserved."""
+        """Return the reserved memory."""
         self._call.connection.held.reserved -= self._reserved
 
     async def send(self, part: bytes) -> None:

@@ -73,7 +73,7 @@ class MemberFaults:
             if machine.is_serving:
                 budget = machine.components.context.budget
                 hog = Mock(spec=Holder, **{"weigh.return_value": budget.limit * 3 // 4})
-                hog.shared.return_value, hog.transferred.return_value = (), 0
+                hog.shared.return_value, hog.sent.return_value, hog.unsent = (), 0, hog.weigh
                 self._world.log(f"the memory budget of {machine.name} is full")
                 budget.report(hog, hog.weigh())
                 try:
