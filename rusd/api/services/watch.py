@@ -31,6 +31,8 @@ from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 from rusd.store.watch.encoding import message_size
+from rusd.store.watch.outgoing import Outgoing
+from rusd.store.watch.publication import Publication
 from rusd.store.watch.responder import EventOrderError
 
 if TYPE_CHECKING:
@@ -211,7 +213,7 @@ class OpenStream:
 
     def _pull_bytes_while_full(self) -> int:
         """Return the budget for one small response, or 0 if the next one has to wait for memory."""
-        size = self.stream.next_size()
+        size = self._next_size()
         # The size of a response from the history is unknown, so a few of those are always allowed.  The
         # backlog doesn't include responses that are being converted to JSON.
         may_try = self.stream.reads_history and self._service.has_little_backlog and not self._call.is_local
@@ -219,6 +221,17 @@ class OpenStream:
             return 1
         self._memory.wait(self._writable_again, size)
         return 0
+
+    def _next_size(self) -> int:
+        """Estimate the size of the next response with events, including its first previous value."""
+        item, hub = self.stream.next_item, self._service.context.hub
+        if self.stream.reads_history or isinstance(item, Outgoing):
+            return hub.sizes.batch_bytes
+        if not isinstance(item, Publication):
+            return 0
+        watcher, changes, _ = item.deliveries[self.stream][0]
+        previous = hub.history.previous(changes[0]) if changes and watcher.prev_kv else None
+        return item.size + (0 if previous is None else len(previous.event_field))
 
     def _keep_pieces(self, messages: Sequence[Payload]) -> None:
         for message in messages:

@@ -7,7 +7,7 @@ again.
 
 1. When unsent responses take two thirds of the limit, the budget is *full*.  New responses then wait for
    room, unless they are small.  After five seconds without room, the stalled connections are closed.
-2. Large requests share a sixth of the limit, and wait for their turn (:mod:`rusd.rpc.grpc.uploads`).
+2. Large requests share a twelfth of the limit, and wait for their turn (:mod:`rusd.rpc.grpc.uploads`).
 3. Above the limit, the connections that buffer the most are closed.  That takes a flood of what can't wait,
    such as small calls whose responses are never read.
 
@@ -164,7 +164,7 @@ class Budget:
         """How many connections have been closed for using too much memory."""
         self.is_full = False
         """Whether responses have to wait, unless they are small."""
-        self.uploads = None if on_full is None else Uploads(limit // 6, on_full)
+        self.uploads = None if on_full is None else Uploads(limit // 12, on_full)
         self._on_full = on_full
         self._reported: dict[Holder, int] = {}
         self._unsent: dict[Holder, int] = {}  # only if work can wait

@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from rusd.base.sizes import SIZES
-from rusd.store.watch.history import History, Record
+from rusd.store.watch.history import Record
 from rusd.store.watch.index import Block, Discard, free
 from rusd.store.watch.watcher import Watcher
 
@@ -85,12 +85,6 @@ class Publication:
                 self.deliveries[stream] = [delivery]
             else:
                 of_stream.append(delivery)
-
-    def size_for(self, stream: WatchStream, history: History) -> int:
-        """Estimate the size of ``stream``'s first response, including the first previous value."""
-        watcher, changes, _ = self.deliveries[stream][0]
-        previous = history.previous(changes[0]) if changes and watcher.prev_kv else None
-        return self.size + (0 if previous is None else len(previous.event_field))
 
     def taken_by(self, stream: WatchStream) -> None:
         """Record that ``stream`` has sent its deliveries or no longer needs them."""

@@ -287,22 +287,20 @@ class WatchStream:
     @property
     def reads_history(self) -> bool:
         """Whether a watcher needs the history, or a response is partly encoded.  Both take several slices."""
-        is_switching = bool(self._pending) and isinstance(self._pending[0], Switch)
+        is_switching = isinstance(self.next_item, Switch)
         return bool(self._catch_up or is_switching or self._is_dropping() or self.unfinished_bytes)
 
     @property
     def unfinished_bytes(self) -> int:
         """The size of the events that are buffered in incomplete responses."""
         held = 0 if self._catch_up is None else self._catch_up.held
-        first = self._pending[0] if self._pending else None
+        first = self.next_item
         return held + first.held if isinstance(first, Outgoing) else held
 
-    def next_size(self) -> int:
-        """Estimate the size of the next response with events, in bytes."""
-        first = self._pending[0] if self._pending else None
-        if self.reads_history or isinstance(first, Outgoing):
-            return self._hub.sizes.batch_bytes
-        return first.size_for(self, self._hub.history) if isinstance(first, Publication) else 0
+    @property
+    def next_item(self) -> object:
+        """The first pending item, or None."""
+        return self._pending[0] if self._pending else None
 
     def pull(self, budget_bytes: int, room_bytes: int = 0, may_batch: bool = True) -> list[Message]:
         """Return the next encoded ``WatchResponse`` messages, in order, totalling about ``budget_bytes``.
