@@ -14,7 +14,8 @@ import trio
 import trio.testing
 
 from etcdpb import rpc_pb2 as pb
-from rusd.rpc.grpc.uploads import PATIENCE_CHECKS
+from rusd.rpc.grpc import uploads
+from rusd.rpc.grpc.budget import PATIENCE_CHECKS
 from rusd.rpc.net.backpressure import CHECK_SECONDS
 from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.testing import InlineThreads
@@ -32,11 +33,6 @@ VALUE = b"v" * 400_000
 ALL = {"key": b"k", "range_end": b"l"}
 
 
-@pytest.fixture(autouse=True)
-def few_wide_connections(monkeypatch):
-    monkeypatch.setattr("rusd.rpc.net.server._MAX_WIDE_CONNECTIONS", 2)
-
-
 def budget_of(etcd):
     return etcd.server.components.context.budget
 
@@ -51,7 +47,9 @@ async def crowded(limit=LIMIT, **settings):
             etcd.clock.advance(CHECK_SECONDS)
 
     async with running(threads=InlineThreads(), **settings) as etcd, trio.open_nursery() as nursery:
-        budget_of(etcd).limit, budget_of(etcd).uploads.limit = limit, limit // 6
+        budget_of(etcd).limit, budget_of(etcd).uploads.limit = limit, limit // 12
+        for server in etcd.server.components.client_servers:
+            server.limits = attrs.evolve(server.limits, wide_connections=2)
         await etcd.put(b"k", VALUE)
         nursery.start_soon(keep_checking)
         yield etcd
@@ -317,7 +315,7 @@ async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(prot
         await trio.testing.wait_all_tasks_blocked()
         async with connected(etcd.server, etcd.environment) as client:
             nursery.start_soon(client.put, b"large", bytes(1_000_000))
-            for _ in range(PATIENCE_CHECKS):
+            for _ in range(uploads.PATIENCE_CHECKS):
                 await client.put(b"small", bytes(20_000))
                 assert (await client.get(b"k", count_only=True)).count == 1
                 await etcd.pass_time(CHECK_SECONDS * 1.01)
@@ -325,6 +323,32 @@ async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(prot
             await etcd.pass_time(CHECK_SECONDS * 1.01)
             assert await etcd.value(b"large") == bytes(1_000_000)
         assert budget_of(etcd).evicted == 0
+
+
+async def test_one_connection_with_many_unfinished_requests_delays_no_other():
+    begun = message(bytes(2_000_000))[:10_000]
+    streams = [
+        FRAMES.headers(n, request(PUT)) + FRAMES.data(n, begun) + FRAMES.data(n, bytes(10_000)) * 6
+        for n in range(1, 200, 2)
+    ]
+    async with running() as etcd:
+        await connect_without_reading(etcd, b"".join([FRAMES.preface, FRAMES.settings(), *streams]))
+        await trio.testing.wait_all_tasks_blocked()
+        for _ in range(3):
+            await etcd.put(b"k", bytes(1_000_000))
+
+
+async def test_all_chunked_json_writes_succeed():
+    body = json.dumps({"key": text(b"k"), "value": text(VALUE)}).encode()
+    head = b"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+    async def post(_client):
+        channel = await connect_without_reading(etcd, b"%s%x\r\n%s\r\n0\r\n\r\n" % (head, len(body), body))
+        await channel.wait_readable()
+        assert channel.try_receive(100).startswith(b"HTTP/1.1 200")
+
+    async with crowded() as etcd:
+        assert await all_at_once(etcd, post)
 
 
 async def test_a_watch_is_created_and_cancelled_while_its_events_wait_for_memory():

@@ -214,8 +214,8 @@ class OpenStream:
     def _pull_bytes_while_full(self) -> int:
         """Return the budget for one small response, or 0 if the next one has to wait for memory."""
         size = self._next_size()
-        # The size of a response from the history is unknown, so a few of those are always allowed.  The
-        # backlog doesn't include responses that are being converted to JSON.
+        # The size of a response from the history is unknown, so they are allowed while the backlog is
+        # small.  JSON streams are excluded, because the backlog doesn't count their responses.
         may_try = self.stream.reads_history and self._service.has_little_backlog and not self._call.is_local
         if size <= self._small_bytes or may_try:
             return 1

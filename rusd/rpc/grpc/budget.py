@@ -7,9 +7,9 @@ again.
 
 1. When unsent responses take two thirds of the limit, the budget is *full*.  New responses then wait for
    room, unless they are small.  After five seconds without room, the stalled connections are closed.
-2. Large requests share a twelfth of the limit, and wait for their turn (:mod:`rusd.rpc.grpc.uploads`).
-3. Above the limit, the connections that buffer the most are closed.  That takes a flood of what can't wait,
-   such as small calls whose responses are never read.
+2. Large requests share a twelfth of the limit, and wait to be admitted (:mod:`rusd.rpc.grpc.uploads`).
+3. Above the limit, the connections that buffer the most are closed.  Only work that never waits gets
+   that far, such as a flood of small calls whose responses are never read.
 
 The number of open calls is limited separately, because a new call can be rejected without affecting others.
 """
@@ -20,13 +20,19 @@ from collections.abc import Callable, Sequence, Sized
 from typing import Final, Protocol
 
 from rusd.rpc.grpc.bounds import BOUNDS, Bounds
-from rusd.rpc.grpc.uploads import PATIENCE_CHECKS, Uploads
+from rusd.rpc.grpc.uploads import Uploads
 from rusd.rpc.http2 import Sender
 
 DEFAULT_MAX_CALLS: Final = 120_000
 """The default limit on open calls.
 
 jetcd opens one per watch, and a large service can have 100,000 watches.
+"""
+
+PATIENCE_CHECKS: Final = 50
+"""The number of checks without room after which stalled connections are closed.
+
+A stall is measured in checks, so that a pause of this member doesn't count against its clients.
 """
 
 _STALLED_FRACTION: Final = 16
@@ -139,7 +145,7 @@ class Holder(Protocol):
         """Return the part of the memory use that is freed when the client reads."""
 
     def sent(self) -> int:
-        """Return the number of bytes that the client has read so far."""
+        """Return the number of bytes written to the socket so far."""
 
     def shared(self) -> Sequence[memoryview]:
         """Return the large unsent buffers that other connections may hold too."""

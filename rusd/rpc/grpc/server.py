@@ -143,7 +143,7 @@ class ServerConnection:
     Ending thousands of streams takes seconds.  If ``gradually`` is given, :meth:`drain`,
     :meth:`end_leaderless` and :meth:`lost` use that function to spread the work over time.
 
-    If ``uploads`` is given, large requests wait there for their turn.
+    If ``uploads`` is given, large requests wait there to be admitted.
     """
 
     # Without slots, attribute access is slow on objects with 30 or more attributes.

@@ -30,7 +30,7 @@ from rusd.rpc.grpc.framing import (
 from rusd.rpc.grpc.metadata import Header
 from rusd.rpc.grpc.request_checks import wants_leader
 from rusd.rpc.grpc.status import CANCELLED_TEXT, Code, StatusError
-from rusd.rpc.grpc.uploads import NARROW_WINDOW, Upload
+from rusd.rpc.grpc.uploads import NARROW_WINDOW, needs_admission
 
 if TYPE_CHECKING:
     from rusd.rpc.grpc.deadlines import Deadline
@@ -88,6 +88,7 @@ class ServerCall(Call):
 
     __slots__ = (
         "_held_bytes",
+        "_is_admitted",
         "_on_writable",
         "_request_bytes",
         "began",
@@ -105,7 +106,6 @@ class ServerCall(Call):
         "request",
         "served",
         "stream_id",
-        "upload",
     )
 
     def __init__(  # noqa: PLR0917  sets the base's fields itself, because this runs for every call
@@ -144,7 +144,7 @@ class ServerCall(Call):
         self.began = 0.0  # 0 except while the request is being handled
         self.on_cancelled = None
         self._on_writable: list[Callable[[], None]] | None = None
-        self.upload: Upload | None = None  # only for a large request
+        self._is_admitted: bool | None = None  # None unless the request is large
         self._held_bytes = 0
         self._request_bytes = 0  # the latest request's share of _held_bytes
 
@@ -189,24 +189,23 @@ class ServerCall(Call):
             held.check_growth()
 
     def acknowledge(self, length: int, received: int, size: int) -> None:
-        """Give the client credit for ``length`` bytes of its request, unless that has to wait for its turn.
+        """Give the client credit for ``length`` bytes of its request, unless that has to wait for admission.
 
         ``received`` of the request's ``size`` bytes have arrived.
         """
         connection, uploads = self.connection, self.connection.uploads
-        if (
-            self.upload is None
-            and uploads is not None
-            and NARROW_WINDOW // 2 <= received < NARROW_WINDOW < size
-        ):
-            self.upload = Upload(connection.http2, self.stream_id, size, connection.wrote)
-            uploads.enter(self, size, self.upload.resume)
-            if self.upload.is_waiting:
+        if self._is_admitted is None and uploads is not None and needs_admission(received, size):
+            self._is_admitted = False
+            uploads.enter(connection, self, size, partial(self._admit, size))
+            if not self._is_admitted:
                 connection.http2.narrow_windows(NARROW_WINDOW)
-        if self.upload is None:
+        if self._is_admitted is not False:
             connection.http2.acknowledge(self.stream_id, length)
-        else:
-            self.upload.acknowledge(length)
+
+    def _admit(self, size: int) -> None:
+        self._is_admitted = True
+        self.connection.http2.widen_window(self.stream_id, size)
+        self.connection.wrote()
 
     def receive(self, data: bytes, end_stream: bool) -> None:
         """Handle a DATA frame on the slow path, for frames that aren't exactly one uncompressed message."""
@@ -332,8 +331,8 @@ class ServerCall(Call):
         if self.partial is not None:
             self.connection.held.change_partial(-self.partial.size)
             self.partial = None
-        if self.upload is not None and self.connection.uploads is not None:
-            self.connection.uploads.leave(self)
+        if self._is_admitted is not None and self.connection.uploads is not None:
+            self.connection.uploads.leave(self.connection, self)
         if self._held_bytes:
             self.connection.held.partial -= self._held_bytes
             self._held_bytes = 0

@@ -53,7 +53,7 @@ class WebCall(ServerCall):
         self.body = bytearray()
         self._max_bytes = max_bytes
         length = self.header(b"content-length") or b""
-        self._length = min(int(length), max_bytes) if length.isdigit() else 0
+        self._length = min(int(length), max_bytes) if length.isdigit() else max_bytes
         self._complete = False
         self.served = True  # so that the connection does not look for gRPC messages in the body
         self.too_large = False

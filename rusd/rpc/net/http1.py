@@ -23,7 +23,7 @@ from rusd.environment import Channel, Clock
 from rusd.rpc.grpc.bounds import BOUNDS
 from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.grpc.deadlines import Deadline, Deadlines
-from rusd.rpc.grpc.uploads import NARROW_WINDOW
+from rusd.rpc.grpc.uploads import needs_admission
 from rusd.rpc.net.http import Header, HttpHandler, HttpRequest, HttpResponse, Parts, WebSocketResponse
 from rusd.rpc.net.http1_head import Head, Received
 from rusd.rpc.net.http1_response import LAST_CHUNK, has_length, response_head
@@ -103,6 +103,7 @@ class HttpConnection:
         self._has_ended = False  # the client will send nothing more, or the server has closed the connection
         self._reads = 0
         self._sent_bytes = 0
+        self._admission: trio.Event | None = None  # only for a large request
         self._uploads = None if budget is None else budget.uploads
 
     async def run(self, initial: bytes) -> None:
@@ -143,6 +144,8 @@ class HttpConnection:
     def close(self) -> None:
         """Close the connection immediately."""
         self._has_ended = True
+        if self._admission is not None:
+            self._admission.set()
         if self._monitoring_poller is not None:
             self._monitoring_poller.forget(self._channel)
         self._channel.close()
@@ -209,8 +212,9 @@ class HttpConnection:
             await self._refuse(413, "request body too large")
             return False
         finally:
-            if self._uploads is not None:
-                self._uploads.leave(self)
+            if self._uploads is not None and self._admission is not None:
+                self._uploads.leave(self, self)
+                self._admission = None
         if isinstance(response, WebSocketResponse):
             await self._converse(request, response)
             return False
@@ -265,27 +269,23 @@ class HttpConnection:
         if line.method == b"CONNECT":
             raise h11.RemoteProtocolError("CONNECT is not supported", error_status_hint=405)
         body = bytearray()
-        length = min(int(dict(line.headers).get(b"content-length", 0)), self._limits.max_body_bytes)
+        max_bytes = self._limits.max_body_bytes
+        size = min(int(dict(line.headers).get(b"content-length", max_bytes)), max_bytes)
         is_chunked = any(name == b"transfer-encoding" for name, _ in line.headers)
         piece_bytes = _CHUNKED_PIECE_BYTES if is_chunked else self._limits.receive_bytes
         while isinstance(event := await self._next_event(parser, piece_bytes), h11.Data):
             body += event.data
             self._hold(len(body))
-            if len(body) - len(event.data) < NARROW_WINDOW // 2 <= len(body) and length > NARROW_WINDOW:
-                await self._wait_for_turn(length)
+            if self._uploads is not None and self._admission is None and needs_admission(len(body), size):
+                self._admission = trio.Event()
+                self._uploads.enter(self, self, size, self._admission.set)
+                await self._admission.wait()
             if len(body) > self._limits.max_body_bytes:
                 raise _TooLargeError
         self._received.put_back(parser.trailing_data[0])
         self._reads_chunks = line.http_version >= b"1.1"
         self._keeps_alive = self._reads_chunks and not head.asks_to_close
         return self._request(head, line.method.decode("ascii"), line.target.decode("ascii"), bytes(body))
-
-    async def _wait_for_turn(self, size: int) -> None:
-        """Wait until the rest of a large request may be received."""
-        if self._uploads is not None:
-            is_admitted = trio.Event()
-            self._uploads.enter(self, size, is_admitted.set)
-            await is_admitted.wait()
 
     async def _next_event(self, parser: h11.Connection, piece_bytes: int) -> h11.Event:
         while True:

@@ -36,7 +36,7 @@ class ConnectionLimits:
     flood_seconds: float = 0.1
     handshake_delay: float = 0.25
     max_delayed_handshakes: int = 2000
-    """Has no effect, nor have the three fields above.  Earlier releases throttled TLS handshakes."""
+    """This field and the three above have no effect.  Earlier releases throttled TLS handshakes."""
     turn_frames: int = 256
     """The maximum number of HTTP/2 frames to parse from one connection before serving others."""
     receive_bytes: int = 64 * 1024
@@ -111,6 +111,12 @@ class ConnectionLimits:
     """
     open_body_paths: frozenset[str] = frozenset()
     """Over HTTP/2, requests for these paths are answered while their body is still arriving."""
+    wide_connections: int = 32
+    """How many connections of a listener begin with the whole ``stream_window``, if large requests can wait.
+
+    Further ones get a narrow window, because a wide one can't be taken back in time if all clients send at
+    once.  With a wide window, a large request takes one round trip instead of two.
+    """
 
     @property
     def streams(self) -> int | None:

@@ -47,11 +47,6 @@ _ACCEPT_BACKOFF_SECONDS = 0.05
 _ACCEPT_BACKOFF_LIMIT_SECONDS = 1.0
 _WARNING_SECONDS = 60.0
 _IDLE_CHECK_SECONDS = 0.25
-_MAX_WIDE_CONNECTIONS = 32
-"""Further connections begin with a narrow stream window, which costs a large request one round trip.
-
-A wide window can't be taken back in time if all clients send at once, for example during a pause.
-"""
 
 
 async def _wait_in_poller(poller: Poller, channel: Channel) -> None:
@@ -418,7 +413,7 @@ class Server:
 
     async def _serve_grpc(self, client: _Client, registry: Registry) -> None:
         limits = self.limits
-        if self.budget.uploads is not None and self._serving > _MAX_WIDE_CONNECTIONS:
+        if self.budget.uploads is not None and self._serving > limits.wide_connections:
             limits = self._narrow_limits
         async with trio.open_nursery() as nursery:
             connection = GrpcConnection(

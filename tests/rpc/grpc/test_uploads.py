@@ -1,4 +1,4 @@
-"""Large requests take turns."""
+"""Large requests wait to be admitted."""
 
 from functools import partial
 
@@ -8,7 +8,7 @@ from rusd.rpc.grpc.uploads import PATIENCE_CHECKS, Uploads
 def enter(uploads, names, size=50):
     admitted = []
     for name in names:
-        uploads.enter(name, size, partial(admitted.append, name))
+        uploads.enter(name, name, size, partial(admitted.append, name))
     return admitted
 
 
@@ -17,8 +17,18 @@ def test_requests_are_admitted_in_order_as_others_end():
     admitted = enter(uploads, "abcde")
     assert admitted == list("ab")
     for name in "caa":
-        uploads.leave(name)
-    assert admitted == list("abd")
+        uploads.leave(name, name)
+    assert admitted == ["a", "b", "d"]
+
+
+def test_connections_are_served_in_turn_and_none_gets_more_than_a_quarter():
+    uploads, admitted = Uploads(100, lambda: None), []
+    for request in ("a1", "a2", "a3", "a4", "a5", "b1", "b2", "c1", "c2", "d1", "e1", "e2", "f1"):
+        uploads.enter(request[0], request, 15, partial(admitted.append, request))
+    assert admitted == ["a1", "a2", "b1", "b2", "c1", "c2", "d1"]
+    for request in ("a1", "a2", "b1", "b2"):
+        uploads.leave(request[0], request)
+    assert admitted[7:] == ["a3", "e1", "f1", "a4"]
 
 
 def test_a_request_above_the_limit_is_admitted():
@@ -32,7 +42,7 @@ def test_requests_keep_their_shares_while_some_end():
         for _ in range(PATIENCE_CHECKS):
             assert uploads.check()
         assert admitted == list(range(ended + 2))
-        uploads.leave(ended)
+        uploads.leave(ended, ended)
 
 
 def test_after_a_stall_the_newest_requests_go_first():
@@ -41,5 +51,5 @@ def test_after_a_stall_the_newest_requests_go_first():
     for _ in range(PATIENCE_CHECKS + 1):
         uploads.check()
     assert admitted == list("abed")
-    uploads.leave("a")
+    uploads.leave("a", "a")
     assert admitted == list("abed")
