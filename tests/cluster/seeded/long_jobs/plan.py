@@ -69,7 +69,7 @@ _SMALL_CONSTANTS = (
     {"store.watch.stream.CONGESTED_ANSWERS": 1},
     {"store.watch.stream.MAX_PROGRESS_MARKS": 1},
     {"member.replica.transfers.NEAR_ENTRIES": 10},
-    {"server.background.leases.MAX_REVOKES_IN_FLIGHT": 2},
+    {"server.background.leases.MAX_REVOKES_IN_FLIGHT": 1},
 )
 """The thresholds and cache sizes that are not in ``Sizes``, by their path in ``rusd``."""
 

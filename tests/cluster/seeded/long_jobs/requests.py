@@ -78,7 +78,12 @@ class Requests:
         success, failure = ([{"request_range": self.range(0)} for _ in range(size)] for size in (3, 1))
         if self._maybe(0.3):
             success += [{"request_range": {"key": key(number)}} for number in self.span(MAX_PUTS)]
-        return rpc_pb2.TxnRequest(compare=[self._compare(revision)], success=success, failure=failure)
+        request = rpc_pb2.TxnRequest(compare=[self._compare(revision)], success=success, failure=failure)
+        if self._maybe(0.5):  # a single linearizable read, in either branch, makes the whole Txn linearizable
+            for operation in (*request.success, *request.failure):
+                operation.request_range.serializable = True
+            self._random.choice((request.success, request.failure))[0].request_range.serializable = False
+        return request
 
     def _compare(self, revision: int) -> Compare:
         return Compare(**self.bounds(), target=Compare.MOD, result=Compare.LESS, mod_revision=revision + 8)
