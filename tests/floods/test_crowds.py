@@ -1,4 +1,7 @@
-"""Ordinary clients that all act at once, and together need several times the memory budget."""
+"""Ordinary clients that all act at once, and together need several times the memory budget.
+
+The tests stop Trio's clock with ``mock_clock``, because the budget's checks follow that clock too.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +27,6 @@ from tests.support import http
 from tests.support.calls import connected
 from tests.support.inprocess import running
 from tests.support.scale import Scaled
-
-pytestmark = pytest.mark.usefixtures("mock_clock")  # the checks also follow Trio's clock
 
 CLIENTS = 50
 LIMIT = 12 << 20
@@ -123,13 +124,13 @@ async def touch_in_txn(client):
     "act",
     [get, list_keys, stream_range, read_in_txn, lose_a_compare_and_swap, put, touch, touch_in_txn, swap],
 )
-async def test_all_calls_succeed(act, limit):
+async def test_all_calls_succeed(mock_clock, act, limit):
     async with crowded(limit) as etcd:
         assert await all_at_once(etcd, act, 4096 if act is stream_range else 1 << 20) == (limit == LIMIT)
 
 
 @pytest.mark.parametrize(("connections", "calls"), [(1, 40), (5, 8), (40, 1)])
-async def test_concurrent_large_writes_succeed_however_they_share_connections(connections, calls):
+async def test_concurrent_large_writes_succeed_however_they_share_connections(mock_clock, connections, calls):
     async with crowded() as etcd, AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(connected(etcd.server, etcd.environment))
@@ -141,7 +142,7 @@ async def test_concurrent_large_writes_succeed_however_they_share_connections(co
         assert (await etcd.get(b"k")).kvs[0].version == 41
 
 
-async def test_all_lists_that_are_sent_in_parts_succeed():
+async def test_all_lists_that_are_sent_in_parts_succeed(mock_clock):
     async with crowded(hooks=Scaled(large_bytes=1000)) as etcd:
         await etcd.put(b"k2", VALUE)
         assert await all_at_once(etcd, list_keys)
@@ -154,7 +155,7 @@ def text(data):
 @pytest.mark.parametrize(
     ("path", "fields"), [("range", {}), ("put", {"value": text(VALUE), "prev_kv": True})], ids=["get", "put"]
 )
-async def test_all_json_calls_succeed(path, fields):
+async def test_all_json_calls_succeed(mock_clock, path, fields):
     body = json.dumps({"key": text(b"k"), **fields}).encode()
 
     async def post(_client):
@@ -167,7 +168,7 @@ async def test_all_json_calls_succeed(path, fields):
 
 @pytest.mark.parametrize("start", [0, 2], ids=["live", "from the history"])
 @pytest.mark.parametrize("excerpts_bytes", [8 << 20, 0], ids=["shared", "copied"])
-async def test_all_watchers_get_large_events(start, excerpts_bytes, monkeypatch):
+async def test_all_watchers_get_large_events(mock_clock, start, excerpts_bytes, monkeypatch):
     if not excerpts_bytes:
         monkeypatch.setattr("rusd.store.watch.excerpts._STALE_FACTOR", 10**9)
         monkeypatch.setattr("rusd.store.watch.excerpts.EVENT_BYTES", 10**7)
@@ -214,7 +215,7 @@ def json_call(path, body, length=0):
     )
 
 
-async def test_all_json_watchers_get_a_large_event_in_one_chunk():
+async def test_all_json_watchers_get_a_large_event_in_one_chunk(mock_clock):
     async def watch(_client):
         channel = await connect_without_reading(
             etcd, json_call(b"watch", b'{"create_request":{"key":"aw=="}}')
@@ -237,7 +238,7 @@ async def test_all_json_watchers_get_a_large_event_in_one_chunk():
         assert not [event for event in etcd.events() if "memory is low" in event["msg"]]
 
 
-async def test_paused_watchers_share_one_copy_of_an_event():
+async def test_paused_watchers_share_one_copy_of_an_event(mock_clock):
     async with running() as etcd:
         budget_of(etcd).limit = 3 * LIMIT
         for _ in range(CLIENTS):
@@ -256,7 +257,7 @@ STALLING = {
 
 
 @pytest.mark.parametrize("stalling", STALLING)
-async def test_stalled_clients_delay_only_large_responses_and_only_for_a_while(stalling):
+async def test_stalled_clients_delay_only_large_responses_and_only_for_a_while(mock_clock, stalling):
     async def pass_checks(count):
         for _ in range(count):
             await etcd.pass_time(CHECK_SECONDS * 1.01)
@@ -300,7 +301,7 @@ async def test_stalled_clients_delay_only_large_responses_and_only_for_a_while(s
 
 
 @pytest.mark.parametrize("protocol", ["gRPC", "JSON"])
-async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(protocol):
+async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(mock_clock, protocol):
     if protocol == "JSON":
         begun = json_call(b"kv/put", b" " * 70_000, 1_000_000)
     else:
@@ -325,7 +326,7 @@ async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(prot
         assert budget_of(etcd).evicted == 0
 
 
-async def test_one_connection_with_many_unfinished_requests_delays_no_other():
+async def test_one_connection_with_many_unfinished_requests_delays_no_other(mock_clock):
     begun = message(bytes(2_000_000))[:10_000]
     streams = [
         FRAMES.headers(n, request(PUT)) + FRAMES.data(n, begun) + FRAMES.data(n, bytes(10_000)) * 6
@@ -338,7 +339,7 @@ async def test_one_connection_with_many_unfinished_requests_delays_no_other():
             await etcd.put(b"k", bytes(1_000_000))
 
 
-async def test_all_chunked_json_writes_succeed():
+async def test_all_chunked_json_writes_succeed(mock_clock):
     body = json.dumps({"key": text(b"k"), "value": text(VALUE)}).encode()
     head = b"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n"
 
@@ -351,7 +352,7 @@ async def test_all_chunked_json_writes_succeed():
         assert await all_at_once(etcd, post)
 
 
-async def test_a_watch_is_created_and_cancelled_while_its_events_wait_for_memory():
+async def test_a_watch_is_created_and_cancelled_while_its_events_wait_for_memory(mock_clock):
     async with running(hooks=Scaled(backlog_bytes=0)) as etcd, etcd.open("Watch/Watch") as watch:
         budget = budget_of(etcd)
         budget.limit = LIMIT

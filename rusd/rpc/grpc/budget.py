@@ -1,9 +1,8 @@
 """A server-wide limit on the memory that connections use on behalf of their clients.
 
-A connection's *weight* is its estimated memory use: unsent responses, the requests of open
-calls, and a fixed charge for each stream that outlives its call.  A connection reports its weight each time
-it grows by ``grain_bytes``, so the total is approximate.  Before the budget acts, it measures all connections
-again.
+A connection's *weight* is its estimated memory use: unsent responses, the requests of open calls, and a fixed
+charge for each stream that outlives its call.  A connection reports its weight each time it grows by
+``grain_bytes``, so the total is approximate.  Before the budget acts, it measures all connections again.
 
 1. When unsent responses take two thirds of the limit, the budget is *full*.  New responses then wait for
    room, unless they are small.  After five seconds without room, the stalled connections are closed.
@@ -260,7 +259,7 @@ class Budget:
         if self._unsent_sum > self._roomy_bytes() and self._checks < PATIENCE_CHECKS:
             if not self._checks:
                 self._sent = {holder: holder.sent() for holder in self._unsent}
-            self._checks = self._checks + 1 if self._waiting else 0
+            self.is_full, self._checks = True, self._checks + 1 if self._waiting else 0
             return
         evicted = self.evicted
         if self._waiting and self._unsent_sum > self._roomy_bytes():

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 from typing import Protocol as Interface
@@ -20,8 +20,9 @@ from rusd.base.logs import Logger
 from rusd.base.tasks.gradual import Gradual
 from rusd.base.tasks.signal import Signal
 from rusd.base.values import frozen
-from rusd.environment import Channel, Environment, Listener
+from rusd.environment import Channel, Clock, Environment, Listener
 from rusd.rpc.grpc.budget import Budget
+from rusd.rpc.grpc.deadlines import Deadline, Deadlines
 from rusd.rpc.grpc.registry import Registry
 from rusd.rpc.grpc.request_checks import CallFilter
 from rusd.rpc.grpc.server_call import SlowCalls
@@ -37,7 +38,7 @@ from rusd.rpc.net.sniff import Protocol, WaitReadable, receive_some, sniff, wait
 from rusd.rpc.net.timer import Timer
 
 if TYPE_CHECKING:
-    from rusd.rpc.net.tls import TlsChannel, TlsListener
+    from rusd.rpc.net.tls import TlsListener
 
 _ACCEPTED_AT_ONCE = 16
 _ACCEPTING_SECONDS = 0.0003
@@ -83,10 +84,34 @@ class _Connection(Interface):
 class _NewConnection:
     """A connection whose protocol is still being detected.  Closing it cancels the detection."""
 
-    def __init__(self, scope: trio.CancelScope) -> None:
-        self.scope = scope
+    def __init__(self, deadlines: Deadlines, clock: Clock, timeout: float) -> None:
+        self.scope = trio.CancelScope()
         self.waits_for_server = False  # for the next step of its TLS handshake
-        self.steps = 0
+        self._deadlines = deadlines
+        self._clock = clock
+        self._timeout = timeout
+        self._entry: Deadline | None = None
+        self._steps = 0
+
+    def start_timeout(self) -> None:
+        """Close the connection after the timeout.  It runs in two halves, so that a pause can't use it up."""
+        is_second_half = self._entry is not None
+        action = self.close if is_second_half else self.start_timeout
+        self._entry = self._deadlines.add(self._clock.monotonic() + self._timeout / 2, action)
+
+    def stop_timeout(self) -> None:
+        if self._entry is not None:
+            self._deadlines.cancel(self._entry)
+        self._entry = None
+
+    async def wait_in_handshake(self, poller: Poller, channel: Channel) -> None:
+        """Wait for the client's next message."""
+        if not self._steps:  # the wait for the first step, which can be long, is not the client's fault
+            self.start_timeout()
+        self._steps += 1
+        self.waits_for_server = False
+        await _wait_in_poller(poller, channel)
+        self.waits_for_server = True
 
     def drain(self) -> None:
         self.scope.cancel()
@@ -98,7 +123,7 @@ class _NewConnection:
         return False
 
     def activity(self) -> int:
-        return self.steps
+        return self._steps
 
     def close(self) -> None:
         self.scope.cancel()
@@ -328,9 +353,13 @@ class Server:
 
     async def _serve_protocol(self, channel: Channel) -> None:
         """Detect the client's protocol, and serve the connection with it."""
-        client, new = None, _NewConnection(trio.CancelScope())
-        with new.scope, self._listed(new):
-            client = await self._detect_protocol(channel, new)
+        client = None
+        new = _NewConnection(self._timer.deadlines, self._clock, self.limits.first_bytes_timeout)
+        try:
+            with new.scope, self._listed(new):
+                client = await self._detect_protocol(channel, new)
+        finally:
+            new.stop_timeout()
         if client is None or client.protocol is Protocol.NONE:
             return
         if client.protocol is Protocol.HTTP2 and self.registry is not None:
@@ -352,15 +381,18 @@ class Server:
 
         ``new.scope`` is cancelled if the client takes too long.
         """
-        scope = new.scope
-        protocol, first = await self._sniff(channel, partial(_wait_in_poller, self._newcomers), scope)
+        protocol, first = await self._sniff(channel, partial(_wait_in_poller, self._newcomers), new)
         if self._tls is None or protocol is Protocol.NONE:
             return _Client(protocol, channel, first)
         if protocol is Protocol.TLS:
-            secured = await self._secure(self._tls, channel, first, new)
+            new.waits_for_server = True
+            wait = partial(new.wait_in_handshake, self._handshakes)
+            secured = await self._tls.accept(channel, first, new.scope, wait)
+            new.waits_for_server = False
+            new.stop_timeout()
             if secured is None:
                 return None
-            protocol, first = await self._sniff(secured, wait_readable, scope)
+            protocol, first = await self._sniff(secured, wait_readable, new)
             return _Client(protocol, secured, first, is_secure=True, identity=secured.identity)
         if not self.plain:
             self._tls.report_refusal(channel, "tls: first record does not look like a TLS handshake")
@@ -368,48 +400,16 @@ class Server:
         return _Client(protocol, channel, first)
 
     async def _sniff(
-        self, channel: Channel, wait: WaitReadable, scope: trio.CancelScope
+        self, channel: Channel, wait: WaitReadable, new: _NewConnection
     ) -> tuple[Protocol, bytes]:
         # The first byte has no deadline, because pools open their connections ahead of time.
         first = await receive_some(channel, wait)
         if not first:
             return Protocol.NONE, first
-        with self._in_time(scope):
-            return await sniff(channel, wait, first)
-
-    @contextmanager
-    def _in_time(self, scope: trio.CancelScope) -> Iterator[None]:
-        """Cancel ``scope`` after ``first_bytes_timeout``, in two halves, so that a pause can't use it up."""
-        deadlines, half = self._timer.deadlines, self.limits.first_bytes_timeout / 2
-
-        def begin_second_half() -> None:
-            entries.append(deadlines.add(self._clock.monotonic() + half, scope.cancel))
-
-        entries = [deadlines.add(self._clock.monotonic() + half, begin_second_half)]
-        try:
-            yield
-        finally:
-            deadlines.cancel(entries.pop())
-
-    async def _secure(
-        self, tls: TlsListener, channel: Channel, first: bytes, new: _NewConnection
-    ) -> TlsChannel | None:
-        """Perform the TLS handshake.  Return None if the client was refused."""
-        timeout = ExitStack()
-
-        async def wait_for_client(channel: Channel) -> None:
-            if not new.steps:  # the wait for the first step, which can be long, is not the client's fault
-                timeout.enter_context(self._in_time(new.scope))
-            new.waits_for_server = False
-            new.steps += 1
-            await _wait_in_poller(self._handshakes, channel)
-            new.waits_for_server = True
-
-        new.waits_for_server = True
-        with timeout:
-            secured = await tls.accept(channel, first, new.scope, wait_for_client)
-        new.waits_for_server = False
-        return secured
+        new.start_timeout()
+        found = await sniff(channel, wait, first)
+        new.stop_timeout()
+        return found
 
     async def _serve_grpc(self, client: _Client, registry: Registry) -> None:
         limits = self.limits

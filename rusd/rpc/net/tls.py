@@ -238,16 +238,12 @@ class TlsListener:
         must enclose this call.  The caller cancels it if the client is too slow.
         """
         secured: TlsChannel | None = None
-        steps = 0
-
-        async def compute(step: Callable[[], Any]) -> Any:
-            nonlocal steps
-            steps += 1
-            return await self._steps.run(step, is_newcomer=steps == 1)
-
+        is_first_step = iter([True])
         try:
             secured = TlsChannel(channel, _begin(await self._credentials.context()))
-            await secured.handshake(compute, first, wait)
+            await secured.handshake(
+                lambda step: self._steps.run(step, is_newcomer=next(is_first_step, False)), first, wait
+            )
             certificate = secured.session.certificate
             if certificate is not None:
                 if self._check_address:

@@ -233,7 +233,8 @@ async def test_waiting_calls_count_towards_the_memory_limit_until_they_end(trans
         await client.stream.send_all(b"".join(FRAMES.rst_stream(each) for each in client.stream_ids))
         await client.wait_for_watchers(0)
         budget.limit = 1
-        budget.report(Mock(weigh=lambda: 0), 2)  # above its limit, the budget weighs every connection again
+        empty = Mock(weigh=lambda: 0, unsent=lambda: 0, shared=list)
+        budget.report(empty, 2)  # above its limit, the budget weighs every connection again
         assert (budget.total, budget.evicted) == (0, 0)
 
 
