@@ -58,9 +58,16 @@ async def crowded(limit=LIMIT, **settings):
 
 
 async def all_at_once(etcd, act, window=1 << 20):
-    """Run ``act`` for each client.  Return whether the budget was full, and check that none was evicted."""
+    """Run ``act`` for each client.  Return whether any work had to wait, and check that none was evicted."""
     budget = budget_of(etcd)
-    budget.resume_some = Mock(wraps=budget.resume_some)
+    budget.wait, enter, delayed = Mock(wraps=budget.wait), budget.uploads.enter, []
+
+    def enter_and_note(connection, call, size, resume):
+        noted = Mock(wraps=resume)
+        enter(connection, call, size, noted)
+        delayed.append(not noted.called)
+
+    budget.uploads.enter = enter_and_note
     async with AsyncExitStack() as stack:
         limits = attrs.evolve(DEFAULT_LIMITS, stream_window=window)
         connecting = partial(connected, etcd.server, etcd.environment, limits)
@@ -69,7 +76,7 @@ async def all_at_once(etcd, act, window=1 << 20):
             for client in clients:
                 nursery.start_soon(act, client)
     assert budget.evicted == 0
-    return budget.is_full or budget.resume_some.called
+    return budget.wait.called or any(delayed)
 
 
 async def get(client):
@@ -190,8 +197,8 @@ async def test_all_watchers_get_large_events(mock_clock, start, excerpts_bytes, 
             assert events[-2].prev_kv.value == VALUE
 
     async with crowded(hooks=Scaled(backlog_bytes=LIMIT // 3)) as etcd:
-        was_full = await all_at_once(etcd, watch, 4096)
-        assert was_full or excerpts_bytes
+        has_waited = await all_at_once(etcd, watch, 4096)
+        assert has_waited or excerpts_bytes
 
 
 async def connect_without_reading(etcd, data):
@@ -310,7 +317,6 @@ async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(mock
         )
     async with running(threads=InlineThreads()) as etcd, trio.open_nursery() as nursery:
         budget_of(etcd).uploads.limit = 2_000_000
-        await etcd.put(b"k", VALUE)
         for _ in range(10):
             await connect_without_reading(etcd, begun)
         await trio.testing.wait_all_tasks_blocked()
@@ -318,7 +324,7 @@ async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(mock
             nursery.start_soon(client.put, b"large", bytes(1_000_000))
             for _ in range(uploads.PATIENCE_CHECKS):
                 await client.put(b"small", bytes(20_000))
-                assert (await client.get(b"k", count_only=True)).count == 1
+                assert await client.value(b"small") == bytes(20_000)
                 await etcd.pass_time(CHECK_SECONDS * 1.01)
             assert await etcd.value(b"large") is None
             await etcd.pass_time(CHECK_SECONDS * 1.01)
