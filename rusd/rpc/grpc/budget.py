@@ -259,7 +259,8 @@ class Budget:
         if self._unsent_sum > self._roomy_bytes() and self._checks < PATIENCE_CHECKS:
             if not self._checks:
                 self._sent = {holder: holder.sent() for holder in self._unsent}
-            self.is_full, self._checks = True, self._checks + 1 if self._waiting else 0
+            self._checks = self._checks + 1 if self._waiting else 0
+            self.is_full = True  # so that new responses don't overtake the waiting ones
             return
         evicted = self.evicted
         if self._waiting and self._unsent_sum > self._roomy_bytes():

@@ -144,7 +144,7 @@ class ServerCall(Call):
         self.began = 0.0  # 0 except while the request is being handled
         self.on_cancelled = None
         self._on_writable: list[Callable[[], None]] | None = None
-        self._is_admitted: bool | None = None  # None unless the request is large
+        self._is_admitted: bool | None = None  # None for a small request, and False while a large one waits
         self._held_bytes = 0
         self._request_bytes = 0  # the latest request's share of _held_bytes
 

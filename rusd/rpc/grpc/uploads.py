@@ -12,10 +12,10 @@ from collections.abc import Callable
 from typing import Final
 
 NARROW_WINDOW: Final = 128 << 10
-"""A stream window that keeps a waiting request small.  Requests up to this size never wait."""
+"""A stream window that keeps a waiting request small.  Requests that declare at most this size never wait."""
 
-PATIENCE_CHECKS: Final = 20
-"""The number of checks without progress after which the admitted requests lose their shares."""
+PATIENCE_CHECKS: Final = 40
+"""The number of checks after which an admitted request loses its share, if others are waiting."""
 
 
 def needs_admission(received: int, size: int) -> bool:
@@ -36,11 +36,11 @@ class Uploads:
     def __init__(self, limit: int, on_waiting: Callable[[], None]) -> None:
         self.limit = limit
         self._on_waiting = on_waiting
-        self._admitted: dict[object, int] = {}  # the size of each request
-        self._shares: Counter[object] = Counter()  # their total for each connection
+        self._admitted: dict[tuple[object, object], tuple[int, int]] = {}  # their sizes, and _checks then
+        self._shares: Counter[object] = Counter()  # the admitted bytes of each connection
         self._total = 0
         self._waiting: OrderedDict[object, dict[object, tuple[int, Callable[[], None]]]] = OrderedDict()
-        self._checks = self._released_bytes = 0  # since the last check that found progress
+        self._checks = 0
 
     def enter(self, connection: object, request: object, size: int, resume: Callable[[], None]) -> None:
         """Call ``resume``, now or later, when the rest of a ``request`` of ``size`` bytes may be received."""
@@ -53,25 +53,30 @@ class Uploads:
         """End the wait of ``request``, or free its share.  Does nothing if it has neither."""
         if self._waiting.get(connection, {}).pop(request, None) and not self._waiting[connection]:
             del self._waiting[connection]
-        if size := self._admitted.pop(request, 0):
-            self._total -= size
-            self._released_bytes += size
-            self._shares[connection] -= size
-            if not self._shares[connection]:
-                del self._shares[connection]
-            self._admit_some()
+        self._take_share(connection, request)
+        self._admit_some()
 
     def check(self) -> bool:
-        """Take the shares from requests that block others for too long.  Return whether any are waiting."""
-        self._checks += 1
-        if self._released_bytes >= self.limit // 16 or not self._waiting:
-            self._checks = self._released_bytes = 0
-        elif self._checks > PATIENCE_CHECKS:
-            self._admitted, self._shares = {}, Counter()  # they continue, within the memory budget
-            self._total = self._checks = self._released_bytes = 0
-            self._waiting = OrderedDict(reversed(self._waiting.items()))  # the oldest may have stalled too
-            self._admit_some()
+        """Take the shares from requests that have had them for too long.  Return whether any are waiting.
+
+        Those requests continue, within the memory budget.
+        """
+        self._checks += bool(self._waiting)
+        before = self._total
+        for key, (_, checks) in list(self._admitted.items()):
+            if self._checks - checks > PATIENCE_CHECKS:
+                self._take_share(*key)
+        if before - self._total > self.limit // 2:  # the oldest waiters may have stalled too
+            self._waiting = OrderedDict(reversed(self._waiting.items()))
+        self._admit_some()
         return bool(self._waiting)
+
+    def _take_share(self, connection: object, request: object) -> None:
+        size, _ = self._admitted.pop((connection, request), (0, 0))
+        self._total -= size
+        self._shares[connection] -= size
+        if not self._shares[connection]:
+            del self._shares[connection]
 
     def _admit_some(self) -> None:
         while self._total < self.limit:
@@ -83,7 +88,7 @@ class Uploads:
             size, resume = requests.pop(request)
             if requests:
                 self._waiting[connection] = requests
-            self._admitted[request] = size
+            self._admitted[connection, request] = (size, self._checks)
             self._shares[connection] += size
             self._total += size
             resume()

@@ -35,14 +35,24 @@ def test_a_request_above_the_limit_is_admitted():
     assert enter(Uploads(100, lambda: None), "ab", size=1000) == ["a"]
 
 
-def test_requests_keep_their_shares_while_some_end():
+def test_a_stalled_request_loses_its_share_although_others_end():
+    uploads, admitted = Uploads(100, lambda: None), []
+    for request in ("stalled", "next"):
+        uploads.enter("proxy", request, 25, partial(admitted.append, request))
+    for other in range(PATIENCE_CHECKS + 1):
+        assert admitted == ["stalled"]
+        assert enter(uploads, [other]) == [other]
+        uploads.leave(other, other)
+        uploads.check()
+    assert admitted == ["stalled", "next"]
+
+
+def test_a_request_keeps_its_share_while_no_other_is_waiting():
     uploads = Uploads(100, lambda: None)
-    admitted = enter(uploads, range(10))
-    for ended in range(5):
-        for _ in range(PATIENCE_CHECKS):
-            assert uploads.check()
-        assert admitted == list(range(ended + 2))
-        uploads.leave(ended, ended)
+    enter(uploads, "ab")
+    for _ in range(2 * PATIENCE_CHECKS):
+        assert not uploads.check()
+    assert enter(uploads, "c") == []
 
 
 def test_after_a_stall_the_newest_requests_go_first():
