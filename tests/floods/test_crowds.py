@@ -9,7 +9,6 @@ import base64
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -21,6 +20,7 @@ from rusd.rpc.grpc import uploads
 from rusd.rpc.grpc.budget import PATIENCE_CHECKS
 from rusd.rpc.net.backpressure import CHECK_SECONDS
 from rusd.rpc.net.client import DEFAULT_LIMITS
+from rusd.store.watch import excerpts
 from rusd.testing import InlineThreads
 from tests.floods.conftest import FRAMES, PUT, RANGE, WATCH, message, request, watch_create
 from tests.support import http
@@ -57,17 +57,22 @@ async def crowded(limit=LIMIT, **settings):
         nursery.cancel_scope.cancel()
 
 
+class Sampler(trio.abc.Instrument):
+    """Notes whether the budget has ever made new work wait."""
+
+    def __init__(self, budget):
+        self._budget = budget
+        self.has_waited = False
+
+    def after_task_step(self, _task):
+        self.has_waited |= self._budget.is_full or bool(self._budget.uploads._waiting)
+
+
 async def all_at_once(etcd, act, window=1 << 20):
     """Run ``act`` for each client.  Return whether any work had to wait, and check that none was evicted."""
     budget = budget_of(etcd)
-    budget.wait, enter, delayed = Mock(wraps=budget.wait), budget.uploads.enter, []
-
-    def enter_and_note(connection, call, size, resume):
-        noted = Mock(wraps=resume)
-        enter(connection, call, size, noted)
-        delayed.append(not noted.called)
-
-    budget.uploads.enter = enter_and_note
+    sampler = Sampler(budget)
+    trio.lowlevel.add_instrument(sampler)
     async with AsyncExitStack() as stack:
         limits = attrs.evolve(DEFAULT_LIMITS, stream_window=window)
         connecting = partial(connected, etcd.server, etcd.environment, limits)
@@ -76,7 +81,7 @@ async def all_at_once(etcd, act, window=1 << 20):
             for client in clients:
                 nursery.start_soon(act, client)
     assert budget.evicted == 0
-    return budget.wait.called or any(delayed)
+    return sampler.has_waited
 
 
 async def get(client):
@@ -174,11 +179,13 @@ async def test_all_json_calls_succeed(mock_clock, path, fields):
 
 
 @pytest.mark.parametrize("start", [0, 2], ids=["live", "from the history"])
-@pytest.mark.parametrize("excerpts_bytes", [8 << 20, 0], ids=["shared", "copied"])
-async def test_all_watchers_get_large_events(mock_clock, start, excerpts_bytes, monkeypatch):
-    if not excerpts_bytes:
-        monkeypatch.setattr("rusd.store.watch.excerpts._STALE_FACTOR", 10**9)
-        monkeypatch.setattr("rusd.store.watch.excerpts.EVENT_BYTES", 10**7)
+@pytest.mark.parametrize("is_shared", [True, False], ids=["shared", "copied"])
+async def test_all_watchers_get_large_events(mock_clock, start, is_shared, monkeypatch):
+    if not is_shared:
+        if not excerpts.__file__.endswith(".py"):
+            pytest.skip("the cache of a compiled build can't be disabled")
+        monkeypatch.setattr(excerpts, "_STALE_FACTOR", 10**9)
+        monkeypatch.setattr(excerpts, "EVENT_BYTES", 10**7)
     created = []
 
     async def watch(client):
@@ -198,7 +205,7 @@ async def test_all_watchers_get_large_events(mock_clock, start, excerpts_bytes, 
 
     async with crowded(hooks=Scaled(backlog_bytes=LIMIT // 3)) as etcd:
         has_waited = await all_at_once(etcd, watch, 4096)
-        assert has_waited or excerpts_bytes
+        assert has_waited or is_shared
 
 
 async def connect_without_reading(etcd, data):
