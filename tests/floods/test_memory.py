@@ -58,7 +58,8 @@ async def until_ended(field: Arena, attacker: Attacker, send: Any) -> None:
         nursery.start_soon(attacker.read)
         await send()
         while not attacker.ended:
-            field.clock.advance(0.5)
+            if attacker.goaway is not None or not field.budget.evicted:  # or the GOAWAY could time out unsent
+                field.clock.advance(0.5)
             await trio.sleep(0)
 
 
