@@ -18,8 +18,7 @@ An ``answer`` is sent as a response on a call that the receiver opened.  It has 
 what the metadata would say about its sender (:mod:`rusd.member.peers.identity`).
 
 This is not protobuf because it has to be fast.  An entry of 120 bytes takes 0.1 µs to encode and 0.4 µs to
-decode here, and 1.5 and 1.2 µs with protobuf.  A leader sends the same entries to each of its followers, and
-:class:`Encoder` encodes them only once.
+decode here, and 1.5 and 1.2 µs with protobuf.
 
 Everything is checked before it is used, because Raft would treat some malformed messages as a broken
 invariant, and that stops the server.

@@ -44,7 +44,7 @@ CONGESTED_BYTES: Final = 16 * 1024 * 1024
 """A connection counts as congested if more than this many bytes are blocked on flow control."""
 
 LARGE_RESPONSE_BYTES: Final = 32 * 1024
-"""A response of this size is not copied, and is charged to the memory budget even before it is flushed."""
+"""A response of at least this size is not copied, and is charged to the budget before it is flushed."""
 
 USUAL_REQUEST_BYTES: Final = 1024
 """Requests up to this size are covered by the fixed cost per stream, and not charged to the memory budget."""

@@ -21,7 +21,7 @@ PATIENCE_CHECKS: Final = 40
 def needs_admission(received: int, size: int) -> bool:
     """Return whether a request of ``size`` bytes must be admitted before more than ``received`` are read.
 
-    A bare header reserves nothing.  From half of the window on, the client would get more credit.
+    A request waits once half of the window has arrived, because the server would then send more credit.
     """
     return size > NARROW_WINDOW and received >= NARROW_WINDOW // 2
 
@@ -29,14 +29,15 @@ def needs_admission(received: int, size: int) -> bool:
 class Uploads:
     """Admits large requests while those in progress have less than ``limit`` bytes.
 
-    The connections are served round-robin, and each gets at most a quarter of the limit.  After a call to
-    ``on_waiting``, the owner must call :meth:`check` periodically, until that returns False.
+    The connections are served round-robin, and one that has a quarter of the limit gets no more.  After a
+    call to ``on_waiting``, the owner must call :meth:`check` periodically, until that returns False.
     """
 
     def __init__(self, limit: int, on_waiting: Callable[[], None]) -> None:
         self.limit = limit
         self._on_waiting = on_waiting
-        self._admitted: dict[tuple[object, object], tuple[int, int]] = {}  # their sizes, and _checks then
+        self._admitted: dict[tuple[object, object], tuple[int, int]] = {}
+        """The size of each admitted request, and the value of ``_checks`` when it was admitted."""
         self._shares: Counter[object] = Counter()  # the admitted bytes of each connection
         self._total = 0
         self._waiting: OrderedDict[object, dict[object, tuple[int, Callable[[], None]]]] = OrderedDict()
@@ -62,13 +63,10 @@ class Uploads:
         Those requests continue, within the memory budget.
         """
         self._checks += bool(self._waiting)
-        before = self._total
         for key, (_, checks) in list(self._admitted.items()):
             if self._checks - checks > PATIENCE_CHECKS:
                 self._take_share(*key)
-        if before - self._total > self.limit // 2:  # the oldest waiters may have stalled too
-            self._waiting = OrderedDict(reversed(self._waiting.items()))
-        self._admit_some()
+        self._admit_some(newest_first=True)  # because the older waiters may have stalled too
         return bool(self._waiting)
 
     def _take_share(self, connection: object, request: object) -> None:
@@ -78,9 +76,10 @@ class Uploads:
         if not self._shares[connection]:
             del self._shares[connection]
 
-    def _admit_some(self) -> None:
+    def _admit_some(self, *, newest_first: bool = False) -> None:
         while self._total < self.limit:
-            connection = next((each for each in self._waiting if self._shares[each] < self.limit // 4), None)
+            order = reversed(self._waiting) if newest_first else iter(self._waiting)
+            connection = next((each for each in order if self._shares[each] < self.limit // 4), None)
             if connection is None:
                 return
             requests = self._waiting.pop(connection)
@@ -88,6 +87,7 @@ class Uploads:
             size, resume = requests.pop(request)
             if requests:
                 self._waiting[connection] = requests
+                self._waiting.move_to_end(connection, last=not newest_first)
             self._admitted[connection, request] = (size, self._checks)
             self._shares[connection] += size
             self._total += size

@@ -591,7 +591,8 @@ class Connection:
         length = len(payload)
         end = flags & frames.FLAG_END_STREAM
         after = NEXT[stream.state][_RECEIVE_DATA + end]
-        if after is None or size > stream.receive_window or not stream.got_headers:
+        # An empty frame needs no credit, even if a smaller initial size has made the window negative.
+        if after is None or (size > stream.receive_window and size > 0) or not stream.got_headers:
             self._stream_error(stream, _data_fault(stream, after))
             return
         stream.receive_window -= size

@@ -138,7 +138,7 @@ class FlowControl:
         return returned
 
     def resize_receive_window(self, limit: int) -> None:
-        """Apply our new INITIAL_WINDOW_SIZE ``limit``, which the peer has acknowledged (§6.9.2)."""
+        """Change the size of the receive window to ``limit``.  The credit may become negative (§6.9.2)."""
         self.receive_window += limit - self.receive_limit
         self.receive_limit = limit
 

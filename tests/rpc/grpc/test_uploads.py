@@ -63,3 +63,26 @@ def test_after_a_stall_the_newest_requests_go_first():
     assert admitted == list("abed")
     uploads.leave("a", "a")
     assert admitted == list("abed")
+
+
+def test_a_new_request_overtakes_stalled_ones_that_were_admitted_at_different_times():
+    uploads = Uploads(100, lambda: None)
+    enter(uploads, range(100), size=10)
+    for ended in range(9):
+        uploads.check()
+        uploads.leave(ended, ended)
+    admitted = enter(uploads, ["new"], size=10)
+    for _ in range(PATIENCE_CHECKS):
+        uploads.check()
+    assert admitted == ["new"]
+
+
+def test_connections_that_keep_stalling_do_not_starve_an_earlier_one():
+    uploads = Uploads(100, lambda: None)
+    enter(uploads, "ab")
+    admitted = enter(uploads, ["patient"])
+    for request in range(100):
+        uploads.enter(request % 2, request, 50, lambda: None)
+    for _ in range(2 * PATIENCE_CHECKS + 2):
+        uploads.check()
+    assert admitted == ["patient"]

@@ -114,6 +114,15 @@ def test_a_bare_end_stream_is_sent_despite_a_negative_window(make_server: Any, f
     assert [(frame.kind, frame.flags) for frame in server.output()] == [("DATA", 1)]
 
 
+@pytest.mark.parametrize(("payload", "kinds"), [(b"", []), (b"x", ["RST_STREAM"])])
+def test_only_an_empty_frame_is_accepted_in_a_negative_window(make_server, frames, payload, kinds):
+    server = make_server()
+    server.feed(frames.headers(1), frames.data(1, bytes(1000)))
+    server.connection.narrow_windows(100)
+    server.feed(frames.settings_ack())
+    assert [frame.kind for frame in server.feed(frames.data(1, payload, end=True))] == kinds
+
+
 def test_streams_share_the_connection_window_round_robin(make_server: Any, frames: Any) -> None:
     server = make_server(peer=[(WINDOW, 1 << 20)])
     server.feed(frames.headers(1), frames.headers(3), frames.headers(5))
