@@ -58,14 +58,14 @@ async def crowded(limit=LIMIT, **settings):
 
 
 class Sampler(trio.abc.Instrument):
-    """Notes whether the budget has ever made new work wait."""
+    """Notes whether the budget has ever been full, or an upload has waited."""
 
     def __init__(self, budget):
         self._budget = budget
         self.has_waited = False
 
     def after_task_step(self, _task):
-        self.has_waited |= self._budget.is_full or bool(self._budget.uploads._waiting)
+        self.has_waited |= self._budget.is_full or self._budget.uploads.has_waiters
 
 
 async def all_at_once(etcd, act, window=1 << 20):

@@ -58,7 +58,8 @@ async def until_ended(field: Arena, attacker: Attacker, send: Any) -> None:
         nursery.start_soon(attacker.read)
         await send()
         while not attacker.ended:
-            if attacker.goaway is not None or not field.budget.evicted:  # or the GOAWAY could time out unsent
+            # Stop the clock after an eviction, because the GOAWAY could time out before it is sent.
+            if attacker.goaway is not None or not field.budget.evicted:
                 field.clock.advance(0.5)
             await trio.sleep(0)
 

@@ -7,7 +7,7 @@ on its connection continue.
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
@@ -15,7 +15,10 @@ NARROW_WINDOW: Final = 128 << 10
 """A stream window that keeps a waiting request small.  Requests that declare at most this size never wait."""
 
 PATIENCE_CHECKS: Final = 40
-"""The number of checks after which an admitted request loses its share, if others are waiting."""
+"""The number of checks that an admitted request keeps its share for, while others are waiting.
+
+It is even, so that a share that keeps lapsing goes to the newest and the oldest waiter in turn.
+"""
 
 
 def needs_admission(received: int, size: int) -> bool:
@@ -40,8 +43,12 @@ class Uploads:
         """The size of each admitted request, and the value of ``_checks`` when it was admitted."""
         self._shares: Counter[object] = Counter()  # the admitted bytes of each connection
         self._total = 0
-        self._waiting: OrderedDict[object, dict[object, tuple[int, Callable[[], None]]]] = OrderedDict()
+        self._waiting: dict[object, dict[object, tuple[int, Callable[[], None]]]] = {}
         self._checks = 0
+
+    @property
+    def has_waiters(self) -> bool:
+        return bool(self._waiting)
 
     def enter(self, connection: object, request: object, size: int, resume: Callable[[], None]) -> None:
         """Call ``resume``, now or later, when the rest of a ``request`` of ``size`` bytes may be received."""
@@ -66,8 +73,9 @@ class Uploads:
         for key, (_, checks) in list(self._admitted.items()):
             if self._checks - checks > PATIENCE_CHECKS:
                 self._take_share(*key)
-        self._admit_some(newest_first=True)  # because the older waiters may have stalled too
-        return bool(self._waiting)
+        # The oldest waiters may have stalled too, but always serving the newest could starve them.
+        self._admit_some(newest_first=self._checks % 2 == 1)
+        return self.has_waiters
 
     def _take_share(self, connection: object, request: object) -> None:
         size, _ = self._admitted.pop((connection, request), (0, 0))
@@ -87,7 +95,6 @@ class Uploads:
             size, resume = requests.pop(request)
             if requests:
                 self._waiting[connection] = requests
-                self._waiting.move_to_end(connection, last=not newest_first)
             self._admitted[connection, request] = (size, self._checks)
             self._shares[connection] += size
             self._total += size

@@ -77,6 +77,16 @@ def test_a_new_request_overtakes_stalled_ones_that_were_admitted_at_different_ti
     assert admitted == ["new"]
 
 
+def test_new_connections_that_keep_stalling_do_not_starve_an_earlier_one():
+    uploads = Uploads(100, lambda: None)
+    enter(uploads, "ab")
+    admitted = enter(uploads, ["patient"])
+    for newcomer in range(2 * PATIENCE_CHECKS + 2):
+        enter(uploads, [newcomer])
+        uploads.check()
+    assert admitted == ["patient"]
+
+
 def test_connections_that_keep_stalling_do_not_starve_an_earlier_one():
     uploads = Uploads(100, lambda: None)
     enter(uploads, "ab")
