@@ -74,6 +74,8 @@ class World:
         """For each term, when its leader had applied an entry of that term."""
         self._leaders: dict[int, Machine] = {}  # by term
         self._two_leaders_at = -math.inf
+        self._leaders_seen: dict[Machine, tuple[int, int]] = {}  # the term and the leader's id
+        self._leaderless_at: dict[Machine, float] = {}
         self._lines_read: Counter[Machine] = Counter()
         self._broken_requirement = ""
         self._time = 0.0
@@ -105,6 +107,10 @@ class World:
                 event = json.loads(line)
                 self.log(f"{machine.name} logs: {event['msg']} {event.get('error', '')}")
             replica = machine.latest_replica
+            seen = (0, 0) if replica is None else (replica.term, replica.leader_id)
+            if not seen[1] or seen != self._leaders_seen.get(machine):
+                self._leaders_seen[machine] = seen
+                self.note_no_leader(machine)
             if replica is None or not replica.is_leader or not machine.is_running:
                 continue
             term, leaders = replica.term, leaders + 1
@@ -121,6 +127,13 @@ class World:
     def may_have_two_leaders(self, since: float) -> bool:
         """Return whether a deposed leader has believed that it leads, at any time after ``since``."""
         return self._two_leaders_at >= since
+
+    def note_no_leader(self, machine: Machine) -> None:
+        self._leaderless_at[machine] = trio.current_time()
+
+    def may_have_lacked_a_leader(self, machine: Machine, since: float) -> bool:
+        """Return whether ``machine`` has had no leader, or a new one, at or after the time ``since``."""
+        return machine not in self.members or self._leaderless_at.get(machine, math.inf) >= since
 
     def require(self, holds: bool, failure: str) -> None:
         """Like ``assert``, for code that runs inside a server or inside Trio, where it can't raise."""

@@ -131,8 +131,13 @@ class AdminJobs:
                 assert (response.kv.key, response.kv.value) == (leader.key, value), (
                     f"{leader} lost to {response}"
                 )
-                while (observed := await seen.receive()) is not None and observed.kv.value != value:
-                    assert observed.kv.value == b"first", f"{brief(observed)} was never proclaimed"
+                values = []
+                while value not in values and (observed := await seen.receive()) is not None:
+                    values.append(observed.kv.value)
+                    assert values in ([b"first"], [b"first", value], [value]), f"an observer got {values}"
+                    assert observed.header.revision >= observed.kv.mod_revision, (
+                        f"{brief(observed)} has a header that is older than its key"
+                    )
             resigned = await connection.ask("Election/Resign", v3election_pb2.ResignRequest(leader=leader))
             assert leader.key not in self._model.keys_at[resigned.header.revision], (
                 f"{leader} has not resigned"

@@ -42,7 +42,6 @@ _ADMINS = (*_ADMIN_WRITERS, "hash", "backup", "defragment", "account", "inspect"
 _TRANSIENT = (
     *NO_LOGIN,
     "request timed out",
-    "no leader",
     "leader changed",
     "not a primary lessor",
     "too many requests",
@@ -377,13 +376,15 @@ class Clients:
     async def _call(self, client: Client, connection: Connection) -> bool:
         """Run the client's job once, and return whether it succeeded."""
         machine, began = connection.machine, trio.current_time()
+        is_ordinary = not (client.is_steady or client.is_stalled)
+        connection.requires_leader = is_ordinary and self._random.random() < 0.3
         cancels = self.may_cancel and not client.is_steady and self._random.random() < 0.15
         with trio.move_on_after(self._random.uniform(0, 0.15) if cancels else math.inf):
             try:
                 await self._jobs.run(client.job, connection)
             except StatusError as error:
                 client.error = error.message
-                if not await self._has_good_reason(error, connection):
+                if not await self._has_good_reason(error, connection, began):
                     raise AssertionError(f"{client} failed") from error
                 return False
             except AssertionError as error:
@@ -394,9 +395,11 @@ class Clients:
         self._reach.note("cancelled call", machine)
         return False
 
-    async def _has_good_reason(self, error: StatusError, connection: Connection) -> bool:
-        """Return whether a fault explains ``error``."""
+    async def _has_good_reason(self, error: StatusError, connection: Connection, began: float) -> bool:
+        """Return whether a fault explains ``error``.  ``began`` is when the job started."""
         message = error.message.lower()
+        if "etcdserver: no leader" in message:
+            return self._world.may_have_lacked_a_leader(connection.machine, began)
         if "no space left on device" in message:
             return connection.machine in self._world.had_full_disk
         if any(text in message for text in _TRANSIENT):

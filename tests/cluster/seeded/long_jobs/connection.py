@@ -30,6 +30,8 @@ class Connection(ConnectedCalls):
         self._user = user  # empty without access control
         self._token = ""
         self.pace = pace
+        self.requires_leader = False
+        """Whether calls send ``hasleader``, so that they fail if the member has no leader."""
 
     @property
     def is_lost(self) -> bool:
@@ -58,7 +60,7 @@ class Connection(ConnectedCalls):
         """Log in if that is necessary, and return the metadata for a call."""
         if self._user and not self._token:
             self._token = await log_in(self, self._user)
-        return metadata(self._token)
+        return metadata(self._token) + [("hasleader", b"true")] * self.requires_leader
 
     async def receive(self, stream: Stream) -> Any:
         await self.pace()

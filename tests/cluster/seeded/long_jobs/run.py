@@ -147,8 +147,16 @@ class _Run:
         return Result(self._reach.pairs, self._max_steps, len(model.expiries), fingerprint)
 
     def _prepare(self, machine: Machine) -> None:
+        world = self._world
+
+        class WatchedNode(self._oracle.node_class):
+            def tick(self) -> None:
+                super().tick()
+                if not self.leader_id:  # a heartbeat may restore the leader before the world's next sample
+                    world.note_no_leader(machine)
+
         machine.sizes = self._plan.sizes
-        machine.node_class = self._oracle.node_class
+        machine.node_class = WatchedNode
         machine.after_slice = self._reach.after_slice
         machine.apply_seconds = (lambda: 0.0) if self._plan.computes_slowly else None
 
@@ -251,6 +259,8 @@ class _Run:
             # A stalled client may have to read all events of the run, through a small window.
             await self._wait_for(lambda: (task.name for task in nursery.child_tasks), clients, 3 * MAX_STEPS)
         await world.root.call(world.members[0], "Maintenance/Alarm", END_ALARM)
+        if self._plan.uses_locks:  # before any lease is revoked, which would delete a leftover key
+            await self._locks.check(world.members)
         if self._plan.settings["feature_gates"]["LeaseCheckpoint"]:  # or the members would never be idle
             await world.eventually("the long leases are revoked", self._revoke_long_leases)
         if self._plan.changes_permissions:
