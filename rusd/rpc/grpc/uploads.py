@@ -15,9 +15,10 @@ NARROW_WINDOW: Final = 128 << 10
 """A stream window that keeps a waiting request small.  Requests that declare at most this size never wait."""
 
 PATIENCE_CHECKS: Final = 40
-"""The number of checks that an admitted request keeps its share for, while others are waiting.
+"""For how many checks an admitted request keeps its share while others wait.
 
-It is even, so that a share that keeps lapsing goes to the newest and the oldest waiter in turn.
+The share lapses at the next check.  That must be an odd number of checks after its admission, because odd
+checks serve the back of the queue, and even ones serve the front.
 """
 
 
