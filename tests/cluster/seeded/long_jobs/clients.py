@@ -36,7 +36,7 @@ from tests.support.cluster import Machine
 _SMALL_WINDOW = attrs.evolve(DEFAULT_LIMITS, stream_window=8192)
 
 _ADMIN_WRITERS = ("compact", "delete", "alarm", "elect", "replace", "downgrade")
-_WRITERS = (*_ADMIN_WRITERS, "put", "bulk", "write", "lease", "session", "single")
+_WRITERS = (*_ADMIN_WRITERS, "put", "bulk", "write", "lease", "session", "revive", "single")
 _ADMINS = (*_ADMIN_WRITERS, "hash", "backup", "defragment", "account", "inspect")
 
 _TRANSIENT = (

@@ -62,7 +62,7 @@ class MemberFaults:
         async with self.inject("slow applying", machine):
             await self._world.pause(1.5)
             with trio.move_on_after(1):
-                await self._move_leader(machine)
+                await self.move_leader(machine)
             await self._world.pause(2.5)
 
     async def fill_memory_budgets(self) -> None:
@@ -128,8 +128,8 @@ class MemberFaults:
         task = receiver.components.replication.snapshotter.writing.statistics().owner
         with self._hanging_disk(receiver, lambda: trio.lowlevel.current_task() is task):
             with trio.move_on_after(WAIT_SECONDS):
-                await self._move_leader(third)
-                await self._move_leader(receiver)
+                await self.move_leader(third)
+                await self.move_leader(receiver)
             await self._leave_behind(sender or third)
         await self._until(lambda: "receiving a snapshot" not in self._reach.jobs(receiver))
 
@@ -167,7 +167,7 @@ class MemberFaults:
             yield
         machine.thread_seconds = self._world.disk_seconds
 
-    async def _move_leader(self, successor: Machine) -> None:
+    async def move_leader(self, successor: Machine) -> None:
         request = rpc_pb2.MoveLeaderRequest(targetID=successor.id)
         while (leader := self._world.leader()) is not successor:
             if leader is not None and successor.is_serving:

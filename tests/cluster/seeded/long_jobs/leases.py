@@ -26,6 +26,10 @@ FIRST_ID = 1_000_000
 RENEWED_SECONDS = 3.0
 """How long after its grant clients keep renewing a lease."""
 
+IDLE_LEASES = 12
+IDLE_SECONDS = 10.0
+"""How long the idle leases age before the load.  A stale checkpoint then costs more time than a backlog."""
+
 DEPOSED_SECONDS = 0.6
 """As in etcd, a leader that is cut off renews leases until it notices.  They may end this much earlier."""
 
@@ -90,6 +94,8 @@ class LeaseJobs:
         self._ever_renewed: set[int] = set()
         self._ids = itertools.count(FIRST_ID)
         self._sessions: dict[int, float] = {}  # when each of the leases that clients renew was granted
+        self._idle: list[int] = []
+        self._revived: list[int] = []
 
     async def _grant(self, connection: Connection, ttl: int) -> int:
         lease = next(self._ids)
@@ -123,6 +129,22 @@ class LeaseJobs:
         ]
         leases += [FIRST_ID - 1, self._any_lease()] * (self._random.random() < 0.2)
         self._random.shuffle(leases)
+        await self._renew(connection, leases)
+
+    async def grant_idle(self, connection: Connection) -> None:
+        """Grant long leases, and wait until their checkpoints are well below their TTL."""
+        self._idle = [await self._grant(connection, 600) for _ in range(IDLE_LEASES)]
+        await trio.sleep(IDLE_SECONDS)
+
+    async def revive(self, connection: Connection) -> None:
+        """Renew an idle lease for the first time, and look up the latest ones that were renewed."""
+        if self._idle:
+            self._revived.append(self._idle.pop())
+            await self._renew(connection, self._revived[-1:])
+        for lease in self._revived[-4:]:
+            await self._look_up(connection, lease)
+
+    async def _renew(self, connection: Connection, leases: list[int]) -> None:
         async with connection.stream("Lease/LeaseKeepAlive") as stream:
             first, began = self._world.applied_index(), trio.current_time()
             lowest = self._world.lowest_applied_index()

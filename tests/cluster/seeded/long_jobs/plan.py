@@ -78,6 +78,8 @@ _ALWAYS_SMALL = (
     "sample_every",  # it must not exceed sort_run
 )
 
+_FEATURE_GATES = ("LeaseCheckpoint", "CompactHashCheck", "InitialCorruptCheck")
+
 _OPTIONAL_CLIENTS = (
     "write",
     "delete",
@@ -119,6 +121,8 @@ class Plan:
     changes_members: bool
     signs_tokens: bool
     uses_locks: bool
+    rotates_leader: bool
+    """Whether each member must lead after the load, and let a lease expire."""
     computes_slowly: bool
     """Whether a fault can make a member take simulated time for each slice of applying entries."""
     lacks_memory: bool
@@ -185,7 +189,8 @@ def choose_plan(chance: random.Random) -> Plan:
     changes_permissions = uses_access_control and chance.random() < 0.6
     keeps_history = "bulk" not in steady and chance.random() < 0.4
     mode, retention = chance.choice((("periodic", "2s"), ("revision", "30")))
-    gates = ("LeaseCheckpoint", "CompactHashCheck", "InitialCorruptCheck")
+    gates = {gate: chance.random() < 0.4 for gate in _FEATURE_GATES}
+    clients += ["revive"] * (gates["LeaseCheckpoint"] and chance.random() < 0.6)
     constants = dict(item for each in _SMALL_CONSTANTS if chance.random() < 0.4 for item in each.items())
     constants["server.background.auto_compaction.RevisionSchedule.interval"] = 1.0
     return Plan(
@@ -199,7 +204,7 @@ def choose_plan(chance: random.Random) -> Plan:
             "snapshot_catchup_entries": chance.choice((2, 5, 20)),
             "compaction_batch_limit": chance.choice((50, 130, 1000)),
             "compaction_sleep_interval": chance.choice((0.01, 0.04)),
-            "feature_gates": {gate: chance.random() < 0.4 for gate in gates},
+            "feature_gates": gates,
             "strict_reconfig_check": chance.random() < 0.3,
             "quota_backend_bytes": chance.choice((0, 100_000_000)),  # with this, a Txn's cost is added up
             "downgrade_check_time": 0.5,
@@ -214,7 +219,8 @@ def choose_plan(chance: random.Random) -> Plan:
         signs_tokens=uses_access_control and not changes_permissions and "account" not in clients,
         changes_members=changes_members,
         uses_locks=chance.random() < 0.25,
-        computes_slowly=chance.random() < 0.4,
+        rotates_leader=chance.random() < 0.6,
+        computes_slowly=chance.random() < (0.8 if "revive" in clients else 0.35),
         lacks_memory=chance.random() < 0.4,
         keeps_history=keeps_history,
         clients=clients,

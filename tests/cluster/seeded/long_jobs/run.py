@@ -16,6 +16,7 @@ import re
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -133,6 +134,8 @@ class _Run:
             await self._set_up(clients)
             await self._run_load(clients)
             await self._check_members(clients)
+            if plan.rotates_leader:
+                await self._expire_a_lease_at_each_member(clients)
             world.log("power loss at all members")
             for machine in world.members:
                 await machine.crash(0.0)
@@ -206,6 +209,8 @@ class _Run:
             await self._permissions.prepare()
         async with clients.connect(machine, Client("fill")) as connection:
             await self._jobs.fill(connection)
+            if "revive" in self._plan.clients:
+                await self._jobs.run("grant_idle", connection)
 
     async def _inject_faults(self, clients: Clients) -> None:
         world, chance = self._world, self._world.random
@@ -221,6 +226,7 @@ class _Run:
             else:
                 if self._plan.computes_slowly and len(world.members) > 1:
                     await self._faults.elect_a_slow_member()
+                    await self._wait_for_job("revive", clients)  # the next leader would hide a wrong TTL
                 async with trio.open_nursery() as faults:
                     if self._plan.changes_members:
                         faults.start_soon(Membership(world, clients.unhealthy).change)
@@ -292,6 +298,25 @@ class _Run:
                 yield from self._background_jobs(machine, index, compacted)
 
         await self._wait_for(unfinished, clients)
+
+    async def _wait_for_job(self, job: str, clients: Clients) -> None:
+        """Wait until each client that runs ``job`` has finished a run that it began after this call."""
+        now, chosen = trio.current_time(), [client for client in clients.all if client.job == job]
+        await self._wait_for(lambda: (str(client) for client in chosen if client.finished < now), clients)
+
+    async def _expire_a_lease_at_each_member(self, clients: Clients) -> None:
+        """Let each member lead, because a fault may have left damage that shows only in its next term."""
+        world = self._world
+        grant = rpc_pb2.LeaseGrantRequest(TTL=1)
+
+        async def lead_and_grant(machine: Machine) -> bool:
+            await self._faults.move_leader(machine)
+            await world.root.call(machine, "Lease/LeaseGrant", grant)
+            return True
+
+        for machine in world.members:
+            await world.eventually(f"{machine.name} leads", partial(lead_and_grant, machine))
+            await self._wait_for(self._short_leases, clients)
 
     def _short_leases(self) -> Iterator[str]:
         return (f"lease {lease}" for lease, ttl in self._oracle.model.leases.items() if ttl < 10)
