@@ -22,6 +22,7 @@ from typing import IO, Any, TypeVar, get_args
 import attrs
 
 from . import model
+from .field_types import check_fields
 from .model import Answer, Event, KeyValue, Request
 
 OK, FAILED, UNKNOWN = "ok", "failed", "unknown"
@@ -621,14 +622,41 @@ def from_line(line: str) -> Record:
     try:
         content = json.loads(line)
         kind = _TOP[content.pop("record")]
-        record: Record = kind(**{name: _decode(value) for name, value in content.items()})
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise FormatError(f"not a history record: {line[:80]!r} ({error})") from error
+    try:
+        fields = {name: _decode_field(name, value) for name, value in content.items()}
+        check_fields(kind, fields.items())
+        record: Record = kind(**fields)
+    except (ValueError, TypeError) as error:
+        raise FormatError(f"not a history record: {error}") from error
+    if isinstance(record, Operation | Call) and record.outcome not in (OK, FAILED, UNKNOWN):
+        raise FormatError(f'the field "outcome" must be {OK}, {FAILED} or {UNKNOWN}, not {record.outcome!r}')
+    if isinstance(record, Operation):
+        _check_response(record)
     return record
 
 
+def _check_response(one: Operation) -> None:
+    if one.outcome == OK and (one.returned is None or one.answer is None):
+        raise FormatError(f'the fields "returned" and "answer" must not be null if the outcome is {OK}')
+    if one.returned is not None and one.returned < one.invoked:
+        raise FormatError('the field "returned" must not be less than "invoked"')
+
+
+def is_ignored(line: str) -> bool:
+    """Return whether ``line`` is empty, or is a last line that was cut off when the run was killed."""
+    if line.endswith("\n"):
+        return line.isspace()
+    try:
+        json.loads(line)
+    except ValueError:
+        return True
+    return False
+
+
 def read(lines: Iterable[str]) -> History:
-    """Read a history.  An incomplete last line is ignored, because the run may have been interrupted.
+    """Read a history.  Empty lines and an incomplete last line are ignored.
 
     Raises :class:`FormatError` if any other line is not a record.
     """
@@ -637,8 +665,8 @@ def read(lines: Iterable[str]) -> History:
 
 def _records(lines: Iterable[str]) -> Iterator[Record]:
     for number, line in enumerate(lines, 1):
-        if not line.endswith("\n"):
-            return
+        if is_ignored(line):
+            continue
         try:
             yield from_line(line)
         except FormatError as error:
@@ -655,10 +683,21 @@ def _encode(value: Any) -> Any:
     return value
 
 
+def _decode_field(name: str, value: Any) -> Any:
+    try:
+        return _decode(value)
+    except TypeError as error:
+        raise TypeError(f'in the field "{name}": {error}') from error
+
+
 def _decode(value: Any) -> Any:
     if isinstance(value, dict):
-        ((name, fields),) = value.items()
-        return _VALUES[name](*[_decode(field) for field in fields])
+        name, encoded = next(iter(value.items()), ("", None))
+        if len(value) != 1 or name not in _VALUES or not isinstance(encoded, list):
+            return value  # no field accepts a dict, so its check reports this
+        kind, fields = _VALUES[name], [_decode(field) for field in encoded]
+        check_fields(kind, zip(kind.__match_args__, fields, strict=False))
+        return kind(*fields)
     if isinstance(value, list):
         return tuple(_decode(one) for one in value)
     return value

@@ -34,6 +34,7 @@ from .history import (
     Watch,
     WatchEnd,
     from_line,
+    is_ignored,
     read,
 )
 
@@ -112,7 +113,7 @@ def load(file: Path, piece_bytes: int = PIECE_BYTES) -> History:
         history = _survey(file, piece_bytes)
         if len(history.pieces) > WINDOW_PIECES:
             return history
-    with file.open(encoding="utf-8") as lines:
+    with file.open(encoding="utf-8-sig") as lines:
         return read(lines)
 
 
@@ -124,7 +125,9 @@ def _beginning(kind: type) -> bytes:
 def _is_as_recorded(file: Path) -> bool:
     """Return False if another program reformatted the file, so that its lines can't be matched by prefix."""
     with file.open("rb") as lines:
-        return all(line.startswith(b'{"record":"') for line in lines if line.endswith(b"\n"))
+        return all(
+            line.startswith(b'{"record":"') or line.isspace() for line in lines if line.endswith(b"\n")
+        )
 
 
 def _parse(line: bytes, number: int) -> Record:
@@ -142,13 +145,14 @@ def _survey(file: Path, piece_bytes: int) -> LongHistory:
     delivery = _beginning(Delivery)
     with file.open("rb") as lines:
         for number, line in enumerate(lines, 1):
-            if not line.endswith(b"\n"):
+            is_record = not is_ignored(line.decode())
+            if not is_record and not line.isspace():
                 break  # the run was killed
             piece = history.pieces[-1]
             piece.lines += 1
             offset += len(line)
             is_full = offset - piece.offset >= piece_bytes
-            if line.startswith(delivery) and not is_full:
+            if not is_record or (line.startswith(delivery) and not is_full):
                 continue
             match record := _parse(line, number):
                 case Operation():

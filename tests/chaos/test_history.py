@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 
 import attrs
 import pytest
@@ -21,7 +22,8 @@ from chaos.history import (
     read,
     to_line,
 )
-from chaos.model import Compact, Event, Grant, KeyValue, Lock, shortened
+from chaos.long_history import load
+from chaos.model import Compact, Event, Grant, KeyValue, Lock, Put, shortened
 from tests.chaos.histories import ModelServer, model_servers
 
 
@@ -101,3 +103,49 @@ def test_shortened_values_stay_distinguishable() -> None:
     one, other = shortened("x" * 9000), shortened("x" * 8999 + "y")
     assert one != other
     assert len(one) < 100
+
+
+@pytest.mark.parametrize("piece_bytes", [200, 1_000_000])
+@pytest.mark.parametrize(
+    "edit",
+    [
+        lambda text: text + "\n",
+        lambda text: text + " ",
+        lambda text: "\n" + text.replace("\n", "\n \n"),
+        lambda text: text.replace("\n", "\r\n") + "\r\n",
+        lambda text: "\N{BYTE ORDER MARK}" + text,
+        str.rstrip,
+    ],
+)
+def test_a_history_is_the_same_after_an_editor_has_saved_it(edit, piece_bytes, tmp_path) -> None:
+    model = ModelServer()
+    for number in range(20):
+        model.do(Put("k", str(number)))
+    history, file = model.history(), tmp_path / "history.jsonl"
+    file.write_bytes(edit("".join(map(to_line, history.records))).encode())
+    loaded = load(file, piece_bytes)
+    assert all(loaded.of(type(one)) == history.of(type(one)) for one in history.records)
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "message"),
+    [
+        ("invoked", "soon", "\"invoked\" of Operation must be a number, not 'soon'"),
+        ("invoked", float("nan"), '"invoked" of Operation must be a number'),
+        ("id", 1.5, '"id" of Operation must be an integer'),
+        ("error", None, '"error" of Operation must be a string'),
+        ("returned", [], '"returned" of Operation must be a number or null'),
+        ("returned", -1, '"returned" must not be less'),
+        ("outcome", "fine", '"outcome" must be ok, failed or unknown'),
+        ("answer", None, '"answer" must not be null'),
+        ("answer", {"Answer": [1, True, ["x"]]}, '"answer": the field "results" of Answer'),
+        ("request", {"Put": ["k", 5]}, '"request": the field "value" of Put must be a string'),
+        ("request", {"Put": []}, '"request": .* missing'),
+        ("request", {"Get": ["k"]}, '"request" of Operation must be Put or'),
+        ("colour", 1, 'no field "colour"'),
+    ],
+)
+def test_a_wrong_field_is_named_with_its_line(field, value, message) -> None:
+    content = json.loads(to_line(ModelServer().do(Put("k", "v"))))
+    with pytest.raises(FormatError, match=f"line 2: .*{message}"):
+        read(["\n", json.dumps(content | {field: value}) + "\n"])
