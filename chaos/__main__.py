@@ -48,6 +48,7 @@ from .reports.results import (
     print_findings,
     print_played,
     print_result,
+    with_notes,
     write_pages,
 )
 from .runs.progress import Progress
@@ -381,6 +382,7 @@ class _Test:
         self.results: list[history.Played] = []
         self.heading = f"seed={settings.seed} server={settings.server.name} nodes={settings.nodes}"
         self._scenarios = scenarios
+        self._notes: dict[Path, Sequence[str]] = {}  # by the path of a scenario's report
         self._shrink_runs = shrink_runs
         self._settings = settings
         self._given = given
@@ -396,10 +398,11 @@ class _Test:
         later: list[history.Record] = [*self._play_scenarios(interruption)]
         if settings.duration and not (scenarios and interruption.is_requested):
             happened, verdict = self._play_random_faults(interruption)
-            self.results.append(as_played(verdict))
+            played = as_played(verdict)
+            self.results.append(with_notes(played, verdict.notes))
             verdict = conclude(happened, verdict, settings.folder, interruption.overrides)
             if scenarios:
-                print_played(attrs.evolve(self.results[-1], report=""), settings.folder, progress)
+                print_played(attrs.evolve(played, report=""), settings.folder, progress)
             print_findings(happened, verdict, progress)
             later += self._shrink(happened, verdict, interruption)
         else:
@@ -474,10 +477,11 @@ class _Test:
     def _keep(self, happened: history.History, verdict: Verdict, settings: Settings) -> str:
         write_pages(happened, verdict, settings.folder)
         _tidy(verdict, settings.folder)
+        self._notes[settings.folder / REPORT] = verdict.notes
         return REPORT
 
     def _on_result(self, played: history.Played) -> None:
-        self.results.append(played)
+        self.results.append(with_notes(played, self._notes.get(self._settings.folder / played.report, ())))
         print_played(played, self._settings.folder, self._progress)
 
 
@@ -597,6 +601,12 @@ def _check(file: Path) -> int:
         write_pages(happened, verdict, folder)
     except (OSError, UnicodeDecodeError, history.FormatError) as error:
         progress.say(f"NOT CHECKED: {error}", is_error=True)
+        return NOTHING
+    except Exception as error:  # status 1 would mean that the cluster violated a guarantee
+        reason = _reason(error, progress)
+        progress.say(
+            f"NOT CHECKED: the history is inconsistent, or this tool has a bug: {reason}", is_error=True
+        )
         return NOTHING
     print_findings(happened, verdict, progress)
     print_result(happened, verdict, folder, progress)

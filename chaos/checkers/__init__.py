@@ -8,8 +8,8 @@ Start reading with ``judge``, which runs all of them:
     Lost writes: whether the cluster reused a revision, or reverted keys to an older state.
 ``replay``
     Linearizability: compares every response with the model, in revision order.
-``linearize``
-    Linearizability without relying on revisions: searches for a possible order.
+``linearize``, ``orders``, ``search_notes``
+    Linearizability without relying on revisions: searches for a possible order, and says what it covered.
 ``watch``
     Whether watchers received all their events, in order and only once.
 ``lease``, ``lock``

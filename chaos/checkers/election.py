@@ -10,9 +10,14 @@ from ..history import History, Run, Status
 from .verdict import Violation
 
 
+def applies_to(history: History) -> bool:
+    """Return whether the members' statuses are exact enough for this check."""
+    return all(run.server == "rusd" or run.is_rusd for run in history.of(Run))
+
+
 def check(history: History) -> list[Violation]:
     """Check that all members reported the same leader for each term."""
-    if any(run.server != "rusd" and not run.is_rusd for run in history.of(Run)):
+    if not applies_to(history):
         return []
     leaders: dict[int, Status] = {}
     violations = []

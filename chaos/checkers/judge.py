@@ -44,6 +44,7 @@ from . import (
     past,
     proof,
     replay,
+    search_notes,
     totals,
     watch,
     windows,
@@ -91,6 +92,8 @@ class Verdict:
     """Whether the run ended early, so that only a part of it was checked."""
     was_killed: bool = False
     """Whether the history just stops, so that it lacks any fault that was in progress."""
+    unknown_keys: tuple[str, ...] = ()
+    """The keys for which the search for a linearizable order has no result.  They don't affect ``passed``."""
 
     @property
     def passed(self) -> bool:
@@ -206,12 +209,12 @@ class Verdict:
         return f"FAIL{about}: {broken}; {self.work}"
 
 
-def _check_requests(history: History, whole: log.Log) -> list[Violation]:
+def _check_requests(history: History, whole: log.Log, search: linearize.KeySearch) -> list[Violation]:
     """Run the checks that need a record of every client's requests."""
     replayed = replay.replay(history, whole)
     return [
         *replayed.violations,
-        *linearize.check(history),
+        *search.check(history),
         *lease.check(history, whole, replayed.lease_ends),
         *lock.check(history, whole, replayed.explained),
         *past.check(history, whole),
@@ -228,11 +231,13 @@ def has_failed(history: History) -> bool:
     return bool(is_known or whole.violations or durability.check(history, whole) or election.check(history))
 
 
-def _check(history: History, whole: log.Log, *, only_tool_compacts: bool) -> list[Violation]:
+def _check(
+    history: History, whole: log.Log, search: linearize.KeySearch, *, only_tool_compacts: bool
+) -> list[Violation]:
     """Return the violations.  If the log is incomplete, omit those that later events could refute."""
     violations = list(whole.violations)
     if not history.has_application:
-        violations += _check_requests(history, whole)
+        violations += _check_requests(history, whole, search)
     violations += watch.check(history, whole, only_tool_compacts=only_tool_compacts)
     violations += hashes.check(history)
     if not whole.is_complete:
@@ -243,9 +248,9 @@ def _check(history: History, whole: log.Log, *, only_tool_compacts: bool) -> lis
     return violations
 
 
-def _find(history: History, *, only_tool_compacts: bool) -> windows.Findings:
+def _find(history: History, *, search: linearize.KeySearch, only_tool_compacts: bool) -> windows.Findings:
     whole = log.build(history)
-    violations = _check(history, whole, only_tool_compacts=only_tool_compacts)
+    violations = _check(history, whole, search, only_tool_compacts=only_tool_compacts)
     return windows.Findings(violations, known.recognise(history, whole, violations), whole, whole.gaps)
 
 
@@ -298,10 +303,16 @@ def judge(history: History) -> Verdict:
         history = attrs.evolve(history, records=[*history.records, Unfinished(KILLED)])
     runs = history.of(Run)
     only_tool_compacts = watch.has_application_never_compacted(history)  # a window has no calls
-    found = windows.examine(history, partial(_find, only_tool_compacts=only_tool_compacts))
+    search = linearize.KeySearch()
+    found = windows.examine(history, partial(_find, search=search, only_tool_compacts=only_tool_compacts))
     violations, bugs = found.violations, found.bugs
+    if all(one in bugs for one in violations):
+        # A window leaves its last violations to the next one, whose search may lack the proof.
+        violations = [*violations, *search.violations.values()]
     if violations and runs and was_killed:
-        violations = _proven_despite_kill(history, violations)
+        proven = set(_proven_despite_kill(history, [*violations, *search.violations.values()]))
+        search.keep_only(proven)
+        violations = [one for one in violations if one in proven]
     if violations and (starved := _without_starved_end(history)):
         return judge(starved)
     accepted = [one for one in violations if runs and bugs.get(one) in runs[0].allowed]
@@ -330,7 +341,12 @@ def judge(history: History) -> Verdict:
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
         untested="" if violations else proof.why_untested(history, rates),
-        notes=(*([] if unfinished else rates.notes()), *limits.notes(history, found.gaps), *found.notes),
+        notes=(
+            *([] if unfinished else rates.notes()),
+            *_search_notes(history, search),
+            *limits.notes(history, found.gaps, was_killed=was_killed),
+            *found.notes,
+        ),
         refusals=_once_each(impossible),
         scenarios=scenarios,
         accepted=tuple(accepted),
@@ -339,7 +355,15 @@ def judge(history: History) -> Verdict:
         version=_version(history),
         is_unfinished=bool(unfinished),
         was_killed=was_killed,
+        unknown_keys=tuple(key for key, result in search.results.items() if result in linearize.UNDECIDED),
     )
+
+
+def _search_notes(history: History, search: linearize.KeySearch) -> list[str]:
+    if history.has_application:
+        return []
+    checked = (one for one in history.each(Operation) if one.invoked <= search.until)
+    return search_notes.describe(search.results, checked)
 
 
 def _version(history: History) -> str:

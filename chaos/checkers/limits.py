@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..history import History, Note
+from ..history import History, Note, Status
 from ..words import counted
+from . import election, hashes
 
 _LEFT_OUT = (
     "left out: the checks access, certificate, election, exit, hash, past and state, and the check for"
@@ -13,13 +14,25 @@ _LEFT_OUT = (
 )
 
 
-def notes(history: History, gaps: Sequence[range]) -> tuple[str, ...]:
+def notes(history: History, gaps: Sequence[range], *, was_killed: bool = False) -> tuple[str, ...]:
     """Return the notes to print with the verdict, such as which checks were skipped."""
     texts = [_LEFT_OUT] * history.is_external
+    if history.has_application:
+        texts.append(
+            "left out: the checks linearizability, lease and lock, because they need the tool's own clients"
+        )
+    if not history.is_external and not election.applies_to(history) and any(history.each(Status)):
+        texts.append("left out: the check election, because etcd can report a new leader with an old term")
+    if not hashes.are_comparable(history):
+        texts.append("left out: the check hash between members that were compacted at different revisions")
+    if was_killed and not history.has_application and history.count_operations():
+        texts.append("left out: any violation that an unrecorded request or fault could explain")
     if gaps:
         more = f" and in {counted(len(gaps) - 1, 'later gap')}" if gaps[1:] else ""
         texts.append(
             f"left out: any events in revisions {gaps[0][0]} to {gaps[0][-1]}{more}, because all watchers"
             " skipped them after a compaction"
         )
+    if gaps and not history.has_application:
+        texts.append("left out: the checks by revision for keys whose state was unknown after such a gap")
     return tuple(dict.fromkeys([*texts, *(note.text for note in history.of(Note))]))

@@ -1,117 +1,162 @@
-"""Check linearizability without relying on revisions.
+"""Check linearizability without relying on revisions, so that it works even if a server's are wrong.
 
-For each key, this searches for an order of the requests that explains all responses.  It uses Wing and Gong's
-algorithm with Lowe's two improvements ("Testing for linearizability", 2017): requests are removed from a
-linked list instead of copied, and each combination of executed requests and state is tried only once.
-
-The check works even for servers that return wrong revisions.  Its running time depends on how many requests
-overlap, so the search gives up after a fixed number of steps.
-
-A request with an unknown outcome may be placed anywhere after it was sent, or omitted.
+This module splits a history by key.  For each key, :mod:`chaos.checkers.orders` searches for an order of the
+requests that explains all responses.  That can take exponential time, so the search has a limit, and a key's
+result can be unknown.  :mod:`chaos.checkers.search_notes` tells the user what was covered.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Iterator, Sequence
+from enum import Enum
 
 import attrs
 
-from ..history import FAILED, OK, History, Operation
-from ..model import Compare, Delete, KeyRequest, Lock, Put, Range, Result, as_txn, in_range, puts
+from ..history import FAILED, FORBIDDEN, OK, History, Operation
+from ..model import Delete, KeyRequest, Lock, Put, Range, Result, Unlock, as_txn, in_range, puts
+from . import orders
+from .orders import KeyOperation, StepLimitError, first_unexplained
 from .verdict import Violation, settled
 
 STEPS = 300_000
+STEPS_PER_CALL = 30
+"""The search of a key may take ``STEPS`` steps, plus this many for each call."""
 LONGEST = 3_000
-"""The maximum number of requests to check per key.  Later ones are skipped."""
-
-Value = str | None
+"""Has no effect.  Earlier releases skipped a key's requests after this many."""
 
 
-@attrs.frozen
-class KeyOperation:
-    """The part of a request that concerns a single key.
+class KeyResult(Enum):
+    """The result for one key, or the reason why it has none.
 
-    ``claims`` is the response as (succeeded, results), or None if there was no response.
+    The values are phrases for the notes.  There, a request on several keys counts for the first result.
     """
 
-    operation: int
-    invoked: float
-    returned: float | None
-    compares: tuple[Compare, ...]
-    success: tuple[Put | Delete | Range, ...]
-    failure: tuple[Put | Delete | Range, ...]
-    claims: tuple[bool, tuple[object, ...]] | None
+    LINEARIZABLE = "linearizable"
+    NOT_LINEARIZABLE = "not linearizable"
+    TOO_HARD = "the search reached its limit of steps"
+    INCOMPLETE = "the history lacks requests that could explain the responses"
+    USES_OTHER_KEYS = "used together with other keys"
+    USES_LEASES = "with leases"
+    USES_REVISIONS = "whose revisions or versions are compared"
 
-    def step(self, state: Value) -> tuple[bool, Value]:
-        """Return whether the response is possible in ``state``, and the state after the request."""
-        succeeded = all(_holds(compare, state) for compare in self.compares)
-        results: list[object] = []
-        for action in self.success if succeeded else self.failure:
-            match action:
-                case Put():
-                    state = action.value
-                    results.append(None)
-                case Delete():
-                    results.append(0 if state is None else 1)
-                    state = None
-                case Range():
-                    results.append(() if state is None else (state,))
-        return self.claims is None or self.claims == (succeeded, tuple(results)), state
+
+UNDECIDED = (KeyResult.TOO_HARD, KeyResult.INCOMPLETE)
+EXCLUDED = (KeyResult.USES_LEASES, KeyResult.USES_REVISIONS, KeyResult.USES_OTHER_KEYS)
+
+
+class KeySearch:
+    """Searches a history, or each window of a long one in order, and keeps the result of each key.
+
+    ``violations`` has the proof for each key that is not linearizable.  ``until`` is the time at which the
+    latest window ends.
+    """
+
+    def __init__(self) -> None:
+        self.results: dict[str, KeyResult] = {}
+        self.violations: dict[str, Violation] = {}
+        self.until = math.inf
+        # These last for the whole run, because a lease can delete its key in a later window.
+        self._exclusions: defaultdict[str, set[KeyResult]] = defaultdict(set)
+
+    def check(self, history: History) -> list[Violation]:
+        """Return the violations in ``history``.  A window must include all earlier unanswered writes."""
+        begun, self.until = history.edges.begun, history.edges.ended
+        searchable, excluded = _split(history)
+        for key, reasons in excluded.items():
+            self._exclusions[key] |= reasons
+            if key not in self.violations:
+                self.results[key] = min(self._exclusions[key], key=EXCLUDED.index)
+        found = []
+        for key in sorted(searchable.keys() - self._exclusions.keys()):
+            calls = list(_since(searchable[key], begun)) if begun else searchable[key]
+            try:
+                stuck = first_unexplained(calls, STEPS + STEPS_PER_CALL * len(calls), starts_empty=not begun)
+            except StepLimitError:
+                if key not in self.violations:
+                    self.results[key] = KeyResult.TOO_HARD
+                continue
+            if stuck is None:
+                self.results.setdefault(key, KeyResult.LINEARIZABLE)
+            else:
+                self.results[key] = KeyResult.NOT_LINEARIZABLE
+                found.append(_violation(history, key, stuck))
+                self.violations.setdefault(key, found[-1])
+        return found
+
+    def keep_only(self, proven: Container[Violation]) -> None:
+        """Make a key's result unknown if its violation is not among ``proven``."""
+        for key in [key for key, violation in self.violations.items() if violation not in proven]:
+            del self.violations[key]
+            self.results[key] = KeyResult.INCOMPLETE
 
 
 def check(history: History) -> list[Violation]:
-    """Check every key whose requests depend only on values and on whether the key exists."""
-    if history.edges.begun:
-        return []  # a later window's initial values are known only through revisions
-    found = []
-    for key, calls in sorted(calls_by_key(history).items()):
-        stuck = search(beginning(calls, LONGEST))
-        if stuck is not None and stuck.operation:
-            writes = (one for one in history.operations if _may_change(one, key))
-            found.append(
-                Violation(
-                    "linearizability",
-                    f"no order of the operations on {key} explains all responses up to operation"
-                    f" {stuck.operation}",
-                    settled(writes, stuck.returned or stuck.invoked),
-                    (stuck.operation,),
-                )
-            )
-    return found
+    """Check every key whose requests depend only on values and on whether the key exists.
+
+    Use :class:`KeySearch` to find out which keys these are, and whether their searches have finished.
+    """
+    return KeySearch().check(history)
+
+
+def _violation(history: History, key: str, stuck: KeyOperation) -> Violation:
+    writes = (one for one in history.operations if _may_change(one, key))
+    return Violation(
+        "linearizability",
+        f"no order of the operations on {key} explains all responses up to operation {stuck.operation}",
+        settled(writes, stuck.returned or stuck.invoked),
+        (stuck.operation,),
+    )
 
 
 def calls_by_key(history: History) -> dict[str, list[KeyOperation]]:
     """Return the requests for each key that can be checked, in the order they were sent."""
+    return _split(history)[0]
+
+
+def _split(history: History) -> tuple[dict[str, list[KeyOperation]], dict[str, set[KeyResult]]]:
+    """Return the calls of each key that can be searched, and the reasons for each other key."""
     single: defaultdict[str, list[Operation]] = defaultdict(list)
     wide: list[Operation] = []
-    unfit: set[str] = set()
-    wiped: list[tuple[str, str]] = []  # ranges that were deleted; their keys cannot be checked
+    reasons: defaultdict[str, set[KeyResult]] = defaultdict(set)
+    wiped: set[tuple[str, str]] = set()
     for one in history.operations:
-        if isinstance(one.request, Lock):
-            unfit.add(one.request.key)
-        if not isinstance(one.request, KeyRequest) or one.outcome == FAILED:
+        request = one.request
+        if isinstance(request, Lock | Unlock):
+            reasons[request.key].add(KeyResult.USES_LEASES)
+        if not is_relevant(one) or not isinstance(request, KeyRequest):
             continue
-        if isinstance(one.request, Range) and one.request.serializable:
-            continue
-        keys = _keys(one.request)
+        keys, reason = keys_of(request), _exclusion(request)
         if keys is None:
             wide.append(one)
-            wiped += _deleted_ranges(one.request)
-            unfit |= {put.key for put in puts(one.request)}
-        elif len(keys) == 1 and _fit(one.request):
-            single[next(iter(keys))].append(one)
-        else:
-            unfit |= keys
-    return {
-        key: sorted(
-            [call for one in [*operations, *wide] if (call := _call(one, key)) is not None],
-            key=lambda call: call.invoked,
-        )
-        for key, operations in single.items()
-        if key not in unfit and not any(in_range(key, start, end) for start, end in wiped)
-    }
+            wiped.update(_deleted_ranges(request))
+            keys = {put.key for put in puts(request)}
+        for key in keys:
+            if reason is None:
+                single[key].append(one)
+            else:
+                reasons[key].add(reason)
+    searchable = {}
+    for key, operations in single.items():
+        if any(in_range(key, start, end) for start, end in wiped):
+            reasons[key].add(KeyResult.USES_OTHER_KEYS)
+        elif key not in reasons:
+            calls = (call for one in [*operations, *wide] if (call := _call(one, key)) is not None)
+            searchable[key] = sorted(calls, key=lambda call: call.invoked)
+    return searchable, reasons
+
+
+def _since(calls: Sequence[KeyOperation], begun: float) -> Iterator[KeyOperation]:
+    """Yield the calls that may take effect after the time ``begun``.
+
+    A call that was in flight then loses its response, because it may also have taken effect earlier.
+    """
+    for call in calls:
+        if call.invoked > begun:
+            yield call
+        elif call.returned is None or call.returned >= begun:
+            yield attrs.evolve(call, returned=None, claims=None)
 
 
 def beginning(calls: Sequence[KeyOperation], count: int) -> list[KeyOperation]:
@@ -134,112 +179,28 @@ def search(calls: Sequence[KeyOperation], steps: int = STEPS) -> KeyOperation | 
     """Return the first call that no order can explain.
 
     Returns None if there is an order, or if the search needs more than ``steps`` steps.
+    :func:`chaos.checkers.orders.first_unexplained` tells these two apart.
     """
-    return _Search(calls, steps).run()
-
-
-class _Node:
-    """A call, or the return of a call, in the linked list."""
-
-    __slots__ = ("call", "index", "next", "partner", "previous")
-
-    def __init__(self, call: KeyOperation, index: int) -> None:
-        self.call = call
-        self.index = index
-        self.partner: _Node | None = None  # the return of this call, if it has returned
-        self.previous: _Node | None = None
-        self.next: _Node | None = None
-
-
-class _Search:
-    def __init__(self, calls: Sequence[KeyOperation], steps: int) -> None:
-        self._steps = steps
-        self._open = sum(call.returned is not None for call in calls)
-        self._head = _Node(KeyOperation(0, 0, None, (), (), (), None), -1)
-        self._returns: set[int] = set()
-        self._link(calls)
-
-    def run(self) -> KeyOperation | None:
-        state: Value = None
-        done = 0
-        seen: set[tuple[int, Value]] = set()
-        taken: list[tuple[_Node, Value]] = []
-        furthest, blocker = -math.inf, None
-        node = self._head.next
-        while self._open and node is not None:
-            self._steps -= 1
-            if self._steps < 0:
-                return None
-            if id(node) in self._returns:
-                # This call must come before its return, but none of the remaining calls can come next.
-                if (returned := node.call.returned or 0.0) > furthest:
-                    furthest, blocker = returned, node.call
-                if not taken:
-                    return blocker
-                last, state = taken.pop()
-                done ^= 1 << last.index
-                self._put_back(last)
-                node = last.next
-                continue
-            possible, after = node.call.step(state)
-            entry = (done | 1 << node.index, after)
-            if possible and entry not in seen:
-                seen.add(entry)
-                taken.append((node, state))
-                done, state = entry
-                self._take_out(node)
-                node = self._head.next
-            else:
-                node = node.next
-        return blocker if self._open else None
-
-    def _link(self, calls: Sequence[KeyOperation]) -> None:
-        marks: list[tuple[float, int, _Node]] = []
-        for index, call in enumerate(calls):
-            node = _Node(call, index)
-            marks.append((call.invoked, 1, node))
-            if call.returned is not None:
-                node.partner = _Node(call, index)
-                self._returns.add(id(node.partner))
-                marks.append((call.returned, 0, node.partner))
-        # If a return and a call have the same time, assume that they overlap: calls come first.
-        marks.sort(key=lambda mark: (mark[0], -mark[1]))
-        last = self._head
-        for _, _, node in marks:
-            last.next, node.previous = node, last
-            last = node
-
-    def _take_out(self, node: _Node) -> None:
-        _unlink(node)
-        if node.partner is not None:
-            _unlink(node.partner)
-            self._open -= 1
-
-    def _put_back(self, node: _Node) -> None:
-        if node.partner is not None:
-            _relink(node.partner)
-            self._open += 1
-        _relink(node)
-
-
-def _unlink(node: _Node) -> None:
-    assert node.previous is not None
-    node.previous.next = node.next
-    if node.next is not None:
-        node.next.previous = node.previous
-
-
-def _relink(node: _Node) -> None:
-    assert node.previous is not None
-    node.previous.next = node
-    if node.next is not None:
-        node.next.previous = node
+    try:
+        return first_unexplained(calls, steps)
+    except StepLimitError:
+        return None
 
 
 # -- operations on one key ------------------------------------------------------------
 
 
-def _keys(request: KeyRequest) -> set[str] | None:
+def is_relevant(one: Operation) -> bool:
+    """Return whether ``one`` may have used keys, and must fit into their order."""
+    request = one.request
+    if not isinstance(request, KeyRequest) or one.outcome == FAILED:
+        return False
+    if one.note == FORBIDDEN and one.outcome != OK and _exclusion(request):
+        return False  # it must have no effect, so it is no reason to leave out its keys
+    return not (isinstance(request, Range) and request.serializable)
+
+
+def keys_of(request: KeyRequest) -> set[str] | None:
     """Return the keys that ``request`` uses, or None if it uses a range."""
     txn = as_txn(request)
     actions = txn.success + txn.failure
@@ -250,7 +211,7 @@ def _keys(request: KeyRequest) -> set[str] | None:
 
 def _may_change(one: Operation, key: str) -> bool:
     request = one.request
-    return isinstance(request, KeyRequest) and not isinstance(request, Range) and _keys(request) == {key}
+    return isinstance(request, KeyRequest) and not isinstance(request, Range) and keys_of(request) == {key}
 
 
 def _deleted_ranges(request: KeyRequest) -> list[tuple[str, str]]:
@@ -259,19 +220,21 @@ def _deleted_ranges(request: KeyRequest) -> list[tuple[str, str]]:
     return [(action.key, action.end) for action in actions if isinstance(action, Delete)]
 
 
-def _fit(request: KeyRequest) -> bool:
-    """Return whether the result of ``request`` depends only on values, and no lease can delete the key."""
-    return not any(put.lease for put in puts(request)) and all(
-        compare.target == "value" or (compare.target == "create" and compare.operand == 0)
-        for compare in as_txn(request).compares
-    )
+def _exclusion(request: KeyRequest) -> KeyResult | None:
+    """Return why the value of a single key is not enough to check ``request``, if there is a reason."""
+    if any(put.lease for put in puts(request)):
+        return KeyResult.USES_LEASES
+    for compare in as_txn(request).compares:
+        if compare.target != "value" and (compare.target, compare.operand) != ("create", 0):
+            return KeyResult.USES_LEASES if compare.target == "lease" else KeyResult.USES_REVISIONS
+    return None if len(keys_of(request) or ()) == 1 else KeyResult.USES_OTHER_KEYS
 
 
 def _call(one: Operation, key: str) -> KeyOperation | None:
     """Return the part of ``one`` that concerns ``key``, or None."""
     assert isinstance(one.request, KeyRequest)
     txn = as_txn(one.request)
-    if _keys(one.request) is None:
+    if keys_of(one.request) is None:
         if not isinstance(one.request, Range) or not in_range(key, one.request.key, one.request.end):
             return None
         txn = as_txn(Range(key))
@@ -287,12 +250,5 @@ def _values(result: Result, key: str) -> object:
     return result
 
 
-def _holds(compare: Compare, state: Value) -> bool:
-    if compare.target == "create":
-        missing = state is None
-        return missing if compare.relation == "=" else not missing
-    equal = state == compare.operand
-    return state is not None and (equal if compare.relation == "=" else not equal)
-
-
 Call = KeyOperation  # its name in earlier releases
+Value = orders.Value  # its place in earlier releases

@@ -48,7 +48,11 @@ def _check_counter(key: str, operations: Sequence[Operation], earlier: int) -> l
     violations = []
     for one, found in _reads(key, operations):
         assert one.returned is not None
-        value = 0 if found is None else int(found.value)
+        try:
+            value = 0 if found is None else int(found.value)
+        except ValueError:
+            violations.append(_violation(one, f"{key} was not a number"))
+            continue
         minimum, maximum = (
             earlier + bisect_left(answered, one.invoked),
             earlier + bisect_right(sent, one.returned),
@@ -109,7 +113,11 @@ def _check_accounts(operations: Sequence[Operation]) -> list[Violation]:
         (found,) = one.answer.results
         if not isinstance(found, tuple) or not found:
             continue
-        total, right = sum(balance(kv) for kv in found), FIRST_BALANCE * len(ACCOUNTS)
+        try:
+            total, right = sum(balance(kv) for kv in found), FIRST_BALANCE * len(ACCOUNTS)
+        except ValueError:
+            violations.append(_violation(one, "an account's balance was not a number"))
+            continue
         if total != right or len(found) != len(ACCOUNTS):
             violations.append(
                 _violation(one, f"{len(found)} accounts contain {total}, but must contain {right}")

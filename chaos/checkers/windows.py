@@ -22,7 +22,7 @@ minute, and less with a higher ``--rate``.  For example:
 
 Other differences from a short run:
 
-* The linearizability check that ignores revisions covers only the first window.
+* In each later window, the search for a linearizable order allows a key to start with any value.
 * Checking stops at the first window with a violation that is not a known etcd bug.  The report's charts and
   figures and the recording show that window, or otherwise the last one.
 * If no watcher receives events while writes continue, the window and its memory grow until a watcher catches

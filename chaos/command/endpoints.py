@@ -29,7 +29,7 @@ from ..external.scripts import Scripts
 from ..external.settings import Settings, without_password
 from ..history import Fault, History, Played
 from ..long_history import LongHistory
-from ..reports.results import as_played, conclude, how_to_check, print_findings, print_result
+from ..reports.results import as_played, conclude, how_to_check, print_findings, print_result, with_notes
 from ..runs.progress import Progress
 from ..workloads import WORKLOADS
 from .flags import EXTERNAL_FLAGS, choose, make_parser, named, replay_command, without
@@ -71,10 +71,9 @@ class ExternalTest:
         self._has_cleaned_up = True
         interruption.denies_pass = isinstance(happened, LongHistory)  # a short run is as good as finished
         verdict = judge(happened)
-        played = as_played(verdict)
+        played = attrs.evolve(as_played(verdict), name="your-cluster")
         faults = [f"{one.name}: {one.detail}" for one in happened.of(Fault) if one.number]
-        detail = "\n".join([played.detail, *faults, *verdict.notes])
-        self.results.append(attrs.evolve(played, name="your-cluster", detail=detail))
+        self.results.append(with_notes(played, [*faults, *verdict.notes]))
         verdict = conclude(happened, verdict, folder, interruption.overrides)
         print_findings(happened, verdict, self._progress)
         print_result(happened, verdict, folder, self._progress)

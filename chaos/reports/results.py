@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import attrs
@@ -128,6 +128,11 @@ def as_played(verdict: Verdict) -> Played:
     return Played(
         name, title, outcome, detail, rule, verdict.seconds, REPORT, verdict.run.command, verdict.version
     )
+
+
+def with_notes(played: Played, notes: Sequence[str]) -> Played:
+    """Return ``played`` with ``notes`` as further lines of its detail, for the JUnit file."""
+    return attrs.evolve(played, detail="\n".join([played.detail, *notes]))
 
 
 # Their names in earlier releases.

@@ -14,6 +14,7 @@ from rusd.environment.system.usage import usable_cores
 from rusd.testing.process import UNKNOWN_FLAG
 
 from ..checkers.judge import Verdict, judge
+from ..checkers.search_notes import name_keys
 from ..faults import FAULTS, obstacles
 from ..history import EXIT, INTERRUPTED, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
 from ..members.server import is_rusd
@@ -190,6 +191,8 @@ class ScenarioRunner:
         outcome, detail, rule = verdict.outcome(verdict.reached)
         if outcome == NOT_REACHED:
             detail = "".join(aim.missed for aim in happened.of(Aim)) or detail
+        if verdict.unknown_keys:
+            detail += f"\nthe search for an order has no result for {name_keys(verdict.unknown_keys)}"
         return Played(
             scenario.name,
             scenario.title,

@@ -70,6 +70,13 @@ def test_an_unreadable_history_has_no_verdict(
     assert "NOT CHECKED" in capsys.readouterr().err
 
 
+def test_a_history_that_crashes_a_check_has_no_verdict(tmp_path: Path, capsys) -> None:
+    model = ModelServer()
+    read = model.do(Range("count/a"))
+    assert main(["check", str(saved(with_answer(model.history(), read, results=()), tmp_path))]) == NOTHING
+    assert "NOT CHECKED: the history is inconsistent" in capsys.readouterr().err
+
+
 def test_the_faults_can_be_listed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list-faults"]) == PASSED
     listed = capsys.readouterr().out

@@ -168,7 +168,7 @@ def test_gaps_may_lie_on_any_edge_of_a_window(tmp_path: Path) -> None:
         gaps = range(first, first + 4), range(first + 5, first + 17)
         for verdict in whole_and_in_windows(with_gaps(history, *gaps), tmp_path):
             assert verdict.violations == ()
-            assert f"in revisions {first} to {first + 3} and in 1 later gap," in verdict.notes[1]
+            assert f"in revisions {first} to {first + 3} and in 1 later gap," in "".join(verdict.notes)
 
 
 @pytest.mark.parametrize(

@@ -47,9 +47,9 @@ def test_the_workloads_need_enough_responses(shares: dict[str, tuple[int, int]],
 def test_a_workload_with_almost_no_responses_is_reported() -> None:
     verdict = judge(reads({"register": (20, 30), "counter": (1, 40)}))
     assert verdict.passed
-    assert verdict.notes == (
+    assert [note for note in verdict.notes if note.startswith("not tested")] == [
         "not tested: totals for the workload counter, which got a response to 1 of 40 requests",
-    )
+    ]
 
 
 def test_a_violation_fails_a_run_without_responses() -> None:

@@ -131,7 +131,8 @@ def test_known_wrong_histories_are_caught() -> None:
 def test_the_search_gives_up_rather_than_run_forever() -> None:
     hopeless = [call(number, 0, None, Put("k", str(number))) for number in range(1, 30)]
     hopeless.append(call(99, 1, 2, R, "none of them"))
-    assert search(hopeless, steps=1000) is None
+    assert search(hopeless, steps=1) is None
+    assert search(hopeless, steps=1000) is hopeless[-1]
 
 
 @few_examples

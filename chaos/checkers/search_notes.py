@@ -1,0 +1,75 @@
+"""Say which keys and requests the search for a linearizable order has covered, and why not the others."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from functools import cache
+
+from ..history import Operation
+from ..model import KeyRequest, Lock, Range, Unlock, in_range
+from ..words import counted, listed
+from .linearize import EXCLUDED, UNDECIDED, KeyResult, is_relevant, keys_of
+
+SHOWN_KEYS = 5
+
+
+def describe(results: Mapping[str, KeyResult], operations: Iterable[Operation]) -> list[str]:
+    """Return the notes for a run with these ``results`` by key.  Each of ``operations`` is counted once."""
+    keys, requests = Counter(results.values()), _count_requests(results, operations)
+    if not requests:
+        return []
+    right, wrong = KeyResult.LINEARIZABLE, KeyResult.NOT_LINEARIZABLE
+    searched = requests[right] + requests[wrong]
+    notes = [
+        f"searched for an order: {searched} of {counted(requests.total(), 'request')};"
+        f" {counted(keys[right], 'key')} linearizable, {keys[wrong]} not linearizable,"
+        f" {sum(keys[result] for result in UNDECIDED)} unknown"
+    ]
+    for result in (*UNDECIDED, *EXCLUDED):
+        if keys[result]:
+            amount = f"{counted(requests[result], 'request')} on {counted(keys[result], 'key')}"
+            if result in UNDECIDED:
+                names = name_keys([key for key in results if results[key] is result])
+                notes.append(f"unknown: {amount} ({names}), because {result.value}")
+            else:
+                notes.append(f"not searched: {amount} {result.value}")
+    if others := requests[None]:
+        notes.append(
+            f"not searched: {counted(others, 'other request')}, such as failed calls, serializable reads"
+            " and renewals"
+        )
+    return notes
+
+
+def name_keys(keys: Iterable[str]) -> str:
+    """List the first few of ``keys``."""
+    names = sorted(keys)
+    more = len(names) - SHOWN_KEYS
+    return listed([*names[:SHOWN_KEYS], f"{more} more"] if more > 0 else names)
+
+
+def _count_requests(
+    results: Mapping[str, KeyResult], operations: Iterable[Operation]
+) -> Counter[KeyResult | None]:
+    """Count the requests by the result of their key.  None stands for those that no key's search needs."""
+
+    def best_result(keys: Iterable[str]) -> KeyResult | None:
+        found = {results.get(key) for key in keys}
+        return next((result for result in KeyResult if result in found), None)
+
+    @cache
+    def result_of_range(start: str, end: str) -> KeyResult | None:
+        return best_result(key for key in results if in_range(key, start, end))
+
+    def result_of(one: Operation) -> KeyResult | None:
+        request = one.request
+        if isinstance(request, Lock | Unlock):
+            return results.get(request.key)
+        if not is_relevant(one) or not isinstance(request, KeyRequest):
+            return None
+        if isinstance(request, Range) and request.end:
+            return result_of_range(request.key, request.end)
+        return best_result(keys_of(request) or ())
+
+    return Counter(map(result_of, operations))
