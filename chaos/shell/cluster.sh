@@ -17,287 +17,1030 @@
 # CHAOS_DIR is the folder for data and logs (default ./chaos-cluster).  CHAOS_PORT is the first port (default
 # 23790); each member uses two.  CHAOS_SERVER is the program (default rusd), CHAOS_FLAGS its flags.
 # CHAOS_WAIT is how many seconds to wait for a leader (default 20).
+#
+# This script can't partition the network.  For that, use `rusd cluster` or `rusd chaos --faults partition`.
 set -eu
 
+# Start reading at main, at the end.  Unless a comment says otherwise, a function's $1 is a member's number.
+# All variables are global, because POSIX has no local ones.
+
 dir=${CHAOS_DIR:-./chaos-cluster}
-# Older scripts didn't record the port, but the members logged it.
-port=$({ cat "$dir/port" || sed -n 's|.*-client-urls=http://127.0.0.1:\([0-9]*\).*|\1|p' "$dir/n0/log"; } 2>/dev/null | sed q)
-port=${port:-${CHAOS_PORT:-23790}}
 wait_seconds=${CHAOS_WAIT:-20}
+size=''        # the number of members, or empty if the folder has no cluster
+members=''     # their numbers
+starting=''    # the members that this command starts
+is_new=false   # true until the first start has succeeded
+lock_file=''
+reset_advice="delete this cluster with 'cluster.sh reset'"
 
-warn() { echo "cluster.sh: $*" >&2; }
-fail() { warn "$@"; exit 2; }
-has() { command -v "$1" >/dev/null; }
-is_number() { case $1 in '' | *[!0-9]* | 0?*) return 1 ;; esac; }
-client_url() { echo "http://127.0.0.1:$((port + 2 * $1))"; }
-peer_url() { echo "http://127.0.0.1:$((port + 2 * $1 + 1))"; }
-named_peer() { echo "n$1=$(peer_url "$1")"; }
-pid() { cat "$dir/n$1/pid" 2>/dev/null || echo 0; }
+# -- Helpers
 
-# each COMMAND runs a command for every member.  where COMMAND prints the members for which it succeeds.
-each() { for i in $members; do "$@" "$i"; done; }
-where() { for i in $members; do if "$@" "$i"; then echo "$i"; fi; done; }
+# A closed output must not end a command halfway, so only the subshell gets the error or the SIGPIPE.
+warn() {
+    (printf 'cluster.sh: %s\n' "$*" >&2) || true
+}
+
+fail() {
+    warn "$@"
+    exit 2
+}
+
+has_program() {
+    command -v "$1" >/dev/null
+}
+
+# Shells read a leading zero as octal, and may overflow at ten digits.
+is_number() {
+    case $1 in
+    '' | *[!0-9]* | 0?* | ??????????*) return 1 ;;
+    esac
+}
+
+exists() {
+    [ -e "$1" ] || [ -L "$1" ]
+}
+
+is_same_file() {
+    # shellcheck disable=SC3013  # -ef is in POSIX since 2024
+    [ "$1" -ef "$2" ]
+}
+
+# each COMMAND runs a command for every member.
+each() {
+    for each_member in $members; do
+        "$@" "$each_member"
+    done
+}
+
+# where COMMAND prints the members for which a command succeeds.
+where() {
+    for candidate in $members; do
+        if "$@" "$candidate"; then
+            echo "$candidate"
+        fi
+    done
+}
+
+any() {
+    [ -n "$(where "$@")" ]
+}
 
 # within SECONDS COMMAND repeats a command until it succeeds.
 within() {
-    deadline=$(($(date +%s) + $1)); shift
-    until "$@"; do [ "$(date +%s)" -lt "$deadline" ] || return 1; sleep 0.1; done
+    deadline=$(($(date +%s) + $1))
+    shift
+    until "$@"; do
+        if [ "$(date +%s)" -ge "$deadline" ]; then
+            return 1
+        fi
+        sleep 0.1
+    done
 }
 
-# -- Processes.  macOS has no /proc, and a minimal Linux has no ps.
+# -- Files
+#
+# The folder may also hold the user's files, even with the names below.  A file is the script's own only if
+# it is well-formed, and the script has been there before: see has_cluster_files and was_launched.
+# A FILE is a path relative to the folder.
 
-# Print the state and the start time of the process in a pid file, unless it has exited (Z is a zombie).
-process() {
-    if [ -d /proc/self ]; then
-        awk '{ sub(/.*\) /, "") } $1 != "Z" || $18 > 1 { print $1, $20 }' "/proc/$(pid "$1")/stat"
-    else
-        LC_ALL=C TZ=UTC ps -o state= -o lstart= -p "$(pid "$1")" | awk '$1 !~ /Z/ { $1 = $1; print }'
-    fi 2>/dev/null
+cluster_files='size port .started-with .token'
+member_files='hit-as log log-start pid identity'
+
+# is_well_formed FILE checks that this script could have written a file.  A full disk can leave one empty.
+is_well_formed() {
+    if [ -L "$dir/$1" ] || [ ! -f "$dir/$1" ] || [ ! -r "$dir/$1" ]; then
+        return 1
+    fi
+    case $1 in
+    size | port) format='[1-9][0-9]{0,4}' ;;
+    .token) format='chaos-[0-9a-f]{16}' ;;           # for --initial-cluster-token
+    .started-with) return 0 ;;                       # CHAOS_SERVER
+    */.flags) format='CHAOS_FLAGS=.*' ;;
+    */pid) format='[1-9][0-9]*' ;;
+    */identity) format='[0-9]+ ([0-9]*|.*:.*:.*)' ;; # the process id and its start time
+    */hit-as) format='leader|follower|n?[0-9]+' ;;   # how the last command that sent a signal named the member
+    */log) return 0 ;;
+    */log-start) format=' *[0-9]+' ;;                # the size of the log when the member started
+    esac
+    ! grep -Eqvx "$format" "$dir/$1"
 }
-gone() { [ -z "$(process "$1")" ]; }
-identity() { echo "$(pid "$1") $(process "$1" | cut -d' ' -f2-)"; }
 
-# Process ids are reused, so the start time must match too.  Older scripts didn't record it, so their members
-# are recognised by their log or their flags.
-up() {
-    if gone "$1"; then return 1; fi
-    if [ "$(identity "$1")" = "$(cat "$dir/n$1/identity" 2>/dev/null)" ]; then return 0; fi
-    if [ -d /proc/self ]; then
-        # shellcheck disable=SC3013  # -ef is in POSIX since 2024
-        [ "/proc/$(pid "$1")/fd/1" -ef "$dir/n$1/log" ]
-    else
-        ps -ww -o args= -p "$(pid "$1")" | grep -qF -e "--listen-peer-urls=$(peer_url "$1") "
+# read_file FILE prints nothing if the file is missing or malformed.
+read_file() {
+    if is_well_formed "$1"; then
+        cat "$dir/$1"
     fi
 }
-down() { ! up "$1"; }
-paused() { process "$1" | grep -q '^T' && up "$1"; }
-active() { up "$1" && ! paused "$1"; }
+
+delete_file() {
+    if is_well_formed "$1"; then
+        rm -f "$dir/$1"
+    fi
+}
+
+# write_file FILE TEXT creates a new file, because the old one may have a hard link in a backup.
+write_file() {
+    delete_file "$1"
+    require_absent "$1"
+    printf '%s\n' "$2" >"$dir/$1"
+}
+
+require_absent() {
+    if exists "$dir/$1"; then
+        fail "$dir/$1 is in the way, and doesn't seem to be this script's; move it, or set another CHAOS_DIR"
+    fi
+}
+
+require_replaceable() {
+    if ! is_well_formed "$1"; then
+        require_absent "$1"
+    fi
+}
+
+# Scripts before 0.8.0 wrote no identity, but their members logged their flags.
+was_launched() {
+    if [ -n "$(read_file "n$1/identity")" ]; then
+        return 0
+    fi
+    is_well_formed "n$1/pid" && grep -qs -e --initial-cluster-token=chaos "$dir/n$1/log"
+}
+
+# Scripts before 0.9.0 wrote no token.
+has_cluster_files() {
+    if [ -n "$(read_file .token)" ]; then
+        return 0
+    fi
+    [ -n "$(read_file size)" ] && [ -n "$(launched_members)" ]
+}
+
+launched_members() {
+    for folder in "$dir"/n*; do
+        number=${folder##*/n}
+        if is_number "$number" && was_launched "$number"; then
+            echo "$number"
+        fi
+    done
+}
+
+has_data() {
+    [ -d "$dir/n$1/data/member" ]
+}
+
+has_no_data() {
+    ! has_data "$1"
+}
+
+# Fail if a member would overwrite one of the user's files.
+check_member_files() {
+    for file in "n$1" "n$1/data" "n$1/data/member"; do
+        if [ ! -d "$dir/$file" ]; then
+            require_absent "$file"
+        fi
+    done
+    requirement=require_absent
+    if was_launched "$1"; then
+        requirement=require_replaceable
+    fi
+    for file in $member_files; do
+        "$requirement" "n$1/$file"
+    done
+    require_replaceable "n$1/.flags"
+}
+
+# A new cluster adopts a server's data, such as a restored backup, but no other folder with that name.
+check_adopted_data() {
+    data=$dir/n$1/data/member
+    if [ -d "$data/wal" ] || [ -d "$data/snap" ]; then
+        return 0
+    fi
+    if [ -n "$(ls -A "$data" 2>/dev/null)" ]; then
+        require_absent "n$1/data/member"
+    fi
+}
+
+delete_if_empty() {
+    rmdir "$1" 2>/dev/null || true
+}
+
+# Links are not followed, because their target may belong to another cluster.
+delete_data() {
+    for folder in "$dir/n$1" "$dir/n$1/data" "$dir/n$1/data/member"; do
+        if [ -L "$folder" ]; then
+            warn "kept the data of n$1, because $folder is a symbolic link"
+            return 0
+        fi
+    done
+    if has_data "$1"; then
+        rm -rf "$dir/n$1/data/member"
+    fi
+    delete_if_empty "$dir/n$1/data"
+}
+
+delete_member_files() {
+    if [ -L "$dir/n$1" ]; then
+        return 0
+    fi
+    if was_launched "$1"; then
+        for file in .flags $member_files; do
+            delete_file "n$1/$file"
+        done
+    fi
+    delete_if_empty "$dir/n$1"
+}
+
+delete_cluster_files() {
+    for file in $cluster_files; do
+        delete_file "$file"
+    done
+}
+
+# Set $size, $members, $port and $server from the folder and the environment.
+load_cluster() {
+    size=''
+    port=''
+    server=${CHAOS_SERVER:-}
+    if has_cluster_files; then
+        size=$(read_file size)
+        port=$(read_file port)
+        port=${port:-$(logged_port)}
+        server=${server:-$(read_file .started-with)}
+    fi
+    port=${port:-${CHAOS_PORT:-23790}}
+    members=$(numbers_below "${size:-0}")
+}
+
+# Scripts before 0.8.0 didn't record the port.
+logged_port() {
+    sed -n 's|.*-client-urls=http://127.0.0.1:\([0-9]*\).*|\1|p' "$dir/n0/log" 2>/dev/null | sed q
+}
+
+numbers_below() {
+    awk -v limit="$1" 'BEGIN { for (i = 0; i < limit + 0; i++) print i }'
+}
+
+# -- Processes.  macOS has no /proc, and a minimal Linux has neither ps nor lsof.
+
+# process_field PID state|start prints the state or the start time of a process, unless it has exited.
+# A zombie (Z) has exited once it has no other threads ($18).
+process_field() {
+    if ! is_number "$1"; then
+        return 0
+    fi
+    if [ -d /proc/self ]; then
+        awk -v field="$2" '
+            { sub(/.*\) /, "") }
+            $1 != "Z" || $18 > 1 { print (field == "state" ? $1 : $20) }' "/proc/$1/stat" || true
+    else
+        LC_ALL=C TZ=UTC ps -o state= -o lstart= -p "$1" |
+            awk -v field="$2" '$1 !~ /Z/ { print (field == "state" ? $1 : $2 " " $3 " " $4 " " $5 " " $6) }'
+    fi 2>/dev/null
+}
+
+pid_of() {
+    read_file "n$1/pid"
+}
+
+is_gone() {
+    [ -z "$(process_field "$(pid_of "$1")" state)" ]
+}
+
+# open_member_file I PID prints the current path of the log or of a data file that a process has open.
+open_member_file() {
+    if [ -d /proc/self ]; then
+        for descriptor in "/proc/$2"/fd/[1-9]*; do
+            if readlink "$descriptor" | grep -E "/n$1/(log|data/)"; then
+                break
+            fi
+        done
+    else
+        PATH=$PATH:/usr/sbin lsof -nP -Fn -p "$2" | sed -n 's/^n//p' | grep -E "/n$1/(log|data/)" | sed q
+    fi 2>/dev/null
+}
+
+# runs_in_another_folder I PID tells a copy from its original.  Both have the same pid files, but open files
+# stay with the original, even if it is renamed.  After a move to another disk, only the copy is left.
+runs_in_another_folder() {
+    open_file=$(open_member_file "$1" "$2")
+    original=${open_file%/n"$1"/*}/n$1
+    [ -n "$open_file" ] && [ -f "$original/pid" ] && ! is_same_file "$original" "$dir/n$1"
+}
+
+# Check that the process in a member's pid file is that member, and set $pid.  Call this before each signal.
+is_up() {
+    pid=$(pid_of "$1")
+    start_time=$(process_field "$pid" start)
+    if [ -z "$start_time" ] || runs_in_another_folder "$1" "$pid"; then
+        return 1
+    fi
+    # Process ids are reused, so the start time must match too.
+    if [ "$pid $start_time" = "$(read_file "n$1/identity")" ]; then
+        return 0
+    fi
+    # Scripts before 0.8.0 didn't record it, so their members are recognised by their log or their flags.
+    if [ -d /proc/self ]; then
+        is_well_formed "n$1/log" && is_same_file "/proc/$pid/fd/1" "$dir/n$1/log"
+    else
+        ps -ww -o args= -p "$pid" | grep -qF -e "--listen-peer-urls=$(peer_url "$1") "
+    fi
+}
+
+is_down() {
+    ! is_up "$1"
+}
+
+is_paused() {
+    process_field "$(pid_of "$1")" state | grep -q '^T' && is_up "$1"
+}
+
+is_active() {
+    is_up "$1" && ! is_paused "$1"
+}
+
+# send_signal I SIGNAL NAME also records the name or role by which the user chose the member.
+send_signal() {
+    if is_down "$1"; then
+        fail "n$1 is not running"
+    fi
+    kill "-$2" "$pid"
+    (write_file "n$1/hit-as" "$3") || true # signals must also work on a full disk
+}
+
+wait_for_exit() {
+    if ! within 30 is_gone "$1"; then
+        fail "n$1 did not exit"
+    fi
+}
+
+kill_if_up() {
+    if is_up "$1"; then
+        # The member may exit by itself at any moment.
+        kill -KILL "$pid" || is_gone "$1"
+        wait_for_exit "$1"
+        delete_file "n$1/hit-as" || true
+    fi
+}
 
 # Run a command in its own session, which Ctrl-C doesn't reach.  Restore SIGTERM, which kill-loop.sh ignores.
 detach() {
-    if has perl; then
-        exec perl -MPOSIX -e 'POSIX::setsid(); $SIG{TERM} = "DEFAULT"; exec "nohup", @ARGV' -- "$@"
-    elif has python3; then
+    if has_program perl; then
+        exec perl -MPOSIX -e '
+            POSIX::setsid();
+            $SIG{TERM} = "DEFAULT";
+            exec "nohup", @ARGV' -- "$@"
+    elif has_program python3; then
         exec python3 -Ic 'import os, signal, sys
-os.setsid(); signal.signal(signal.SIGTERM, signal.SIG_DFL); os.execvp("nohup", sys.argv[1:])' nohup "$@"
+os.setsid()
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+os.execvp("nohup", sys.argv[1:])' nohup "$@"
     fi
+    trap - TERM
     exec nohup "$@"
 }
 
-# -- Roles.  They come from /metrics, which needs no login and writes nothing.
+# -- The lock.  Without it, two commands could start the same member, and record the process that lost.
+#
+# Each command creates an empty file that names its process, and has the lock if no other running command
+# has such a file.  So a command that was killed doesn't block the next one.
 
-get() {
-    if has curl; then curl -q --silent --noproxy '*' --max-time 2 "$1"
-    elif has perl; then
-        perl -MIO::Socket::INET -e 'alarm 2; shift =~ m{//(.*)(/.*)}; $request = "GET $2 HTTP/1.0\r\n\r\n";
-            $server = IO::Socket::INET->new("$1") or exit 1; print $server $request; print <$server>' "$1"
+lock_file_of() {
+    printf '%s\n' "$dir/.cluster.sh-lock-$(process_field "$1" start | tr -cd 0-9)-$1"
+}
+
+no_other_command_has_lock() {
+    for file in "$dir"/.cluster.sh-lock-*-*; do
+        if [ "$file" = "$lock_file" ] || [ ! -f "$file" ] || [ -s "$file" ]; then
+            continue
+        fi
+        if [ "$file" = "$(lock_file_of "${file##*-}")" ]; then
+            return 1
+        fi
+        rm -f "$file" # its command has exited
+    done
+}
+
+try_lock() {
+    mkdir -p "$dir" || exit 1
+    true >>"$lock_file" || exit 1
+    if ! no_other_command_has_lock; then
+        unlock
+        sleep "0.$(($$ % 7))" # or two commands could keep colliding
+        return 1
+    fi
+}
+
+lock_and_load_cluster() {
+    lock_file=$(lock_file_of $$)
+    if ! within $((wait_seconds + 60)) try_lock; then
+        fail "another cluster.sh is still changing $dir; wait for it, or end it"
+    fi
+    load_cluster
+}
+
+unlock() {
+    if [ -f "$lock_file" ]; then
+        rm -f "$lock_file"
+    fi
+}
+
+# -- Addresses and roles.  Roles come from /metrics, which needs no login and writes nothing.
+
+client_url() {
+    echo "http://127.0.0.1:$((port + 2 * $1))"
+}
+
+peer_url() {
+    echo "http://127.0.0.1:$((port + 2 * $1 + 1))"
+}
+
+named_peer_url() {
+    echo "n$1=$(peer_url "$1")"
+}
+
+# http_get URL
+http_get() {
+    if has_program curl; then
+        curl -q --silent --noproxy '*' --max-time 2 "$1"
+    elif has_program perl; then
+        perl -MIO::Socket::INET -e '
+            alarm 2;
+            ($address, $path) = shift =~ m{//(.*)(/.*)};
+            $server = IO::Socket::INET->new($address) or exit 1;
+            print $server "GET $path HTTP/1.0\r\n\r\n";
+            print <$server>' "$1"
     else
         no_proxy='*' python3 -Ic 'import sys, urllib.request
 print(urllib.request.urlopen(sys.argv[1], timeout=2).read().decode())' "$1"
     fi 2>/dev/null
 }
-reports() { active "$2" && get "$(client_url "$2")/metrics" | grep -qx "etcd_server_$1"; }
+
+# is_server URL
+is_server() {
+    http_get "$1/version" | grep -q etcdserver
+}
+
+# Without a quorum, a member answers only on its peer port.
+answers() {
+    is_server "$(peer_url "$1")" || is_server "$(client_url "$1")"
+}
+
+# reports METRIC I
+reports() {
+    is_active "$2" && http_get "$(client_url "$2")/metrics" | grep -qx "etcd_server_$1 1"
+}
 
 # Set $leader.  A leader that was just resumed may not know of its successor yet, so two count as none.
-find_leader() { leader=$(where reports 'is_leader 1'); is_number "$leader"; }
+find_leader() {
+    leader=$(where reports is_leader)
+    is_number "$leader"
+}
 
-# Set $member to the member that a name, a number or a role stands for.
+# -- Choosing a member.  These functions take a name, a number or a role, and set $member.
+
 choose() {
     case $1 in
-    leader | follower)
-        [ -n "$(where active)" ] || fail "there is no $1, because all members are down or paused"
-        within "$wait_seconds" find_leader || fail "there is no leader; name a member, such as n0"
-        member=$leader
-        [ "$1" = leader ] || member=$(where active | grep -vx "$leader" | sed -n 1p)
-        [ -n "$member" ] || fail "no follower is running"
-        ;;
-    *)
-        member=${1#n} choices="name a member from n0 to n$((size - 1)), leader or follower"
-        if ! is_number "$member" || [ "$member" -ge "$size" ]; then fail "${1:+there is no member $1; }$choices"; fi
+    leader | follower) choose_by_role "$1" ;;
+    *) choose_by_name "$1" ;;
+    esac
+}
+
+choose_by_role() {
+    if ! any is_active; then
+        fail "there is no $1, because all members are down or paused"
+    fi
+    if ! within "$wait_seconds" find_leader; then
+        fail "there is no leader; name a member, such as n0"
+    fi
+    member=$leader
+    if [ "$1" = follower ]; then
+        member=$(where is_active | grep -vx "$leader" | sed -n 1p)
+    fi
+    if [ -z "$member" ]; then
+        fail "no follower is running"
+    fi
+}
+
+choose_by_name() {
+    member=${1#n}
+    warn_of_position MEMBER MEMBER_NAME
+    if ! is_number "$member" || [ "$member" -ge "$size" ]; then
+        fail "${1:+there is no member $1; }name a member from n0 to n$((size - 1)), leader or follower"
+    fi
+}
+
+# Warn if $member is the position that `rusd chaos --endpoints` has exported, but not the member that it means.
+# The variables are passed by name, because that tool searches scripts for the variables that they need.
+warn_of_position() {
+    meant=$(environment_variable "$2")
+    if [ -n "$meant" ] && [ "$meant" != "n$member" ] && [ "$member" = "$(environment_variable "$1")" ]; then
+        warn "warning: \$$1 counts from 1, but this script counts from 0; use \$$2"
+    fi
+}
+
+environment_variable() {
+    awk -v name="$1" 'BEGIN { print ENVIRON[name] }'
+}
+
+# choose_victim NAME is_down|is_paused.  Such a member has no role, so use the role by which it was last
+# signalled.  Failing that, any such member counts as a follower.
+choose_victim() {
+    if [ "$1" = leader ] || [ "$1" = follower ]; then
+        victims=$(where "$2")
+        for member in $victims; do
+            if [ "$(read_file "n$member/hit-as")" = "$1" ]; then
+                return 0
+            fi
+        done
+        if [ "$1" = follower ] && [ -n "$victims" ]; then
+            member=$(echo "$victims" | sed -n 1p)
+            return 0
+        fi
+    fi
+    choose "$1"
+}
+
+# -- Checks before a start
+
+# Set $server, unless CHAOS_SERVER did, now or at the start.  rusd must not take over etcd's data by accident.
+find_server() {
+    case $server in
+    '') find_rusd ;;
+    */*)
+        if [ -d "$server" ]; then
+            fail "CHAOS_SERVER must be a program, but $server is a folder"
+        fi
         ;;
     esac
 }
 
-# A member that is down or paused has no role, so use the role by which it was last signalled.  Failing
-# that, any such member counts as a follower.
-was_hit_as() { grep -qsxF -e "$1" "$dir/n$3/hit-as" && "$2" "$3"; }
-choose_victim() {
-    member=$(where was_hit_as "$1" "$2" | sed -n 1p)
-    if [ -z "$member" ] && [ "$1" = follower ]; then member=$(where "$2" | sed -n 1p); fi
-    [ -n "$member" ] || choose "$1"
+find_rusd() {
+    # In a clone, a plain `import rusd` succeeds even if the server's dependencies are missing.
+    if python3 -c 'from rusd import serve' 2>/dev/null; then
+        server='python3 -m rusd'
+        return 0
+    fi
+    for server in "$(command -v rusd)" "${PIPX_BIN_DIR:-${HOME:-}/.local/bin}/rusd" .venv/bin/rusd; do
+        if [ -x "$server" ]; then
+            return 0
+        fi
+    done
+    clone=$(dirname "$0")/../..
+    if [ ! -f "$clone/rusd/cli.py" ]; then
+        fail "rusd was not found; put it on the PATH, or set CHAOS_SERVER"
+    fi
+    server=$clone/scripts/serve
+    "$server" --version >/dev/null || exit 2 # its first run installs rusd
+}
+
+# run_server command|detach FLAGS.  $server is a path, which may contain spaces, or several words.
+run_server() {
+    runner=$1
+    shift
+    if [ -f "$server" ]; then
+        "$runner" "$server" "$@"
+    else
+        # shellcheck disable=SC2086
+        "$runner" $server "$@"
+    fi
+}
+
+# The data has the other members' addresses.  After a move, members would call whatever uses the old ports.
+can_change_port() {
+    if any is_up; then
+        return 1
+    fi
+    [ "$size" = 1 ] || ! any has_data
+}
+
+choose_port() {
+    if [ "${CHAOS_PORT:-$port}" != "$port" ] && ! can_change_port; then
+        fail "the cluster in $dir can't move from port $port; unset CHAOS_PORT, or $reset_advice"
+    fi
+    port=${CHAOS_PORT:-$port}
+    max_port=$((65536 - 2 * size))
+    if ! is_number "$port" || [ "$port" = 0 ] || [ "$port" -gt "$max_port" ]; then
+        fail "CHAOS_PORT must be a number from 1 to $max_port, not $port"
+    fi
+}
+
+# Another cluster on the same ports would answer in place of this one.
+check_ports() {
+    if is_up "$1" || ! answers "$1"; then
+        return 0
+    fi
+    advice="$reset_advice, and set CHAOS_PORT"
+    if can_change_port; then
+        advice='set CHAOS_PORT to a free port'
+    fi
+    fail "n$1 can't listen on $(client_url "$1"): address already in use;" \
+        "stop that cluster ('pgrep -fl initial-cluster' lists all members), or $advice"
+}
+
+# rusd's write-ahead log begins with RWB.
+has_rusd_data() {
+    od -An -c -N3 "$dir/n$1"/data/member/wal/*.wal 2>&1 | grep -q 'R  *W  *B'
+}
+
+# etcd would add its own files to rusd's data.  rusd leaves etcd's data intact, and exits.
+check_server_fits_data() {
+    if ! has_rusd_data "$1"; then
+        return 0
+    fi
+    case $(run_server command --version 2>&1 </dev/null) in
+    *'(rusd '*) ;;
+    'etcd Version'*) fail_for_data_of rusd ;;
+    esac
+}
+
+# fail_for_data_of rusd|etcd
+fail_for_data_of() {
+    fail "$dir has $1's data; set CHAOS_SERVER=$1 or another CHAOS_DIR, or $reset_advice"
+}
+
+check_before_launch() {
+    require_replaceable port
+    require_replaceable .started-with
+    choose_port
+    each check_ports
+    find_server
+    for member in $starting; do
+        check_member_files "$member"
+        check_server_fits_data "$member"
+    done
 }
 
 # -- Starting
 
-# Set $server, unless CHAOS_SERVER did, now or at the start.  rusd must not take over etcd's data by accident.
-server=${CHAOS_SERVER:-$(cat "$dir/.started-with" 2>/dev/null || :)}
-find_server() {
-    case $server in */*) [ ! -d "$server" ] || fail "CHAOS_SERVER must be a program, but $server is a folder" ;; esac
-    [ -z "$server" ] || return 0
-    server='python3 -m rusd'
-    # In a clone, a plain `import rusd` succeeds even if the server's dependencies are missing.
-    if python3 -c 'from rusd import serve' 2>/dev/null; then return; fi
-    for server in "$(command -v rusd)" "${PIPX_BIN_DIR:-${HOME:-}/.local/bin}/rusd" .venv/bin/rusd; do
-        if [ -x "$server" ]; then return; fi
+# Print CHAOS_FLAGS on one line.
+current_flags() {
+    printf '%s' "${CHAOS_FLAGS:-}" | tr '\t\n' '  '
+}
+
+# Earlier flags are not applied again, because one could be --force-new-cluster.
+warn_of_dropped_flags() {
+    dropped=''
+    for flag in $(read_file "n$1/.flags" | cut -d= -f2-); do
+        case " $(current_flags) " in
+        *" $flag "*) ;;
+        *) dropped="$dropped $flag" ;;
+        esac
     done
-    clone=$(dirname "$0")/../..
-    [ -f "$clone/rusd/cli.py" ] || fail "rusd was not found; put it on the PATH, or set CHAOS_SERVER"
-    server=$clone/scripts/serve
-    "$server" --version >/dev/null || exit 2 # its first run installs rusd
-}
-# shellcheck disable=SC2086  # $server is a path, or several words
-with_server() { how=$1; shift; if [ -f "$server" ]; then "$how" "$server" "$@"; else "$how" $server "$@"; fi; }
-
-# Without a quorum, a member answers only on its peer port.
-is_server() { get "$1/version" | grep -q etcdserver; }
-answers() { is_server "$(peer_url "$1")" || is_server "$(client_url "$1")"; }
-
-# Another cluster on the same ports would answer in place of this one.
-reset="delete this cluster with 'cluster.sh reset'" finding="'pgrep -fl initial-cluster' lists all members"
-check_ports() {
-    if up "$1" || ! answers "$1"; then return; fi
-    if can_move; then advice='set CHAOS_PORT to a free port'; else advice="$reset, and set CHAOS_PORT"; fi
-    fail "n$1 can't listen on $(client_url "$1"): address already in use; stop that cluster ($finding), or $advice"
-}
-
-# The data has the other members' addresses.  After a move, members would call whatever uses the old ports.
-has_data() { [ -d "$dir/n$1/data/member" ]; }
-can_move() { [ -z "$(where up)" ] && { [ "$size" = 1 ] || [ -z "$(where has_data)" ]; }; }
-choose_port() {
-    [ "${CHAOS_PORT:-$port}" = "$port" ] || can_move ||
-        fail "the cluster in $dir can't move from port $port; unset CHAOS_PORT, or $reset"
-    port=${CHAOS_PORT:-$port}
-    if ! is_number "$port" || [ "$port" = 0 ] || [ $((port + 2 * size)) -gt 65536 ]; then
-        fail "CHAOS_PORT must be a number from 1 to $((65536 - 2 * size)), not $port"
+    if [ -n "$dropped" ]; then
+        warn "warning: n$1 starts without its earlier flags$dropped; export CHAOS_FLAGS to keep them"
     fi
 }
 
-# etcd would add its own files to rusd's data, whose log begins with RWB.  rusd leaves etcd's data intact.
-has_rusd_data() { od -An -c -N3 "$dir/n$1"/data/member/wal/*.wal 2>&1 | grep -q 'R  *W  *B'; }
-wrong_server() { fail "$dir has $1's data; set CHAOS_SERVER=$1 or another CHAOS_DIR, or $reset"; }
-check_data() {
-    if up "$1" || ! has_rusd_data "$1"; then return; fi
-    case $(with_server command --version 2>&1 </dev/null) in *'(rusd '*) ;; 'etcd Version'*) wrong_server rusd ;; esac
+# An empty CHAOS_FLAGS is recorded too, so that the user can end the warnings.
+record_flags() {
+    if [ -n "${CHAOS_FLAGS+set}" ]; then
+        for member in $starting; do
+            write_file "n$member/.flags" "CHAOS_FLAGS=$(current_flags)"
+        done
+    fi
 }
 
-prepare() {
-    choose_port; each check_ports; find_server; each check_data
-    [ -n "$(where up)" ] || echo "$port" >"$dir/port"
+record_server() {
+    if [ -n "${CHAOS_SERVER:-}" ] && [ -n "$starting" ]; then
+        write_file .started-with "$CHAOS_SERVER"
+    fi
 }
+
 launch() {
-    if up "$1"; then return; fi
-    n=$1 token=$(cat "$dir/.token" 2>/dev/null || echo chaos)
-    mkdir -p "$dir/n$n"
-    rm -f "$dir/n$n/hit-as"
-    { wc -c <"$dir/n$n/log" || echo 0; } 2>/dev/null >"$dir/n$n/log-start"
+    log=$dir/n$1/log
+    token=$(read_file .token)
+    peers=$(each named_peer_url | paste -sd, -)
+    mkdir -p "$dir/n$1"
+    delete_file "n$1/hit-as"
+    true >>"$log"
+    write_file "n$1/log-start" "$(wc -c <"$log")"
     # shellcheck disable=SC2086  # $CHAOS_FLAGS can contain several words
-    (with_server detach --name="n$n" --data-dir="$dir/n$n/data" \
-        --listen-client-urls="$(client_url "$n")" --advertise-client-urls="$(client_url "$n")" \
-        --listen-peer-urls="$(peer_url "$n")" --initial-advertise-peer-urls="$(peer_url "$n")" \
-        --initial-cluster="$(each named_peer | paste -sd, -)" --initial-cluster-token="$token" ${CHAOS_FLAGS:-} \
-    ) >>"$dir/n$n/log" 2>&1 </dev/null &
-    echo $! >"$dir/n$n/pid"
-    identity "$n" >"$dir/n$n/identity"
+    (run_server detach \
+        --name="n$1" \
+        --data-dir="$dir/n$1/data" \
+        --listen-client-urls="$(client_url "$1")" \
+        --advertise-client-urls="$(client_url "$1")" \
+        --listen-peer-urls="$(peer_url "$1")" \
+        --initial-advertise-peer-urls="$(peer_url "$1")" \
+        --initial-cluster="$peers" \
+        --initial-cluster-token="${token:-chaos}" \
+        ${CHAOS_FLAGS:-}) >>"$log" 2>&1 </dev/null &
+    pid=$!
+    write_file "n$1/pid" "$pid"
+    write_file "n$1/identity" "$pid $(process_field "$pid" start)"
 }
 
-# Show the first errors since the member's start, and its last line.
+launch_members() {
+    if [ "$(read_file port)" != "$port" ] && ! any is_up; then
+        write_file port "$port"
+    fi
+    for member in $starting; do
+        warn_of_dropped_flags "$member"
+        ignore_signals # or a member could be left without its pid file
+        launch "$member"
+        exit_on_signals
+    done
+}
+
+# Print the first three errors since the member's start, and its last line.
+show_errors() {
+    log_start=$(read_file "n$1/log-start")
+    tail -c "+$((${log_start:-0} + 1))" "$dir/n$1/log" | cut -c 1-500 | awk '
+        { last = $0 }
+        !/"level":"(debug|info|warn)"/ && ++errors <= 3 { print; last = "" }
+        END { if (last != "") print last }'
+}
+
 check_alive() {
-    if up "$1"; then return; fi
+    if is_up "$1"; then
+        return 0
+    fi
     if tail -n 1 "$dir/n$1/log" | grep -q 'data directory belongs to etcd'; then
         # The other new members will exit too.  Until then, the next start would take them for running.
-        for other in ${starting:-}; do within 30 gone "$other" || :; done
-        wrong_server etcd
+        for other in $starting; do
+            within 30 is_gone "$other" || true
+        done
+        fail_for_data_of etcd
     fi
-    warn "n$1 has exited; $dir/n$1/log has:"
-    tail -c "+$(($(cat "$dir/n$1/log-start" 2>/dev/null || echo 0) + 1))" "$dir/n$1/log" | cut -c 1-500 |
-        awk '{ last = $0 } !/"level":"(debug|info|warn)"/ && ++n < 4 { print; last = "" }
-            END { if (last != "") print last }' >&2
-    exit 2
-}
-member_ready() { check_alive "$1"; answers "$1"; }
-cluster_ready() { each check_alive; find_leader && [ "$(where reports 'has_leader 1')" = "$(where active)" ]; }
-
-# -- Commands
-
-send() {
-    choose "$2"
-    up "$member" || fail "n$member is not running"
-    echo "$2" >"$dir/n$member/hit-as"
-    kill "-$1" "$(pid "$member")"
+    fail "n$1 has exited; $dir/n$1/log has:
+$(show_errors "$1")"
 }
 
-end() {
-    send "$1" "$2"
-    if paused "$member"; then kill -CONT "$(pid "$member")" 2>/dev/null || :; fi # or SIGTERM stays pending
-    within 30 gone "$member" || fail "n$member did not exit"
+poll_member() {
+    check_alive "$1"
+    answers "$1"
 }
 
-show() { if up "$1"; then echo "n$1 up, process $(pid "$1"), $(client_url "$1")"; else echo "n$1 down"; fi; }
-show_serving() { if is_server "$(client_url "$1")"; then show "$1"; else echo "n$1 up, but not serving"; fi; }
-show_roles() { if find_leader; then echo "leader: n$leader"; fi; where paused | sed 's/^/paused: n/'; }
-kill_all() { for victim in $(where up); do down "$victim" || end KILL "$victim"; done; }
-
-tidy() { rmdir "$1" 2>/dev/null || :; }
-forget() { kill_all; rm -f "$dir/size" "$dir/port" "$dir/.token" "$dir/.started-with"; }
-delete_data() { rm -rf "$dir/n$1/data/member"; tidy "$dir/n$1/data"; }
-delete_rest() { for file in pid identity hit-as log log-start; do rm -f "$dir/n$1/$file"; done; tidy "$dir/n$1"; }
-
-# A failed first start leaves only logs, and data that was there before, such as a restored backup.
-undo_start() { forget; for new in $without_data; do delete_data "$new"; done; }
-create() {
-    without_data=$(for i in $members; do has_data "$i" || echo "$i"; done)
-    trap '[ $? = 0 ] || undo_start' EXIT
-    mkdir -p "$dir" && echo "$size" >"$dir/size"
-    # Members accept peers with the same token and addresses, even if they belong to another folder.
-    echo "chaos-$(od -An -N8 -tx1 /dev/urandom | tr -d ' \n')" >"$dir/.token"
-}
-
-is_number "$wait_seconds" || fail "CHAOS_WAIT must be a whole number of seconds, not $wait_seconds"
-case ${1:-} in
-start | kill | stop | restart | pause | resume) [ $# -le 2 ] || fail "$1 takes one argument; for flags, set CHAOS_FLAGS" ;;
-status | endpoints | down | reset) [ $# = 1 ] || fail "$1 takes no argument, because it is for the whole cluster" ;;
-*) sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; fail "choose one of these commands" ;;
-esac
-
-size=$(cat "$dir/size" 2>/dev/null || :)
-if [ "$1" = start ]; then
-    if ! is_number "${2:-3}" || [ "${2:-3}" = 0 ]; then fail "the number of members must be 1 or more, not $2"; fi
-    size=${size:-${2:-3}}
-elif [ "$1" = reset ] && [ -z "$size" ]; then # a failed first start leaves its logs
-    while [ -f "$dir/n${size:-0}/log-start" ]; do size=$((${size:-0} + 1)); done
-fi
-[ -n "$size" ] || warn "there is no cluster in $dir; set CHAOS_DIR, or create one with: cluster.sh start"
-[ -n "$size" ] || case $1 in status | endpoints | down | reset) exit 0 ;; *) exit 2 ;; esac
-members=$(awk -v size="$size" 'BEGIN { for (i = 0; i < size + 0; i++) print i }')
-
-case $1 in
-start)
-    [ -s "$dir/size" ] || create
-    [ "${2:-$size}" = "$size" ] || warn "the cluster in $dir keeps its size of $size, until 'cluster.sh reset'"
-    starting=$(where down); prepare; each launch
-    [ -n "$starting" ] || warn "all members are already running, and keep their server and flags"
-    within "$wait_seconds" cluster_ready ||
-        warn "warning: some members report no leader after $wait_seconds s; see $dir/n*/log"
+poll_cluster() {
     each check_alive
-    [ -z "${CHAOS_SERVER:-}" ] || [ -z "$starting" ] || printf '%s\n' "$CHAOS_SERVER" >"$dir/.started-with"
-    each show_serving; show_roles
-    ;;
-kill) end KILL "${2:-}"; show "$member" ;;
-stop) end TERM "${2:-}"; show "$member" ;;
-restart)
-    choose_victim "${2:-}" down
-    if up "$member"; then
-        warn "n$member is already running$(where paused | sed "s/.*/; n& is paused, so use 'cluster.sh resume n&'/")"
-    else
-        prepare; launch "$member"
-        within $((wait_seconds < 4 ? wait_seconds : wait_seconds / 4 + 2)) member_ready "$member" || check_alive "$member"
+    find_leader && [ "$(where reports has_leader)" = "$(where is_active)" ]
+}
+
+# create_cluster SIZE writes nothing until all checks have passed.
+create_cluster() {
+    size=$1
+    members=$(numbers_below "$size")
+    starting=$(where is_down)
+    reset_advice='move the data away' # reset deletes only a cluster's data
+    if ! has_cluster_files; then
+        for file in $cluster_files; do
+            require_absent "$file"
+        done
     fi
-    show "$member"
-    ;;
-pause) send STOP "${2:-}"; [ "${2#n}" = "$member" ] || echo "paused: n$member" ;;
-resume) choose_victim "${2:-}" paused; ! active "$member" || warn "n$member is not paused"; send CONT "$member" ;;
-status) each show; show_roles ;;
-endpoints) each client_url | paste -sd, - ;;
-down) kill_all ;;
-reset) forget; each delete_data; each delete_rest; tidy "$dir" ;;
-esac
+    require_replaceable size
+    each check_member_files
+    each check_adopted_data
+    check_before_launch
+
+    without_data=$(where has_no_data)
+    is_new=true
+    ignore_signals
+    # Members accept peers with the same token and addresses, even if they belong to another folder.
+    write_file .token "chaos-$(od -An -N8 -tx1 /dev/urandom | tr -d ' \n')"
+    write_file size "$size"
+    write_file port "$port"
+    record_server
+    exit_on_signals
+}
+
+# A failed first start leaves only logs, and data that was there before.
+undo_first_start() {
+    for member in $starting; do
+        kill_if_up "$member"
+    done
+    for member in $without_data; do
+        delete_data "$member"
+    done
+    delete_cluster_files
+}
+
+# -- Exiting
+
+on_exit() {
+    ignore_signals
+    if "$is_new"; then
+        undo_first_start
+    fi
+    unlock
+}
+
+# on_signal STATUS.  An interrupted start has not failed, so its members keep running.
+on_signal() {
+    is_new=false
+    exit "$1"
+}
+
+exit_on_signals() {
+    trap 'on_signal 129' HUP
+    trap 'on_signal 130' INT
+    trap 'on_signal 143' TERM
+}
+
+ignore_signals() {
+    trap '' HUP INT TERM
+}
+
+# -- Commands.  Each prints its result last, because a closed output ends the script.
+
+show_member() {
+    if is_up "$1"; then
+        echo "n$1 up, process $pid, $(client_url "$1")"
+    else
+        echo "n$1 down"
+    fi
+}
+
+show_started_member() {
+    if is_server "$(client_url "$1")"; then
+        show_member "$1"
+    else
+        echo "n$1 up, but not serving"
+    fi
+}
+
+show_roles() {
+    if find_leader; then
+        echo "leader: n$leader"
+    fi
+    where is_paused | sed 's/^/paused: n/'
+}
+
+# require_cluster STATUS exits with that status if the folder has no cluster.
+require_cluster() {
+    if [ -z "$size" ]; then
+        warn "there is no cluster in $dir; set CHAOS_DIR, or create one with: cluster.sh start"
+        exit "$1"
+    fi
+}
+
+# command_start SIZE
+command_start() {
+    new_size=${1:-3}
+    if ! is_number "$new_size" || [ "$new_size" = 0 ]; then
+        fail "the number of members must be 1 or more, not $1"
+    fi
+    if [ "$new_size" -gt 32767 ]; then
+        fail "there are not enough ports for $1 members"
+    fi
+    lock_and_load_cluster
+    if [ -z "$size" ]; then
+        create_cluster "$new_size"
+    else
+        if [ "${1:-$size}" != "$size" ]; then
+            warn "the cluster in $dir keeps its size of $size, until 'cluster.sh reset'"
+        fi
+        starting=$(where is_down)
+        check_before_launch
+    fi
+    if [ -z "$starting" ]; then
+        warn "all members are already running, and keep their server and flags"
+    fi
+    launch_members
+    if ! within "$wait_seconds" poll_cluster; then
+        warn "warning: some members report no leader after $wait_seconds s; see $dir/n*/log"
+    fi
+    each check_alive
+    is_new=false
+    record_server
+    record_flags
+    unlock
+    each show_started_member
+    show_roles
+}
+
+# command_end NAME KILL|TERM
+command_end() {
+    require_cluster 2
+    choose "$1"
+    send_signal "$member" "$2" "$1"
+    if is_paused "$member"; then
+        kill -CONT "$pid" 2>/dev/null || true # or SIGTERM stays pending
+    fi
+    wait_for_exit "$member"
+    show_member "$member"
+}
+
+# command_restart NAME
+command_restart() {
+    require_cluster 2
+    lock_and_load_cluster
+    require_cluster 2 # a reset may have had the lock
+    choose_victim "$1" is_down
+    if is_up "$member"; then
+        unlock
+        hint=$(where is_paused | sed "s/.*/; n& is paused, so use 'cluster.sh resume n&'/")
+        warn "n$member is already running$hint"
+        show_member "$member"
+        return 0
+    fi
+    starting=$member
+    check_before_launch
+    launch_members
+    unlock
+    seconds=$((wait_seconds < 4 ? wait_seconds : wait_seconds / 4 + 2))
+    if ! within "$seconds" poll_member "$starting"; then
+        check_alive "$starting"
+    fi
+    record_flags
+    show_member "$starting"
+}
+
+# command_pause NAME
+command_pause() {
+    require_cluster 2
+    choose "$1"
+    send_signal "$member" STOP "$1"
+    if [ "${1#n}" != "$member" ]; then
+        echo "paused: n$member"
+    fi
+}
+
+# command_resume NAME
+command_resume() {
+    require_cluster 2
+    choose_victim "$1" is_paused
+    if is_active "$member"; then
+        warn "n$member is not paused"
+    fi
+    send_signal "$member" CONT "$member"
+}
+
+command_status() {
+    require_cluster 0
+    each show_member
+    show_roles
+}
+
+command_endpoints() {
+    require_cluster 0
+    each client_url | paste -sd, -
+}
+
+command_down() {
+    require_cluster 0
+    each kill_if_up
+}
+
+command_reset() {
+    # A failed first start leaves no cluster, but its members' logs.
+    if [ -z "$(launched_members)" ]; then
+        require_cluster 0
+    fi
+    lock_and_load_cluster
+    members=${members:-$(launched_members)}
+    each kill_if_up
+    ignore_signals # or the remaining files might not be recognised
+    if has_cluster_files; then
+        each delete_data
+        delete_cluster_files
+    elif any has_data; then
+        warn "kept the data in $dir, because it belongs to no cluster of this script"
+    fi
+    each delete_member_files
+    unlock
+    delete_if_empty "$dir"
+}
+
+check_arguments() {
+    if ! is_number "$wait_seconds"; then
+        fail "CHAOS_WAIT must be a whole number of seconds, not $wait_seconds"
+    fi
+    case ${1:-} in
+    start | kill | stop | restart | pause | resume)
+        if [ $# -gt 2 ]; then
+            fail "$1 takes one argument; for flags, set CHAOS_FLAGS"
+        fi
+        ;;
+    status | endpoints | down | reset)
+        if [ $# -gt 1 ]; then
+            fail "$1 takes no argument, because it is for the whole cluster"
+        fi
+        ;;
+    *)
+        sed -n '2,/^set/s/^# \{0,1\}//p' "$0"
+        fail "choose one of these commands"
+        ;;
+    esac
+}
+
+main() {
+    check_arguments "$@"
+    case $dir in
+    -*) dir=./$dir ;; # or programs would take it for an option
+    esac
+    trap on_exit EXIT
+    exit_on_signals
+    load_cluster
+    case $1 in
+    start) command_start "${2:-}" ;;
+    kill) command_end "${2:-}" KILL ;;
+    stop) command_end "${2:-}" TERM ;;
+    restart) command_restart "${2:-}" ;;
+    pause) command_pause "${2:-}" ;;
+    resume) command_resume "${2:-}" ;;
+    status) command_status ;;
+    endpoints) command_endpoints ;;
+    down) command_down ;;
+    reset) command_reset ;;
+    esac
+}
+
+main "$@"

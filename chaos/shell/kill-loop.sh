@@ -11,9 +11,13 @@ times=${1:-0}
 down=${2:-3}
 up=${3:-5}
 dir=${CHAOS_DIR:-./chaos-cluster}
-victim='' sleeper=''
+victim=''
+sleeper=''
 
-fail() { echo "kill-loop.sh: $*" >&2; exit 2; }
+fail() {
+    echo "kill-loop.sh: $*" >&2
+    exit 2
+}
 
 # Signals are ignored here, because half a restart could leave a member without its pid file.
 cluster() (
@@ -25,29 +29,44 @@ cluster() (
 delay() {
     sleep "$1" >/dev/null 2>&1 &
     sleeper=$!
-    wait "$sleeper" || { sleeper=''; echo "kill-loop.sh: can't sleep for $1 seconds" >&2; finish 2; }
+    if ! wait "$sleeper"; then
+        sleeper=''
+        echo "kill-loop.sh: can't sleep for $1 seconds" >&2
+        finish 2
+    fi
     sleeper=''
 }
 
 finish() {
     trap '' HUP INT TERM
-    [ -z "$sleeper" ] || kill -9 "$sleeper" 2>/dev/null || :
-    [ -z "$victim" ] || cluster restart "$victim"
+    if [ -n "$sleeper" ]; then
+        kill -9 "$sleeper" 2>/dev/null || true
+    fi
+    if [ -n "$victim" ]; then
+        cluster restart "$victim"
+    fi
     exit "$1"
 }
 trap 'finish 129' HUP
 trap 'finish 130' INT
 trap 'finish 143' TERM
 
-case $times in *[!0-9]*) fail "usage: kill-loop.sh [times] [seconds down] [seconds up]" ;; esac
-size=$(cat "$dir/size" 2>/dev/null) || fail "there is no cluster in $dir; create one with: cluster.sh start"
+case $times in
+*[!0-9]*) fail "usage: kill-loop.sh [times] [seconds down] [seconds up]" ;;
+esac
+size=$(cat "$dir/size" 2>/dev/null || true)
+case $size in
+'' | 0* | *[!0-9]*) fail "there is no cluster in $dir; create one with: cluster.sh start" ;;
+esac
 
 round=0
 while [ "$times" -eq 0 ] || [ "$round" -lt "$times" ]; do
     # not $RANDOM, because some shells do not have it
     random=$(od -An -N2 -tu2 /dev/urandom | tr -d ' ')
     victim=$((random % size))
-    cluster kill "$victim"
+    cluster kill "$victim" >/dev/null
+    # If the output is closed, only the subshell gets the SIGPIPE, and the victim is still restarted.
+    (echo "n$victim down") || finish 1
     delay "$down"
     cluster restart "$victim"
     victim=''

@@ -9,107 +9,28 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from benchmarks.soak.cluster import consecutive_ports
+from chaos.external.scripts import Scripts
 from etcdpb import rpc_pb2
+from tests.chaos.shell.harness import (
+    ROOT,
+    RUSD,
+    SECONDS,
+    SLEEPER,
+    Shell,
+    is_alive,
+    on_both_systems,
+    write_program,
+)
 from tests.support.client import Client
 from tests.support.processes import started
 from tests.support.tools import etcd_binary, program
 from tests.support.waiting import eventually
 
-ROOT = Path(__file__).parents[2]
-SECONDS = 100
-SLEEPER = 'echo "$0" "$@"; [ "$1" = --version ] || exec sleep 300'
-RUSD = f'exec {shlex.quote(sys.executable)} -m rusd "$@"'
-BASIC_TOOLS = "awk cat cut date dirname grep mkdir nohup od paste rm rmdir sed sleep tail tr wc"
-
 pytestmark = pytest.mark.full
-
-
-def write_program(path: Path, code: str) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(f"#!/bin/sh\n{code}\n")
-    path.chmod(0o755)
-
-
-class Shell:
-    """A copy of the scripts, with a folder and ports of their own, and only the most basic programs."""
-
-    def __init__(self, home: Path) -> None:
-        self.home = home
-        self.folder = home / "cluster"
-        self.scripts = shutil.copytree(ROOT / "chaos" / "shell", home / "clone" / "chaos" / "shell")
-        self.port = consecutive_ports(6)[0]
-        self.variables = {
-            "HOME": str(home),
-            "PATH": str(home / "bin"),
-            "PYTHONPATH": str(ROOT),
-            "CHAOS_DIR": str(self.folder),
-            "CHAOS_SERVER": str(home / "server"),
-            "CHAOS_PORT": str(self.port),
-            "CHAOS_WAIT": "0",
-        }
-        write_program(home / "server", SLEEPER)
-        (home / "bin").mkdir()
-        self.install(*BASIC_TOOLS.split())
-
-    def install(self, *names: str) -> None:
-        for name in names:
-            (self.home / "bin" / name).symlink_to(sys.executable if name == "python3" else program(name))
-
-    def use_server(self, code: str) -> None:
-        """Use a server that answers or exits, and so is worth waiting for."""
-        write_program(self.home / "server", code)
-        self.variables["CHAOS_WAIT"] = "80"
-
-    def imitate_macos(self) -> None:
-        """Let bash run the scripts, with ps instead of /proc."""
-        self.install("ps")
-        for script in self.scripts.iterdir():
-            text = script.read_text().replace("/proc/", "/missing/")
-            script.write_text(text.replace("#!/bin/sh", f"#!{program('bash')} --posix"))
-
-    def run(self, script: str, *arguments: str, status: int = 0, **variables: str) -> str:
-        """Run a script, and return its output."""
-        done = subprocess.run(
-            [self.scripts / script, *arguments],
-            env=self.variables | variables,
-            cwd=self.home,
-            capture_output=True,
-            text=True,
-            timeout=SECONDS,
-            check=False,
-        )
-        assert done.returncode == status, done.stderr
-        return done.stdout + done.stderr
-
-    def up(self) -> list[str]:
-        """Return the names of the running members."""
-        lines = self.run("cluster.sh", "status").splitlines()
-        return [line.split()[0] for line in lines if line.split()[1] == "up,"]
-
-    def command_of(self, name: str) -> str:
-        """Return the command line that a sleeping server has logged."""
-        log = self.folder / name / "log"
-        eventually(lambda: log.exists() and log.read_text().endswith("\n"), "the server logs its command")
-        return log.read_text()
-
-
-@pytest.fixture
-def shell(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Shell]:
-    shell = Shell(tmp_path / "with space")
-    if getattr(request, "param", "") == "macos":
-        shell.imitate_macos()
-    yield shell
-    shell.run("cluster.sh", "down")
-
-
-on_both_systems = pytest.mark.parametrize("shell", ["linux", "macos"], indirect=True)
 
 
 @on_both_systems
@@ -223,11 +144,6 @@ def test_a_member_that_exits_fails_the_command_with_its_log(shell: Shell) -> Non
     assert shell.up() == ["n0", "n1"]
 
 
-def is_alive(pid_file: Path) -> bool:
-    stat = Path(f"/proc/{pid_file.read_text().strip()}/stat")
-    return stat.exists() and ") Z " not in stat.read_text()
-
-
 def test_a_failed_first_start_keeps_data_that_was_there_before(shell: Shell) -> None:
     shell.use_server(
         '[ -z "$2" ] || mkdir -p "${2#*=}/member"; echo "flag provided but not defined"; seq 100; exit 2'
@@ -237,13 +153,13 @@ def test_a_failed_first_start_keeps_data_that_was_there_before(shell: Shell) -> 
     output = shell.run("cluster.sh", "start", status=2)
     assert output.splitlines()[1:] == ["flag provided but not defined", "1", "2", "100"]
     assert list(shell.folder.glob("*/data")) == [shell.folder / "n1" / "data"]
-    shell.run("cluster.sh", "reset")
-    assert not shell.folder.exists()
+    assert "kept the data" in shell.run("cluster.sh", "reset")
+    assert {path.name for path in shell.folder.rglob("*")} == {"n1", "data", "member"}
 
 
 def test_any_failure_of_a_first_start_leaves_nothing_running(shell: Shell) -> None:
-    write_program(shell.folder / "n2", "")  # so that this member's folder can't be created
-    (shell.folder / "size").touch()  # as after a full disk
+    (shell.home / "bin/mkdir").unlink()
+    write_program(shell.home / "bin/mkdir", f'[ "${{2##*/}}" != n2 ] && exec {program("mkdir")} "$@"')
     shell.run("cluster.sh", "start", status=1)
     assert [is_alive(file) for file in shell.folder.glob("*/pid")] == [False, False]
 
@@ -401,3 +317,41 @@ def test_invalid_commands_are_rejected(shell: Shell) -> None:
     assert "can't sleep" in shell.run("kill-loop.sh", "1", "long", status=2)
     shell.run("cluster.sh", "kill", "0")
     assert "not running" in shell.run("cluster.sh", "pause", "0", status=2)
+
+
+def test_the_help_names_the_tools_that_have_partitions(shell: Shell) -> None:
+    assert re.search("partition.*rusd cluster.*rusd chaos", shell.run("cluster.sh", status=2))
+
+
+def test_dropped_flags_are_named_but_not_applied_again(shell: Shell) -> None:
+    def dropped(*command: str, **variables: str) -> list[str]:
+        shell.run("cluster.sh", "down")
+        (shell.folder / "n0/log").unlink()
+        return re.findall(
+            "earlier flags (.*); export CHAOS_FLAGS", shell.run("cluster.sh", *command, **variables)
+        )
+
+    shell.run("cluster.sh", "start", "1", CHAOS_FLAGS="--one=1\n--two")
+    assert dropped("restart", "0") == dropped("start") == ["--one=1 --two"]
+    assert "--two" not in shell.command_of("n0")
+    assert dropped("restart", "0", CHAOS_FLAGS="--two") == ["--one=1"]
+    assert dropped("restart", "0", CHAOS_FLAGS="") == ["--two"]
+    assert dropped("restart", "0") == []
+
+
+def test_a_position_from_rusd_chaos_gets_a_warning(shell: Shell) -> None:
+    def warns(*command: str, status: int = 0, **variables: str) -> bool:
+        return "use $MEMBER_NAME" in shell.run("cluster.sh", *command, status=status, **variables)
+
+    shell.run("cluster.sh", "start", "2")
+    assert warns("kill", "1", MEMBER="1", MEMBER_NAME="n0")
+    assert warns("restart", "n1", MEMBER="1", MEMBER_NAME="n0")
+    assert warns("kill", "2", status=2, MEMBER="2", MEMBER_NAME="n1")
+    assert not warns("pause", "0", MEMBER="1", MEMBER_NAME="n0")
+    assert not warns("pause", "n1", MEMBER="1", MEMBER_NAME="n1")  # the endpoints are in another order
+    assert not warns("pause", "1", MEMBER="1")  # the user's own variable
+
+
+def test_the_script_needs_no_variable_that_a_load_balancer_hides(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(ROOT / "chaos/shell")
+    assert not Scripts("kill", "./cluster.sh kill leader", "./cluster.sh restart leader", 1).needs
