@@ -65,6 +65,7 @@ from .runs.scenario_runner import ScenarioRunner
 from .runs.shrink import Failure, Search, Trial, find_failure
 from .scenarios import SCENARIOS, Scenario
 from .scenarios.base import ScenarioError
+from .validation import validate
 from .words import counted, listed
 from .workloads import WORKLOADS
 
@@ -596,6 +597,9 @@ def _full_disk(error: BaseException) -> OSError | None:
 def _check(file: Path) -> int:
     progress, folder = Progress(), file.parent
     try:
+        if file.is_file():  # a pipe can be read only once
+            with file.open(encoding="utf-8-sig") as lines:
+                validate(lines)
         happened = load(file)
         verdict = judge(happened)
         write_pages(happened, verdict, folder)

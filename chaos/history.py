@@ -22,7 +22,6 @@ from typing import IO, Any, TypeVar, get_args
 import attrs
 
 from . import model
-from .field_types import check_fields
 from .model import Answer, Event, KeyValue, Request
 
 OK, FAILED, UNKNOWN = "ok", "failed", "unknown"
@@ -622,26 +621,10 @@ def from_line(line: str) -> Record:
     try:
         content = json.loads(line)
         kind = _TOP[content.pop("record")]
+        record: Record = kind(**{name: _decode_field(name, value) for name, value in content.items()})
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise FormatError(f"not a history record: {line[:80]!r} ({error})") from error
-    try:
-        fields = {name: _decode_field(name, value) for name, value in content.items()}
-        check_fields(kind, fields.items())
-        record: Record = kind(**fields)
-    except (ValueError, TypeError) as error:
-        raise FormatError(f"not a history record: {error}") from error
-    if isinstance(record, Operation | Call) and record.outcome not in (OK, FAILED, UNKNOWN):
-        raise FormatError(f'the field "outcome" must be {OK}, {FAILED} or {UNKNOWN}, not {record.outcome!r}')
-    if isinstance(record, Operation):
-        _check_response(record)
     return record
-
-
-def _check_response(one: Operation) -> None:
-    if one.outcome == OK and (one.returned is None or one.answer is None):
-        raise FormatError(f'the fields "returned" and "answer" must not be null if the outcome is {OK}')
-    if one.returned is not None and one.returned < one.invoked:
-        raise FormatError('the field "returned" must not be less than "invoked"')
 
 
 def is_ignored(line: str) -> bool:
@@ -686,18 +669,14 @@ def _encode(value: Any) -> Any:
 def _decode_field(name: str, value: Any) -> Any:
     try:
         return _decode(value)
-    except TypeError as error:
-        raise TypeError(f'in the field "{name}": {error}') from error
+    except (ValueError, KeyError, TypeError) as error:
+        raise ValueError(f'the field "{name}" has an unknown or incomplete object') from error
 
 
 def _decode(value: Any) -> Any:
     if isinstance(value, dict):
-        name, encoded = next(iter(value.items()), ("", None))
-        if len(value) != 1 or name not in _VALUES or not isinstance(encoded, list):
-            return value  # no field accepts a dict, so its check reports this
-        kind, fields = _VALUES[name], [_decode(field) for field in encoded]
-        check_fields(kind, zip(kind.__match_args__, fields, strict=False))
-        return kind(*fields)
+        ((name, fields),) = value.items()
+        return _VALUES[name](*[_decode(field) for field in fields])
     if isinstance(value, list):
         return tuple(_decode(one) for one in value)
     return value

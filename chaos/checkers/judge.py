@@ -29,6 +29,7 @@ from ..history import (
     Unfinished,
     Version,
 )
+from ..long_history import LongHistory
 from ..words import alike, counted, listed
 from . import (
     access,
@@ -344,7 +345,8 @@ def judge(history: History) -> Verdict:
         notes=(
             *([] if unfinished else rates.notes()),
             *_search_notes(history, search),
-            *limits.notes(history, found.gaps, was_killed=was_killed),
+            *limits.notes(history, found.gaps),
+            *[search_notes.IN_WINDOWS] * (isinstance(history, LongHistory) and bool(search.results)),
             *found.notes,
         ),
         refusals=_once_each(impossible),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..history import History, Note, Status
+from ..history import History, Note, Status, Unfinished
 from ..words import counted
 from . import election, hashes
 
@@ -14,19 +14,22 @@ _LEFT_OUT = (
 )
 
 
-def notes(history: History, gaps: Sequence[range], *, was_killed: bool = False) -> tuple[str, ...]:
+def notes(history: History, gaps: Sequence[range]) -> tuple[str, ...]:
     """Return the notes to print with the verdict, such as which checks were skipped."""
     texts = [_LEFT_OUT] * history.is_external
     if history.has_application:
         texts.append(
-            "left out: the checks linearizability, lease and lock, because they need the tool's own clients"
+            "left out: the checks of requests (access, completeness, lease, linearizability, lock, past and"
+            " totals), because they need the tool's own clients"
         )
     if not history.is_external and not election.applies_to(history) and any(history.each(Status)):
-        texts.append("left out: the check election, because etcd can report a new leader with an old term")
+        texts.append("left out: the election check, because etcd can report a new leader with an old term")
     if not hashes.are_comparable(history):
-        texts.append("left out: the check hash between members that were compacted at different revisions")
-    if was_killed and not history.has_application and history.count_operations():
-        texts.append("left out: any violation that an unrecorded request or fault could explain")
+        texts.append("left out: the hash check between members that were compacted at different revisions")
+    if history.of(Unfinished) and not history.has_application and history.count_operations():
+        texts.append(
+            "left out: any violation that a missing record could explain, because the run ended early"
+        )
     if gaps:
         more = f" and in {counted(len(gaps) - 1, 'later gap')}" if gaps[1:] else ""
         texts.append(

@@ -11,6 +11,7 @@ import math
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 from enum import Enum
+from itertools import chain
 
 import attrs
 
@@ -23,14 +24,13 @@ from .verdict import Violation, settled
 STEPS = 300_000
 STEPS_PER_CALL = 30
 """The search of a key may take ``STEPS`` steps, plus this many for each call."""
-LONGEST = 3_000
-"""Has no effect.  Earlier releases skipped a key's requests after this many."""
 
 
 class KeyResult(Enum):
     """The result for one key, or the reason why it has none.
 
-    The values are phrases for the notes.  There, a request on several keys counts for the first result.
+    The values are phrases for the notes.  If a request's keys have different results, the notes count it
+    under the one that is listed first here.
     """
 
     LINEARIZABLE = "linearizable"
@@ -44,6 +44,7 @@ class KeyResult(Enum):
 
 UNDECIDED = (KeyResult.TOO_HARD, KeyResult.INCOMPLETE)
 EXCLUDED = (KeyResult.USES_LEASES, KeyResult.USES_REVISIONS, KeyResult.USES_OTHER_KEYS)
+"""The reasons not to search a key.  If several apply, the first is reported."""
 
 
 class KeySearch:
@@ -118,7 +119,7 @@ def calls_by_key(history: History) -> dict[str, list[KeyOperation]]:
 def _split(history: History) -> tuple[dict[str, list[KeyOperation]], dict[str, set[KeyResult]]]:
     """Return the calls of each key that can be searched, and the reasons for each other key."""
     single: defaultdict[str, list[Operation]] = defaultdict(list)
-    wide: list[Operation] = []
+    range_reads: defaultdict[Range, list[Operation]] = defaultdict(list)
     reasons: defaultdict[str, set[KeyResult]] = defaultdict(set)
     wiped: set[tuple[str, str]] = set()
     for one in history.operations:
@@ -128,8 +129,9 @@ def _split(history: History) -> tuple[dict[str, list[KeyOperation]], dict[str, s
         if not is_relevant(one) or not isinstance(request, KeyRequest):
             continue
         keys, reason = keys_of(request), _exclusion(request)
+        if isinstance(request, Range) and request.end:
+            range_reads[request].append(one)
         if keys is None:
-            wide.append(one)
             wiped.update(_deleted_ranges(request))
             keys = {put.key for put in puts(request)}
         for key in keys:
@@ -142,7 +144,8 @@ def _split(history: History) -> tuple[dict[str, list[KeyOperation]], dict[str, s
         if any(in_range(key, start, end) for start, end in wiped):
             reasons[key].add(KeyResult.USES_OTHER_KEYS)
         elif key not in reasons:
-            calls = (call for one in [*operations, *wide] if (call := _call(one, key)) is not None)
+            reads = [some for read, some in range_reads.items() if in_range(key, read.key, read.end)]
+            calls = (_call(one, key) for one in chain(operations, *reads))
             searchable[key] = sorted(calls, key=lambda call: call.invoked)
     return searchable, reasons
 
@@ -157,22 +160,6 @@ def _since(calls: Sequence[KeyOperation], begun: float) -> Iterator[KeyOperation
             yield call
         elif call.returned is None or call.returned >= begun:
             yield attrs.evolve(call, returned=None, claims=None)
-
-
-def beginning(calls: Sequence[KeyOperation], count: int) -> list[KeyOperation]:
-    """Return the first ``count`` calls, without responses that may depend on later calls.
-
-    A response is removed if it arrived after the first omitted call was sent.
-    """
-    if len(calls) <= count:
-        return list(calls)
-    end = calls[count].invoked
-    return [
-        call
-        if call.returned is not None and call.returned < end
-        else attrs.evolve(call, returned=None, claims=None)
-        for call in calls[:count]
-    ]
 
 
 def search(calls: Sequence[KeyOperation], steps: int = STEPS) -> KeyOperation | None:
@@ -230,14 +217,10 @@ def _exclusion(request: KeyRequest) -> KeyResult | None:
     return None if len(keys_of(request) or ()) == 1 else KeyResult.USES_OTHER_KEYS
 
 
-def _call(one: Operation, key: str) -> KeyOperation | None:
-    """Return the part of ``one`` that concerns ``key``, or None."""
+def _call(one: Operation, key: str) -> KeyOperation:
+    """Return the part of ``one`` that concerns ``key``."""
     assert isinstance(one.request, KeyRequest)
-    txn = as_txn(one.request)
-    if keys_of(one.request) is None:
-        if not isinstance(one.request, Range) or not in_range(key, one.request.key, one.request.end):
-            return None
-        txn = as_txn(Range(key))
+    txn = as_txn(Range(key) if isinstance(one.request, Range) else one.request)
     claims = None
     if one.outcome == OK and one.answer is not None:
         claims = (one.answer.succeeded, tuple(_values(result, key) for result in one.answer.results))
@@ -250,5 +233,26 @@ def _values(result: Result, key: str) -> object:
     return result
 
 
-Call = KeyOperation  # its name in earlier releases
-Value = orders.Value  # its place in earlier releases
+# -- names from earlier releases -------------------------------------------------------
+
+
+def beginning(calls: Sequence[KeyOperation], count: int) -> list[KeyOperation]:
+    """Return the first ``count`` calls, without responses that may depend on later calls.
+
+    A response is removed if it arrived after the first omitted call was sent.
+    """
+    if len(calls) <= count:
+        return list(calls)
+    end = calls[count].invoked
+    return [
+        call
+        if call.returned is not None and call.returned < end
+        else attrs.evolve(call, returned=None, claims=None)
+        for call in calls[:count]
+    ]
+
+
+Call = KeyOperation
+Value = orders.Value
+LONGEST = 3_000
+"""Has no effect.  Earlier releases skipped a key's requests after this many."""

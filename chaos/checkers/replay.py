@@ -151,7 +151,7 @@ class _Replay:
             elif revision > self._last_judged:
                 return True
             elif not self._has_other_keys:
-                text = f"revision {revision} is missing: no watcher or request saw it"
+                text = f"revision {revision} is missing: no watcher or request saw it, so the replay stops"
                 self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))
                 return False
         for other in writers[1:]:

@@ -12,6 +12,7 @@ from ..words import counted, listed
 from .linearize import EXCLUDED, UNDECIDED, KeyResult, is_relevant, keys_of
 
 SHOWN_KEYS = 5
+IN_WINDOWS = "not searched: whether a key's first value in a window follows from the previous window"
 
 
 def describe(results: Mapping[str, KeyResult], operations: Iterable[Operation]) -> list[str]:
@@ -22,7 +23,7 @@ def describe(results: Mapping[str, KeyResult], operations: Iterable[Operation]) 
     right, wrong = KeyResult.LINEARIZABLE, KeyResult.NOT_LINEARIZABLE
     searched = requests[right] + requests[wrong]
     notes = [
-        f"searched for an order: {searched} of {counted(requests.total(), 'request')};"
+        f"linearizability search: {searched} of {counted(requests.total(), 'request')};"
         f" {counted(keys[right], 'key')} linearizable, {keys[wrong]} not linearizable,"
         f" {sum(keys[result] for result in UNDECIDED)} unknown"
     ]
@@ -33,7 +34,7 @@ def describe(results: Mapping[str, KeyResult], operations: Iterable[Operation]) 
                 names = name_keys([key for key in results if results[key] is result])
                 notes.append(f"unknown: {amount} ({names}), because {result.value}")
             else:
-                notes.append(f"not searched: {amount} {result.value}")
+                notes.append(f"checked only by revision: {amount} {result.value}")
     if others := requests[None]:
         notes.append(
             f"not searched: {counted(others, 'other request')}, such as failed calls, serializable reads"

@@ -24,6 +24,7 @@ from chaos.history import (
 )
 from chaos.long_history import load
 from chaos.model import Compact, Event, Grant, KeyValue, Lock, Put, shortened
+from chaos.validation import validate
 from tests.chaos.histories import ModelServer, model_servers
 
 
@@ -41,6 +42,7 @@ def test_what_is_written_can_be_read(model: ModelServer) -> None:
         Fault("script", 1.0, 2.0, "MEMBER=1: no outage", 1, effect=Effect.MISSED, has_returned=False),
     ]
     assert read(to_line(record) for record in records) == History(records)
+    validate(map(to_line, records))
 
 
 @pytest.mark.parametrize(
@@ -135,17 +137,21 @@ def test_a_history_is_the_same_after_an_editor_has_saved_it(edit, piece_bytes, t
         ("id", 1.5, '"id" of Operation must be an integer'),
         ("error", None, '"error" of Operation must be a string'),
         ("returned", [], '"returned" of Operation must be a number or null'),
-        ("returned", -1, '"returned" must not be less'),
-        ("outcome", "fine", '"outcome" must be ok, failed or unknown'),
-        ("answer", None, '"answer" must not be null'),
-        ("answer", {"Answer": [1, True, ["x"]]}, '"answer": the field "results" of Answer'),
-        ("request", {"Put": ["k", 5]}, '"request": the field "value" of Put must be a string'),
-        ("request", {"Put": []}, '"request": .* missing'),
-        ("request", {"Get": ["k"]}, '"request" of Operation must be Put or'),
-        ("colour", 1, 'no field "colour"'),
+        ("returned", -1, '"returned" of Operation must be a time after'),
+        ("outcome", "fine", '"outcome" of Operation must be ok or failed or unknown'),
+        ("answer", None, '"answer" of Operation must be an Answer'),
+        ("answer", {"Answer": [1, True, ["x"]]}, '"results" of Answer'),
+        ("request", {"Put": ["k", 5]}, '"value" of Put must be a string'),
+        ("request", {"Put": []}, '"request" has an unknown or incomplete'),
+        ("request", {"Get": ["k"]}, '"request" has an unknown'),
+        ("request", "get", '"request" of Operation must be a request'),
+        ("request", {"Txn": [[{"Compare": ["k", "value", "==", "v"]}]]}, '"relation" of Compare'),
+        ("request", {"Txn": [[{"Compare": ["k", "create", ">", "v"]}]]}, '"operand" of Compare'),
+        ("invoked", True, '"invoked" of Operation must be a number'),
+        ("colour", 1, "colour"),
     ],
 )
 def test_a_wrong_field_is_named_with_its_line(field, value, message) -> None:
     content = json.loads(to_line(ModelServer().do(Put("k", "v"))))
     with pytest.raises(FormatError, match=f"line 2: .*{message}"):
-        read(["\n", json.dumps(content | {field: value}) + "\n"])
+        validate(["\n", json.dumps(content | {field: value}) + "\n"])

@@ -70,6 +70,15 @@ def test_an_unreadable_history_has_no_verdict(
     assert "NOT CHECKED" in capsys.readouterr().err
 
 
+def test_a_field_must_have_its_type_or_one_that_works_in_a_scenario(tmp_path: Path, capsys) -> None:
+    model = ModelServer()
+    model.do(Range("a", serializable=1))
+    assert main(["check", str(saved(model.history(), tmp_path))]) == PASSED
+    model.do(Range("a"), note=7)
+    assert main(["check", str(saved(model.history(), tmp_path))]) == NOTHING
+    assert 'line 3: the field "note"' in capsys.readouterr().err
+
+
 def test_a_history_that_crashes_a_check_has_no_verdict(tmp_path: Path, capsys) -> None:
     model = ModelServer()
     read = model.do(Range("count/a"))

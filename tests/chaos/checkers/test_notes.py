@@ -36,10 +36,10 @@ def test_each_request_is_counted_once_with_its_reason():
     model.do(Delete(WHOLE, WHOLE), outcome=UNKNOWN, happens=False, note=FORBIDDEN)
     verdict = judge(model.history())
     assert verdict.notes == (
-        "searched for an order: 3 of 11 requests; 2 keys linearizable, 0 not linearizable, 0 unknown",
-        "not searched: 2 requests on 1 key with leases",
-        "not searched: 1 request on 1 key whose revisions or versions are compared",
-        "not searched: 1 request on 2 keys used together with other keys",
+        "linearizability search: 3 of 11 requests; 2 keys linearizable, 0 not linearizable, 0 unknown",
+        "checked only by revision: 2 requests on 1 key with leases",
+        "checked only by revision: 1 request on 1 key whose revisions or versions are compared",
+        "checked only by revision: 1 request on 2 keys used together with other keys",
         "not searched: 4 other requests, such as failed calls, serializable reads and renewals",
     )
     assert "3 of 11 requests" in render(model.history(), verdict)
@@ -57,7 +57,7 @@ def test_a_key_that_is_too_hard_is_unknown_and_the_run_passes():
         model.do(Range("hard"))
     verdict = judge(model.history())
     assert verdict.notes == (
-        "searched for an order: 0 of 51 requests; 0 keys linearizable, 0 not linearizable, 1 unknown",
+        "linearizability search: 0 of 51 requests; 0 keys linearizable, 0 not linearizable, 1 unknown",
         "unknown: 51 requests on 1 key (hard), because the search reached its limit of steps",
     )
     assert (verdict.passed, verdict.unknown_keys) == (True, ("hard",))
@@ -79,6 +79,7 @@ def test_later_windows_are_searched(writes, tmp_path):
     for verdict in verdicts(saved(misread(busy(model, 30), read), tmp_path), ROOMY):
         assert sum("no order of the operations on a" in one.text for one in verdict.violations) == 1
         assert "1 not linearizable" in verdict.notes[0]
+        assert any("a key's first value in a window" in note for note in verdict.notes)
 
 
 def test_a_lease_from_an_earlier_window_may_delete_its_key(tmp_path):
@@ -98,7 +99,7 @@ def test_a_key_is_unknown_if_a_killed_run_may_lack_its_write():
     verdict = judge(History(records))
     assert (verdict.violations, verdict.unknown_keys) == ((), ("a",))
     assert "because the history lacks requests" in verdict.notes[1]
-    assert "an unrecorded request or fault" in verdict.notes[2]
+    assert "a missing record" in verdict.notes[2]
 
 
 def test_hashes_that_cannot_be_compared_are_noted():
@@ -106,19 +107,19 @@ def test_hashes_that_cannot_be_compared_are_noted():
     assert judge(history).notes == ()
     first = history.of(Hash)[0]
     (note,) = judge(changed(history, first, attrs.evolve(first, compacted=1))).notes
-    assert note.startswith("left out: the check hash")
+    assert note.startswith("left out: the hash check")
 
 
 @pytest.mark.parametrize("is_rusd", [False, True])
 def test_the_check_of_elections_is_noted_as_left_out_for_etcd(is_rusd):
     run, *rest = ModelServer().history().records
     history = History([attrs.evolve(run, is_rusd=is_rusd), Status(0, 1.0, 0, 2, 3, 1), *rest])
-    assert any("the check election" in note for note in judge(history).notes) != is_rusd
+    assert any("the election check" in note for note in judge(history).notes) != is_rusd
 
 
 def test_an_applications_requests_are_noted_as_unchecked():
     (note,) = judge(application_run()).notes
-    assert note.startswith("left out: the checks linearizability")
+    assert note.startswith("left out: the checks of requests")
 
 
 @pytest.mark.parametrize("request_", [Range("count/a"), Range("account/", "account0")])

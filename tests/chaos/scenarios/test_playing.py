@@ -95,7 +95,7 @@ def test_a_member_that_exits_fails_with_a_report_a_recording_and_a_command(
         f'href="{report.relative_to(tmp_path / "report")}"' in (tmp_path / "report/report.html").read_text()
     )
     assert '<failure message="exit: n0 exited' in (tmp_path / "result.xml").read_text()
-    assert "searched for an order: " in (tmp_path / "result.xml").read_text()
+    assert "linearizability search: " in (tmp_path / "result.xml").read_text()
     assert main(["check", str(tmp_path / "report" / "history.jsonl")]) == BROKEN
 
 
