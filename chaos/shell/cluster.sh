@@ -24,11 +24,13 @@ set -eu
 # Start reading at main, at the end.  Unless a comment says otherwise, a function's $1 is a member's number.
 # All variables are global, because POSIX has no local ones.
 
+action=${1:-}
 dir=${CHAOS_DIR:-./chaos-cluster}
 wait_seconds=${CHAOS_WAIT:-20}
 size=''        # the number of members, or empty if the folder has no cluster
 members=''     # their numbers
 starting=''    # the members that this command starts
+adopting=''    # those of them whose data is not yet the cluster's
 is_new=false   # true until the first start has succeeded
 lock_file=''
 reset_advice="delete this cluster with 'cluster.sh reset'"
@@ -99,12 +101,13 @@ within() {
 
 # -- Files
 #
-# The folder may also hold the user's files, even with the names below.  A file is the script's own only if
-# it is well-formed, and the script has been there before: see has_cluster_files and was_launched.
+# The user may have files with the same names as ours.  So the script changes a file only if it has used that
+# folder before (has_cluster_files, was_launched), and the content has the right format (is_well_formed).
 # A FILE is a path relative to the folder.
 
 cluster_files='size port .started-with .token'
-member_files='hit-as log log-start pid identity'
+marker=.cluster.sh-member # a member's first file; it is empty, so that a full disk can't damage it
+member_files=".flags .links hit-as log log-start pid identity $marker"
 
 # is_well_formed FILE checks that this script could have written a file.  A full disk can leave one empty.
 is_well_formed() {
@@ -116,6 +119,8 @@ is_well_formed() {
     .token) format='chaos-[0-9a-f]{16}' ;;           # for --initial-cluster-token
     .started-with) return 0 ;;                       # CHAOS_SERVER
     */.flags) format='CHAOS_FLAGS=.*' ;;
+    */.links) format='links of .*' ;;                # see describe_links
+    */"$marker") format='' ;;
     */pid) format='[1-9][0-9]*' ;;
     */identity) format='[0-9]+ ([0-9]*|.*:.*:.*)' ;; # the process id and its start time
     */hit-as) format='leader|follower|n?[0-9]+' ;;   # how the last command that sent a signal named the member
@@ -157,12 +162,23 @@ require_replaceable() {
     fi
 }
 
-# Scripts before 0.8.0 wrote no identity, but their members logged their flags.
+# has_logged I PATTERN
+has_logged() {
+    is_well_formed "n$1/log" && grep -Eq -e "$2" "$dir/n$1/log"
+}
+
+has_identity() {
+    [ -n "$(read_file "n$1/identity")" ]
+}
+
+# Scripts up to 0.9.0 wrote no marker, and those before 0.8.0 no identity.  But members log their flags.
 was_launched() {
-    if [ -n "$(read_file "n$1/identity")" ]; then
-        return 0
-    fi
-    is_well_formed "n$1/pid" && grep -qs -e --initial-cluster-token=chaos "$dir/n$1/log"
+    is_well_formed "n$1/$marker" || has_identity "$1" || has_logged "$1" --initial-cluster-token=chaos
+}
+
+# This is false after a failed first start, which deletes the identity, and whose token has a suffix.
+is_in_a_cluster() {
+    has_identity "$1" || has_logged "$1" '--initial-cluster-token=chaos([^-]|$)'
 }
 
 # Scripts before 0.9.0 wrote no token.
@@ -170,13 +186,14 @@ has_cluster_files() {
     if [ -n "$(read_file .token)" ]; then
         return 0
     fi
-    [ -n "$(read_file size)" ] && [ -n "$(launched_members)" ]
+    [ -n "$(read_file size)" ] && [ -n "$(folders_where is_in_a_cluster)" ]
 }
 
-launched_members() {
+# folders_where COMMAND is like where, but tries every folder with a name such as n0.
+folders_where() {
     for folder in "$dir"/n*; do
         number=${folder##*/n}
-        if is_number "$number" && was_launched "$number"; then
+        if is_number "$number" && "$1" "$number"; then
             echo "$number"
         fi
     done
@@ -190,6 +207,29 @@ has_no_data() {
     ! has_data "$1"
 }
 
+is_linked() {
+    [ -L "$dir/n$1" ] || [ -L "$dir/n$1/data" ]
+}
+
+# This line changes if the cluster's folder is copied, or a link gets another target.
+describe_links() {
+    printf '%s\n' "links of $(CDPATH='' cd "$dir" && pwd -P): $(readlink "$dir/n$1"), $(readlink "$dir/n$1/data")"
+}
+
+# A link may lead to another cluster's data, so the member must have started with that link, or use it now.
+owns_data() {
+    if ! has_cluster_files || ! was_launched "$1"; then
+        return 1
+    fi
+    if ! is_linked "$1" || [ "$(read_file "n$1/.links")" = "$(describe_links "$1")" ]; then
+        return 0
+    fi
+    if [ -L "$dir/n$1" ] && exists "$dir/n$1/.links"; then
+        return 1 # the member itself was started from another folder
+    fi
+    is_up "$1" && [ "$(process_using_data "$1")" = "$(pid_of "$1")" ]
+}
+
 # Fail if a member would overwrite one of the user's files.
 check_member_files() {
     for file in "n$1" "n$1/data" "n$1/data/member"; do
@@ -197,19 +237,24 @@ check_member_files() {
             require_absent "$file"
         fi
     done
-    requirement=require_absent
-    if was_launched "$1"; then
-        requirement=require_replaceable
-    fi
     for file in $member_files; do
-        "$requirement" "n$1/$file"
+        if [ "$file" = log ] && is_same_file "$dir/n$1/log" /dev/null; then
+            continue
+        elif was_launched "$1"; then
+            require_replaceable "n$1/$file"
+        else
+            require_absent "n$1/$file"
+        fi
     done
-    require_replaceable "n$1/.flags"
 }
 
-# A new cluster adopts a server's data, such as a restored backup, but no other folder with that name.
+# A member adopts a stopped server's data, such as a restored backup, but no other folder with that name.
 check_adopted_data() {
     data=$dir/n$1/data/member
+    holder=$(process_using_data "$1")
+    if [ -n "$holder" ]; then
+        fail "process $holder is using $data; stop it, or set another CHAOS_DIR"
+    fi
     if [ -d "$data/wal" ] || [ -d "$data/snap" ]; then
         return 0
     fi
@@ -222,26 +267,28 @@ delete_if_empty() {
     rmdir "$1" 2>/dev/null || true
 }
 
-# Links are not followed, because their target may belong to another cluster.
-delete_data() {
-    for folder in "$dir/n$1" "$dir/n$1/data" "$dir/n$1/data/member"; do
-        if [ -L "$folder" ]; then
-            warn "kept the data of n$1, because $folder is a symbolic link"
-            return 0
-        fi
-    done
+# warn_of_kept_data I REASON
+warn_of_kept_data() {
     if has_data "$1"; then
+        warn "kept the data in $dir/n$1/data/member, because $2; the next start will reuse it"
+    fi
+}
+
+delete_data() {
+    holder=$(process_using_data "$1")
+    if [ -n "$holder" ]; then
+        warn_of_kept_data "$1" "process $holder is using it"
+    elif [ -L "$dir/n$1/data/member" ]; then
+        warn_of_kept_data "$1" "it is a symbolic link"
+    elif has_data "$1"; then
         rm -rf "$dir/n$1/data/member"
     fi
     delete_if_empty "$dir/n$1/data"
 }
 
 delete_member_files() {
-    if [ -L "$dir/n$1" ]; then
-        return 0
-    fi
     if was_launched "$1"; then
-        for file in .flags $member_files; do
+        for file in $member_files; do
             delete_file "n$1/$file"
         done
     fi
@@ -300,49 +347,80 @@ pid_of() {
     read_file "n$1/pid"
 }
 
-is_gone() {
-    [ -z "$(process_field "$(pid_of "$1")" state)" ]
+# Print the id and the group of each process that has not exited.
+list_processes() {
+    if [ -d /proc/self ]; then
+        cat /proc/[0-9]*/stat | awk '{ id = $1; sub(/.*\) /, "") } $1 != "Z" || $18 > 1 { print id, $3 }'
+    else
+        ps -A -o state= -o pid= -o pgid= | awk '$1 !~ /Z/ { print $2, $3 }'
+    fi 2>/dev/null
 }
 
-# open_member_file I PID prints the current path of the log or of a data file that a process has open.
-open_member_file() {
+is_gone() {
+    [ -z "$(pid_of "$1")" ] || ! list_processes | grep -qw "$(pid_of "$1")"
+}
+
+# Print the id of a process that has one of a member's data files open.
+process_using_data() {
+    if has_no_data "$1"; then
+        return 0
+    fi
+    set -- "$dir/n$1"/data/member/* "$dir/n$1"/data/member/*/*
     if [ -d /proc/self ]; then
-        for descriptor in "/proc/$2"/fd/[1-9]*; do
-            if readlink "$descriptor" | grep -E "/n$1/(log|data/)"; then
+        for descriptor in /proc/[0-9]*/fd/*; do
+            [ -f "$descriptor" ] || continue
+            for file in "$@"; do
+                if is_same_file "$descriptor" "$file"; then
+                    echo "$descriptor" | cut -d/ -f3
+                    return 0
+                fi
+            done
+        done
+    else
+        PATH=$PATH:/usr/sbin lsof -t +D "$(dirname "$1")/" 2>/dev/null | sed q
+    fi
+}
+
+# folder_of PID prints the current path of the member's folder in which a process has files open.
+folder_of() {
+    ending="/($marker|log|data/member/.*)( .deleted.)?\$"
+    if [ -d /proc/self ]; then
+        for descriptor in "/proc/$1"/fd/*; do
+            if readlink "$descriptor" | grep -E "$ending"; then
                 break
             fi
         done
     else
-        PATH=$PATH:/usr/sbin lsof -nP -Fn -p "$2" | sed -n 's/^n//p' | grep -E "/n$1/(log|data/)" | sed q
-    fi 2>/dev/null
+        PATH=$PATH:/usr/sbin lsof -nP -Fn -a -d 0-999 -p "$1" | sed -n 's/^n//p' | grep -E "$ending"
+    fi 2>/dev/null | sed -E -e "s#$ending##" -e q
 }
 
 # runs_in_another_folder I PID tells a copy from its original.  Both have the same pid files, but open files
 # stay with the original, even if it is renamed.  After a move to another disk, only the copy is left.
-runs_in_another_folder() {
-    open_file=$(open_member_file "$1" "$2")
-    original=${open_file%/n"$1"/*}/n$1
-    [ -n "$open_file" ] && [ -f "$original/pid" ] && ! is_same_file "$original" "$dir/n$1"
-}
+runs_in_another_folder() (
+    original=$(folder_of "$2")
+    [ -n "$original" ] && [ -f "$original/pid" ] && ! is_same_file "$original" "$dir/n$1"
+)
 
-# Check that the process in a member's pid file is that member, and set $pid.  Call this before each signal.
-is_up() {
-    pid=$(pid_of "$1")
-    start_time=$(process_field "$pid" start)
-    if [ -z "$start_time" ] || runs_in_another_folder "$1" "$pid"; then
+# Check that the process in a member's pid file is that member.  Call this before each signal.
+is_up() (
+    process=$(pid_of "$1")
+    start_time=$(process_field "$process" start)
+    if [ -z "$start_time" ] || runs_in_another_folder "$1" "$process"; then
         return 1
     fi
     # Process ids are reused, so the start time must match too.
-    if [ "$pid $start_time" = "$(read_file "n$1/identity")" ]; then
-        return 0
-    fi
-    # Scripts before 0.8.0 didn't record it, so their members are recognised by their log or their flags.
+    case $(read_file "n$1/identity") in
+    "$process $start_time") return 0 ;;
+    "$process "*) return 1 ;;
+    esac
+    # Scripts before 0.8.0 neither write nor update the identity, so check the log or the flags.
     if [ -d /proc/self ]; then
-        is_well_formed "n$1/log" && is_same_file "/proc/$pid/fd/1" "$dir/n$1/log"
+        is_well_formed "n$1/log" && is_same_file "/proc/$process/fd/1" "$dir/n$1/log"
     else
-        ps -ww -o args= -p "$pid" | grep -qF -e "--listen-peer-urls=$(peer_url "$1") "
+        ps -ww -o args= -p "$process" | grep -qF -e "--listen-peer-urls=$(peer_url "$1") "
     fi
-}
+)
 
 is_down() {
     ! is_up "$1"
@@ -356,12 +434,17 @@ is_active() {
     is_up "$1" && ! is_paused "$1"
 }
 
+# signal_group SIGNAL PID signals a process, and its group if it leads one, because it may be a wrapper.
+signal_group() {
+    kill "-$1" "-$2" 2>/dev/null || kill "-$1" "$2"
+}
+
 # send_signal I SIGNAL NAME also records the name or role by which the user chose the member.
 send_signal() {
     if is_down "$1"; then
         fail "n$1 is not running"
     fi
-    kill "-$2" "$pid"
+    signal_group "$2" "$(pid_of "$1")"
     (write_file "n$1/hit-as" "$3") || true # signals must also work on a full disk
 }
 
@@ -374,63 +457,78 @@ wait_for_exit() {
 kill_if_up() {
     if is_up "$1"; then
         # The member may exit by itself at any moment.
-        kill -KILL "$pid" || is_gone "$1"
+        signal_group KILL "$(pid_of "$1")" || is_gone "$1"
         wait_for_exit "$1"
         delete_file "n$1/hit-as" || true
     fi
 }
 
-# Run a command in its own session, which Ctrl-C doesn't reach.  Restore SIGTERM, which kill-loop.sh ignores.
+# Run a command in its own session, which Ctrl-C doesn't reach.  Restore SIGTERM, which is ignored during
+# a launch.  Then close descriptor 3, to tell launch that the process is ready for signals.
 detach() {
     if has_program perl; then
         exec perl -MPOSIX -e '
             POSIX::setsid();
             $SIG{TERM} = "DEFAULT";
+            POSIX::close(3);
             exec "nohup", @ARGV' -- "$@"
     elif has_program python3; then
         exec python3 -Ic 'import os, signal, sys
 os.setsid()
 signal.signal(signal.SIGTERM, signal.SIG_DFL)
+os.close(3)
 os.execvp("nohup", sys.argv[1:])' nohup "$@"
     fi
     trap - TERM
+    exec 3>&-
     exec nohup "$@"
 }
 
-# -- The lock.  Without it, two commands could start the same member, and record the process that lost.
+# -- The lock.  It keeps two commands from starting the same member at once.
 #
-# Each command creates an empty file that names its process, and has the lock if no other running command
-# has such a file.  So a command that was killed doesn't block the next one.
+# A command creates an empty file with its process id in the name.  If it then finds the file of another
+# running command, it deletes its own, and tries again.  The file of a command that was killed doesn't count.
 
 lock_file_of() {
     printf '%s\n' "$dir/.cluster.sh-lock-$(process_field "$1" start | tr -cd 0-9)-$1"
 }
 
-no_other_command_has_lock() {
+# Set $rival to the process id of another command that has a lock file, and delete stale lock files.
+find_rival() {
     for file in "$dir"/.cluster.sh-lock-*-*; do
         if [ "$file" = "$lock_file" ] || [ ! -f "$file" ] || [ -s "$file" ]; then
             continue
         fi
-        if [ "$file" = "$(lock_file_of "${file##*-}")" ]; then
-            return 1
+        rival=${file##*-}
+        if [ "$file" = "$(lock_file_of "$rival")" ]; then
+            return 0
         fi
-        rm -f "$file" # its command has exited
+        rm -f "$file"
     done
+    return 1
 }
 
 try_lock() {
     mkdir -p "$dir" || exit 1
-    true >>"$lock_file" || exit 1
-    if ! no_other_command_has_lock; then
+    # reset continues without a lock file, because it must also work on a full disk.
+    if ! true 2>/dev/null >>"$lock_file" && [ "$action" != reset ]; then
+        fail "can't create a file in $dir; check its permissions and the free space"
+    fi
+    if find_rival; then
         unlock
-        sleep "0.$(($$ % 7))" # or two commands could keep colliding
+        sleep "0.$(($$ % 7))" # otherwise two commands could keep colliding
         return 1
     fi
 }
 
+wait_for_lock() {
+    warn "waiting for another cluster.sh (process $rival), which is changing $dir"
+    within $((wait_seconds + 60)) try_lock
+}
+
 lock_and_load_cluster() {
     lock_file=$(lock_file_of $$)
-    if ! within $((wait_seconds + 60)) try_lock; then
+    if ! try_lock && ! wait_for_lock; then
         fail "another cluster.sh is still changing $dir; wait for it, or end it"
     fi
     load_cluster
@@ -527,8 +625,9 @@ choose_by_name() {
     fi
 }
 
-# Warn if $member is the position that `rusd chaos --endpoints` has exported, but not the member that it means.
-# The variables are passed by name, because that tool searches scripts for the variables that they need.
+# `rusd chaos --endpoints` exports MEMBER=1 and MEMBER_NAME=n0 for the first member.  Warn if the user passed
+# that 1, which means n1 here.  Both names appear without a dollar sign, because `rusd chaos` would otherwise
+# conclude that this script requires them.
 warn_of_position() {
     meant=$(environment_variable "$2")
     if [ -n "$meant" ] && [ "$meant" != "n$member" ] && [ "$member" = "$(environment_variable "$1")" ]; then
@@ -664,6 +763,10 @@ check_before_launch() {
     find_server
     for member in $starting; do
         check_member_files "$member"
+        if has_data "$member" && ! owns_data "$member"; then
+            check_adopted_data "$member"
+            adopting="$adopting $member"
+        fi
         check_server_fits_data "$member"
     done
 }
@@ -677,25 +780,26 @@ current_flags() {
 
 # Earlier flags are not applied again, because one could be --force-new-cluster.
 warn_of_dropped_flags() {
-    dropped=''
-    for flag in $(read_file "n$1/.flags" | cut -d= -f2-); do
-        case " $(current_flags) " in
-        *" $flag "*) ;;
-        *) dropped="$dropped $flag" ;;
-        esac
-    done
-    if [ -n "$dropped" ]; then
-        warn "warning: n$1 starts without its earlier flags$dropped; export CHAOS_FLAGS to keep them"
+    earlier=$(read_file "n$1/.flags" | cut -d= -f2-)
+    if [ -z "$earlier" ] || [ "$earlier" = "$(current_flags)" ]; then
+        return 0
+    elif [ -n "${CHAOS_FLAGS+set}" ]; then
+        warn "warning: CHAOS_FLAGS replaces n$1's earlier flags $earlier"
+    else
+        warn "warning: n$1 starts without its earlier flags $earlier; export CHAOS_FLAGS to keep them"
     fi
 }
 
 # An empty CHAOS_FLAGS is recorded too, so that the user can end the warnings.
-record_flags() {
-    if [ -n "${CHAOS_FLAGS+set}" ]; then
-        for member in $starting; do
+record_flags_and_links() {
+    for member in $starting; do
+        if [ -n "${CHAOS_FLAGS+set}" ]; then
             write_file "n$member/.flags" "CHAOS_FLAGS=$(current_flags)"
-        done
-    fi
+        fi
+        if is_linked "$member"; then
+            write_file "n$member/.links" "$(describe_links "$member")"
+        fi
+    done
 }
 
 record_server() {
@@ -704,16 +808,13 @@ record_server() {
     fi
 }
 
-launch() {
-    log=$dir/n$1/log
+# The marker is the member's input, so that folder_of works even if the log and the data are elsewhere.
+exec_member() {
+    exec 3>&1 >>"$dir/n$1/log" 2>&1 <"$dir/n$1/$marker"
     token=$(read_file .token)
     peers=$(each named_peer_url | paste -sd, -)
-    mkdir -p "$dir/n$1"
-    delete_file "n$1/hit-as"
-    true >>"$log"
-    write_file "n$1/log-start" "$(wc -c <"$log")"
     # shellcheck disable=SC2086  # $CHAOS_FLAGS can contain several words
-    (run_server detach \
+    run_server detach \
         --name="n$1" \
         --data-dir="$dir/n$1/data" \
         --listen-client-urls="$(client_url "$1")" \
@@ -722,19 +823,36 @@ launch() {
         --initial-advertise-peer-urls="$(peer_url "$1")" \
         --initial-cluster="$peers" \
         --initial-cluster-token="${token:-chaos}" \
-        ${CHAOS_FLAGS:-}) >>"$log" 2>&1 </dev/null &
-    pid=$!
-    write_file "n$1/pid" "$pid"
-    write_file "n$1/identity" "$pid $(process_field "$pid" start)"
+        ${CHAOS_FLAGS:-}
+}
+
+launch() {
+    mkdir -p "$dir/n$1"
+    true >>"$dir/n$1/$marker"
+    true >>"$dir/n$1/log"
+    delete_file "n$1/hit-as"
+    write_file "n$1/log-start" "$(wc -c <"$dir/n$1/log")"
+    # This waits until detach has closed descriptor 3.
+    pid=$(
+        exec_member "$1" &
+        echo $!
+    )
+    if ! (write_file "n$1/pid" "$pid" && write_file "n$1/identity" "$pid $(process_field "$pid" start)"); then
+        signal_group KILL "$pid" || true
+        fail "killed n$1, because its process id can't be written to $dir/n$1; check the free space"
+    fi
 }
 
 launch_members() {
     if [ "$(read_file port)" != "$port" ] && ! any is_up; then
         write_file port "$port"
     fi
+    for member in $adopting; do
+        warn "n$member adopts the data in $dir/n$member/data/member"
+    done
     for member in $starting; do
         warn_of_dropped_flags "$member"
-        ignore_signals # or a member could be left without its pid file
+        ignore_signals # otherwise a member could be left without its pid file
         launch "$member"
         exit_on_signals
     done
@@ -760,8 +878,12 @@ check_alive() {
         done
         fail_for_data_of etcd
     fi
+    errors=$(show_errors "$1")
+    if [ -z "$errors" ]; then
+        fail "n$1 has exited, and wrote nothing to $dir/n$1/log"
+    fi
     fail "n$1 has exited; $dir/n$1/log has:
-$(show_errors "$1")"
+$errors"
 }
 
 poll_member() {
@@ -786,8 +908,6 @@ create_cluster() {
         done
     fi
     require_replaceable size
-    each check_member_files
-    each check_adopted_data
     check_before_launch
 
     without_data=$(where has_no_data)
@@ -796,7 +916,6 @@ create_cluster() {
     # Members accept peers with the same token and addresses, even if they belong to another folder.
     write_file .token "chaos-$(od -An -N8 -tx1 /dev/urandom | tr -d ' \n')"
     write_file size "$size"
-    write_file port "$port"
     record_server
     exit_on_signals
 }
@@ -805,6 +924,7 @@ create_cluster() {
 undo_first_start() {
     for member in $starting; do
         kill_if_up "$member"
+        delete_file "n$member/identity"
     done
     for member in $without_data; do
         delete_data "$member"
@@ -842,7 +962,7 @@ ignore_signals() {
 
 show_member() {
     if is_up "$1"; then
-        echo "n$1 up, process $pid, $(client_url "$1")"
+        echo "n$1 up, process $(pid_of "$1"), $(client_url "$1")"
     else
         echo "n$1 down"
     fi
@@ -900,7 +1020,7 @@ command_start() {
     each check_alive
     is_new=false
     record_server
-    record_flags
+    record_flags_and_links
     unlock
     each show_started_member
     show_roles
@@ -912,7 +1032,7 @@ command_end() {
     choose "$1"
     send_signal "$member" "$2" "$1"
     if is_paused "$member"; then
-        kill -CONT "$pid" 2>/dev/null || true # or SIGTERM stays pending
+        signal_group CONT "$(pid_of "$member")" 2>/dev/null || true # otherwise SIGTERM stays pending
     fi
     wait_for_exit "$member"
     show_member "$member"
@@ -939,7 +1059,7 @@ command_restart() {
     if ! within "$seconds" poll_member "$starting"; then
         check_alive "$starting"
     fi
-    record_flags
+    record_flags_and_links
     show_member "$starting"
 }
 
@@ -979,22 +1099,34 @@ command_down() {
     each kill_if_up
 }
 
+reset_member() {
+    if echo "$owners" | grep -qx "$1"; then
+        delete_data "$1"
+    else
+        warn_of_kept_data "$1" "it may not be this cluster's"
+        if [ -L "$dir/n$1" ]; then
+            return 0
+        fi
+    fi
+    delete_member_files "$1"
+}
+
 command_reset() {
     # A failed first start leaves no cluster, but its members' logs.
-    if [ -z "$(launched_members)" ]; then
+    if [ -z "$(folders_where was_launched)" ]; then
         require_cluster 0
     fi
     lock_and_load_cluster
-    members=${members:-$(launched_members)}
+    members=${members:-$(folders_where was_launched)}
+    owners=$(where owns_data) # while the members still have their files open
     each kill_if_up
-    ignore_signals # or the remaining files might not be recognised
+    ignore_signals # otherwise the remaining files might not be recognised
     if has_cluster_files; then
-        each delete_data
-        delete_cluster_files
-    elif any has_data; then
-        warn "kept the data in $dir, because it belongs to no cluster of this script"
+        each reset_member
+        delete_cluster_files # last, so that a failed reset can be repeated
+    else
+        each reset_member
     fi
-    each delete_member_files
     unlock
     delete_if_empty "$dir"
 }
@@ -1024,7 +1156,7 @@ check_arguments() {
 main() {
     check_arguments "$@"
     case $dir in
-    -*) dir=./$dir ;; # or programs would take it for an option
+    -*) dir=./$dir ;; # otherwise programs would take it for an option
     esac
     trap on_exit EXIT
     exit_on_signals

@@ -12,7 +12,7 @@ down=${2:-3}
 up=${3:-5}
 dir=${CHAOS_DIR:-./chaos-cluster}
 victim=''
-sleeper=''
+finished_sleep='' # the process id of the last sleep that has ended
 
 fail() {
     echo "kill-loop.sh: $*" >&2
@@ -28,19 +28,21 @@ cluster() (
 # A signal interrupts `wait`, but not a command in the foreground.
 delay() {
     sleep "$1" >/dev/null 2>&1 &
-    sleeper=$!
-    if ! wait "$sleeper"; then
-        sleeper=''
+    status=0
+    wait $! || status=$?
+    finished_sleep=$!
+    if [ "$status" != 0 ]; then
         echo "kill-loop.sh: can't sleep for $1 seconds" >&2
         finish 2
     fi
-    sleeper=''
 }
 
 finish() {
     trap '' HUP INT TERM
-    if [ -n "$sleeper" ]; then
-        kill -9 "$sleeper" 2>/dev/null || true
+    # Use $! itself, because a signal can arrive before it is copied.  It is unset until the first sleep.
+    set +u
+    if [ "$!" != "$finished_sleep" ]; then
+        kill -9 $! 2>/dev/null || true
     fi
     if [ -n "$victim" ]; then
         cluster restart "$victim"

@@ -16,4 +16,5 @@ def shell(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Shell]:
     if getattr(request, "param", "") == "macos":
         shell.imitate_macos()
     yield shell
-    shell.run("cluster.sh", "down")
+    for folder in {file.parent for file in shell.home.rglob("size")}:
+        shell.run("cluster.sh", "down", CHAOS_DIR=str(folder))

@@ -65,6 +65,11 @@ class Shell:
             text = script.read_text().replace("/proc/", "/missing/")
             script.write_text(text.replace("#!/bin/sh", f"#!{program('bash')} --posix"))
 
+    def insert_after(self, script: str, text: str, code: str) -> None:
+        """Add a line to a script, to cause a fault at exactly that point."""
+        before, after = (self.scripts / script).read_text().split(text)
+        (self.scripts / script).write_text(f"{before}{text}\n{code}\n{after}")
+
     def run(self, script: str, *arguments: str, status: int = 0, **variables: str) -> str:
         """Run a script, and return its output."""
         done = subprocess.run(

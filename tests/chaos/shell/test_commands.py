@@ -151,7 +151,8 @@ def test_a_failed_first_start_keeps_data_that_was_there_before(shell: Shell) -> 
     shell.install("seq")
     (shell.folder / "n1" / "data" / "member").mkdir(parents=True)
     output = shell.run("cluster.sh", "start", status=2)
-    assert output.splitlines()[1:] == ["flag provided but not defined", "1", "2", "100"]
+    assert "n1 adopts" in output
+    assert output.splitlines()[2:] == ["flag provided but not defined", "1", "2", "100"]
     assert list(shell.folder.glob("*/data")) == [shell.folder / "n1" / "data"]
     assert "kept the data" in shell.run("cluster.sh", "reset")
     assert {path.name for path in shell.folder.rglob("*")} == {"n1", "data", "member"}
@@ -294,8 +295,36 @@ def test_an_interrupted_kill_loop_leaves_its_victim_running(
         finally:
             loop.kill()
     pid = int((shell.folder / "n0" / "pid").read_text())
-    eventually(lambda: os.getsid(pid) == pid, "the member has its own session")
+    assert os.getsid(pid) == pid
     assert shell.run("cluster.sh", "stop", "0") == "n0 down\n"
+
+
+def test_a_kill_loop_ends_a_sleep_that_has_only_just_started(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    shell.insert_after("kill-loop.sh", "2>&1 &", "echo $! >sleeper; kill $$")
+    shell.run("kill-loop.sh", "1", "300", status=143)
+    eventually(lambda: not is_alive(shell.home / "sleeper"), "the sleep ends")
+
+
+@pytest.mark.parametrize("tools", [[], ["perl"], ["python3"]], ids=str)
+def test_a_member_can_be_stopped_as_soon_as_it_has_started(shell: Shell, tools: list[str]) -> None:
+    shell.install(*tools)
+    shell.insert_after("cluster.sh", "detach() {", 'sleep 1; ls "$dir/n0" >files')
+    shell.run("cluster.sh", "start", "1")
+    assert "pid" not in (shell.home / "files").read_text()  # while SIGTERM was ignored
+    assert shell.run("cluster.sh", "stop", "0") == "n0 down\n"
+
+
+@on_both_systems
+@pytest.mark.parametrize("command", ["kill 0", "stop 0", "down"])
+def test_signals_reach_the_server_behind_a_wrapper(shell: Shell, command: str) -> None:
+    shell.install("perl")
+    write_program(shell.home / "slow", "trap 'sleep 1; exit' TERM; sleep 300 & echo $$ >child; echo; wait")
+    write_program(shell.home / "server", "./slow; exit")
+    shell.run("cluster.sh", "start", "1")
+    shell.command_of("n0")
+    shell.run("cluster.sh", *command.split())
+    assert not is_alive(shell.home / "child")
 
 
 def test_invalid_commands_are_rejected(shell: Shell) -> None:
@@ -327,14 +356,15 @@ def test_dropped_flags_are_named_but_not_applied_again(shell: Shell) -> None:
     def dropped(*command: str, **variables: str) -> list[str]:
         shell.run("cluster.sh", "down")
         (shell.folder / "n0/log").unlink()
-        return re.findall(
-            "earlier flags (.*); export CHAOS_FLAGS", shell.run("cluster.sh", *command, **variables)
-        )
+        output = shell.run("cluster.sh", *command, **variables)
+        assert not (variables and "export CHAOS_FLAGS" in output)
+        return re.findall("earlier flags ([^;\n]*)", output)
 
     shell.run("cluster.sh", "start", "1", CHAOS_FLAGS="--one=1\n--two")
     assert dropped("restart", "0") == dropped("start") == ["--one=1 --two"]
     assert "--two" not in shell.command_of("n0")
-    assert dropped("restart", "0", CHAOS_FLAGS="--two") == ["--one=1"]
+    assert dropped("restart", "0", CHAOS_FLAGS="--two") == ["--one=1 --two"]
+    assert dropped("restart", "0", CHAOS_FLAGS="--two") == []
     assert dropped("restart", "0", CHAOS_FLAGS="") == ["--two"]
     assert dropped("restart", "0") == []
 

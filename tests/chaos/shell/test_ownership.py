@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from tests.chaos.shell.harness import (
     SECONDS,
     SLEEPER,
     Shell,
+    is_alive,
     on_both_systems,
     write_program,
 )
@@ -20,6 +22,8 @@ from tests.support.release import released_source
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
+
+WAL = "n0/data/member/wal/0.wal"
 
 
 def contents(folder: Path) -> dict[Path, bytes | None]:
@@ -72,15 +76,116 @@ def test_nothing_is_written_through_a_link(shell: Shell, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["n0", "n0/data", "n0/data/member"])
-def test_nothing_is_deleted_through_a_link(shell: Shell, name: str) -> None:
+def test_nothing_is_deleted_through_a_link_that_the_member_never_used(shell: Shell, name: str) -> None:
     shell.run("cluster.sh", "start", "1")
     shell.command_of("n0")
     write_files(shell.folder, "n0/data/member/wal/0.wal", "data")
     target = (shell.folder / name).rename(shell.home / "target")
     (shell.folder / name).symlink_to(target)
     before = contents(target)
-    assert "symbolic link" in shell.run("cluster.sh", "reset")
+    assert "the next start will reuse it" in shell.run("cluster.sh", "reset")
     assert contents(target) == before
+
+
+@pytest.mark.parametrize("name", ["n0", "n0/data"])
+@pytest.mark.parametrize("evidence", ["record", "open file"])
+def test_a_members_data_on_another_disk_is_reset(shell: Shell, name: str, evidence: str) -> None:
+    write_files(shell.folder, WAL, "data")
+    disk = (shell.folder / name).rename(shell.home / "disk")
+    (shell.folder / name).symlink_to(disk)
+    write_program(shell.home / "server", f"exec 4<cluster/{WAL}; {SLEEPER}")
+    shell.run("cluster.sh", "start", "1")
+    shell.command_of("n0")
+    if evidence == "record":
+        shell.run("cluster.sh", "down")
+        shutil.copytree(shell.folder, shell.home / "copy", symlinks=True)
+        assert "kept the data" in shell.run("cluster.sh", "reset", CHAOS_DIR="copy")
+    else:
+        (shell.folder / "n0/.links").unlink()
+    assert shell.run("cluster.sh", "reset") == ""
+    assert list(disk.iterdir()) == []
+
+
+@on_both_systems
+def test_open_data_is_neither_adopted_nor_deleted(shell: Shell) -> None:
+    if (shell.home / "bin/ps").exists():
+        shell.install("lsof")
+    write_files(shell.folder, WAL, "data")
+    with (shell.folder / WAL).open():
+        assert f"process {os.getpid()} is using" in shell.run("cluster.sh", "start", "1", status=2)
+    assert "n0 adopts" in shell.run("cluster.sh", "start", "1")
+    with (shell.folder / WAL).open():
+        assert f"process {os.getpid()} is using" in shell.run("cluster.sh", "reset")
+    assert (shell.folder / WAL).exists()
+
+
+@pytest.mark.parametrize("size", ["1", "42"])
+def test_a_failed_first_start_gives_no_claim_to_later_files(shell: Shell, size: str) -> None:
+    shell.use_server("exit 1")
+    assert "wrote nothing" in shell.run("cluster.sh", "start", "1", status=2)
+    write_files(shell.folder, f"size port {WAL} n5/data/member/notes", size)
+    shell.run("cluster.sh", "reset")
+    assert [text for text in contents(shell.folder).values() if text] == [size.encode()] * 4
+
+
+def test_only_the_data_of_launched_members_is_deleted(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    write_files(shell.folder, "size n1/data/member/notes", "2")
+    assert "kept the data" in shell.run("cluster.sh", "reset")
+    assert (shell.folder / "n1/data/member/notes").exists()
+
+
+@pytest.mark.parametrize("has_log", [True, False])
+def test_a_copy_of_a_member_under_another_name_is_down(shell: Shell, has_log: bool) -> None:
+    if not has_log:
+        (shell.folder / "n0").mkdir(parents=True)
+        (shell.folder / "n0/log").symlink_to(os.devnull)
+    shell.run("cluster.sh", "start", "2")
+    shell.run("cluster.sh", "kill", "1")
+    shutil.rmtree(shell.folder / "n1")
+    for copy in ("cluster/n1", "other/n1"):
+        shutil.copytree(shell.folder / "n0", shell.home / copy, symlinks=True)
+    assert "not running" in shell.run("cluster.sh", "kill", "1", status=2)
+    shell.run("cluster.sh", "reset", CHAOS_DIR="other")
+    assert shell.up() == ["n0"]
+
+
+def test_another_start_time_outweighs_the_log(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    identity = shell.folder / "n0/identity"
+    identity.write_text(f"{identity.read_text().split()[0]} 1\n")
+    running = shell.up()
+    identity.write_text("1 1\n")  # as after a restart by a script before 0.8.0
+    assert (running, shell.up()) == ([], ["n0"])
+
+
+@pytest.mark.parametrize("name", [".token", "n0/log-start", "n0/pid", "n0/identity"])
+def test_a_failed_write_leaves_no_orphan_and_a_usable_folder(shell: Shell, name: str) -> None:
+    write_program(shell.home / "server", "exec sleep 300")
+    fault = 'if [ "$1" = "${FULL:-}" ]; then true >"$dir/$1"; echo "${pid:-0}" >child; return 2; fi'
+    shell.insert_after("cluster.sh", "write_file() {", fault)
+    shell.run("cluster.sh", "start", "1", status=2, FULL=name)
+    eventually(lambda: not is_alive(shell.home / "child"), "the member exits")
+    shell.run("cluster.sh", "start", "1")
+    shell.run("cluster.sh", "reset")
+    assert not shell.folder.exists()
+
+
+def test_a_member_starts_after_its_pid_files_were_deleted(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    shell.run("cluster.sh", "down")
+    for name in ("pid", "identity"):
+        (shell.folder / "n0" / name).unlink()
+    shell.run("cluster.sh", "start")
+    assert shell.up() == ["n0"]
+
+
+def test_only_reset_works_without_a_lock_file(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    shell.insert_after("cluster.sh", "try_lock() {", "lock_file=missing/lock")
+    assert "can't create a file" in shell.run("cluster.sh", "start", status=2)
+    shell.run("cluster.sh", "reset")
+    assert not shell.folder.exists()
 
 
 @on_both_systems
@@ -111,8 +216,15 @@ def test_a_closed_output_leaves_the_members_running(shell: Shell, has_sigpipe: b
 
 
 def test_concurrent_starts_launch_each_member_once(shell: Shell) -> None:
-    starts = [shell.spawn("cluster.sh", "start", "1") for _ in range(3)]
-    assert [start.wait(SECONDS) for start in starts] == [0, 0, 0]
+    shell.insert_after("cluster.sh", "\nlaunch() {", "echo launching >&2; read -r line || true")
+    pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with shell.spawn("cluster.sh", "start", "1", **pipes) as first:
+        assert first.stderr.readline() == b"launching\n"
+        with shell.spawn("cluster.sh", "start", "1", **pipes) as second:
+            assert b"waiting for another" in second.stderr.readline()
+            first.communicate(timeout=SECONDS)
+            assert b"waiting" not in second.communicate(timeout=SECONDS)[1]
+    assert first.returncode == second.returncode == 0
     assert shell.command_of("n0").count("--name=n0") == 1
 
 
