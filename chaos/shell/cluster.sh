@@ -121,7 +121,7 @@ is_well_formed() {
     */.flags) format='CHAOS_FLAGS=.*' ;;
     */.links) format='links of .*' ;;                # see describe_links
     */"$marker") format='' ;;
-    */pid) format='[1-9][0-9]*' ;;
+    */pid) format='[2-9]|[1-9][0-9]+' ;;             # not 1, because the group -1 means all processes
     */identity) format='[0-9]+ ([0-9]*|.*:.*:.*)' ;; # the process id and its start time
     */hit-as) format='leader|follower|n?[0-9]+' ;;   # how the last command that sent a signal named the member
     */log) return 0 ;;

@@ -28,10 +28,10 @@ cluster() (
 # A signal interrupts `wait`, but not a command in the foreground.
 delay() {
     sleep "$1" >/dev/null 2>&1 &
-    status=0
-    wait $! || status=$?
+    sleep_status=0
+    wait $! || sleep_status=$?
     finished_sleep=$!
-    if [ "$status" != 0 ]; then
+    if [ "$sleep_status" != 0 ]; then
         echo "kill-loop.sh: can't sleep for $1 seconds" >&2
         finish 2
     fi
@@ -39,9 +39,10 @@ delay() {
 
 finish() {
     trap '' HUP INT TERM
-    # Use $! itself, because a signal can arrive before it is copied.  It is unset until the first sleep.
+    # Use $! itself, because a signal can arrive before it is copied.
+    # Until the first sleep it is unset, or 0 in zsh, where kill would signal our own process group.
     set +u
-    if [ "$!" != "$finished_sleep" ]; then
+    if [ "$!" != "$finished_sleep" ] && [ "$!" != 0 ]; then
         kill -9 $! 2>/dev/null || true
     fi
     if [ -n "$victim" ]; then

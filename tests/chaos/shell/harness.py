@@ -104,7 +104,10 @@ class Shell:
 
 def is_alive(pid_file: Path) -> bool:
     stat = Path(f"/proc/{pid_file.read_text().strip()}/stat")
-    return stat.exists() and ") Z " not in stat.read_text()
+    try:
+        return ") Z " not in stat.read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 on_both_systems = pytest.mark.parametrize("shell", ["linux", "macos"], indirect=True)

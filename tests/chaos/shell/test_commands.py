@@ -306,6 +306,17 @@ def test_a_kill_loop_ends_a_sleep_that_has_only_just_started(shell: Shell) -> No
     eventually(lambda: not is_alive(shell.home / "sleeper"), "the sleep ends")
 
 
+def test_zsh_can_run_and_interrupt_a_kill_loop(shell: Shell) -> None:
+    script = shell.scripts / "kill-loop.sh"
+    script.write_text(script.read_text().replace("#!/bin/sh", f"#!{program('zsh')}"))
+    shutil.copy(shell.scripts / "cluster.sh", shell.home)  # in a function, zsh's $0 has no folder
+    shell.run("cluster.sh", "start", "1")
+    whole_round = shell.spawn("kill-loop.sh", "1", "0", "0", start_new_session=True).wait(SECONDS)
+    shell.insert_after("kill-loop.sh", "round=0", "finish 143")
+    before_first_sleep = shell.spawn("kill-loop.sh", start_new_session=True).wait(SECONDS)
+    assert (whole_round, before_first_sleep) == (0, 143)
+
+
 @pytest.mark.parametrize("tools", [[], ["perl"], ["python3"]], ids=str)
 def test_a_member_can_be_stopped_as_soon_as_it_has_started(shell: Shell, tools: list[str]) -> None:
     shell.install(*tools)

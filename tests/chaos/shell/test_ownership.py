@@ -150,6 +150,16 @@ def test_a_copy_of_a_member_under_another_name_is_down(shell: Shell, has_log: bo
     assert shell.up() == ["n0"]
 
 
+def test_process_1_is_never_a_member(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    shell.run("cluster.sh", "down")
+    shell.insert_after("cluster.sh", "signal_group() {", "exit 0")  # this test must never send a signal
+    shell.insert_after("cluster.sh", "process_field() {", '[ "$1" != 1 ] || { echo 5; return; }')
+    write_files(shell.folder, "n0/pid", "1")
+    write_files(shell.folder, "n0/identity", "1 5")
+    assert shell.up() == []
+
+
 def test_another_start_time_outweighs_the_log(shell: Shell) -> None:
     shell.run("cluster.sh", "start", "1")
     identity = shell.folder / "n0/identity"
