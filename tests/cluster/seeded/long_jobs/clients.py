@@ -296,6 +296,7 @@ class Clients:
         self._resumed = trio.Event()
         self.unhealthy: set[Machine] = set()
         self.may_cancel = True
+        self._rest_until = -math.inf
         busiest = self._random.choice(world.members)
         self.all = [
             *(Client(job) for job in plan.clients),
@@ -312,6 +313,11 @@ class Clients:
         async with trio.open_nursery() as nursery:
             for client in self.all:
                 nursery.start_soon(self._keep_calling, client, name=f"client {client.job}")
+
+    def rest(self, seconds: float) -> None:
+        """Begin no job for ``seconds``, so that the members can apply their backlogs."""
+        self._world.log(f"the clients rest for {seconds} s")
+        self._rest_until = trio.current_time() + seconds
 
     def stop(self) -> None:
         """Begin no more jobs, and let the stalled clients continue reading."""
@@ -375,6 +381,9 @@ class Clients:
 
     async def _call(self, client: Client, connection: Connection) -> bool:
         """Run the client's job once, and return whether it succeeded."""
+        if trio.current_time() < self._rest_until:
+            await trio.sleep_until(self._rest_until)
+            return False
         machine, began = connection.machine, trio.current_time()
         is_ordinary = not (client.is_steady or client.is_stalled)
         connection.requires_leader = is_ordinary and self._random.random() < 0.3

@@ -6,12 +6,14 @@ The new member gets a snapshot or the whole log while the other jobs run.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 
+import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
+from rusd.api.services import errors
 from rusd.rpc.grpc import StatusError
+from tests.cluster.seeded.long_jobs.clients import Clients
 from tests.cluster.seeded.world import World
 from tests.support.cluster import Machine
 
@@ -29,11 +31,12 @@ def _is_voter(machine: Machine) -> bool:
 
 
 class Membership:
-    """Changes the members.  Clients must avoid the machines that this adds to ``unhealthy``."""
+    """Changes the members.  The ``clients`` avoid a new one until it serves as a voter."""
 
-    def __init__(self, world: World, unhealthy: set[Machine]) -> None:
+    def __init__(self, world: World, clients: Clients) -> None:
         self._world = world
-        self._unhealthy = unhealthy
+        self._clients = clients
+        self._unhealthy = clients.unhealthy
         self._listed: MemberList = {}
         self._has_response = False
 
@@ -75,6 +78,7 @@ class Membership:
         """Send ``request`` until the member list shows its effect.  Meanwhile, keep ``new`` running."""
         world = self._world
         world.log(what)
+        began = trio.current_time()
 
         async def attempt() -> bool:
             if new is not None and new not in world.victims:
@@ -83,11 +87,17 @@ class Membership:
             if not voters:
                 return False
             machine, method = world.random.choice(voters), type(request).__name__.removesuffix("Request")
-            with suppress(StatusError):
-                await world.root.call(machine, f"Cluster/{method}", request, timeout=1)
+            # A brief timeout gets past a fault.  But under full load, a leader's backlog can last seconds.
+            timeout = 1 if trio.current_time() < began + CHANGE_SECONDS / 3 else 10
+            try:
+                await world.root.call(machine, f"Cluster/{method}", request, timeout=timeout)
                 self._has_response = True
+            except StatusError as error:
+                # As in etcd, a leader promotes no learner while its backlog takes more than a second.
+                if timeout > 1 and error.message == errors.APPLY_TIMEOUT.text:
+                    self._clients.rest(5)
             listing = rpc_pb2.MemberListRequest(linearizable=True)
-            response = await world.root.call(machine, "Cluster/MemberList", listing, timeout=1)
+            response = await world.root.call(machine, "Cluster/MemberList", listing, timeout=timeout)
             self._listed = {each.peerURLs[0]: each for each in response.members}
             return is_done()
 

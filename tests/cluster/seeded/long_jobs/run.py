@@ -229,7 +229,7 @@ class _Run:
                     await self._wait_for_job("revive", clients)  # the next leader would hide a wrong TTL
                 async with trio.open_nursery() as faults:
                     if self._plan.changes_members:
-                        faults.start_soon(Membership(world, clients.unhealthy).change)
+                        faults.start_soon(Membership(world, clients).change)
                     for _ in range(chance.choice((1, 1, 2))):
                         faults.start_soon(self._faults.play, FAULT_SECONDS)
             nursery.cancel_scope.cancel()
