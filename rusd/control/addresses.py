@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -171,6 +172,10 @@ class Addresses:
         """The open connections that have not been cut."""
         connections = self._listen_address.listeners.connections if self._listen_address else ()
         return [connection for connection in connections if not connection.is_cut]
+
+    def count_connections(self) -> Counter[str]:
+        """Return how many connections each client has opened since the server started."""
+        return Counter(self._listen_address.listeners.opened if self._listen_address else ())
 
     def cut_connections(self) -> None:
         """Cut all open connections, but keep listening."""

@@ -82,7 +82,7 @@ class Access:
 class SeenCall(str):
     """A call that a server received.  It is a ``str`` with the method name, so ``call == "KV/Put"`` works."""
 
-    __slots__ = ("_access", "_request", "client", "has_watch", "number")
+    __slots__ = ("_access", "_request", "client", "has_watch", "is_refused", "number")
 
     _access: Access | None
     _request: Message | bytes  # bytes in the proxy, which forwards requests without decoding them
@@ -90,6 +90,8 @@ class SeenCall(str):
     """The name of the address that the client connected to, or "" for the server's own address."""
     has_watch: bool
     """Whether this call requested a watch and the server created it."""
+    is_refused: bool
+    """Whether the server refused this call so early that no fault could hit it."""
     number: int
     """The call's sequence number in the timeline, assigned on arrival."""
 
@@ -98,7 +100,7 @@ class SeenCall(str):
         call._access = None
         call._request = request
         call.client = client
-        call.has_watch = False
+        call.has_watch = call.is_refused = False
         call.number = 0
         return call
 

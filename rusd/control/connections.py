@@ -7,7 +7,7 @@ second endpoint.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
@@ -59,6 +59,8 @@ class Listeners:
         """The connections that are open."""
         self.clients: set[str] = set()
         """The names of the clients that have opened a connection."""
+        self.opened: Counter[str] = Counter()
+        """How many connections each client has opened."""
         self._is_silent = is_silent
         self._on_close = on_close
         self._listeners = {OWN: first}
@@ -120,6 +122,7 @@ class Listeners:
         connection.set_silent(self._is_silent(origin.client))
         self.connections.add(connection)
         self.clients.add(origin.client)
+        self.opened[origin.client] += 1
         return connection
 
 

@@ -87,8 +87,7 @@ def as_json(entry: Entry, values: bool = False) -> dict[str, Any]:
     if entry.kind == "event":
         keys = [KeyRange(event.kv.key) for event in entry.response.events]
     else:
-        keys = [] if call is None else [*call.access.reads, *call.access.writes]
-    error = entry.error or entry.stream_error
+        keys = [] if call is None or entry.is_unread else [*call.access.reads, *call.access.writes]
     fields = {
         "client": entry.client,
         "member": entry.member,
@@ -98,7 +97,8 @@ def as_json(entry: Entry, values: bool = False) -> dict[str, Any]:
         "request": describe_request(entry, values),
         "outcome": _outcome_and_end(entry, values),
         "revision": entry.revision,
-        "error": error and error.message,
+        "error": entry.error and entry.error.message,
+        "stream_error": entry.stream_error and entry.stream_error.message,
         "applied": entry.applied,
         "faults": list(entry.faults),
     }
@@ -118,6 +118,8 @@ def describe_request(entry: Entry, values: bool = False, *, style: Style | None 
         return f"lease {entry.lease:x}{owner} ended" if entry.kind == "lease" else entry.text
     if entry.kind == "event":
         return _events(entry, style)
+    if entry.is_unread:
+        return str(entry.call)
     return _operation(entry.call, entry.call.request, style, 0)
 
 
@@ -136,6 +138,8 @@ def describe_outcome(entry: Entry, values: bool = False, *, style: Style | None 
             return f"error {error_text}"
         if entry.gave_up:
             return "the client gave up"
+        if entry.is_paused:
+            return "waits for the paused member"
         if entry.is_waiting:
             return "waits for its turn"
         return "no answer" if entry.is_done else "no answer yet"
@@ -149,6 +153,11 @@ def describe_outcome(entry: Entry, values: bool = False, *, style: Style | None 
         return f"{applied}, but the client had given up"
     told = f"{style.client} was told" if style.client else "told"
     return f"{applied}, but {told} {error_text}" if style.lost_response else applied
+
+
+def describe_faults(entry: Entry) -> list[str]:
+    """Describe the faults that were injected into an entry, and the pause of its member."""
+    return ["sent to a paused member", *entry.faults] if entry.was_paused else list(entry.faults)
 
 
 def quoted(error: StatusError) -> str:
@@ -171,11 +180,12 @@ def _actor(entry: Entry) -> str:
 
 
 def _happening(entry: Entry, values: bool) -> str:
-    if entry.kind == "call" and entry.call is not None:  # show the method name that faults select by
+    if entry.kind == "call" and entry.call is not None and not entry.is_unread:
+        # Show the method name that faults select by.
         request = _joined(" ", entry.call, _arguments(entry.call, entry.call.request, _plain(values), 0))
     else:
         request = describe_request(entry, values)
-    faults = f"[{'; '.join(entry.faults)}]" if entry.faults else ""
+    faults = f"[{'; '.join(texts)}]" if (texts := describe_faults(entry)) else ""
     return _joined("  ", _joined(" → ", request, _outcome_and_end(entry, values)), faults)
 
 

@@ -30,6 +30,7 @@ from rusd.control.leases import Lease
 from rusd.control.logins import Logins
 from rusd.control.methods import RENEWAL, WATCH
 from rusd.control.outages import DOWN, REFUSED, Outage, Outages, Power
+from rusd.control.pauses import PausedCalls
 from rusd.control.plans import Fault, PlannedFaults, checked_times
 from rusd.control.programs import Programs
 from rusd.control.renewals import renewal_streams, streams_to_notify
@@ -38,7 +39,7 @@ from rusd.control.streams import OpenStreams
 from rusd.control.timeline import Entry, Timeline
 from rusd.control.watches import Watch
 from rusd.environment import Clock, Hooks, Listener, Threads, Transport, WorkerThreads
-from rusd.rpc.grpc import Call, Method, StatusError
+from rusd.rpc.grpc import Call, CallFilter, Method, StatusError
 from rusd.store.state.proposal import AnyRequest
 
 if TYPE_CHECKING:
@@ -96,6 +97,10 @@ class Faults:
         self._plans = PlannedFaults(*parts)
         self._outages: Outages = Outages(*parts, shared._outages if shared else None)
         self._addresses = self._outages.addresses
+        self.paused = PausedCalls(name, self.timeline, self._addresses.own.count_connections)
+        """The calls that wait while this member is paused."""
+        self._pauses: list[PausedCalls] = shared._pauses if shared else []
+        self._pauses.append(self.paused)
         levels = [self] if shared is None else [shared, self]
         self._interceptor: Interceptor = Interceptor(
             member=name,
@@ -110,6 +115,7 @@ class Faults:
             logs=[each._log for each in levels],
             max_event_bytes=most_event_bytes,
             is_isolated=is_isolated,
+            paused=self.paused,
         )
         self.holds: dict[int, Hold | EventHold] = self._plans.holds
         """The active holds, by id."""
@@ -205,6 +211,14 @@ class Faults:
     def describe_active(self) -> list[str]:
         """Describe each outage, planned fault and hold."""
         return [*map(str, self.outages.values()), *self._plans.describe()]
+
+    def describe_waiting(self) -> list[str]:
+        """Say which clients are waiting for which paused member."""
+        return [
+            line
+            for each in self._pauses
+            for line in each.describe(call for _, call in self.watches_with_calls())
+        ]
 
     def note(self, action: str, *, is_fault: bool = True) -> None:
         """Record a test action in the timeline."""
@@ -572,6 +586,10 @@ class Faults:
         """Wrap ``handler`` so that calls to ``method`` are recorded and pass through fault injection."""
         return self._interceptor.wrap(method, handler)
 
+    def wrap_call_filter(self, call_filter: CallFilter) -> CallFilter:
+        """Return the filter for the server's connections, so that refused calls are recorded too."""
+        return self._interceptor.wrap_call_filter(call_filter)
+
     def meet(self, name: str, request: AnyRequest | bytes) -> Effect | None:
         """Record a call that is served without a wrapped handler, and return the faults to inject, if any.
 
@@ -605,6 +623,10 @@ class ControlHooks(Hooks):
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
         """Return the handler for ``method``, wrapped with fault injection."""
         return self.faults.wrap(method, method.handler)
+
+    def wrap_call_filter(self, call_filter: CallFilter) -> CallFilter:
+        """Return a filter that leaves the checks to the wrapped handlers, which record refused calls."""
+        return self.faults.wrap_call_filter(call_filter)
 
     async def extend_listener(self, listener: Listener, url: Url, transport: Transport) -> Listener:
         """Wrap ``listener`` so that it also accepts on the per-client addresses."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
+import attrs
 import trio
 
 from etcdpb import rpc_pb2
@@ -15,11 +17,13 @@ from rusd.control.connections import Origin
 from rusd.control.holds import Effect, HeldCall
 from rusd.control.logins import Logins
 from rusd.control.methods import QUEUEING
+from rusd.control.pauses import PausedCalls
 from rusd.control.timeline import KEPT_BYTES, Entry, Timeline
 from rusd.environment import Clock
 from rusd.rpc.grpc import AnswerParts, Call, Code, HandlerKind, LongAnswer, Method, PendingAnswer, StatusError
 from rusd.rpc.grpc.call import RelayedAnswer
 from rusd.rpc.grpc.metadata import to_headers
+from rusd.rpc.grpc.status import unexpected_error
 from rusd.store.state.proposal import AnyRequest
 
 
@@ -29,15 +33,26 @@ class Injector(Protocol):
     clock: Clock
     timeline: Timeline
     logins: Logins
+    paused: PausedCalls
 
     @property
     def nursery(self) -> trio.Nursery:
         """The nursery for tasks that are cancelled when the server stops."""
 
-    def admit(
-        self, name: str, request: AnyRequest | bytes, call: Call | None = None
-    ) -> tuple[Entry, Effect | None]:
-        """Record an incoming call, and return its timeline entry and the faults to inject, if any."""
+    def record(self, name: str, request: AnyRequest | bytes, call: Call | None) -> Entry:
+        """Record an incoming call, and return its timeline entry."""
+
+    def record_unread(self, call: Call, error: StatusError) -> None:
+        """Record a call that failed without a readable request."""
+
+    def refusal(self, call: Call) -> StatusError | None:
+        """Return the error with which the server itself refuses ``call``, such as "no leader"."""
+
+    def refuse(self, entry: Entry, error: StatusError) -> None:
+        """Record that a call has failed before any fault could hit it."""
+
+    def take_faults(self, entry: Entry) -> Effect | None:
+        """Return the faults to inject into a call, if any.  This uses them up."""
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
         """Inject the delay and the error from ``effect``.
@@ -71,8 +86,29 @@ class Unary:
 
     def serve_inline(self, call: Call, request: AnyRequest) -> bytes | PendingAnswer | LongAnswer:
         """Serve a call directly in its connection's read callback, unless a fault hits it."""
-        entry, effect = self._injector.admit(self._name, request, call)
-        if effect is None and not self._lists_members(entry):
+        entry = self._injector.record(self._name, request, call)
+        if self._injector.paused.is_active:
+            return self._after_pause(entry, call, request)
+        return self._start(entry, self._admit(entry, call), call, request)
+
+    async def serve_task(self, call: Call, request: AnyRequest) -> bytes:
+        """Serve a call in its own task."""
+        entry = self._injector.record(self._name, request, call)
+        if self._injector.paused.is_active:
+            return await wait_for_answer(self._after_pause(entry, call, request))
+        return await self._begin(entry, self._admit(entry, call) or Effect(), call, request)()
+
+    def _admit(self, entry: Entry, call: Call) -> Effect | None:
+        """Return the faults to inject, or raise the error with which the server refuses the call."""
+        if error := self._injector.refusal(call):
+            self._injector.refuse(entry, error)
+            raise error
+        return self._injector.take_faults(entry)
+
+    def _start(
+        self, entry: Entry, effect: Effect | None, call: Call, request: AnyRequest
+    ) -> bytes | PendingAnswer | LongAnswer:
+        if effect is None and self._is_inline and not self._lists_members(entry):
             try:
                 return self._recorded(entry, self._handler(call, request))
             except StatusError as error:
@@ -80,10 +116,31 @@ class Unary:
                 raise
         return LongAnswer(partial(_send_late, self._begin(entry, effect or Effect(), call, request)))
 
-    async def serve_task(self, call: Call, request: AnyRequest) -> bytes:
-        """Serve a call in its own task."""
-        entry, effect = self._injector.admit(self._name, request, call)
-        return await self._begin(entry, effect or Effect(), call, request)()
+    # -- calls to a paused member
+
+    def _after_pause(self, entry: Entry, call: Call, request: AnyRequest) -> PendingAnswer:
+        answer = PendingAnswer()
+        self._injector.paused.add(entry, partial(self._resume, entry, call, request, answer))
+        return answer
+
+    def _resume(self, entry: Entry, call: Call, request: AnyRequest, answer: PendingAnswer) -> None:
+        """Serve a call after the pause, even if its client has given up, as etcd may."""
+        is_late = call.deadline is not None and call.deadline <= self._injector.clock.monotonic()
+        try:
+            effect = self._admit(entry, call)
+            if not (is_late or call.is_abandoned()):
+                response = self._start(entry, effect, call, request)
+                answer.settle(LongAnswer(partial(_send_late, partial(wait_for_answer, response))))
+            elif effect is not None and effect.held is not None:
+                self._begin(entry, effect, call, request)
+            elif self._name in QUEUEING:  # a client that has left must not get a lock
+                self._timeline.finish(entry)
+            else:
+                effect = effect and attrs.evolve(effect, unanswered=False)
+                response = self._start(entry, effect, detached(call), request)
+                self._injector.nursery.start_soon(_discard, response, name=f"abandoned {self._name}")
+        except Exception as error:
+            answer.fail(error.again() if isinstance(error, StatusError) else unexpected_error(error))
 
     # -- calls without a fault
 
@@ -290,6 +347,11 @@ async def _wait_for_held(held: HeldCall) -> bytes:
     except trio.Cancelled:
         held.client_left()
         raise
+
+
+async def _discard(response: bytes | PendingAnswer | LongAnswer) -> None:
+    with suppress(Exception):  # there is no client to notify, and the server must not crash
+        await wait_for_answer(response)
 
 
 async def _send_late(wait: Callable[[], Awaitable[bytes]], out: AnswerParts) -> None:

@@ -16,8 +16,9 @@ from rusd.control.handlers import Unary
 from rusd.control.hints import Hints
 from rusd.control.holds import Effect, EventHold, describe_failure, wait_settled
 from rusd.control.logins import Logins
-from rusd.control.methods import RANGE_STREAM, RENEWAL, WATCH
+from rusd.control.methods import METHODS, RANGE_STREAM, RENEWAL, WATCH
 from rusd.control.outages import CUT_OFF, Outages
+from rusd.control.pauses import PausedCalls
 from rusd.control.plans import Fault, Kind, PlannedFaults, effect_of
 from rusd.control.range_streams import FaultyRangeStream
 from rusd.control.renewals import RenewalStream
@@ -25,7 +26,7 @@ from rusd.control.selection import select
 from rusd.control.streams import FaultyStream, FaultyWatchStream, Handler, OpenStreams
 from rusd.control.timeline import Entry, Timeline
 from rusd.environment import Clock
-from rusd.rpc.grpc import Call, HandlerKind, Method, Requests, Responses
+from rusd.rpc.grpc import Call, CallFilter, HandlerKind, Method, Requests, Responses, StatusError
 from rusd.store.mvcc.requests import Request
 from rusd.store.state.proposal import AnyRequest
 
@@ -82,6 +83,8 @@ class Interceptor:
     logs: Sequence[CallLog]
     max_event_bytes: int
     is_isolated: Callable[[], bool]
+    paused: PausedCalls
+    _call_filter: CallFilter = attrs.Factory(CallFilter)
     _nursery: trio.Nursery | None = None
 
     @property
@@ -118,6 +121,30 @@ class Interceptor:
                 return lambda *ends: self._serve(FaultyStream(self, name, handler, *ends))
         return handler
 
+    def wrap_call_filter(self, call_filter: CallFilter) -> CallFilter:
+        """Take over ``call_filter``'s checks, which a connection makes before it has the request."""
+        self._call_filter, permissive = call_filter, CallFilter()
+        permissive.on_unread = self.record_unread
+        return permissive
+
+    def refusal(self, call: Call | None) -> StatusError | None:
+        """Return the error with which the server itself refuses ``call``, such as "no leader"."""
+        path = b"" if call is None else call.path.encode()
+        return self._call_filter.error_for(path, leaderless.requires_leader(call))
+
+    def refuse(self, entry: Entry, error: StatusError) -> None:
+        """Record that a call has failed before any fault could hit it."""
+        assert entry.call is not None
+        entry.call.is_refused = True
+        self.timeline.finish(entry, error)
+
+    def record_unread(self, call: Call, error: StatusError) -> None:
+        """Record a call that failed without a readable request, for example because that was too large."""
+        if (name := call.path.rpartition(".")[2]) in METHODS:
+            entry = self.record(name, b"", call)
+            entry.is_unread, entry.is_proxied = True, False
+            self.refuse(entry, error)
+
     def admit(
         self, name: str, request: AnyRequest | bytes, call: Call | None = None
     ) -> tuple[Entry, Effect | None]:
@@ -125,6 +152,11 @@ class Interceptor:
 
         The first matching fault of each kind (hold, delay, failure) applies.
         """
+        entry = self.record(name, request, call)
+        return entry, self.take_faults(entry)
+
+    def record(self, name: str, request: AnyRequest | bytes, call: Call | None) -> Entry:
+        """Record an incoming call, and return its timeline entry."""
         is_proxied = isinstance(request, bytes)  # only the proxy leaves requests undecoded
         if isinstance(request, Request):
             request = request.encoded  # SeenCall parses it into a message for the test
@@ -148,14 +180,17 @@ class Interceptor:
         seen.number = entry.number
         for log in self.logs:
             log.add(seen, size)
+        return entry
+
+    def take_faults(self, entry: Entry) -> Effect | None:
+        """Return the faults to inject into a call, if any.  This uses them up."""
         has_faults = self.outages.any_active
         for plans in self.plans:
             has_faults = has_faults or plans.has_faults
-        return entry, self._effect_on(entry, seen, origin) if has_faults else None
-
-    def _effect_on(self, entry: Entry, seen: SeenCall, origin: Origin) -> Effect | None:
+        if not has_faults or entry.call is None:
+            return None
         hits: dict[Kind, Fault] = {}
-        levels = self.outages.by_level(origin)
+        levels = self.outages.by_level(Origin(entry.client, entry.endpoint))
         for plans, outages in zip(self.plans, levels, strict=True):
             for outage in outages:  # outages go first, so that planned errors are saved for later calls
                 if outage.kind != CUT_OFF and (refusal := outage.refusal(entry)):
@@ -165,7 +200,7 @@ class Interceptor:
                 for each in outages
                 if each.hold is not None
             )
-            plans.take(seen, hits, next(silences, None))
+            plans.take(entry.call, hits, next(silences, None))
         entry.is_hindered = "hold" in hits or "delay" in hits or any(levels)
         return effect_of(entry, hits) if hits or any(levels) else None
 

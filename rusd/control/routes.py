@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import json
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
@@ -197,6 +198,7 @@ class Routes:
             lines = await trio.to_thread.run_sync(object_lines, entries, values, limiter=self._one_thread)
             return HttpResponse(200, [TEXT], in_parts(f"{line}\n" for line in lines))
         if path == "/timeline.txt":
-            return HttpResponse(200, [TEXT], in_parts(f"{line}\n" for line in as_lines(entries, values)))
+            text = chain(as_lines(entries, values), self._faults.describe_waiting())
+            return HttpResponse(200, [TEXT], in_parts(f"{line}\n" for line in text))
         texts = (json.dumps(as_json(entry, values), separators=(",", ":")) for entry in entries)
         return HttpResponse(200, [JSON], in_parts(json_array(texts)))

@@ -39,6 +39,9 @@ Handler = Callable[[Call, Requests, Responses], Awaitable[None]]
 _OVERHEAD_BYTES = 200
 """Approximate memory overhead per buffered response, so that many tiny responses also reach the limit."""
 
+_REQUEST_SECONDS = 0.25
+"""How long a refused stream stays open for its first request, so that the timeline can show that request."""
+
 _LAG_STEP_SECONDS = 0.01
 """The minimum interval between deliveries of delayed events, because each one scans all held responses."""
 
@@ -77,6 +80,7 @@ class FaultyStream:
         """Run the handler until it or :meth:`end` ends the stream."""
         try:
             with self._scope:
+                await self._check_refusal()
                 await self._handler(self._call, self, self)
         except* StatusError as errors:  # the proxy's handlers have nurseries
             first = leaves(errors)[0]
@@ -87,8 +91,18 @@ class FaultyStream:
                 self._timeline.finish(entry, self._error)
             if self._error is not None and not self._call.cancelled:
                 self.note_error(self._error)
+                if self._latest is None and not self._scope.cancel_called:
+                    self._injector.record_unread(self._call, self._error)
         if self._error is not None:
             raise self._error.again()
+
+    async def _check_refusal(self) -> None:
+        """Raise the error with which the server refuses this stream, if it does."""
+        if error := self._injector.refusal(self._call):
+            with trio.move_on_after(_REQUEST_SECONDS), suppress(EndOfRequests, StatusError):
+                self._latest = self._injector.record(self.name, await self._requests.receive(), self._call)
+                self._injector.refuse(self._latest, error)
+            raise error
 
     @property
     def entries(self) -> list[Entry]:
@@ -142,9 +156,15 @@ class FaultyStream:
 
         After any hold or delay has ended, return the message's timeline entry and its faults.
         """
-        entry, effect = self._injector.admit(self.name, request, self._call)
-        self._latest = entry
-        if effect is None:
+        entry = self._latest = self._injector.record(self.name, request, self._call)
+        if self._injector.paused.is_active:
+            self._injector.paused.add(entry, (resumed := trio.Event()).set)
+            try:
+                await resumed.wait()
+            except trio.Cancelled:
+                self._timeline.finish(entry)
+                raise
+        if (effect := self._injector.take_faults(entry)) is None:
             return entry, None
         if effect.held is not None:
             effect = await self._wait_resumed(effect.held, effect, request)

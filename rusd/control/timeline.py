@@ -50,7 +50,8 @@ class Timeline:
     ``len()`` and ``for`` work too.  The latest 10,000 entries are kept, or fewer if their messages exceed 64
     MiB in total.  It is safe to read from any thread.
 
-    A call that was held or delayed moves to the end when it continues, with a new number and time.
+    A call that was held, delayed or sent to a paused member moves to the end when it continues, with a new
+    number and time.
 
     Example:
         def test_show_what_the_program_does(etcd, client):
@@ -150,7 +151,8 @@ class Timeline:
         Returns:
             A dictionary for each entry, with the keys "number", "time", "kind" and "text".  Where they are
             set, it also has "client", "member", "method", "keys", "lease", "request", "outcome", "revision",
-            "error", "applied" and "faults".
+            "error", "stream_error", "applied" and "faults".  "stream_error" is the error that later ended the
+            stream of a successful watch or renewal.
         """
         from rusd.control.describing import as_json
 

@@ -123,6 +123,10 @@ class Hooks:
         handler: Callable[..., Any] = method.handler
         return handler
 
+    def wrap_call_filter(self, call_filter: Any) -> Any:
+        """Return the :class:`rusd.rpc.grpc.CallFilter` for client connections, by default ``call_filter``."""
+        return call_filter
+
     async def extend_listener(self, listener: Listener, url: Any, transport: Transport) -> Listener:
         """Return the listener for the server's first client URL.  ``listener`` is the one that the server has
         opened.  The default implementation returns it unchanged; override it to return a wrapper.

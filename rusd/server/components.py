@@ -523,7 +523,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
             poller=replication.poller,
             budget=context.budget,
             slots=slots,
-            call_filter=context.call_filter,
+            call_filter=environment.hooks.wrap_call_filter(context.call_filter),
             slow_calls=slow_calls,
             tls=inputs.security.clients if endpoint and endpoint.secure else None,
             plain=endpoint is None or endpoint.plain,

@@ -425,7 +425,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         :meth:`kill` and :meth:`restart` end the pause too.
 
         This simulates a frozen process.  All waiting writes are applied afterwards, even those whose clients
-        have given up.  etcd applies only some of those.
+        have given up.  etcd itself applies only some of those.  The timeline shows the calls while they wait.
 
         Args:
             index: The member's zero-based index.

@@ -75,7 +75,8 @@ class Faulty:
         the name from :meth:`address_for`, or "" for the server's own address.
 
         A stream counts as one call for each message that its client sends.  Calls that have failed are listed
-        too.  A cluster lists the calls to all its members.
+        too, as are those that wait at a paused member.  If the server couldn't read a request, for example
+        because it was too large, then ``request`` is empty.  A cluster lists the calls to all its members.
         """
         return self._faults.calls
 
@@ -784,6 +785,13 @@ class Faulty:
         Implementations import the API lazily, because few tests need it.
         """
         raise NotImplementedError
+
+    def _describe_waiting(self) -> list[str]:
+        """Say which clients are waiting for a paused member, for the report of a failed test."""
+        try:
+            return self._loop.call(self._faults.describe_waiting)
+        except RuntimeError:  # the test has stopped the server
+            return []
 
     def _refuse(self, what: str) -> NoReturn:
         """Report that a real etcd can't do ``what``.  The pytest plugin skips the test instead."""

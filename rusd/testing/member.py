@@ -107,6 +107,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     ) -> None:
         FaultyServer.__init__(self, loop, settings, shared_faults, is_isolated)
         Machine.__init__(self, settings.get("name", "default"), pause)
+        self.standstill.may_read = self._faults.paused.has_room
         self._cluster = cluster
         self._transport = transport
         self._restart_in_cluster = restart
@@ -451,7 +452,12 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     async def stop(self) -> None:
         if self.is_serving:
             self._faults.note_dropped_connections()
+        self._faults.paused.end(is_killed=True)
         await super().stop()
+
+    def set_paused(self, is_paused: bool) -> None:
+        super().set_paused(is_paused)
+        (self._faults.paused.begin if is_paused else self._faults.paused.end)()
 
     def start_soon(self, *, wiped: bool = False) -> None:
         """Start the server in the background.  Return immediately, even if it must wait for other members."""
@@ -499,6 +505,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         self._scope.cancel()
 
     def _after_end(self) -> None:
+        self._faults.paused.end(is_killed=True)
         if self._crashes.died_at:
             self._log.write(f"the server crashed at the crash point {self._crashes.died_at}")
             self.standstill.end()

@@ -433,7 +433,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     stash = stash_of(item.config)
     for server, since in stash[_running].items():
         if timeline := server.timeline.text(values=stash[_shows_values], last=SHOWN_LINES, since=since):
-            report.sections.append((f"Captured etcd timeline {call.when}", timeline))
+            text = "\n".join([timeline, *server._describe_waiting()])
+            report.sections.append((f"Captured etcd timeline {call.when}", text))
         log = server.log
         if server is stash.get(_shared, None):
             log = str(stash[_shared_log])

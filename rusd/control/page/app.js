@@ -88,6 +88,10 @@ function Page({ app }) {
       <span class="problem" role="alert">${source.problem}</span>
       ${source.hasStopped && html`<button onClick=${() => app.reconnect()}>Reconnect</button>`}
       <${ActiveFaults} app=${app} />
+      ${app.model.summary.waiting?.length > 0 && html`
+        <section class="failure note" aria-label="Waiting clients" tabindex="0">
+          ${app.model.summary.waiting.map((line) => html`<div>${line}</div>`)}
+        </section>`}
       ${(saved?.failure.location || saved?.failure.message) && html`
         <section class="failure note" aria-label="Failure" tabindex="0">
           <b>Failed${saved.failure.location && ` at ${saved.failure.location}`}</b>

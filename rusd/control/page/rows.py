@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from rusd.control.calls import KeyRange
-from rusd.control.describing import Style, describe_outcome, describe_request, quoted
+from rusd.control.describing import Style, describe_faults, describe_outcome, describe_request, quoted
 from rusd.control.entries import Entry
 from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.control.page.messages import brief_value, format_message
@@ -83,14 +83,14 @@ def _row(entry: Entry, values: bool) -> Json:
         "outcome": describe_outcome(entry)[:_MAX_TEXT],
         "error": entry.error and entry.error.message[:_MAX_TEXT],
         "revision": revision or max(entry.revisions, default=0),
-        "faults": list(entry.faults),
+        "faults": describe_faults(entry),
         "isFault": entry.is_fault,
         "pending": not entry.is_done,
         "proxied": entry.is_proxied,
     }
     if entry.kind == "event":
         fields |= _event_fields(entry)
-    elif entry.kind == "call":
+    elif entry.kind == "call" and not entry.is_unread:
         fields |= _call_fields(entry, revision)
     elif entry.kind == "lease":
         fields["leases"] = [f"{entry.lease:x}"]
@@ -145,7 +145,7 @@ def _call_fields(entry: Entry, revision: int) -> Json:
         "leases": [f"{lease:x}" for lease in leases[:_MAX_KEYS] if lease],
     }
     if call in QUEUEING:  # its key is written long before it gets a response
-        if entry.applied or not (entry.error and entry.faults):
+        if entry.applied or not (call.is_refused or entry.is_paused or (entry.error and entry.faults)):
             name = encode_key(call.request.name[:MAX_KEY_BYTES])
             fields["queues"] = [f"{name}/{lease}" for lease in fields["leases"]]
     elif response is not None and access.writes:

@@ -66,6 +66,7 @@ class State:
             "dropped": timeline.last_dropped,
             "cleared": timeline.last_cleared,
             "faults": faults,
+            "waiting": self.faults.describe_waiting(),
             "canRestart": self.has_power,
             "isDown": self.faults.must_stay_down,
             "members": [

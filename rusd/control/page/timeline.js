@@ -147,7 +147,7 @@ function Rows({ app, shown }) {
   useLayoutEffect(() => {
     const index = app.isFollowing ? -1 : shown.findIndex((entry) => entry.number >= anchor.current.number);
     scrollTo((index < 0 ? shown.length : index) * ROW_PX + (anchor.current.scrollTop % ROW_PX));
-  }, [shown, app.isFollowing, app.model.summary.faults.length]);
+  }, [shown, app.isFollowing, app.model.summary.faults.length, app.model.summary.waiting?.length]);
   useLayoutEffect(() => {
     const { scrollTop, clientHeight } = list.current;
     if (at >= 0) scrollTo(Math.min(Math.max(scrollTop, (at + 3) * ROW_PX - clientHeight), (at - 1) * ROW_PX));

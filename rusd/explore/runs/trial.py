@@ -335,7 +335,7 @@ class Trial:
                     _stop_lease_clock(context, steps.ledger, nursery)
                 if self._live and history.services:
                     nursery.start_soon(self._show_live, history, self._live, name="show the trace")
-                with trio.move_on_after(script.max_seconds) as limit:
+                with run_loop.limit.scope as limit:
                     await run_loop.run()
                 nursery.cancel_scope.cancel()
         for client in steps.clients:
@@ -349,7 +349,7 @@ class Trial:
         if budget.cancelled_caught:
             outcome = outcome.cut_off(judge.suspected)
         elif limit.cancelled_caught and judge.failure is None:
-            overrun = f"a run did not end within {script.max_seconds:g} s; more patience raises that limit"
+            overrun = f"a run made no progress for {script.max_seconds:g} s; more patience raises that limit"
             outcome = attrs.evolve(outcome, cutoff=Cutoff.RUN_LIMIT, overrun=overrun)
         return outcome, _run_of(steps.clients, [fault.kind.name for fault in history.faults])
 
@@ -370,7 +370,8 @@ class Trial:
         history = steps.history
         needs_order = not all(each.fault for each in self._plan.deviations)  # the kit doesn't schedule calls
         requiring_leader = [client.name for client in steps.clients if client.usage.requires_leader]
-        calls = () if needs_order else kit_calls(history, steps.server.faults.calls, requiring_leader)
+        admitted = [call for call in steps.server.faults.calls if not call.is_refused]
+        calls = () if needs_order else kit_calls(history, admitted, requiring_leader)
         return Appendix(errors_after_fault(history), calls, resumed_calls(history))
 
     async def _make_steps(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from rusd.rpc.grpc.call import Call
 from rusd.rpc.grpc.framing import is_compressed
 from rusd.rpc.grpc.metadata import Header, decode_binary, to_headers
 from rusd.rpc.grpc.quote import quote
@@ -62,9 +63,11 @@ class CallFilter:
 
     ``allowed_paths`` are the methods that may be called, or None for all.  The owner changes them while the
     server runs.  ``refusal`` creates the error for all other methods.
+
+    A test can set ``on_unread``, to learn of each call that fails before its handler gets it.
     """
 
-    __slots__ = ("allowed_paths", "has_leader", "refusal")
+    __slots__ = ("allowed_paths", "has_leader", "on_unread", "refusal")
 
     def __init__(
         self, has_leader: Callable[[], bool] = lambda: True, refusal: Callable[[], StatusError] = no_leader
@@ -72,6 +75,13 @@ class CallFilter:
         self.has_leader = has_leader
         self.allowed_paths: frozenset[bytes] | None = None
         self.refusal = refusal
+        self.on_unread: Callable[[Call, StatusError], None] | None = None
+
+    def error_for(self, path: bytes, needs_leader: bool) -> StatusError | None:
+        """Return the error with which the server must refuse a call now, if any."""
+        if needs_leader and not self.has_leader():
+            return no_leader()
+        return None if self.allowed_paths is None or path in self.allowed_paths else self.refusal()
 
 
 def wants_leader(headers: Sequence[Header]) -> bool:

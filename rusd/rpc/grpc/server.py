@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 
 from rusd.rpc.grpc.bounds import BOUNDS, Bounds
 from rusd.rpc.grpc.budget import CallLimit, Holdings
-from rusd.rpc.grpc.call import LongAnswer, PendingAnswer
+from rusd.rpc.grpc.call import Call, LongAnswer, PendingAnswer
 from rusd.rpc.grpc.deadlines import Deadlines
 from rusd.rpc.grpc.draining import Draining
 from rusd.rpc.grpc.feed import FeedCall
@@ -338,7 +338,7 @@ class ServerConnection:
         call_limit = self._call_limit
         if call_limit.open >= call_limit.limit and not call_limit.allows(len(self._calls)):
             error = StatusError(Code.RESOURCE_EXHAUSTED, _TOO_MANY_CALLS)
-            self._abort(stream_id, b"200" if is_grpc(content_type) else b"429", error, end_stream)
+            self._abort(stream_id, headers, b"200" if is_grpc(content_type) else b"429", error, end_stream)
             return
         block = self._blocks.get(content_type)
         if block is None or not self.http2.request_is_common:
@@ -350,10 +350,10 @@ class ServerConnection:
             try:
                 seconds = decode_timeout(fields[b"grpc-timeout"])
             except StatusError as malformed:
-                self._abort(stream_id, b"400", malformed, end_stream)
+                self._abort(stream_id, headers, b"400", malformed, end_stream)
                 return
             if seconds <= 0:
-                self._abort(stream_id, b"200", deadline_exceeded(), end_stream)
+                self._abort(stream_id, headers, b"200", deadline_exceeded(), end_stream)
                 return
             deadline = self._now() + seconds
         path = fields[b":path"]
@@ -364,12 +364,14 @@ class ServerConnection:
             or (allowed is not None and path not in allowed)
             or (method.open_ended and self._draining.started)
         ):
-            self._abort(stream_id, b"200", self._unavailable(path, method), end_stream, content_type)
+            self._abort(stream_id, headers, b"200", self._unavailable(path, method), end_stream, content_type)
             return
         encoding = fields.get(b"grpc-encoding", b"")
         if encoding:
             if not supported_encoding(encoding):
-                self._abort(stream_id, b"200", unsupported_encoding(encoding), end_stream, content_type)
+                self._abort(
+                    stream_id, headers, b"200", unsupported_encoding(encoding), end_stream, content_type
+                )
                 return
             if is_compressed(encoding):
                 block = response_block(content_type, encoding)
@@ -421,10 +423,10 @@ class ServerConnection:
             return True
         refused = refusal(headers)
         if refused is not None:
-            self._abort(stream_id, *refused, end_stream)
+            self._abort(stream_id, headers, *refused, end_stream)
             return True
         if wants_leader(headers) and not self._call_filter.has_leader():
-            self._abort(stream_id, b"200", no_leader(), end_stream, content_type)
+            self._abort(stream_id, headers, b"200", no_leader(), end_stream, content_type)
             return True
         return False
 
@@ -589,6 +591,9 @@ class ServerConnection:
         if not call.headers_sent:
             headers = [(b":status", b"200"), (b"content-type", reply_type(call.content_type)), *headers]
         call.failure = error.message
+        on_unread = self._call_filter.on_unread
+        if on_unread is not None and call.request is None and call.method.kind is not _STREAM:
+            on_unread(call, error)
         self._close(call, error.code)
         self._send_last(call.stream_id, headers)
         if not call.ended:
@@ -664,10 +669,19 @@ class ServerConnection:
         self._call_limit.open -= 1
         call.release()
 
-    def _abort(
-        self, stream_id: int, status: bytes, error: StatusError, ended: bool, content_type: bytes = GRPC
+    def _abort(  # noqa: PLR0917 - the request, and then the response
+        self,
+        stream_id: int,
+        request: list[Header],
+        status: bytes,
+        error: StatusError,
+        ended: bool,
+        content_type: bytes = GRPC,
     ) -> None:
         """Reject a request before a call object has been created for it."""
+        if (on_unread := self._call_filter.on_unread) is not None:
+            path = dict(request).get(b":path", b"").decode(errors="replace")
+            on_unread(Call(path, None, self.peer, None, request), error)
         headers = [(b":status", status), (b"content-type", reply_type(content_type))]
         self._send_last(stream_id, [*headers, *status_trailers(error)])
         if not ended:

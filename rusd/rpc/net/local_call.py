@@ -72,7 +72,7 @@ class LocalCalls:
         self.timer = Timer(clock, log)
         self.open_calls: dict[LocalCall, None] = {}
         self._registry = registry
-        self._call_filter = call_filter
+        self.call_filter = call_filter
         self._gradual = Gradual()
         self._nursery: trio.Nursery | None = None
         self._has_helpers = False
@@ -104,15 +104,12 @@ class LocalCalls:
         Raises :class:`StatusError` if the server can't accept the call right now.
         """
         nursery = self.require_nursery()
-        if headers and wants_leader(headers) and not self._call_filter.has_leader():
-            raise no_leader()
         name = path.encode()
         method = self._registry.methods.get(name)
         if method is None:
             raise self._registry.missing(name)
-        allowed = self._call_filter.allowed_paths
-        if allowed is not None and name not in allowed:
-            raise self._call_filter.refusal()
+        if error := self.call_filter.error_for(name, bool(headers) and wants_leader(headers)):
+            raise error
         if not self._has_helpers:  # started lazily, because most servers never get such a call
             self._has_helpers = True
             nursery.start_soon(self.timer.run, name="JSON call timeouts")
@@ -173,6 +170,7 @@ class LocalCall(Call):
         """If set, :meth:`hold` charges the client's connection, where many small amounts add up."""
         self._owner = owner
         self._began = 0.0
+        self._is_handled = method.kind is HandlerKind.STREAM
         self._error: StatusError | None = None
         self._pending: PendingAnswer | None = None
         self._responses: deque[Payload] = deque()
@@ -207,7 +205,8 @@ class LocalCall(Call):
             if not self.open:  # the memory budget ended the call
                 return
             self._began = self._owner.clock.monotonic()
-            if self.deadline is not None and self.deadline <= self._began:
+            self._is_handled = self.deadline is None or self.deadline > self._began
+            if not self._is_handled:
                 self._expire()
             elif self.method.kind is HandlerKind.TASK:
                 self._owner.start_task(self, self._run_task)
@@ -461,6 +460,9 @@ class LocalCall(Call):
         if self.open:
             self._error = error.again()  # without its traceback, which may refer to this call
             self.failure = error.message
+            on_unread = self._owner.call_filter.on_unread
+            if on_unread is not None and not self._is_handled:
+                on_unread(self, error)
             self._note_duration(0)
             self._end(error.code)
 

@@ -37,7 +37,7 @@ from rusd.control.faults import ControlHooks, Faults
 from rusd.control.methods import METHODS, RANGE_STREAM, WATCH, is_stream, path_of, response_type
 from rusd.control.server import NO_BACKUPS, Backup, Commands
 from rusd.environment import Environment, Listener
-from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
+from rusd.rpc.grpc import Call, CallFilter, Code, EndOfRequests, Registry, Requests, Responses, StatusError
 from rusd.rpc.net import (
     Client,
     ClientStream,
@@ -177,11 +177,12 @@ class Proxy:
         limits = _client_limits(config)
         registry = self.registry()
         registry.wrap_handlers(hooks.wrap_handler)
-        calls = InternalCalls(Server(registry, None, environment, log, limits, Flusher()), environment, log)
+        make_server = partial(Server, registry, call_filter=hooks.wrap_call_filter(CallFilter()))
+        calls = InternalCalls(make_server(None, environment, log, limits, Flusher()), environment, log)
         gateway = CleanPaths(GatewayOnDemand(calls, LongWork(), environment.threads, _JSON_VALUES))
         checked = BrowserChecks(gateway, hosts=config.host_whitelist, origins=config.cors, log=log)
         http = partial(self._route, checked if config.enable_grpc_gateway else self._relay_http)
-        server = Server(registry, http, environment, log, limits, Flusher())
+        server = make_server(http, environment, log, limits, Flusher())
         listener = await hooks.extend_listener(
             listener, Url("http", *listener.address), environment.transport
         )
