@@ -106,6 +106,23 @@ def test_cluster_by_the_other_name(etcd_cluster):
 
 
 @pytest.mark.full
+def test_a_failed_test_says_who_is_waiting_for_a_paused_member(project: Path) -> None:
+    test = """
+from etcdpb import rpc_pb2
+from tests.testing.clients import Client
+
+def test_hanging(etcd_cluster):
+    client = Client(etcd_cluster.address_for("worker").endpoints[1])
+    client.get(b"k")
+    etcd_cluster.pause(1)
+    put = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"k"), rpc_pb2.PutResponse)
+    etcd_cluster.wait_for_call("KV/Put")
+    assert put.done()
+"""
+    assert "worker is waiting for member1, which is paused: put k" in run(project, test).output
+
+
+@pytest.mark.full
 def test_a_shared_server_is_restored_and_released_after_each_test(project: Path) -> None:
     (project / "pytest.ini").write_text("[pytest]\netcd_restore = true\netcd_restore_exclude = own/")
     test = """

@@ -187,7 +187,29 @@ def test_a_call_whose_request_cannot_be_read_is_listed_with_its_error(worker, me
     assert (entry["request"], entry["error"], entry["client"]) == (method, error, "worker")
 
 
+def test_a_successful_watch_has_no_error_when_its_stream_ends(worker):
+    watch = rpc_pb2.WatchRequest(create_request={"key": b"a"}).SerializeToString()
+    next(stream := worker.channel.unary_stream("/etcdserverpb.Watch/Watch")(watch, timeout=SECONDS))
+    worker.cluster.break_watches("no leader")
+    entry, _ = worker.cluster.timeline.json(last=2)
+    assert (entry.get("error"), entry["stream_error"]) == (None, stream.details())
+
+
 # -- pauses
+
+
+@pytest.mark.full
+def test_the_page_shows_a_waiting_call_until_the_member_resumes(tab, worker):
+    tab.goto(worker.cluster.timeline_url)
+    worker.cluster.pause(0)
+    worker.put("a")
+    banner = tab.get_by_text("worker is waiting for the server, which is paused: put a")
+    row = tab.get_by_text("waits for the paused member")
+    banner.wait_for()
+    row.wait_for()
+    worker.cluster.resume(0)
+    banner.wait_for(state="detached")
+    row.wait_for(state="detached")
 
 
 def test_a_paused_member_says_who_is_waiting_for_what(worker):
@@ -207,7 +229,10 @@ def test_a_paused_member_says_who_is_waiting_for_what(worker):
         "worker is waiting for the server, which is paused: campaign boss; put a",
         "newcomer has tried to connect to the server, which is paused",
     ]
-    assert api_of(worker.cluster.timeline_url)("/timeline.txt")[1].splitlines()[-2:] == waiting(worker)
+    api = api_of(worker.cluster.timeline_url)
+    request = urllib.request.Request(f"{api.url}/timeline.txt", headers=api.headers)
+    with urllib.request.urlopen(request, timeout=SECONDS) as response:
+        assert response.read().decode().splitlines()[-2:] == waiting(worker)
     assert not put.done() and not second.done()
     worker.cluster.resume(0)
     put.result()
