@@ -33,7 +33,7 @@ MIN_CONNECT_SECONDS = 60.0
 MIN_STALL_SECONDS = 30.0
 """The minimum time allowed without progress."""
 WHOLE_RUN = 25.0
-"""How long a run may take, whatever it waits for.  Each planned fault or reordering adds ``GIVING_UP``."""
+"""How long a run may make no progress, whatever it waits for.  Each planned deviation adds ``GIVING_UP``."""
 MIN_RUN_SECONDS = 120.0
 """The minimum time allowed for a run."""
 MAX_CALLS = 2000

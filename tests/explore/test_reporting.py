@@ -26,7 +26,7 @@ from rusd.explore.rules.failure import Claim, Failure
 from rusd.explore.schedules.keys import label_of
 from rusd.explore.schedules.schedule import Plan
 from tests.explore.histories import HistoryBuilder
-from tests.explore.programs import follower, put, wait_forever
+from tests.explore.programs import follower, get, put, wait_forever
 from tests.explore.scripted import World
 from tests.explore.simulated import compute, connect, explore, now, result_of, signs, sleep
 
@@ -180,13 +180,29 @@ def test_the_limit_ends_a_run_that_waits_for_a_call_that_an_outage_has_discarded
 
 @pytest.mark.parametrize(("patience", "limit"), [(1, 120), (8, 200)])
 def test_a_run_that_reaches_its_limit_has_no_verdict(patience, limit):
-    def endless(address):
-        for number in itertools.count():
-            put(address, f"k{number}", "0")
+    def poller(address):
+        while not get(address, "done"):
             sleep(2)
 
-    with pytest.raises(ExploreError, match=f"did not end within {limit} s"):
-        result_of(endless, patience=patience)
+    def heartbeat(address):
+        for number in itertools.count():
+            put(address, "alive", number)
+            sleep(patience / 2)
+
+    with pytest.raises(ExploreError, match=f"made no progress for {limit} s"):
+        result_of(poller, services=[heartbeat], patience=patience)
+
+
+@pytest.mark.parametrize("prefix", ["", "explored"])
+@pytest.mark.parametrize("work", [lambda address, _: put(address, "k", "0"), get], ids=["write", "scan"])
+def test_progress_extends_the_limit_of_a_run(work, prefix):
+    def actor(address):
+        put(address, "explored", "0")
+        for number in range(40):
+            work(address, number)
+            sleep(3.5)
+
+    assert not result_of(actor, patience=4, prefix=prefix, faults=[], runs=1).findings
 
 
 @pytest.mark.parametrize("seconds", [0, 0.4, 2])

@@ -11,6 +11,7 @@ from rusd.explore.programs.functions import Ending
 from rusd.explore.runs.client import Client, Offer
 from rusd.explore.runs.lifecycle import Lifecycle
 from rusd.explore.runs.quiet import Quiet
+from rusd.explore.runs.run_limit import RunLimit
 from rusd.explore.runs.script import Observations, Script
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import actor_span
@@ -28,6 +29,7 @@ class EventCollector:
     def __init__(
         self, steps: Steps, script: Script, seen: Observations, lifecycle: Lifecycle, quiet: Quiet
     ) -> None:
+        self.limit = RunLimit(script)
         self._steps = steps
         self._script = script
         self._seen = seen
@@ -116,6 +118,11 @@ class EventCollector:
             step.reads |= {span(keys) for call in passed for keys in call.access.reads}
         if any(call.startswith("KV/") for call in passed):
             self._quiet.note_progress()
+        for call in (*passed, *(offer.held.call for offer in new)):
+            if any(each.incarnation.is_live and not each.is_service for each in self._steps.clients):
+                self.limit.note_call(client, call)  # also a service's, because an actor may wait for its work
+        if not client.is_service and any(call.access.writes for call in passed):
+            self.limit.note_progress()
         return new
 
     def _note_activity(self, client: Client, *, was_waiting: bool, is_late_call: bool) -> None:

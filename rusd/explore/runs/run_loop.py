@@ -64,6 +64,7 @@ class RunLoop:
         self._quiet = Quiet(host, [client.actor for client in clients], steps.server.faults.timeline)
         self._lifecycle = Lifecycle(steps, script, arrivals)
         self._collector = EventCollector(steps, script, self.seen, self._lifecycle, self._quiet)
+        self.limit = self._collector.limit
         self._wait_conditions = WaitConditions(
             steps, judge, script, self.seen, self._lifecycle, arrivals, self._quiet, self.injection_points
         )
@@ -227,6 +228,9 @@ class RunLoop:
             await self._steps.finish(self._step)
             if self._step.has_changed_keys:
                 self._quiet.note_progress()
+            is_work = self._step.has_changed_keys or self._step.move.kind is Kind.EVENT
+            if is_work and not self._step.client.is_service:  # a service's heartbeats never end
+                self.limit.note_progress()
         while (moves := await self._moves_now()) is None:
             await self._sample(is_lazy=self._is_watching and self._quiet.is_served)
             self._pass_renewals()

@@ -44,7 +44,7 @@ class Script:
 
     @property
     def max_seconds(self) -> float:
-        """How long the whole run may take, because it may wait for a call that never comes."""
+        """How long the run may go without progress, because it may wait for a call that never comes."""
         patience = self.limits.fault
         return max(WHOLE_RUN * patience, MIN_RUN_SECONDS) + GIVING_UP * patience * len(self.plan.deviations)
 

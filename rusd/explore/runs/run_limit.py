@@ -1,0 +1,35 @@
+"""Ends a run that has stopped making progress, whatever it waits for."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+
+import trio
+
+from rusd.control.calls import SeenCall
+from rusd.explore.runs.client import Client
+from rusd.explore.runs.script import Script
+
+
+class RunLimit:
+    """Cancels :attr:`scope` after ``script.max_seconds`` without progress."""
+
+    def __init__(self, script: Script) -> None:
+        self.scope = trio.move_on_at(trio.current_time() + script.max_seconds)
+        self._seconds = script.max_seconds
+        self._extensions_left = script.limits.steps  # because an actor can also poll with writes
+        self._calls: set[Hashable] = set()
+
+    def note_call(self, client: Client, call: SeenCall) -> None:
+        """Count a client's first call for some keys as progress.  Polls and heartbeats repeat their keys."""
+        signature = (client.name, call.access.reads, call.access.writes)
+        if signature not in self._calls:
+            self._calls.add(signature)
+            self.note_progress()
+
+    def note_progress(self) -> None:
+        """Extend the deadline.  A burst of calls within one second uses only one extension."""
+        deadline = trio.current_time() + self._seconds
+        if self._extensions_left and deadline > self.scope.deadline + 1:
+            self._extensions_left -= 1
+            self.scope.deadline = deadline
