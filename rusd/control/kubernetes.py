@@ -32,6 +32,11 @@ _STORED_AS = {
 _KIND_IS_SECRET = re.compile(rb"""kind["']?\s*:\s*["']?Secret\b|kind[\x46\x66]Secret""")
 """Matches JSON and YAML, or CBOR."""
 
+_MORE_THAN_REFERENCE = re.compile(
+    rb"""(?m)(\bdata|stringData)[\\"']*\s*:|^kind:\s*["']?Secret\b|kind[\x46\x66]Secret"""
+)
+"""Matches a field for secret data, a YAML document that is a Secret, or any Secret in CBOR."""
+
 _OWN_KEYS = (
     "masterleases/",
     "peerserverleases/",
@@ -142,7 +147,22 @@ def holds_secret(value: bytes) -> bool:
     """Return whether a stored value may be a Secret or contain one, in any of the API server's formats."""
     if value.startswith(PROTOBUF):
         return b"\x06Secret" in value[:20]
-    return b"Secret" in value and bool(_KIND_IS_SECRET.search(value))
+    if b"Secret" not in value or not _KIND_IS_SECRET.search(value):
+        return False
+    with suppress(ValueError, RecursionError):
+        return _json_holds_secret(json.loads(value))
+    return bool(_MORE_THAN_REFERENCE.search(value))
+
+
+def _json_holds_secret(part: object) -> bool:
+    """Search parsed JSON.  A reference such as ``{"kind": "Secret", "name": "tls"}`` is not a Secret."""
+    if isinstance(part, dict):
+        if part.get("kind") == "Secret" and part.keys() & {"metadata", "data", "stringData"}:
+            return True
+        part = list(part.values())
+    if isinstance(part, list):
+        return any(map(_json_holds_secret, part))
+    return isinstance(part, str) and holds_secret(part.encode(errors="replace"))  # an embedded manifest
 
 
 def is_background(key: str, written: Object | None) -> bool:

@@ -166,3 +166,22 @@ def test_a_secret_shows_no_values(server: Etcd, client: Client, secret: bytes) -
 def test_another_registry_keeps_the_usual_timeline(server: Etcd, client: Client) -> None:
     write(client, b"/registry/services/shop", 0, b'{"port": 80}')
     assert object_lines(server.timeline.entries()) == server.timeline.text().splitlines()
+
+
+REFERENCE = {"kind": "Secret", "name": "tls"}
+
+
+@pytest.mark.parametrize(
+    ("value", "is_shown"),
+    [
+        (as_json("Gateway", spec={"port": 1234, "refs": [REFERENCE]}), True),
+        (as_json("ConfigMap", data={"port": "1234"}, owner=REFERENCE), True),
+        (b"kind: Gateway\nmetadata: {}\nport: 1234\nrefs:\n- kind: Secret\n  name: tls", True),
+        (as_json("List", items=[REFERENCE, {"kind": "Secret", "stringData": {"pin": "1234"}}]), False),
+        (as_json("Bundle", manifests=["kind: Secret\ndata: {pin: 1234}"]), False),
+        (b"kind: Secret\nmetadata: {annotations: {pin: 1234}}", False),
+        (b'{"kind": "Secret", "data": {"pin": "1234', False),
+    ],
+)
+def test_a_reference_to_a_secret_is_shown_but_a_nested_secret_is_not(value: bytes, is_shown: bool) -> None:
+    assert ("1234" in show_value(value)) == is_shown
