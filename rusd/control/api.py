@@ -38,9 +38,9 @@ class ControlPort:
     """Serves the control API for the server or proxy that runs in :attr:`environment`.
 
     ``address`` is ``HOST:PORT``; the host defaults to the loopback interface.  If ``token`` is empty, a
-    random one is generated and logged.  ``hosts`` are the host names that requests may use, in addition to IP
-    addresses.  If ``frozen_time`` is true, leases age only when ``/advance`` is called.  ``points`` are the
-    server's crash points.
+    random one is generated, and logged if ``logs_token`` is true.  ``hosts`` are the host names that requests
+    may use, in addition to IP addresses.  If ``frozen_time`` is true, leases age only when ``/advance`` is
+    called.  ``points`` are the server's crash points.
 
     Raises :class:`ValueError` if ``address`` is malformed.
     """
@@ -55,6 +55,7 @@ class ControlPort:
         *,
         frozen_time: bool = False,
         points: CrashPoints | None = None,
+        logs_token: bool = True,
     ) -> None:
         self._points = points
         host, _, port = address.rpartition(":")
@@ -72,7 +73,7 @@ class ControlPort:
         )
         """The environment that the server must run in."""
         self.token = token or f"{environment.random.getrandbits(128):032x}"
-        self._logged = {} if token else {"token": self.token}
+        self._logged = {"token": self.token} if logs_token and not token else {}
         self.url = ""
         """The API's URL.  Empty until the API is listening."""
 
@@ -152,7 +153,7 @@ class ControlApi:
         if not isinstance(control, Routes | CommandRoutes):
             control = Routes(control.faults, control.data, commands_of(control))
         self._routes = control
-        self._guard = Guard(token, hosts, "the value of --control-token, or is printed in the log")
+        self._guard = Guard(token, hosts, "the value of --control-token, or is in the ready file or the log")
 
     async def __call__(self, request: HttpRequest) -> HttpResponse:
         """Check that a request is authorized, and route it."""

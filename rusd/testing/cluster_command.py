@@ -111,7 +111,8 @@ def _make_checked(
 ) -> ServedCluster:
     """Validate the command's arguments, and create the cluster.  ``members`` is the default size."""
     options.members = _checked_size(members if options.members is None else options.members)
-    return make_cluster(options, flags, control=options.control, token=options.control_token, streams=streams)
+    control, token, logs_token = options.control, options.control_token, not options.ready_file
+    return make_cluster(options, flags, control=control, token=token, logs_token=logs_token, streams=streams)
 
 
 def _checked_size(members: int) -> int:
@@ -128,7 +129,7 @@ def _prepare_for_demand(options: argparse.Namespace, flags: Sequence[str]) -> Ca
     defaults = vars(options) | {
         "control": _ANY_PORT,
         "control_token": "",
-        "ready_file": "",
+        "ready_file": "-",  # /start returns it
         "on_demand": False,
     }
 
@@ -151,7 +152,8 @@ def _prepare_for_demand(options: argparse.Namespace, flags: Sequence[str]) -> Ca
     environment = real_environment(log_sink=stderr)
     log = make_logger(environment.log_sink, environment.clock, level=settings.get("log_level", "info"))
     hosts = settings.get("host_whitelist", ())
-    port = ControlPort(options.control, options.control_token, hosts, environment, log)
+    logs_token = not options.ready_file
+    port = ControlPort(options.control, options.control_token, hosts, environment, log, logs_token=logs_token)
     return partial(serve_on_demand, port, make, stderr, options.ready_file, options.end_with_parent)
 
 
@@ -171,6 +173,7 @@ def make_cluster(
     *,
     control: str = "127.0.0.1:0",
     token: str = "",
+    logs_token: bool = True,
     client_port: int = 0,
     is_quiet: bool = False,
     streams: Mapping[str, LogSink] | None = None,
@@ -191,7 +194,8 @@ def make_cluster(
     settings |= {"frozen_time": is_frozen, "tls": options.tls, "auth": options.auth}
     level = "error" if is_quiet else settings.get("log_level", "info")
     log = make_logger(environment.log_sink, environment.clock, level=level)
-    port = ControlPort(control, token, settings.get("host_whitelist", ()), environment, log)
+    hosts = settings.get("host_whitelist", ())
+    port = ControlPort(control, token, hosts, environment, log, logs_token=logs_token)
     if etcd:
         from rusd.testing.real_member import find_unsupported
 

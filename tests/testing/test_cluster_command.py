@@ -184,3 +184,17 @@ def test_the_command_neither_imports_asyncio_nor_collects_its_modules():
         cli.main()
     """
     assert subprocess.check_output([sys.executable, "-c", program], timeout=DEADLINE) == b"False False\n"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("flag", ["--members=1", "--on-demand"])
+def test_the_log_has_no_token(tmp_path: Path, flag: str) -> None:
+    server = Running(tmp_path, "cluster", flag)
+    try:
+        ready = server.ready
+        if flag == "--on-demand":
+            ready = Api(ready["control_url"], ready["control_token"])("/start", {})[1]["result"]
+        eventually(lambda: ready["control_url"] in server.log_path.read_text(), "the URL is logged")
+        assert all(each["control_token"] not in server.log_path.read_text() for each in (server.ready, ready))
+    finally:
+        server.kill()
