@@ -102,7 +102,10 @@ def knows_owners() -> bool:
 def owner_of_port(port: int, pids: Mapping[int, int]) -> int | None:
     """Return the member whose process owns the local ``port``, or None.
 
-    ``pids`` maps each member to its process id.
+    ``pids`` maps each member to its process id.  Descendants count too, because a script may start etcd.
     """
-    owner = processes.owner_of_port(port, pids.values())
-    return next((member for member, pid in pids.items() if pid == owner), None)
+    members = {pid: member for member, pid in pids.items()}
+    if (owner := processes.owner_of_port(port, members)) is None:  # listing all processes is slow
+        members = {row.pid: member for member, pid in pids.items() for row in processes.list_under(pid)}
+        owner = processes.owner_of_port(port, members)
+    return None if owner is None else members[owner]

@@ -87,6 +87,7 @@ def test_the_process_behind_a_connection_is_found() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert owner_of_port(port, {3: 2**22 + 1, 7: os.getpid()}) == 7
+        assert owner_of_port(port, {3: 2**22 + 1, 5: os.getppid()}) == 5  # like a wrapper script
         assert owner_of_port(port, {3: 2**22 + 1}) is None
     assert owner_of_port(port, {7: os.getpid()}) is None
 
