@@ -6,6 +6,7 @@ import contextlib
 import functools
 import json
 import os
+import re
 import secrets
 import signal
 import subprocess
@@ -29,6 +30,9 @@ START_SECONDS = 30.0
 _STATUS_SECONDS = 2.0
 
 _KEPT_VARIABLES = ("ETCD_UNSUPPORTED_ARCH",)  # without it, etcd 3.4 refuses to run on arm64
+
+_NEEDS_FSYNC = re.compile(rb"etcd Version: 3\.(4\.(\d|1[0-5])\b|5\.0-(pre|alpha))")
+"""The versions that don't write their WAL at all with ``--unsafe-no-fsync`` (etcd's PRs 12751 and 12752)."""
 
 _NO_RESPONSE = (OSError, trio.BrokenResourceError, ValueError, KeyError)
 
@@ -81,7 +85,8 @@ class EtcdProcess(ServerProcess):
 
     def settings(self) -> dict[str, Any]:
         path = self.program.name
-        fast = {"unsafe_no_fsync": True} if _knows(path, "unsafe-no-fsync") else {}
+        may_skip_fsync = _knows(path, "unsafe-no-fsync") and not _NEEDS_FSYNC.search(_version(path).stdout)
+        fast = {"unsafe_no_fsync": True} if may_skip_fsync else {}
         settings = super().settings() | fast | self._settings
         if "log_level" in settings:  # the default logger of etcd 3.4 ignores the level
             settings.setdefault("logger", "zap")
@@ -204,13 +209,16 @@ class EtcdProcess(ServerProcess):
             return False
 
 
-@functools.cache
 def _knows(path: str, flag: str) -> bool:
     """Return whether the etcd at ``path`` accepts ``flag``, by trying it, because --help is incomplete."""
+    return UNKNOWN_FLAG.encode() not in _version(path, f"--{flag}=").stderr
+
+
+@functools.cache
+def _version(path: str, *flags: str) -> subprocess.CompletedProcess[bytes]:
     try:
-        done = subprocess.run(  # noqa: S603 - the caller chooses the program
-            [path, "--version", f"--{flag}="], capture_output=True, timeout=START_SECONDS, check=False
+        return subprocess.run(  # noqa: S603 - the caller chooses the program
+            [path, "--version", *flags], capture_output=True, timeout=START_SECONDS, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise rusd.StartError(f"cannot run {path}: {getattr(error, 'strerror', error)}") from error
-    return UNKNOWN_FLAG.encode() not in done.stderr

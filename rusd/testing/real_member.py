@@ -129,8 +129,10 @@ class RealMember(Member):
                         await self._start_process()
                     await self._monitor()
                     nursery.cancel_scope.cancel()
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        except BaseExceptionGroup as group:  # it also holds Cancelled if the cluster is being closed
+            if errors := group.subgroup(Exception):
+                raise errors.exceptions[0] from None
+            raise
         finally:
             self.is_serving = False
             with trio.CancelScope(shield=True):

@@ -12,9 +12,12 @@ from contextlib import contextmanager
 import grpc
 import psutil
 import pytest
+import trio
 
+from rusd import StartError
 from rusd.testing import Cluster, Etcd
 from rusd.testing.etcd_binary import VARIABLE, chosen_etcd
+from rusd.testing.etcd_process import EtcdProcess
 from rusd.testing.member_flags import read_settings
 from rusd.testing.ports import free_port
 from tests.support.tools import etcd_binary
@@ -185,3 +188,37 @@ def test_the_classes_warn_that_they_ignore_the_variable(kind, monkeypatch):
     monkeypatch.setenv(VARIABLE, "etcd")
     with pytest.warns(UserWarning, match="runs rusd although") as caught, kind():
         assert [each.filename for each in caught] == [__file__]
+
+
+@pytest.mark.parametrize(
+    ("version", "skips_fsync"),
+    [("3.4.10", False), ("3.4.15", False), ("3.4.16", True), ("3.5.0-alpha.0", False), ("3.5.0", True)],
+)
+def test_fsync_stays_on_if_etcd_would_otherwise_write_nothing(tmp_path, version, skips_fsync):
+    process = EtcdProcess(script(tmp_path / "etcd", f"echo etcd Version: {version}"))
+    process.__exit__()
+    assert ("--unsafe-no-fsync=true" in process.flags()) == skips_fsync
+
+
+@pytest.mark.full
+def test_a_failed_start_shows_the_log_of_etcd(tmp_path):
+    program = script(tmp_path / "etcd", "echo starting; echo; echo the cause; exit 1")
+    assert "the cause" in run("run", "true", **{VARIABLE: program}).stderr
+
+
+def test_a_member_that_fails_while_its_cluster_closes_does_not_crash_the_thread(tmp_path, monkeypatch):
+    crashes, polled = [], []
+
+    async def raft_status(process):
+        polled.append(process)
+        try:
+            if len(polled) == 1:
+                await trio.sleep_forever()
+        finally:
+            raise StartError("bad flag")
+
+    monkeypatch.setattr("threading.excepthook", crashes.append)
+    monkeypatch.setattr(EtcdProcess, "raft_status", raft_status)
+    with pytest.raises(StartError, match="bad flag"), Cluster(2, etcd_binary=script(tmp_path / "etcd", "")):
+        pass
+    assert not crashes

@@ -36,6 +36,7 @@ CHECK_SECONDS = 0.25
 """How often the supervisor checks for dead members."""
 
 RESPONSE_SECONDS = 10.0
+_LOG_LINES = 40
 
 
 class Link:
@@ -160,8 +161,10 @@ def _start_cluster(link: Link, options: argparse.Namespace) -> ServedCluster | N
             return None
         cluster.__enter__()
     except StartError as error:
-        reason = str(error) if options.verbose else str(error).partition("\n\n")[0]  # omit the log
-        link.send(error=f"the server can't start: {reason}")
+        reason, _, log = str(error).partition("\n\n")
+        if options.real_etcd:  # etcd names the cause only in its log
+            reason = "\n".join([reason, *log.splitlines()[-_LOG_LINES:]])
+        link.send(error=f"the server can't start: {error if options.verbose else reason}")
         return None
     gc.freeze()
     gc.enable()
