@@ -222,7 +222,7 @@ def test_the_effects_of_faults_are_no_entries(server, connect):
         leader = server.leader
     assert (len(server.timeline), server.timeline.last_number) == (before + 1, since + 1)
     (call,) = [entry for entry in server.timeline.json() if entry["kind"] == "call"]
-    assert (call["applied"], call["error"]) == (True, "connection dropped")
+    assert (call["applied"], call["stream_error"]) == (True, "connection dropped")
     effects = saved_data(server, f"since={since}")["effects"]
     assert [(each.get("client"), each["member"], each["request"]) for each in effects[:2]] == [
         ("worker", "member0", "the connection is dropped"),
