@@ -11,7 +11,9 @@ import (
 	"reflect"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -54,7 +56,7 @@ func (etcd *Etcd) savePage(test string, failed testing.TB) string {
 	values := etcd.showsValues() || os.Getenv("RUSD_TIMELINE_VALUES") == "1"
 	title := url.QueryEscape(fmt.Sprintf("%.500s", test))
 	route := fmt.Sprintf("timeline.html?title=%s&values=%t", title, values)
-	failure := url.Values{"location": {failureLocation()}}
+	failure := url.Values{"location": {failureLocation(failed)}}
 	if values && failed != nil {
 		failure.Set("failure", logOf(failed))
 	}
@@ -77,16 +79,46 @@ func (etcd *Etcd) savePage(test string, failed testing.TB) string {
 }
 
 // failureLocation returns the file and line of a Fatal or a panic, because a test's cleanups run on top of that call.
-func failureLocation() string {
+// Like go test, it skips the functions that have called t.Helper, except for a panic.
+func failureLocation(t testing.TB) (location string) {
 	callers := make([]uintptr, 256)
-	frames, isEnding := runtime.CallersFrames(callers[:runtime.Callers(0, callers)]), false
+	helpers, creators := helpersOf(reflect.ValueOf(t))
+	frames := runtime.CallersFrames(append(callers[:runtime.Callers(0, callers)], creators...))
+	isFatal, isPanic := false, false
 	for frame, more := frames.Next(); more; frame, more = frames.Next() {
-		isEnding = isEnding || frame.Function == "runtime.Goexit" || frame.Function == "runtime.gopanic"
-		if isEnding && strings.HasSuffix(frame.File, "_test.go") {
-			return fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
+		isFatal = isFatal || frame.Function == "runtime.Goexit"
+		isPanic = isPanic || frame.Function == "runtime.gopanic"
+		if (isFatal || isPanic) && strings.HasSuffix(frame.File, "_test.go") {
+			location = fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
+			if isPanic || !slices.Contains(helpers, frame.Function) {
+				break
+			}
 		}
 	}
-	return ""
+	return location
+}
+
+// helpersOf returns the functions that have called Helper in a test and its parents, and the stacks of their t.Run.
+// Package testing has no method for either.
+func helpersOf(t reflect.Value) (helpers []string, creators []uintptr) {
+	defer func() { recover() }() // t may be of another type
+	if wrapped := reflect.Indirect(t).FieldByName("TB"); wrapped.IsValid() {
+		return helpersOf(wrapped.Elem())
+	}
+	for t = reflect.Indirect(t); t.IsValid(); t = t.FieldByName("parent").Elem() {
+		field := func(name string) any {
+			return reflect.NewAt(t.FieldByName(name).Type(), t.FieldByName(name).Addr().UnsafePointer()).Interface()
+		}
+		lock, marked := field("mu").(sync.Locker), field("helperPCs").(*map[uintptr]struct{})
+		lock.Lock()
+		for caller := range *marked {
+			frame, _ := runtime.CallersFrames([]uintptr{caller}).Next()
+			helpers = append(helpers, frame.Function)
+		}
+		lock.Unlock()
+		creators = append(creators, *field("creator").(*[]uintptr)...)
+	}
+	return helpers, creators
 }
 
 // logOf returns the end of a test's log, for which package testing has no method. With -v, the log is not kept.

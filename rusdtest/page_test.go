@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -106,6 +107,36 @@ func TestThePageShowsTheFailure(t *testing.T) {
 		location, _, _ := strings.Cut(string(output[strings.Index(string(output), "page_test.go:"):]), ": ")
 		wantText(t, string(page), `"location":"`+location+`"`)
 		want(t, strings.Contains(string(page), "the private reason"), values == "1")
+	}
+}
+
+func failInHelper[T any](t testing.TB, reason T) {
+	t.Helper()
+	t.Fatal(reason)
+}
+
+func TestThePageNamesTheSameLineAsGoTest(t *testing.T) {
+	for name, fail := range map[string]func(*testing.T){
+		"helper":  func(t *testing.T) { rusdtest.Start(t); failInHelper(t, 1) },
+		"nested":  func(t *testing.T) { t.Helper(); rusdtest.Start(t); failInHelper(t, 1) },
+		"wrapped": func(t *testing.T) { rusdtest.Start(renamed{t, "other"}); failInHelper(t, 1) },
+		"subtest": func(t *testing.T) {
+			t.Helper()
+			t.Run("inner", func(t *testing.T) { t.Helper(); rusdtest.Start(t); failInHelper(t, 1) })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if os.Getenv("RUSDTEST_FAILS") != "" {
+				fail(t)
+				return
+			}
+			program := exec.Command(os.Args[0], "-test.v", "-test.run="+t.Name())
+			program.Env = append(os.Environ(), "RUSDTEST_FAILS=1", "RUSD_TIMELINE_DIR="+t.TempDir())
+			output, _ := program.CombinedOutput()
+			found := regexp.MustCompile(`(?s)(page_test.go:\d+): 1\n.*timeline page: (.*?)\n`).FindSubmatch(output)
+			page, _ := os.ReadFile(string(found[2]))
+			want(t, string(regexp.MustCompile(`page_test.go:\d+`).Find(page)), string(found[1]))
+		})
 	}
 }
 
