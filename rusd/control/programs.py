@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 
 import trio
@@ -14,8 +15,9 @@ from rusd.environment.network import NOT_POLLABLE
 class Programs:
     """The programs of the latest ``max_connections`` connections.
 
-    The system knows a connection's process only while it is open, and asking takes tens of milliseconds.  So
-    it is asked when the page needs the names, and before a fault that may end connections.
+    The system knows a connection's process only while it is open, and asking scans all sockets of the
+    machine, which can take hundreds of milliseconds.  So it is asked when a page needs the names.  It is also
+    asked before a fault that may end connections, but only if a page has been opened or may be saved.
     """
 
     def __init__(self, threads: Threads, max_connections: int = 5000) -> None:
@@ -23,17 +25,21 @@ class Programs:
         self._max_connections = max_connections
         self._names: dict[str, str] = {}  # "" if the system couldn't tell
         self._one_at_a_time = trio.Lock()
+        self._has_page = bool(os.environ.get("RUSD_TIMELINE_DIR"))
 
     async def names(self) -> dict[str, str]:
         """Map the ``host:port`` of open and remembered connections to names like ``patroni[4711]``."""
         from rusd.environment.system.clients import connected_programs
 
+        self._has_page = True
         async with self._one_at_a_time:
             self._remember(await self._threads.run(connected_programs))
         return {peer: name for peer, name in self._names.items() if name}
 
     async def identify(self, connections: Iterable[Connection]) -> None:
         """Find the programs of ``connections``, unless they are known, or their clients have names."""
+        if not self._has_page:
+            return
         sockets = (each for each in connections if not each.client and each.fileno() > NOT_POLLABLE)
         if unknown := [each.peer for each in sockets if each.peer not in self._names]:
             await self.names()

@@ -260,6 +260,7 @@ def test_a_filter_hides_empty_lanes_and_a_revoked_lease(tab, server, connect):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the programs")
 def test_a_process_has_one_lane_however_often_it_reconnects(tab, server, connect, tmp_path):
+    open_saved(tab, server, tmp_path, "")  # faults identify the programs only once a page is in use
     for _ in range(3):
         with Client(server.endpoint) as client:
             client.put(b"k", b"v")
