@@ -16,6 +16,8 @@ import (
 //   - "missed-nothing": the history was compacted, but the watches had missed nothing, so they just continue.
 //     Before that, call [Etcd.HoldEvents], change two keys, and wait for both events.
 //   - "renewed-lease": [Etcd.Advance] expired a lease that its client had renewed. Use [Etcd.ExpireLeases].
+//   - "forgotten-calls": [Etcd.Calls], [Etcd.CallsMatching] or [Etcd.WaitForCall] may have missed calls, because the
+//     server keeps only the latest 10,000. To keep more, set a variable such as RUSD_MAX_CALLS=100000.
 //
 // A hint never fails a test, so go test shows it only with -v, or if the test fails for another reason.
 func (etcd *Etcd) IgnoreHint(name string) {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from rusd.control.calls import CallLog, SeenCall
+from rusd.control.hints import FORGOTTEN_CALLS, TEXTS, Hints
 from rusd.control.holds import check_wait, describe_activity
 from rusd.control.methods import WATCH
 from rusd.control.selection import Selection
@@ -49,7 +50,7 @@ class _Arrivals:
 
 
 async def wait_for_call(
-    log: CallLog, timeline: Timeline, selection: Selection, count: int, timeout: float
+    log: CallLog, timeline: Timeline, hints: Hints, selection: Selection, *, count: int, timeout: float
 ) -> SeenCall:
     """Wait until ``count`` matching calls have arrived, and return the last one.
 
@@ -57,11 +58,14 @@ async def wait_for_call(
     """
     check_wait(timeout, count)
     arrivals = _Arrivals(log, selection, timeline.test_began)
+    if has_forgotten := selection.may_match_forgotten(log, timeline.test_began):
+        hints.give(FORGOTTEN_CALLS)
     if not await timeline.wait_until(lambda: arrivals.reach(count), timeout):
         arrived = f"only {len(arrivals.counted)} of {count} calls" if arrivals.counted else "no call"
         unfinished = " (a watch was requested, but not created)" if arrivals.without_watch else ""
         raise TimeoutError(
             f"{arrived} matched {selection} within {timeout:g} s{unfinished}{describe_activity(timeline)}"
+            + (f"\n{TEXTS[FORGOTTEN_CALLS]}" if has_forgotten else "")
         )
     # The test will check the calls' effects next, so wait for them to complete.
     calls = {id(call) for call in arrivals.counted[:count]}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import codecs
 import json
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Literal
@@ -12,13 +12,14 @@ from typing import Any, Literal
 from google.protobuf.message import DecodeError, Message
 
 from rusd.base.values import frozen
-from rusd.control.methods import RANGES, request_type
+from rusd.control.methods import METHODS, RANGES, request_type
 from rusd.store.mvcc.index import contains, prefix_end
 from rusd.store.mvcc.nesting import parse
 
 SHOWN_BYTES = 200
 
 _TO_THE_END = b"\0"
+_MAX_FORGOTTEN_RANGES = 100
 
 
 def show(data: bytes, max_bytes: int = SHOWN_BYTES) -> str:
@@ -130,6 +131,23 @@ class SeenCall(str):
         return self in RANGES
 
 
+class ForgottenCalls:
+    """A summary of evicted calls: the latest one's number, and key ranges that cover all their keys."""
+
+    def __init__(self) -> None:
+        self.last_number = 0
+        self.ranges: set[tuple[bytes, bytes]] = set()
+
+    def add(self, number: int, access: Access) -> None:
+        """Add a call.  If there are too many ranges, merge them into one, which also covers their gaps."""
+        self.last_number = number
+        for keys in access.reads + access.writes:
+            self.ranges.add((keys.key, keys.end))
+        if len(self.ranges) > _MAX_FORGOTTEN_RANGES:
+            ends = [end or key + b"\0" for key, end in self.ranges]
+            self.ranges = {(min(self.ranges)[0], _TO_THE_END if _TO_THE_END in ends else max(ends))}
+
+
 class CallLog:
     """A log of the most recent calls, limited to ``max_calls`` calls and ``max_bytes`` of request data."""
 
@@ -141,6 +159,8 @@ class CallLog:
         self._bytes = 0
         self.total = 0
         """The total number of calls ever added."""
+        self.forgotten: defaultdict[tuple[str, str, str], ForgottenCalls] = defaultdict(ForgottenCalls)
+        """The calls evicted since :meth:`clear`, by method, client and :attr:`Access.kind`."""
 
     @property
     def calls(self) -> list[SeenCall]:
@@ -158,13 +178,23 @@ class CallLog:
         self._sizes.append(size)
         self._bytes += size
         while len(self._calls) > self._max_calls or self._bytes > self._max_bytes:
+            self._summarize(self._calls[0])  # first, so that another thread can't miss the call
             self._calls.popleft()
             self._bytes -= self._sizes.popleft()
+
+    def _summarize(self, call: SeenCall) -> None:
+        if call in METHODS:
+            try:
+                access = call.access
+            except RecursionError:  # a deeply nested Txn must not fail the call that evicts it
+                access = Access("write", writes=(KeyRange.of_prefix(b""),))
+            self.forgotten[str(call), call.client, access.kind].add(call.number, access)
 
     def clear(self) -> None:
         """Forget all calls."""
         self._calls.clear()
         self._sizes.clear()
+        self.forgotten.clear()
         self._bytes = 0
 
 

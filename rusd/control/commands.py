@@ -113,7 +113,8 @@ _CALLS = (
     ),
     Command(
         "calls_matching",
-        "Return the selected past calls, oldest first.",
+        "Return the selected past calls, oldest first. The server keeps the latest 10,000 calls, or more if "
+        'its environment sets `RUSD_MAX_CALLS`. If older ones may match, it gives a "forgotten-calls" hint.',
         [_ANY_METHOD, *_CALL_FILTERS],
         Kind.CALLS,
         by="faults",
@@ -314,14 +315,14 @@ _DATA = (
 _HINTS = (
     Command(
         "take_hints",
-        "Return the hints about faults that may have tested nothing, keyed by name, and clear them.",
+        "Return the hints about why the test could pass despite a bug, keyed by name, and clear them.",
         result=Kind.TEXTS,
         by="faults.hints.take",
     ),
     Command(
         "ignore_hint",
         "Suppress a hint until `take_hints`, which the helpers call at the end of each test.",
-        [Argument("name", Kind.TEXT, '"no-watch", "missed-nothing" or "renewed-lease".')],
+        [Argument("name", Kind.TEXT, '"no-watch", "missed-nothing", "renewed-lease" or "forgotten-calls".')],
         by="faults.hints.ignore",
     ),
 )

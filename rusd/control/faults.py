@@ -10,6 +10,7 @@ these hooks uses its handlers and listeners directly, so there is no overhead.
 from __future__ import annotations
 
 import itertools
+import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -52,6 +53,16 @@ _ENDING_SECONDS = 1.0
 """How long to wait for a broken stream to close.  It usually takes one event loop iteration."""
 
 
+def _call_log(max_calls: int, max_bytes: int) -> CallLog:
+    """Return a log with these limits, or with proportionally higher ones if ``RUSD_MAX_CALLS`` is higher."""
+    wanted = os.environ.get("RUSD_MAX_CALLS") or "0"
+    if not wanted.isdecimal():
+        raise ValueError(f"RUSD_MAX_CALLS must be a whole number, such as 100000, not {wanted!r}")
+    if 0 < max_calls < int(wanted):
+        return CallLog(int(wanted), max_bytes * int(wanted) // max_calls)
+    return CallLog(max_calls, max_bytes)
+
+
 class Faults:
     """Injects faults into the calls of a server or a whole cluster, and records those calls.
 
@@ -89,7 +100,7 @@ class Faults:
         self._name = name
         self._is_member = shared is not None
         self._ids: Iterator[int] = itertools.count(1) if shared is None else shared._ids
-        self._log = CallLog(most_calls, most_call_bytes)
+        self._log = _call_log(most_calls, most_call_bytes)
         self._streams: OpenStreams = OpenStreams(shared._streams if shared else None)
         self.hints: hints.Hints = shared.hints if shared else hints.Hints(self.timeline, self._streams)
         """The hints about faults that may have tested nothing."""
@@ -150,8 +161,16 @@ class Faults:
         client: str | None = None,
         skip: int = 0,
     ) -> list[SeenCall]:
-        """Return the recorded calls that match the given filters."""
-        return self.select(method, key, prefix, client, skip).among(self.calls)
+        """Return the recorded calls that match the given filters, with a hint if some may be forgotten."""
+        return self.search_calls(self.select(method, key, prefix, client, skip))[0]
+
+    def search_calls(self, selection: Selection | None = None) -> tuple[list[SeenCall], bool]:
+        """Return the selected calls (by default all), and whether the test got a hint of forgotten ones."""
+        found = selection.among(self.calls) if selection else self.calls
+        has_forgotten = selection.may_match_forgotten(self._log) if selection else bool(self._log.forgotten)
+        if has_forgotten:
+            self.hints.give(hints.FORGOTTEN_CALLS)
+        return found, has_forgotten and not self.hints.is_ignored(hints.FORGOTTEN_CALLS)
 
     async def wait_for_call(
         self,
@@ -166,7 +185,9 @@ class Faults:
     ) -> SeenCall:
         """Wait until ``count`` matching calls have arrived, including past ones.  Return the last one."""
         selection = self.select(method, key, prefix, client, skip)
-        return await wait_for_call(self._log, self.timeline, selection, count, timeout)
+        return await wait_for_call(
+            self._log, self.timeline, self.hints, selection, count=count, timeout=timeout
+        )
 
     def watches(self, client: str | None = None) -> list[KeyRange]:
         """Return the key range of each open watch, optionally only for ``client``."""
@@ -225,7 +246,7 @@ class Faults:
         self.timeline.action(action, self._name, is_fault=is_fault)
 
     async def identify_clients(self) -> None:
-        """Find the programs of the open connections, before a fault makes them reconnect or exit."""
+        """Find the connections' programs if a page needs them, before a fault ends the connections."""
         await self.programs.identify(self._addresses.connections)
 
     def note_dropped_connections(self) -> None:

@@ -1,4 +1,4 @@
-"""Hints warn that an injected fault may have had no effect, so a buggy program could also pass the test.
+"""Hints warn that a buggy program could also pass the test, for example because a fault had no effect.
 
 A hint never fails a test.  pytest shows it in its summary, and the Go package logs it.
 """
@@ -16,6 +16,7 @@ from rusd.control.timeline import Timeline
 NO_WATCH = "no-watch"
 MISSED_NOTHING = "missed-nothing"
 RENEWED_LEASE = "renewed-lease"
+FORGOTTEN_CALLS = "forgotten-calls"
 
 TEXTS: Mapping[str, str] = {
     NO_WATCH: 'break_watches() found no watch to break. Call wait_for_call("Watch/Watch") first. '
@@ -24,6 +25,9 @@ TEXTS: Mapping[str, str] = {
     'during hold_events(), and then call break_watches("required revision has been compacted").',
     RENEWED_LEASE: "advance() expired a lease that its client had renewed. To expire only some leases, call "
     "expire_leases(). To check that renewals have stopped, wait for a short TTL to run out.",
+    FORGOTTEN_CALLS: "The server has forgotten older calls that may match what the test asked for. To keep "
+    "more, raise the environment variable RUSD_MAX_CALLS (default: 10000). If the older calls don't matter, "
+    "call clear_calls() before the step that you check.",
 }
 """The text of each hint, keyed by name."""
 
@@ -54,6 +58,10 @@ class Hints:
         """Suppress the hint ``name`` until the next :meth:`take`."""
         check_name(name)
         self._ignored.add(name)
+
+    def is_ignored(self, name: str) -> bool:
+        """Return whether the test has suppressed the hint ``name``."""
+        return name in self._ignored
 
     def take(self) -> dict[str, str]:
         """Return the collected hints as a mapping of name to text, and reset for the next test."""

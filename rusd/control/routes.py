@@ -135,7 +135,7 @@ class Routes:
             return await self._members[int(index)].respond(request, f"/{rest}")
         match request.method, path:
             case "GET", "/calls":
-                return HttpResponse(200, [JSON], encode_calls(self._faults.calls))
+                return HttpResponse(200, [JSON], encode_calls(self._faults.search_calls()[0]))
             case "GET", "/unmet":
                 everywhere = (self, *self._members)
                 return json_response([text for routes in everywhere for text in routes._unmet()])

@@ -10,7 +10,7 @@ import attrs
 
 from rusd.base.values import frozen
 from rusd.control.arguments import Text, WrongTypeError, checked_count, encoded
-from rusd.control.calls import KeyRange, SeenCall, show
+from rusd.control.calls import CallLog, KeyRange, SeenCall, show
 from rusd.control.methods import METHODS, RANGES, has_one_response
 
 _QUEUE_WRITES = ("Lock/Lock", "Lock/Unlock", "Election/Campaign", "Election/Proclaim", "Election/Resign")
@@ -53,6 +53,15 @@ class Selection:
     def among(self, calls: Iterable[SeenCall]) -> list[SeenCall]:
         """Return the matching ``calls``, without the first ``skip``."""
         return [call for call in calls if self.matches(call)][self.skip :]
+
+    def may_match_forgotten(self, log: CallLog, since: int = 0) -> bool:
+        """Return whether ``log`` may have evicted a matching call with a number above ``since``."""
+        return any(
+            self.keys is None or any(self.keys.overlaps(KeyRange(*each)) for each in calls.ranges.copy())
+            for (method, client, kind), calls in log.forgotten.copy().items()  # copies are thread-safe
+            if method in self.methods and self.client in (None, client) and calls.last_number > since
+            if self.method not in _KINDS or self.method == kind
+        )
 
     def without_streams(self, reason: str) -> Selection:
         """Return a copy with only single-response methods.  Raises :class:`ValueError` if there are none."""

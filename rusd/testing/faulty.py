@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial
@@ -14,6 +15,7 @@ import trio
 from rusd.config import Config
 from rusd.control import Control, Faults, SeenCall, Timeline
 from rusd.control.arguments import Text
+from rusd.control.hints import FORGOTTEN_CALLS, TEXTS
 from rusd.control.holds import WAIT_SECONDS
 from rusd.control.outages import Power
 from rusd.environment import RealClock
@@ -26,6 +28,7 @@ from rusd.testing.threads import EndingThreads
 if TYPE_CHECKING:
     from rusd.control.api import ControlPort
     from rusd.control.routes import Routes
+    from rusd.control.selection import Selection
     from rusd.control.watches import Watch
     from rusd.testing.proxy.grpc_proxy import ProxyControl
 
@@ -69,7 +72,8 @@ class Faulty:
     @property
     def calls(self) -> list[SeenCall]:
         """The calls that clients have made, in order, for example ``["KV/Put", "KV/Range"]``.  The latest
-        10,000 calls are kept, or fewer if their requests exceed 64 MiB in total.
+        10,000 calls are kept, or fewer if their requests exceed 64 MiB in total.  To keep more, set an
+        environment variable before the server starts: ``RUSD_MAX_CALLS=100000`` raises both limits tenfold.
 
         Each call is a ``str`` with two attributes.  ``request`` is etcd's protobuf message.  ``client`` is
         the name from :meth:`address_for`, or "" for the server's own address.
@@ -78,7 +82,7 @@ class Faulty:
         too, as are those that wait at a paused member.  If the server couldn't read a request, for example
         because it was too large, then ``request`` is empty.  A cluster lists the calls to all its members.
         """
-        return self._faults.calls
+        return self._search_calls()
 
     @property
     def timeline(self) -> Timeline:
@@ -182,7 +186,17 @@ class Faulty:
                 assert call == "KV/Put"
                 assert call.request.value == b"done"
         """
-        return self._faults.calls_matching(method, **_selected(key, prefix, client, skip))
+        return self._search_calls(self._faults.select(method, **_selected(key, prefix, client, skip)))
+
+    def _search_calls(self, selection: Selection | None = None) -> list[SeenCall]:
+        """Return the selected calls.  A hint is also a warning, because only the fixtures report hints."""
+        found, has_hint = self._faults.search_calls(selection)
+        if has_hint:
+            try:
+                warnings.warn(f"rusd hint {FORGOTTEN_CALLS}: {TEXTS[FORGOTTEN_CALLS]}", stacklevel=3)
+            except UserWarning as warning:  # a hint never fails a test, even with -W error
+                warnings.showwarning(warning, UserWarning, "rusd.testing", 0)
+        return found
 
     def watches(
         self, *, key: Text | None = None, prefix: Text | None = None, client: str | Address | None = None
@@ -736,7 +750,7 @@ class Faulty:
     def ignore_hint(self, name: str) -> None:
         """Suppress a hint for this test.
 
-        A hint says that a fault did not test what you meant, so that a program with a bug could pass too.
+        A hint says that a step did not test what you meant, so that a program with a bug could pass too.
         pytest shows one line for each kind in its summary.  A hint never fails a test.  These are the names:
 
         * "no-watch": :meth:`break_watches` found no watch.  Call :meth:`wait_for_call` first.
@@ -747,13 +761,16 @@ class Faulty:
           fault in the way.  Use :meth:`expire_leases` instead.  The server can't see that a client has
           stopped renewing, unless it closes its stream.  If it opens a stream for each renewal, the hint
           appears only if other leases end too.
+        * "forgotten-calls": :attr:`calls`, :meth:`calls_matching` or :meth:`wait_for_call` may have missed
+          calls that the server no longer keeps.  The first two also show a Python warning.  Raise
+          ``RUSD_MAX_CALLS``, or call :meth:`clear_calls` before the step that you check.
 
         To suppress a hint for more than one test, list it under ``etcd_ignore_hints`` in ``pytest.ini``.  The
         summary only includes hints from the fixtures' servers.  For a server of your own, call
         :meth:`take_hints`.
 
         Args:
-            name: One of the three names.
+            name: One of these names.
 
         Raises:
             ValueError: There is no such hint.

@@ -123,7 +123,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addini(
         "etcd_ignore_hints",
-        "hints to omit from the summary: no-watch, missed-nothing or renewed-lease",
+        "hints to omit from the summary: no-watch, missed-nothing, renewed-lease or forgotten-calls",
         type="args",
     )
     parser.addini("etcd_show_values", "the same as --etcd-show-values", type="bool", default=False)
@@ -236,6 +236,7 @@ class _Hints:
             try:
                 for name in self._ignored:
                     check_name(name)
+                    config.addinivalue_line("filterwarnings", f"ignore:rusd hint {name}")
             except ValueError as error:
                 raise pytest.UsageError(f"etcd_ignore_hints: {error}") from None
 
