@@ -87,7 +87,7 @@ def as_json(entry: Entry, values: bool = False) -> dict[str, Any]:
     if entry.kind == "event":
         keys = [KeyRange(event.kv.key) for event in entry.response.events]
     else:
-        keys = [] if call is None or entry.is_unread else [*call.access.reads, *call.access.writes]
+        keys = [] if call is None or entry.lacks_request else [*call.access.reads, *call.access.writes]
     fields = {
         "client": entry.client,
         "member": entry.member,
@@ -118,7 +118,7 @@ def describe_request(entry: Entry, values: bool = False, *, style: Style | None 
         return f"lease {entry.lease:x}{owner} ended" if entry.kind == "lease" else entry.text
     if entry.kind == "event":
         return _events(entry, style)
-    if entry.is_unread:
+    if entry.lacks_request:
         return str(entry.call)
     return _operation(entry.call, entry.call.request, style, 0)
 
@@ -180,7 +180,7 @@ def _actor(entry: Entry) -> str:
 
 
 def _happening(entry: Entry, values: bool) -> str:
-    if entry.kind == "call" and entry.call is not None and not entry.is_unread:
+    if entry.kind == "call" and entry.call is not None and not entry.lacks_request:
         # Show the method name that faults select by.
         request = _joined(" ", entry.call, _arguments(entry.call, entry.call.request, _plain(values), 0))
     else:

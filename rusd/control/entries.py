@@ -35,8 +35,8 @@ class Entry:
     * ``is_waiting``: whether the call is queued for a lock or election (which the proxy can't detect), or is
       waiting for its client to read more of a large streamed range
     * ``is_hindered``: whether the call was held or delayed, or arrived during an outage
-    * ``was_paused``, ``is_paused``: whether the call arrived at a paused member, and whether that pause lasts
-    * ``is_unread``: whether the call ended before the server could read its request, which is then empty
+    * ``was_paused``, ``is_paused``: whether the call arrived at a paused member, and if it is still paused
+    * ``lacks_request``: whether the call ended before the server could read its request, which is then empty
     * ``is_proxied``: whether the call goes through the proxy
     * ``cut_bytes``: the original size of a response that was too large to store in full, otherwise 0
     * ``parsed``: a cache for :attr:`response`, which is set only while the timeline page formats the entry
@@ -64,7 +64,7 @@ class Entry:
     is_hindered: bool = attrs.field(default=False, kw_only=True)
     was_paused: bool = attrs.field(default=False, kw_only=True)
     is_paused: bool = attrs.field(default=False, kw_only=True)
-    is_unread: bool = attrs.field(default=False, kw_only=True)
+    lacks_request: bool = attrs.field(default=False, kw_only=True)
     peer: str = attrs.field(default="", kw_only=True)
     agent: bytes | None = attrs.field(default=None, kw_only=True)
     keys: KeyRange | None = attrs.field(default=None, kw_only=True)

@@ -94,6 +94,8 @@ class Unary:
     async def serve_task(self, call: Call, request: AnyRequest) -> bytes:
         """Serve a call in its own task."""
         entry = self._injector.record(self._name, request, call)
+        if self._name in QUEUEING and call.on_cancelled is not None:  # giving up a place is a write
+            call.on_cancelled = partial(self._injector.paused.defer, call.on_cancelled)
         if self._injector.paused.is_active:
             return await wait_for_answer(self._after_pause(entry, call, request))
         return await self._begin(entry, self._admit(entry, call) or Effect(), call, request)()

@@ -142,7 +142,7 @@ class Interceptor:
         """Record a call that failed without a readable request, for example because that was too large."""
         if (name := call.path.rpartition(".")[2]) in METHODS:
             entry = self.record(name, b"", call)
-            entry.is_unread, entry.is_proxied = True, False
+            entry.lacks_request, entry.is_proxied = True, False
             self.refuse(entry, error)
 
     def admit(

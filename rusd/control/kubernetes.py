@@ -33,7 +33,7 @@ _KIND_IS_SECRET = re.compile(rb"""kind["']?\s*:\s*["']?Secret\b|kind[\x46\x66]Se
 """Matches JSON and YAML, or CBOR."""
 
 _MORE_THAN_REFERENCE = re.compile(
-    rb"""(?m)(\bdata|stringData)[\\"']*\s*:|^kind:\s*["']?Secret\b|kind[\x46\x66]Secret"""
+    rb"""(?im)(\bdata|stringData)[\\"']*\s*:|^kind:\s*["']?Secret\b|kind[\x46\x66]Secret"""
 )
 """Matches a field for secret data, a YAML document that is a Secret, or any Secret in CBOR."""
 
@@ -157,7 +157,7 @@ def holds_secret(value: bytes) -> bool:
 def _json_holds_secret(part: object) -> bool:
     """Search parsed JSON.  A reference such as ``{"kind": "Secret", "name": "tls"}`` is not a Secret."""
     if isinstance(part, dict):
-        if part.get("kind") == "Secret" and part.keys() & {"metadata", "data", "stringData"}:
+        if part.get("kind") == "Secret" and set(map(str.lower, part)) & {"metadata", "data", "stringdata"}:
             return True
         part = list(part.values())
     if isinstance(part, list):

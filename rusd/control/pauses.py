@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
+
+import trio
 
 from rusd.control.calls import show
 from rusd.control.timeline import Entry, Timeline
@@ -26,47 +28,83 @@ class PausedCalls:
         max_calls: int = 5000,
         max_bytes: int = 32 << 20,
     ) -> None:
-        self.is_active = False
+        self._is_paused = False
+        self._draining = trio.CancelScope()
         self._member = member
         self._timeline = timeline
         self._count_connections = count_connections
         self._max_calls = max_calls
         self._max_bytes = max_bytes
-        self._calls: dict[Entry, Callable[[], None]] = {}
+        self._queue: deque[tuple[Entry | None, Callable[[], None]]] = deque()
         self._bytes = 0
         self._connections_before: Counter[str] = Counter()
 
+    @property
+    def is_active(self) -> bool:
+        """Whether a new call must wait, for the end of the pause or for the calls that are ahead of it."""
+        return self._is_paused or bool(self._queue)
+
     def has_room(self) -> bool:
         """Return whether the member is paused, and can take another call."""
-        return self.is_active and len(self._calls) < self._max_calls and self._bytes < self._max_bytes
+        return self._is_paused and len(self._queue) < self._max_calls and self._bytes < self._max_bytes
 
     def begin(self) -> None:
         """Make new calls wait."""
-        if not self.is_active:
-            self.is_active, self._connections_before = True, self._count_connections()
+        if not self._is_paused:
+            self._is_paused, self._connections_before = True, self._count_connections()
+            self._draining.cancel()
 
     def add(self, entry: Entry, resume: Callable[[], None]) -> None:
         """Keep a call until the pause ends, and then call ``resume``, which must not raise."""
-        entry.is_paused = entry.was_paused = entry.is_hindered = True
-        self._calls[entry] = resume
+        entry.is_paused = entry.was_paused = entry.is_hindered = self._is_paused
+        self._queue.append((entry, resume))
         self._bytes += entry.size
 
-    def end(self, *, is_killed: bool = False) -> None:
-        """Resume the calls in the order of their arrival, or drop them if the member is killed."""
-        calls, self._calls, self._bytes, self.is_active = self._calls, {}, 0, False
-        for entry, resume in calls.items():
-            entry.is_paused = entry.is_hindered = False
-            if is_killed:
-                self._timeline.finish(entry)
-            elif not entry.is_done:
-                self._timeline.add(entry)
+    def defer(self, action: Callable[[], None]) -> None:
+        """Run ``action`` after the pause, or now if there is none."""
+        if self.is_active:
+            self._queue.append((None, action))
+        else:
+            action()
+
+    def end(self, nursery: trio.Nursery) -> None:
+        """Start a task that resumes the calls in the order of their arrival."""
+        if self._is_paused:
+            self._is_paused, self._draining = False, trio.CancelScope()
+            for entry in self._entries():
+                entry.is_paused = entry.is_hindered = False
+            nursery.start_soon(self._drain, self._draining, name="resume paused calls")
+
+    def drop(self) -> None:
+        """End the pause and its calls, because the member is killed."""
+        for entry in self._entries():
+            entry.is_paused = False
+            self._timeline.finish(entry)
+        self._queue.clear()
+        self._is_paused, self._bytes = False, 0
+
+    def _entries(self) -> list[Entry]:
+        return [entry for entry, _ in self._queue if entry is not None]
+
+    async def _drain(self, scope: trio.CancelScope) -> None:
+        with scope:
+            await _let_tasks_run()  # a write would be lost on a peer's connection that has timed out
+            while self._queue and not scope.cancel_called:
+                entry, resume = self._queue.popleft()
+                if entry is not None:
+                    self._bytes -= entry.size
+                    if entry.was_paused and not entry.is_done:
+                        self._timeline.add(entry)
                 resume()
+                # A put must not overtake a watch request.  Newer calls don't wait, so that the queue ends.
+                if entry is not None and entry.was_paused:
+                    await _let_tasks_run()
 
     def describe(self, watches: Iterable[Entry]) -> Iterator[str]:
         """Yield a line for each waiting client.  Its calls or ``watches`` may be older than the pause."""
         from rusd.control.describing import describe_request
 
-        if not self.is_active:
+        if not self._is_paused:
             return
         where = f"{self._member or 'the server'}, which is paused"
         unfinished = [each for each in self._timeline if not (each.is_done or each.gave_up)]
@@ -81,8 +119,14 @@ class PausedCalls:
             yield f"{_name(client)} is waiting for {where}: {'; '.join(calls)}"
         # With TLS or gRPC, a new connection carries no call until the server has responded.
         connected = self._count_connections() - self._connections_before
-        for client in sorted(connected.keys() - {each.client for each in self._calls}):
+        for client in sorted(connected.keys() - {each.client for each in self._entries()}):
             yield f"{_name(client)} has tried to connect to {where}"
+
+
+async def _let_tasks_run() -> None:
+    """Yield for long enough that a message can pass through a few tasks."""
+    for _ in range(8):
+        await trio.lowlevel.checkpoint()
 
 
 def _name(client: str) -> str:

@@ -39,7 +39,7 @@ Handler = Callable[[Call, Requests, Responses], Awaitable[None]]
 _OVERHEAD_BYTES = 200
 """Approximate memory overhead per buffered response, so that many tiny responses also reach the limit."""
 
-_REQUEST_SECONDS = 0.25
+_REQUEST_SECONDS = 0.1
 """How long a refused stream stays open for its first request, so that the timeline can show that request."""
 
 _LAG_STEP_SECONDS = 0.01
@@ -99,9 +99,12 @@ class FaultyStream:
     async def _check_refusal(self) -> None:
         """Raise the error with which the server refuses this stream, if it does."""
         if error := self._injector.refusal(self._call):
-            with trio.move_on_after(_REQUEST_SECONDS), suppress(EndOfRequests, StatusError):
-                self._latest = self._injector.record(self.name, await self._requests.receive(), self._call)
-                self._injector.refuse(self._latest, error)
+            seconds_left = (self._call.deadline or math.inf) - self._injector.clock.monotonic()
+            seconds = max(0.0, min(_REQUEST_SECONDS, seconds_left / 4))
+            with trio.move_on_after(seconds) as limit, suppress(EndOfRequests, StatusError):
+                request = await self._requests.receive()
+                limit.deadline = math.inf
+                self._injector.refuse(await self._record_request(request), error)
             raise error
 
     @property
@@ -151,11 +154,8 @@ class FaultyStream:
             pass
         return request
 
-    async def _admit(self, request: Any) -> tuple[Entry, Effect | None]:
-        """Record a client's message, and inject faults into it.
-
-        After any hold or delay has ended, return the message's timeline entry and its faults.
-        """
+    async def _record_request(self, request: Any) -> Entry:
+        """Add a client's message to the timeline, and wait while the member is paused."""
         entry = self._latest = self._injector.record(self.name, request, self._call)
         if self._injector.paused.is_active:
             self._injector.paused.add(entry, (resumed := trio.Event()).set)
@@ -164,6 +164,14 @@ class FaultyStream:
             except trio.Cancelled:
                 self._timeline.finish(entry)
                 raise
+        return entry
+
+    async def _admit(self, request: Any) -> tuple[Entry, Effect | None]:
+        """Record a client's message, and inject faults into it.
+
+        After any hold or delay has ended, return the message's timeline entry and its faults.
+        """
+        entry = await self._record_request(request)
         if (effect := self._injector.take_faults(entry)) is None:
             return entry, None
         if effect.held is not None:

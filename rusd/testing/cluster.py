@@ -424,7 +424,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         During the pause, the member's methods such as :meth:`Member.get` raise :class:`RuntimeError`.
         :meth:`kill` and :meth:`restart` end the pause too.
 
-        This simulates a frozen process.  All waiting writes are applied afterwards, even those whose clients
+        This simulates a frozen process.  All waiting writes are served afterwards, even those whose clients
         have given up.  etcd itself applies only some of those.  The timeline shows the calls while they wait.
 
         Args:

@@ -452,12 +452,15 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     async def stop(self) -> None:
         if self.is_serving:
             self._faults.note_dropped_connections()
-        self._faults.paused.end(is_killed=True)
+        self._faults.paused.drop()
         await super().stop()
 
     def set_paused(self, is_paused: bool) -> None:
         super().set_paused(is_paused)
-        (self._faults.paused.begin if is_paused else self._faults.paused.end)()
+        if is_paused:
+            self._faults.paused.begin()
+        else:
+            self._faults.paused.end(self._loop.nursery)
 
     def start_soon(self, *, wiped: bool = False) -> None:
         """Start the server in the background.  Return immediately, even if it must wait for other members."""
@@ -501,11 +504,12 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """Block all further output to clients, and stop the server."""
         self._faults.note(f"{self.name} crashes at {self._crashes.died_at}")
         self._faults.note_dropped_connections()
+        self._faults.paused.drop()
         self.standstill.begin()
         self._scope.cancel()
 
     def _after_end(self) -> None:
-        self._faults.paused.end(is_killed=True)
+        self._faults.paused.drop()
         if self._crashes.died_at:
             self._log.write(f"the server crashed at the crash point {self._crashes.died_at}")
             self.standstill.end()

@@ -110,7 +110,7 @@ def play_faults_of_members(worker, cluster):
     patient.result()
     eventually(lambda: abandoned.is_done, "the abandoned put is applied")
     cluster.cut(index)
-    eventually(lambda: not any(map(cluster[index].follows, cluster)), "the member misses its leader")
+    eventually(lambda: not any(map(cluster[index].follows, cluster)), "the member has lost its leader")
     worker.put("cut", metadata=NEEDS_LEADER).exception()
     cluster.heal()
     cluster.pause(index)
@@ -250,6 +250,44 @@ def test_abandoned_writes_are_applied_in_order_but_an_abandoned_campaign_is_not(
     worker.cluster.resume(0)
     eventually(lambda: all(each.is_done for each in worker.entries), "all calls end")
     assert [each.revision for each in worker.entries[1:]] == [0, *range(3, 13)]
+
+
+def test_a_put_does_not_overtake_a_watch_request_during_a_pause(worker):
+    worker.cluster.pause(0)
+    watch = rpc_pb2.WatchRequest(create_request={"key": b"a"}).SerializeToString()
+    stream = worker.channel.unary_stream("/etcdserverpb.Watch/Watch")(watch, timeout=SECONDS)
+    eventually(lambda: "Watch/Watch" in worker.cluster.calls, "the watch request arrives")
+    worker.put("a")
+    worker.cluster.resume(0)
+    assert rpc_pb2.WatchResponse.FromString(next(stream)).header.revision == 2
+    assert rpc_pb2.WatchResponse.FromString(next(stream)).events
+
+
+def test_a_candidate_that_gives_up_during_a_pause_loses_its_key_only_afterwards(worker):
+    request = v3election_pb2.CampaignRequest(name=b"boss")
+    worker.begin("/v3electionpb.Election/Campaign", request).result()
+    second = worker.begin("/v3electionpb.Election/Campaign", request)
+    eventually(lambda: worker.entries[-1].is_waiting, "the second candidate has its key")
+    store = worker.cluster[0].components.context.machine.store
+    revision = store.current_revision
+    worker.cluster.pause(0)
+    worker.give_up(second)
+    assert (waiting(worker), store.current_revision) == ([], revision)
+    worker.cluster.resume(0)
+    eventually(lambda: store.current_revision == revision + 1, "its key is deleted")
+
+
+@pytest.mark.full
+def test_a_write_survives_a_pause_that_outlasts_the_members_connections():
+    with working(3) as worker:
+        cluster = worker.cluster
+        cluster.pause(worker.index)
+        put = worker.put("a")
+        eventually(
+            lambda: "became inactive" in cluster[cluster.leader].log, "the leader drops the connection"
+        )
+        cluster.resume(worker.index)
+        assert put.result()
 
 
 def test_a_call_that_dies_with_a_paused_member_uses_up_no_fault(worker):

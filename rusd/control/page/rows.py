@@ -90,7 +90,7 @@ def _row(entry: Entry, values: bool) -> Json:
     }
     if entry.kind == "event":
         fields |= _event_fields(entry)
-    elif entry.kind == "call" and not entry.is_unread:
+    elif entry.kind == "call" and not entry.lacks_request:
         fields |= _call_fields(entry, revision)
     elif entry.kind == "lease":
         fields["leases"] = [f"{entry.lease:x}"]
