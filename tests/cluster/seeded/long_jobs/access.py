@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import attrs
 from google.protobuf.message import Message
 
@@ -15,6 +17,8 @@ OLD_REVISION = "etcdserver: revision of auth store is old"
 Identity = tuple[str, int]
 """A user's name, and the auth revision at which the user's member accepted the request."""
 
+Ranges = dict[tuple[bytes, bytes], int]
+
 Need = tuple[int, bytes, bytes]
 """A type of permission, a key and a range end."""
 
@@ -26,7 +30,7 @@ class Access:
     enabled: bool = False
     revision: int = 1
     users: dict[str, frozenset[str]] = attrs.Factory(dict)
-    roles: dict[str, dict[tuple[bytes, bytes], int]] = attrs.Factory(dict)
+    roles: dict[str, Ranges] = attrs.Factory(dict)
 
     def is_admin(self, user: str) -> bool:
         return not self.enabled or "root" in self.users.get(user, ())
@@ -93,11 +97,17 @@ class Access:
         return Access(enabled, self.revision + 1, users, roles)
 
 
-def access_of(state: Message) -> Access:
+def ranges_of(permissions: Iterable[Message], expected: Ranges) -> Ranges:
+    """Convert a role's permissions.  If a range is listed twice, as etcd may do, prefer the expected type."""
+    listed = [((each.key, each.range_end), each.permType) for each in permissions]
+    return dict(listed) | dict(each for each in listed if each in expected.items())
+
+
+def access_of(state: Message, expected: Access) -> Access:
     """Convert a member's ``AuthState``."""
     users = {user.name.decode(): frozenset(user.roles) for user in state.users}
     roles = {
-        role.name.decode(): {(each.key, each.range_end): each.permType for each in role.keyPermission}
+        role.name.decode(): ranges_of(role.keyPermission, expected.roles.get(role.name.decode(), {}))
         for role in state.roles
     }
     return Access(state.enabled, state.revision, users, roles)

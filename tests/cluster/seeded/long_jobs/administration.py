@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from etcdpb import auth_pb2, rpc_pb2, v3election_pb2
 from rusd.rpc.grpc import StatusError
+from tests.cluster.seeded.long_jobs.access import ranges_of
 from tests.cluster.seeded.long_jobs.connection import Connection, Writer
 from tests.cluster.seeded.long_jobs.model import COMPACTED, NO_SPACE
 from tests.cluster.seeded.long_jobs.oracle import Oracle, brief
@@ -65,8 +66,8 @@ class AdminJobs:
         its_roles = await self._ask_auth(connection, rpc_pb2.AuthUserGetRequest(name=user))
         granted = await self._ask_auth(connection, rpc_pb2.AuthRoleGetRequest(role=role))
         status = await self._ask_auth(connection, rpc_pb2.AuthStatusRequest())
-        ranges = granted and {(each.key, each.range_end): each.permType for each in granted.perm}
         states = [each.access for each in self._model.positions_from(first)]
+        ranges = granted and ranges_of(granted.perm, states[-1].roles.get(role, {}))
         for what, got, possible in (
             ("the users", list(users.users), [sorted(each.users) for each in states]),
             ("the roles", list(roles.roles), [sorted(each.roles) for each in states]),

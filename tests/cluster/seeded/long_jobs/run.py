@@ -297,7 +297,8 @@ class _Run:
             for machine in healthy:
                 yield from self._background_jobs(machine, index, compacted)
 
-        await self._wait_for(unfinished, clients)
+        # Under full load, a member keeps its backlog, so each of a job's 24 calls can take seconds.
+        await self._wait_for(unfinished, clients, MAX_STEPS * (3 if self._plan.is_saturated else 1))
 
     async def _wait_for_job(self, job: str, clients: Clients) -> None:
         """Wait until each client that runs ``job`` has finished a run that it began after this call."""
