@@ -315,6 +315,12 @@ class _Run:
             await world.root.call(machine, "Lease/LeaseGrant", grant)
             return True
 
+        if len(world.members) > 2:  # this leader proposes a revocation that can't be committed
+            victim = world.random.choice(world.members)
+            await world.eventually(f"{victim.name} leads", partial(lead_and_grant, victim))
+            await trio.sleep(grant.TTL - 0.1)
+            async with self._faults.inject("partition", victim):
+                await trio.sleep(1.5)
         for machine in world.members:
             await world.eventually(f"{machine.name} leads", partial(lead_and_grant, machine))
             await self._wait_for(self._short_leases, clients)
