@@ -97,19 +97,19 @@ class Access:
         return Access(enabled, self.revision + 1, users, roles)
 
 
-def ranges_of(permissions: Iterable[Message], expected: Ranges) -> Ranges:
-    """Convert a role's permissions.  If a range is listed twice, as etcd may do, prefer the expected type."""
-    listed = [((each.key, each.range_end), each.permType) for each in permissions]
-    return dict(listed) | dict(each for each in listed if each in expected.items())
+def ranges_of(permissions: Iterable[Message]) -> Ranges:
+    """Convert a role's permissions.  A range may be listed twice, as in etcd, and then has both types."""
+    ranges: Ranges = {}
+    for each in permissions:
+        if ranges.setdefault((each.key, each.range_end), each.permType) != each.permType:
+            ranges[each.key, each.range_end] = READWRITE
+    return ranges
 
 
-def access_of(state: Message, expected: Access) -> Access:
+def access_of(state: Message) -> Access:
     """Convert a member's ``AuthState``."""
     users = {user.name.decode(): frozenset(user.roles) for user in state.users}
-    roles = {
-        role.name.decode(): ranges_of(role.keyPermission, expected.roles.get(role.name.decode(), {}))
-        for role in state.roles
-    }
+    roles = {role.name.decode(): ranges_of(role.keyPermission) for role in state.roles}
     return Access(state.enabled, state.revision, users, roles)
 
 

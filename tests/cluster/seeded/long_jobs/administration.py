@@ -67,7 +67,7 @@ class AdminJobs:
         granted = await self._ask_auth(connection, rpc_pb2.AuthRoleGetRequest(role=role))
         status = await self._ask_auth(connection, rpc_pb2.AuthStatusRequest())
         states = [each.access for each in self._model.positions_from(first)]
-        ranges = granted and ranges_of(granted.perm, states[-1].roles.get(role, {}))
+        ranges = granted and ranges_of(granted.perm)
         for what, got, possible in (
             ("the users", list(users.users), [sorted(each.users) for each in states]),
             ("the roles", list(roles.roles), [sorted(each.roles) for each in states]),

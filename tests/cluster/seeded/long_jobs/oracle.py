@@ -143,7 +143,7 @@ class Oracle:
         name = f"{name} at entry {index}"
         revisions = store.current_revision, store.compact_revision
         require_same(f"the revisions of {name}", revisions, (revision, compacted))
-        require_same(f"the accounts of {name}", access_of(state.auth.state(), access), access)
+        require_same(f"the accounts of {name}", access_of(state.auth.state()), access)
         require_same(f"the alarm of {name}", bool(state.alarms.nospace), has_alarm)
         records = []
         with closing(store.dump()) as dump:
