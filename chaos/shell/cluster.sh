@@ -31,6 +31,7 @@ size=''        # the number of members, or empty if the folder has no cluster
 members=''     # their numbers
 starting=''    # the members that this command starts
 adopting=''    # those of them whose data is not yet the cluster's
+launched=''    # those of them that were launched, until their flags are recorded
 is_new=false   # true until the first start has succeeded
 lock_file=''
 reset_advice="delete this cluster with 'cluster.sh reset'"
@@ -171,14 +172,19 @@ has_identity() {
     [ -n "$(read_file "n$1/identity")" ]
 }
 
-# Scripts up to 0.9.0 wrote no marker, and those before 0.8.0 no identity.  But members log their flags.
-was_launched() {
-    is_well_formed "n$1/$marker" || has_identity "$1" || has_logged "$1" --initial-cluster-token=chaos
+# has_logged_token I PATTERN checks the whole token, because the user's own server may use chaos-test.
+has_logged_token() {
+    has_logged "$1" "--initial-cluster-token=$2([^-_.[:alnum:]]|\$)"
 }
 
-# This is false after a failed first start, which deletes the identity, and whose token has a suffix.
+# Scripts up to 0.9.0 wrote no marker, and those before 0.8.0 no identity.  But members log their flags.
+was_launched() {
+    is_well_formed "n$1/$marker" || has_identity "$1" || has_logged_token "$1" 'chaos(-[0-9a-f]{16})?'
+}
+
+# This is false after a failed first start, which deletes the identity.  Only old scripts use this token.
 is_in_a_cluster() {
-    has_identity "$1" || has_logged "$1" '--initial-cluster-token=chaos([^-]|$)'
+    has_identity "$1" || has_logged_token "$1" chaos
 }
 
 # Scripts before 0.9.0 wrote no token.
@@ -230,6 +236,14 @@ owns_data() {
     is_up "$1" && [ "$(process_using_data "$1")" = "$(pid_of "$1")" ]
 }
 
+# The user may redirect the log to /dev/null, or to a file once the member's folder is the script's.
+has_redirected_log() {
+    if is_same_file "$dir/n$1/log" /dev/null; then
+        return 0
+    fi
+    [ -L "$dir/n$1/log" ] && [ -f "$dir/n$1/log" ] && was_launched "$1"
+}
+
 # Fail if a member would overwrite one of the user's files.
 check_member_files() {
     for file in "n$1" "n$1/data" "n$1/data/member"; do
@@ -238,7 +252,7 @@ check_member_files() {
         fi
     done
     for file in $member_files; do
-        if [ "$file" = log ] && is_same_file "$dir/n$1/log" /dev/null; then
+        if [ "$file" = log ] && has_redirected_log "$1"; then
             continue
         elif was_launched "$1"; then
             require_replaceable "n$1/$file"
@@ -509,7 +523,7 @@ find_rival() {
 }
 
 try_lock() {
-    mkdir -p "$dir" || exit 1
+    mkdir -p "$dir" || exit 2
     # reset continues without a lock file, because it must also work on a full disk.
     if ! true 2>/dev/null >>"$lock_file" && [ "$action" != reset ]; then
         fail "can't create a file in $dir; check its permissions and the free space"
@@ -792,7 +806,10 @@ warn_of_dropped_flags() {
 
 # An empty CHAOS_FLAGS is recorded too, so that the user can end the warnings.
 record_flags_and_links() {
-    for member in $starting; do
+    for member in $launched; do
+        if is_down "$member"; then
+            continue
+        fi
         if [ -n "${CHAOS_FLAGS+set}" ]; then
             write_file "n$member/.flags" "CHAOS_FLAGS=$(current_flags)"
         fi
@@ -800,6 +817,7 @@ record_flags_and_links() {
             write_file "n$member/.links" "$(describe_links "$member")"
         fi
     done
+    launched=''
 }
 
 record_server() {
@@ -843,18 +861,23 @@ launch() {
     fi
 }
 
+# A signal must not leave a member without its pid file.  The script handles it after this subshell.
+launch_without_interruption() (
+    ignore_signals
+    launch "$1"
+)
+
 launch_members() {
     if [ "$(read_file port)" != "$port" ] && ! any is_up; then
         write_file port "$port"
     fi
     for member in $adopting; do
-        warn "n$member adopts the data in $dir/n$member/data/member"
+        warn "n$member adopts the data in $dir/n$member/data/member; 'cluster.sh reset' will delete it"
     done
     for member in $starting; do
         warn_of_dropped_flags "$member"
-        ignore_signals # otherwise a member could be left without its pid file
-        launch "$member"
-        exit_on_signals
+        launched="$launched $member"
+        launch_without_interruption "$member"
     done
 }
 
@@ -939,6 +962,7 @@ on_exit() {
     if "$is_new"; then
         undo_first_start
     fi
+    (record_flags_and_links) || true # after an interrupt or a failure, some members may keep running
     unlock
 }
 
@@ -1054,12 +1078,12 @@ command_restart() {
     starting=$member
     check_before_launch
     launch_members
-    unlock
     seconds=$((wait_seconds < 4 ? wait_seconds : wait_seconds / 4 + 2))
     if ! within "$seconds" poll_member "$starting"; then
         check_alive "$starting"
     fi
     record_flags_and_links
+    unlock
     show_member "$starting"
 }
 
@@ -1111,17 +1135,25 @@ reset_member() {
     delete_member_files "$1"
 }
 
+# A failed first start leaves no cluster, but its members' logs.  A complete member that is not in a cluster's
+# folder is the user's backup.
+is_leftover() {
+    if ! was_launched "$1"; then
+        return 1
+    fi
+    has_cluster_files || ! has_identity "$1" || has_no_data "$1"
+}
+
 command_reset() {
-    # A failed first start leaves no cluster, but its members' logs.
-    if [ -z "$(folders_where was_launched)" ]; then
+    if [ -z "$(folders_where is_leftover)" ]; then
         require_cluster 0
     fi
     lock_and_load_cluster
-    members=${members:-$(folders_where was_launched)}
+    members=${members:-$(folders_where is_leftover)}
     owners=$(where owns_data) # while the members still have their files open
     each kill_if_up
     ignore_signals # otherwise the remaining files might not be recognised
-    if has_cluster_files; then
+    if has_cluster_files; then # ask first, because the answer can depend on the members' files
         each reset_member
         delete_cluster_files # last, so that a failed reset can be repeated
     else

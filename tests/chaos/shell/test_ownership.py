@@ -150,6 +150,41 @@ def test_a_copy_of_a_member_under_another_name_is_down(shell: Shell, has_log: bo
     assert shell.up() == ["n0"]
 
 
+def test_a_backup_of_a_member_survives_repeated_resets(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    write_files(shell.folder, WAL, "data")
+    before = contents(backup := shutil.copytree(shell.folder / "n0", shell.folder / "n9"))
+    shell.run("cluster.sh", "reset")
+    assert "no cluster" in shell.run("cluster.sh", "reset")
+    assert contents(backup) == before
+
+
+@pytest.mark.parametrize("token", ["chaos-test", "chaos2", "chaos-0123456789abcdef0"])
+def test_a_server_with_a_similar_token_is_not_a_member(shell: Shell, token: str) -> None:
+    write_files(shell.folder, "n0/log", f'["etcd","--initial-cluster-token={token}"]\n')
+    with (shell.folder / "n0/log").open("a") as log, subprocess.Popen(["sleep", "300"], stdout=log) as server:
+        try:
+            write_files(shell.folder, "size", "1")
+            write_files(shell.folder, "n0/pid", str(server.pid))
+            before = contents(shell.folder)
+            assert "no cluster" in shell.run("cluster.sh", "reset")
+            assert (server.poll(), contents(shell.folder)) == (None, before)
+        finally:
+            server.kill()
+
+
+def test_a_members_log_can_be_moved_behind_a_link(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    shell.command_of("n0")
+    shell.run("cluster.sh", "down")
+    log = (shell.folder / "n0/log").rename(shell.home / "log")
+    (shell.folder / "n0/log").symlink_to(log)
+    shell.run("cluster.sh", "start")
+    eventually(lambda: log.read_text().count("--name=n0") == 2, "the member logs its command")
+    shell.run("cluster.sh", "reset")
+    assert log.exists()
+
+
 def test_process_1_is_never_a_member(shell: Shell) -> None:
     shell.run("cluster.sh", "start", "1")
     shell.run("cluster.sh", "down")
@@ -249,6 +284,18 @@ def test_an_interrupted_first_start_leaves_a_cluster_that_can_be_reset(shell: Sh
     assert shell.up() == ["n0"]
     shell.run("cluster.sh", "reset")
     assert not shell.folder.exists()
+
+
+def test_an_interrupt_during_a_launch_ends_the_start_after_that_member(shell: Shell) -> None:
+    shell.insert_after("cluster.sh", "\nlaunch() {", '[ -z "${INTERRUPT:-}" ] || kill $$')
+    shell.run("cluster.sh", "start", "2", status=143, INTERRUPT="yes", CHAOS_FLAGS="--log-level=debug")
+    assert shell.up() == ["n0"]
+    shell.run("cluster.sh", "kill", "0")
+    assert "without its earlier flags --log-level=debug" in shell.run("cluster.sh", "restart", "0")
+
+
+def test_a_folder_that_cannot_be_created_gives_status_2(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", status=2, CHAOS_DIR="server/cluster")
 
 
 @pytest.mark.parametrize("release", ["e07ab007", "2c2abfef", "06f48161"], ids=["0.7.0", "0.8.0", "0.9.0"])
