@@ -622,7 +622,7 @@ def from_line(line: str) -> Record:
         content = json.loads(line)
         kind = _TOP[content.pop("record")]
         record: Record = kind(**{name: _decode_field(name, value) for name, value in content.items()})
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise FormatError(f"not a history record: {line[:80]!r} ({error})") from error
     return record
 
@@ -676,6 +676,8 @@ def _decode_field(name: str, value: Any) -> Any:
 def _decode(value: Any) -> Any:
     if isinstance(value, dict):
         ((name, fields),) = value.items()
+        if not isinstance(fields, list):
+            raise TypeError(f"the fields of {name} must be a list")
         return _VALUES[name](*[_decode(field) for field in fields])
     if isinstance(value, list):
         return tuple(_decode(one) for one in value)

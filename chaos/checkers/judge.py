@@ -307,13 +307,14 @@ def judge(history: History) -> Verdict:
     search = linearize.KeySearch()
     found = windows.examine(history, partial(_find, search=search, only_tool_compacts=only_tool_compacts))
     violations, bugs = found.violations, found.bugs
-    if all(one in bugs for one in violations):
-        # A window leaves its last violations to the next one, whose search may lack the proof.
-        violations = [*violations, *search.violations.values()]
-    if violations and runs and was_killed:
-        proven = set(_proven_despite_kill(history, [*violations, *search.violations.values()]))
+    by_search = list(search.violations.values())
+    if runs and was_killed and (violations or by_search):
+        proven = set(_proven_despite_kill(history, [*violations, *by_search]))
         search.keep_only(proven)
         violations = [one for one in violations if one in proven]
+    if all(one in bugs for one in violations):
+        # The search's violation may have been merged into an unproven one, or left to the next window.
+        violations = [*violations, *search.violations.values()]
     if violations and (starved := _without_starved_end(history)):
         return judge(starved)
     accepted = [one for one in violations if runs and bugs.get(one) in runs[0].allowed]

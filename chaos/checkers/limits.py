@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ..history import History, Note, Status, Unfinished
 from ..words import counted
-from . import election, hashes
+from . import election, hashes, watch
 
 _LEFT_OUT = (
     "left out: the checks access, certificate, election, exit, hash, past and state, and the check for"
@@ -26,7 +26,12 @@ def notes(history: History, gaps: Sequence[range]) -> tuple[str, ...]:
         texts.append("left out: the election check, because etcd can report a new leader with an old term")
     if not hashes.are_comparable(history):
         texts.append("left out: the hash check between members that were compacted at different revisions")
-    if history.of(Unfinished) and not history.has_application and history.count_operations():
+    if history.has_unknown_compactions and not watch.has_application_never_compacted(history):
+        texts.append(
+            "left out: the check that a revision was really compacted when a member says so, because the"
+            " tool can't see all compactions"
+        )
+    if history.of(Unfinished) and (history.has_application or history.count_operations()):
         texts.append(
             "left out: any violation that a missing record could explain, because the run ended early"
         )

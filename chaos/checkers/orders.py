@@ -32,9 +32,6 @@ Value = str | None
 
 _RELATIONS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
 
-_PENDING_COST = 10
-"""The search tries other orders of about this many calls before it uses up a pending call."""
-
 
 class StepLimitError(Exception):
     """The search has used all its steps, so its result is unknown."""
@@ -206,7 +203,8 @@ class _Search:
             if used & point.used == used:
                 return
         rivals.append(point.used)
-        cost = _PENDING_COST * point.used.bit_count() - point.first - point.placed.bit_count()
+        # Prefer orders that explain many responses with few pending calls.
+        cost = point.used.bit_count() - point.first - point.placed.bit_count()
         heapq.heappush(self._queue, (cost, next(self._sequence), point))
 
     def _successors(self, point: _Point) -> list[_Point]:

@@ -1,4 +1,4 @@
-"""Check a long history in windows, so that memory use does not depend on the length of the run.
+"""Check a long history in windows, so that memory use hardly depends on the length of the run.
 
 A window consists of several pieces of the file, and shares two of them with the next window.  It reports the
 violations from the middle of one overlap to the middle of the next, so each violation has at least one piece
@@ -22,7 +22,8 @@ minute, and less with a higher ``--rate``.  For example:
 
 Other differences from a short run:
 
-* In each later window, the search for a linearizable order allows a key to start with any value.
+* In each later window, the search for a linearizable order allows a key to start with any value.  It keeps
+  each key's result for the whole run, which takes about 15 MB after eight hours.
 * Checking stops at the first window with a violation that is not a known etcd bug.  The report's charts and
   figures and the recording show that window, or otherwise the last one.
 * If no watcher receives events while writes continue, the window and its memory grow until a watcher catches

@@ -143,6 +143,8 @@ def test_a_history_is_the_same_after_an_editor_has_saved_it(edit, piece_bytes, t
         ("answer", {"Answer": [1, True, ["x"]]}, '"results" of Answer'),
         ("request", {"Put": ["k", 5]}, '"value" of Put must be a string'),
         ("request", {"Put": []}, '"request" has an unknown or incomplete'),
+        ("request", {"Put": {"key": "k", "value": "v"}}, '"request" has an unknown or incomplete'),
+        ("request", {"Put": "kv"}, '"request" has an unknown or incomplete'),
         ("request", {"Get": ["k"]}, '"request" has an unknown'),
         ("request", "get", '"request" of Operation must be a request'),
         ("request", {"Txn": [[{"Compare": ["k", "value", "==", "v"]}]]}, '"relation" of Compare'),

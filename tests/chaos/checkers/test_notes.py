@@ -8,7 +8,7 @@ import pytest
 from chaos.checkers import linearize
 from chaos.checkers.judge import judge
 from chaos.history import FAILED, FORBIDDEN, UNKNOWN, End, Hash, History, Status
-from chaos.model import WHOLE, Compare, Delete, Grant, KeyValue, Put, Range, Txn
+from chaos.model import WHOLE, Compare, Delete, Grant, KeyValue, Put, Range, Store, Txn
 from chaos.reports.report import render
 from tests.chaos.checkers.test_windows import ROOMY, TINY, busy, saved, verdicts
 from tests.chaos.histories import ModelServer, application_run, changed, rules, with_answer
@@ -45,17 +45,27 @@ def test_each_request_is_counted_once_with_its_reason():
     assert "3 of 11 requests" in render(model.history(), verdict)
 
 
-def test_a_key_that_is_too_hard_is_unknown_and_the_run_passes():
+def overlapping_pairs(key: str) -> ModelServer:
     model = ModelServer()
-    for number in range(20):  # the search tries all orders of these pairs before it uses the timed-out puts
-        model.do(Put("hard", str(number)), early=50, late=50)
-        model.do(Range("hard"), early=50, late=50)
+    for number in range(20):
+        model.do(Put(key, str(number)), early=50, late=50)
+        model.do(Range(key), early=50, late=50)
     model.now += 100
-    model.do(Range("hard"))
+    model.do(Range(key))
     for number in range(20, 25):
-        model.do(Put("hard", str(number)), outcome=UNKNOWN)
-        model.do(Range("hard"))
-    verdict = judge(model.history())
+        model.do(Put(key, str(number)), outcome=UNKNOWN)
+        model.do(Range(key))
+    return model
+
+
+def test_timed_out_puts_that_were_read_are_tried_before_all_orders_of_earlier_calls():
+    assert judge(overlapping_pairs("a").history()).unknown_keys == ()
+
+
+def test_a_key_that_is_too_hard_is_unknown_and_the_run_passes(monkeypatch):
+    monkeypatch.setattr(linearize, "STEPS", 10)
+    monkeypatch.setattr(linearize, "STEPS_PER_CALL", 0)
+    verdict = judge(overlapping_pairs("hard").history())
     assert verdict.notes == (
         "linearizability search: 0 of 51 requests; 0 keys linearizable, 0 not linearizable, 1 unknown",
         "unknown: 51 requests on 1 key (hard), because the search reached its limit of steps",
@@ -100,6 +110,33 @@ def test_a_key_is_unknown_if_a_killed_run_may_lack_its_write():
     assert (verdict.violations, verdict.unknown_keys) == ((), ("a",))
     assert "because the history lacks requests" in verdict.notes[1]
     assert "a missing record" in verdict.notes[2]
+
+
+def test_a_killed_run_keeps_a_stale_read_although_it_cannot_prove_the_lost_write():
+    model = ModelServer()
+    model.do(Put("a", "1"))
+    before = Store(model.store.keys.values()), model.revision
+    model.do(Put("a", "2"))
+    model.store, model.revision = before
+    model.log.pop()
+    for _ in range(3):
+        model.do(Range("a"))
+    unrecorded = model.do(Range("b"), late=50)
+    model.do(Put("c", "3"))
+    model.do(Range("c"))
+    records = [one for one in changed(model.history(), unrecorded).records if not isinstance(one, End | Hash)]
+    assert any("no order of the operations on a" in one.text for one in judge(History(records)).violations)
+
+
+def test_compactions_that_cannot_be_checked_are_noted():
+    run, *rest = ModelServer().history().records
+    (note,) = judge(History([attrs.evolve(run, flags=("--auto-compaction-retention=1h",)), *rest])).notes
+    assert "really compacted" in note
+
+
+def test_an_applications_run_that_ends_early_is_noted():
+    records = [one for one in application_run().records if not isinstance(one, End)]
+    assert any("a missing record" in note for note in judge(History(records)).notes)
 
 
 def test_hashes_that_cannot_be_compared_are_noted():
