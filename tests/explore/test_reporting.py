@@ -26,7 +26,7 @@ from rusd.explore.rules.failure import Claim, Failure
 from rusd.explore.schedules.keys import label_of
 from rusd.explore.schedules.schedule import Plan
 from tests.explore.histories import HistoryBuilder
-from tests.explore.programs import follower, get, put, wait_forever
+from tests.explore.programs import encode, follower, get, post, put, wait_forever
 from tests.explore.scripted import World
 from tests.explore.simulated import compute, connect, explore, now, result_of, signs, sleep
 
@@ -191,6 +191,19 @@ def test_a_run_that_reaches_its_limit_has_no_verdict(patience, limit):
 
     with pytest.raises(ExploreError, match=f"made no progress for {limit} s"):
         result_of(poller, services=[heartbeat], patience=patience)
+
+
+def test_an_unexplored_transaction_that_changes_nothing_is_not_progress():
+    compare = {"key": encode("lock"), "target": "VERSION", "version": 7}
+
+    def poller(address):
+        put(address, "explored", "0")
+        for _ in range(40):
+            post(address, "kv/txn", compare=[compare], success=[{"request_put": {"key": encode("lock")}}])
+            sleep(3.5)
+
+    with pytest.raises(ExploreError, match="made no progress for 120 s"):
+        result_of(poller, patience=4, prefix="explored", faults=[], runs=1)
 
 
 @pytest.mark.parametrize("prefix", ["", "explored"])

@@ -11,7 +11,7 @@ from rusd.explore.programs.functions import Ending
 from rusd.explore.runs.client import Client, Offer
 from rusd.explore.runs.lifecycle import Lifecycle
 from rusd.explore.runs.quiet import Quiet
-from rusd.explore.runs.run_limit import RunLimit
+from rusd.explore.runs.run_limit import RunLimit, has_written
 from rusd.explore.runs.script import Observations, Script
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import actor_span
@@ -80,6 +80,8 @@ class EventCollector:
 
     def _take_completed_calls(self, client: Client, step: CurrentStep | None) -> None:
         """Record completed calls, and wake the client if it acquired a lock."""
+        if not client.is_service and any(map(has_written, client.background)):
+            self.limit.note_progress()
         for entry in self._steps.record_completed_calls(client, step.entry if step else None):
             if entry.gave_up and client.incarnation.is_live and not client.incarnation.was_crashed:
                 self._note_timer(client)
@@ -121,8 +123,6 @@ class EventCollector:
         for call in (*passed, *(offer.held.call for offer in new)):
             if any(each.incarnation.is_live and not each.is_service for each in self._steps.clients):
                 self.limit.note_call(client, call)  # also a service's, because an actor may wait for its work
-        if not client.is_service and any(call.access.writes for call in passed):
-            self.limit.note_progress()
         return new
 
     def _note_activity(self, client: Client, *, was_waiting: bool, is_late_call: bool) -> None:

@@ -6,7 +6,9 @@ from collections.abc import Hashable
 
 import trio
 
+from etcdpb import rpc_pb2
 from rusd.control.calls import SeenCall
+from rusd.control.timeline import Entry
 from rusd.explore.runs.client import Client
 from rusd.explore.runs.script import Script
 
@@ -33,3 +35,17 @@ class RunLimit:
         if self._extensions_left and deadline > self.scope.deadline + 1:
             self._extensions_left -= 1
             self.scope.deadline = deadline
+
+
+def has_written(entry: Entry) -> bool:
+    """Return whether a call has changed a key.  A transaction that polls for a free lock has not."""
+    may_write = entry.applied and entry.call is not None and bool(entry.call.access.writes)
+    return may_write and not _shows_no_change(entry.response)
+
+
+def _shows_no_change(response: object) -> bool:
+    if isinstance(response, rpc_pb2.TxnResponse):
+        return all(_shows_no_change(part) for each in response.responses for _, part in each.ListFields())
+    if isinstance(response, rpc_pb2.DeleteRangeResponse):
+        return not response.deleted
+    return isinstance(response, rpc_pb2.RangeResponse)
