@@ -39,6 +39,10 @@ class Injector(Protocol):
     def nursery(self) -> trio.Nursery:
         """The nursery for tasks that are cancelled when the server stops."""
 
+    @property
+    def has_outage(self) -> bool:
+        """Whether an outage is in progress for any client."""
+
     def record(self, name: str, request: AnyRequest | bytes, call: Call | None) -> Entry:
         """Record an incoming call, and return its timeline entry."""
 
@@ -128,15 +132,18 @@ class Unary:
     def _resume(self, entry: Entry, call: Call, request: AnyRequest, answer: PendingAnswer) -> None:
         """Serve a call after the pause, even if its client has given up, as etcd may."""
         is_late = call.deadline is not None and call.deadline <= self._injector.clock.monotonic()
+        is_abandoned = is_late or call.is_abandoned()
+        # Such a call to a real etcd uses up no planned fault, because tests of earlier releases rely on that.
+        skips_faults = is_abandoned and entry.is_proxied
         try:
-            effect = self._admit(entry, call)
-            if not (is_late or call.is_abandoned()):
+            effect = None if skips_faults else self._admit(entry, call)
+            if not is_abandoned:
                 response = self._start(entry, effect, call, request)
                 answer.settle(LongAnswer(partial(_send_late, partial(wait_for_answer, response))))
             elif effect is not None and effect.held is not None:
                 self._begin(entry, effect, call, request)
-            elif self._name in QUEUEING:  # a client that has left must not get a lock
-                self._timeline.finish(entry)
+            elif self._name in QUEUEING or (skips_faults and self._injector.has_outage):
+                self._timeline.finish(entry)  # a client that has left must not get a lock, or pass an outage
             else:
                 effect = effect and attrs.evolve(effect, unanswered=False)
                 response = self._start(entry, effect, detached(call), request)

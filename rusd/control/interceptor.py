@@ -127,6 +127,11 @@ class Interceptor:
         permissive.on_unread = self.record_unread
         return permissive
 
+    @property
+    def has_outage(self) -> bool:
+        """Whether an outage is in progress for any client."""
+        return self.outages.any_active
+
     def refusal(self, call: Call | None) -> StatusError | None:
         """Return the error with which the server itself refuses ``call``, such as "no leader"."""
         path = b"" if call is None else call.path.encode()

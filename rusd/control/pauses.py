@@ -75,6 +75,12 @@ class PausedCalls:
                 entry.is_paused = entry.is_hindered = False
             nursery.start_soon(self._drain, self._draining, name="resume paused calls")
 
+    async def wait_resumed(self) -> None:
+        """Wait until the calls from the pause have been resumed, so that a later fault can't hit them."""
+        while not self._is_paused and self._queue and _is_from_pause(self._queue[0][0]):
+            await trio.lowlevel.checkpoint()
+        await _let_tasks_run()
+
     def drop(self) -> None:
         """End the pause and its calls, because the member is killed."""
         for entry in self._entries():
@@ -107,7 +113,8 @@ class PausedCalls:
         if not self._is_paused:
             return
         where = f"{self._member or 'the server'}, which is paused"
-        unfinished = [each for each in self._timeline if not (each.is_done or each.gave_up)]
+        calls_in_order = dict.fromkeys((*self._timeline, *self._entries()))  # the timeline forgets old calls
+        unfinished = [each for each in calls_in_order if not (each.is_done or each.gave_up)]
         by_client: defaultdict[str, list[Entry]] = defaultdict(list)
         for entry in (*unfinished, *watches):
             if entry.kind == "call" and entry.member == self._member:
@@ -127,6 +134,10 @@ async def _let_tasks_run() -> None:
     """Yield for long enough that a message can pass through a few tasks."""
     for _ in range(8):
         await trio.lowlevel.checkpoint()
+
+
+def _is_from_pause(entry: Entry | None) -> bool:
+    return entry is None or entry.was_paused
 
 
 def _name(client: str) -> str:

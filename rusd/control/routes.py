@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
@@ -194,11 +194,11 @@ class Routes:
         if parameters not in ([], [("values", "true")], [("values", "false")]):
             return error_response(400, f"the only supported parameter is values=true, not {query!r}")
         values, entries = ("values", "true") in parameters, self._faults.timeline.entries()
+        if path == "/timeline":
+            texts = (json.dumps(as_json(entry, values), separators=(",", ":")) for entry in entries)
+            return HttpResponse(200, [JSON], in_parts(json_array(texts)))
+        lines: Iterable[str] = as_lines(entries, values)
         if path == "/objects.txt":  # in a thread, because it reads all entries before its first line
             lines = await trio.to_thread.run_sync(object_lines, entries, values, limiter=self._one_thread)
-            return HttpResponse(200, [TEXT], in_parts(f"{line}\n" for line in lines))
-        if path == "/timeline.txt":
-            text = chain(as_lines(entries, values), self._faults.describe_waiting())
-            return HttpResponse(200, [TEXT], in_parts(f"{line}\n" for line in text))
-        texts = (json.dumps(as_json(entry, values), separators=(",", ":")) for entry in entries)
-        return HttpResponse(200, [JSON], in_parts(json_array(texts)))
+        lines = chain(lines, self._faults.describe_waiting())
+        return HttpResponse(200, [TEXT], in_parts(f"{line}\n" for line in lines))

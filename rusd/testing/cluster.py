@@ -460,7 +460,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 etcd_cluster.resume(follower)
                 assert etcd_cluster[follower].get("jobs/1") == b"done"
         """
-        self._loop.call(partial(self._set_paused, self._noted("resume", index), False))
+        member = self._noted("resume", index)
+        self._loop.call(partial(self._set_paused, member, False))
+        self._loop.run(member.faults.paused.wait_resumed)
         self._loop.run(self._membership.wait_for_agreement)
 
     def _set_paused(self, member: Member, is_paused: bool) -> None:

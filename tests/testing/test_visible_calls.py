@@ -230,13 +230,48 @@ def test_a_paused_member_says_who_is_waiting_for_what(worker):
         "newcomer has tried to connect to the server, which is paused",
     ]
     api = api_of(worker.cluster.timeline_url)
-    request = urllib.request.Request(f"{api.url}/timeline.txt", headers=api.headers)
-    with urllib.request.urlopen(request, timeout=SECONDS) as response:
-        assert response.read().decode().splitlines()[-2:] == waiting(worker)
+    for page in ("timeline.txt", "objects.txt"):  # a failed Go test prints the second
+        request = urllib.request.Request(f"{api.url}/{page}", headers=api.headers)
+        with urllib.request.urlopen(request, timeout=SECONDS) as response:
+            assert response.read().decode().splitlines()[-2:] == waiting(worker)
     assert not put.done() and not second.done()
     worker.cluster.resume(0)
     put.result()
     assert waiting(worker) == []
+
+
+def test_a_waiting_client_is_named_after_its_call_has_left_the_timeline(worker):
+    worker.cluster.pause(0)
+    worker.put("a")
+    worker.cluster.clear_calls()
+    assert waiting(worker) == ["worker is waiting for the server, which is paused: put a"]
+
+
+def test_a_fault_that_is_planned_after_resume_spares_the_calls_from_the_pause(worker):
+    worker.cluster.pause(0)
+    puts = [worker.put("a") for _ in range(50)]
+    worker.cluster.resume(0)
+    worker.cluster.fail("KV/Put", "leader changed")
+    assert not any(put.exception() for put in puts)
+    assert worker.put("b").details() == "etcdserver: leader changed"
+
+
+@pytest.mark.full
+def test_a_large_abandoned_write_to_a_paused_etcd_is_listed_and_uses_up_no_fault():
+    with working(1, str(etcd_binary())) as worker:
+        cluster = worker.cluster
+        cluster.fail("KV/Put", "leader changed")
+        cluster.pause(0)
+        worker.give_up(worker.put("large", bytes(1 << 20)))
+        cluster.resume(0)
+        eventually(lambda: cluster.get("large"), "the put is applied")
+        assert worker.put("b").details() == "etcdserver: leader changed"
+        cluster.pause(0)
+        worker.give_up(worker.put("during an outage"))
+        with cluster.outage("no leader"):
+            cluster.resume(0)
+            assert worker.entries[-1].is_done
+        assert cluster.get("during an outage") is None
 
 
 def test_abandoned_writes_are_applied_in_order_but_an_abandoned_campaign_is_not(worker):

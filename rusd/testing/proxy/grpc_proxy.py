@@ -51,7 +51,7 @@ from rusd.rpc.net import (
 )
 from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.rpc.net.http import WebSocketResponse
-from rusd.rpc.net.limits import UNLIMITED_STREAMS
+from rusd.rpc.net.limits import GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES, UNLIMITED_STREAMS
 from rusd.rpc.net.tls import TlsDialer
 from rusd.store.auth.store import ROOT
 from rusd.testing.proxy.http_proxy import HttpForwarder
@@ -444,6 +444,9 @@ def _client_limits(config: Config) -> ConnectionLimits:
         keepalive_interval=config.grpc_keepalive_interval,
         keepalive_timeout=config.grpc_keepalive_timeout,
         stall_timeout=math.inf,
+        # A paused member sends no window update, so a larger request would not reach the timeline.
+        stream_window=min(config.max_request_bytes + GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES),
+        connection_window=MAX_WINDOW_BYTES,
     )
 
 
