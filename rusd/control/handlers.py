@@ -39,9 +39,8 @@ class Injector(Protocol):
     def nursery(self) -> trio.Nursery:
         """The nursery for tasks that are cancelled when the server stops."""
 
-    @property
-    def has_outage(self) -> bool:
-        """Whether an outage is in progress for any client."""
+    def has_outage(self, entry: Entry) -> bool:
+        """Return whether an outage is in progress for a call's client."""
 
     def record(self, name: str, request: AnyRequest | bytes, call: Call | None) -> Entry:
         """Record an incoming call, and return its timeline entry."""
@@ -142,7 +141,7 @@ class Unary:
                 answer.settle(LongAnswer(partial(_send_late, partial(wait_for_answer, response))))
             elif effect is not None and effect.held is not None:
                 self._begin(entry, effect, call, request)
-            elif self._name in QUEUEING or (skips_faults and self._injector.has_outage):
+            elif self._name in QUEUEING or (skips_faults and self._injector.has_outage(entry)):
                 self._timeline.finish(entry)  # a client that has left must not get a lock, or pass an outage
             else:
                 effect = effect and attrs.evolve(effect, unanswered=False)

@@ -127,10 +127,9 @@ class Interceptor:
         permissive.on_unread = self.record_unread
         return permissive
 
-    @property
-    def has_outage(self) -> bool:
-        """Whether an outage is in progress for any client."""
-        return self.outages.any_active
+    def has_outage(self, entry: Entry) -> bool:
+        """Return whether an outage is in progress for a call's client."""
+        return bool(self.outages.at(Origin(entry.client, entry.endpoint)))
 
     def refusal(self, call: Call | None) -> StatusError | None:
         """Return the error with which the server itself refuses ``call``, such as "no leader"."""

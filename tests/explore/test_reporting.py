@@ -206,6 +206,19 @@ def test_an_unexplored_transaction_that_changes_nothing_is_not_progress():
         result_of(poller, patience=4, prefix="explored", faults=[], runs=1)
 
 
+def test_a_write_with_a_large_response_is_progress():
+    operations = [{"request_put": {"key": encode("k")}}, {"request_range": {"key": encode("large")}}]
+
+    def actor(address):
+        put(address, "explored", "0")
+        put(address, "large", "x" * 1_100_000)
+        for _ in range(40):
+            post(address, "kv/txn", success=operations)
+            sleep(3.5)
+
+    assert not result_of(actor, patience=4, prefix="explored", faults=[], runs=1).findings
+
+
 @pytest.mark.parametrize("prefix", ["", "explored"])
 @pytest.mark.parametrize("work", [lambda address, _: put(address, "k", "0"), get], ids=["write", "scan"])
 def test_progress_extends_the_limit_of_a_run(work, prefix):

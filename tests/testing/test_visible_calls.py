@@ -263,7 +263,8 @@ def test_a_large_abandoned_write_to_a_paused_etcd_is_listed_and_uses_up_no_fault
         cluster.fail("KV/Put", "leader changed")
         cluster.pause(0)
         worker.give_up(worker.put("large", bytes(1 << 20)))
-        cluster.resume(0)
+        with cluster.outage("no leader", client=cluster.address_for("other")):
+            cluster.resume(0)
         eventually(lambda: cluster.get("large"), "the put is applied")
         assert worker.put("b").details() == "etcdserver: leader changed"
         cluster.pause(0)

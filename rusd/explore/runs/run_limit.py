@@ -40,7 +40,8 @@ class RunLimit:
 def has_written(entry: Entry) -> bool:
     """Return whether a call has changed a key.  A transaction that polls for a free lock has not."""
     may_write = entry.applied and entry.call is not None and bool(entry.call.access.writes)
-    return may_write and not _shows_no_change(entry.response)
+    is_cut_off = entry.cut_bytes > 0  # the timeline keeps only the header of a large response
+    return may_write and (is_cut_off or not _shows_no_change(entry.response))
 
 
 def _shows_no_change(response: object) -> bool:
