@@ -962,13 +962,13 @@ on_exit() {
     if "$is_new"; then
         undo_first_start
     fi
-    (record_flags_and_links) || true # after an interrupt or a failure, some members may keep running
     unlock
 }
 
 # on_signal STATUS.  An interrupted start has not failed, so its members keep running.
 on_signal() {
     is_new=false
+    (record_flags_and_links) || true
     exit "$1"
 }
 
