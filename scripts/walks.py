@@ -1,10 +1,10 @@
-"""Update docs/raft-walks.md, by tracing three real nodes through an election and a write.
+"""Update docs/raft-walks.md, by tracing three real nodes through an election, a write and a repair.
 
 usage: python -m scripts.walks
 
 Only the page's steps are generated.  Each has a comment such as ``<!-- b receives -->``, which names a node
-and its action: waits, proposes, receives, syncs or settles.  This script runs the action, and replaces the
-lines up to the next heading with the result.
+and its action: waits, ticks, proposes, receives, syncs, misses or settles.  This script runs the action, and
+replaces the lines up to the next heading with the result.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from rusd.teaching.events import wording
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "raft-walks.md"
 NAMES = {0: "none", 1: "a", 2: "b", 3: "c"}
 SHOWN = frozenset(
-    """tick _begin_pre_vote _begin_election step observe_higher_term become_follower on_vote_request
+    """tick campaign _begin_pre_vote _begin_election step observe_higher_term become_follower on_vote_request
     may_vote_for is_up_to_date on_vote_response count_own_vote _count_vote become_leader append_blank_entry
-    propose ready replicate send_append persisted on_append_entries passes_consistency_check take_entries
-    on_append_response advance_commit_index may_commit commit_to""".split()  # noqa: SIM905
+    propose ready replicate send_append persisted recognise_leader on_append_entries passes_consistency_check
+    take_entries on_append_response advance_commit_index may_commit commit_to broadcast_heartbeat on_heartbeat
+    on_heartbeat_response _reject""".split()  # noqa: SIM905
 )
-"""The methods that the walks name.  A change in another method is listed under the one that has called it."""
+"""The methods that the walks always name.  Another one appears if it leads to one of them or a change."""
 
 _VOTE_REQUEST = {"index": "lastLogIndex", "log_term": "lastLogTerm"}
 FIELDS = {
@@ -40,8 +41,12 @@ FIELDS = {
         "commit": "leaderCommit",
     },
     MessageType.APPEND_RESPONSE: {"index": "matchIndex", "reject": ""},
+    MessageType.HEARTBEAT: {"commit": "leaderCommit"},
+    MessageType.HEARTBEAT_RESPONSE: {},
 }
 """The fields of a message besides ``term``, with their names in figure 2.  A vote has only ``reject``."""
+
+_REJECTION = {"index": "prevLogIndex", "reject": "", "reject_hint": ""}
 
 _STEP = re.compile(r"^(<!-- ([abc]) (\w+) -->\n).*?(?=^#)", re.MULTILINE | re.DOTALL)
 
@@ -58,14 +63,13 @@ class Trace:
     def __call__(self, frame: FrameType, event: str, result: object) -> Trace:
         before, self._state = self._state, state(self._node)
         for name, value in self._state.items():
-            if before.get(name) != value and self._open:
+            is_new_peer = name.startswith("next") and name not in before
+            if before.get(name) != value and self._open and not is_new_peer:
                 self.items.append(f"{'    ' * len(self._open)}- **[{name}={value}]({self._line})**")
         code = frame.f_code
         path = f"../rusd/raft/{Path(code.co_filename).name}"
         self._line = f"{path}#L{frame.f_lineno}"
-        # Elections extends a handler of Replication, for leadership transfers.
-        is_shown = code.co_name in SHOWN and code.co_qualname != "Elections.on_append_response"
-        if not is_shown or frame.f_locals.get("self") is not self._node:
+        if "<" in code.co_qualname or frame.f_locals.get("self") is not self._node:
             return self
         if event == "call":
             self.items.append(f"{'    ' * len(self._open)}- [`{code.co_qualname}`]({self._line})")
@@ -73,7 +77,8 @@ class Trace:
         elif event == "return":
             at = self._open.pop()
             self.items[at] += f": {result}" if code.co_name.startswith(("is_", "may_", "passes_")) else ""
-            is_idle = code.co_name in ("ready", "replicate") and at == len(self.items) - 1
+            is_optional = code.co_name not in SHOWN or code.co_name in ("ready", "replicate")
+            is_idle = is_optional and at == len(self.items) - 1
             if is_idle or (at and self.items[at] == self.items[at - 1]):  # or repeated for the next peer
                 del self.items[at]
         return self
@@ -89,6 +94,7 @@ def state(node: Node) -> dict[str, object]:
         "log.persisted_index": node.log.persisted_index,
         "commit_index": node.commit_index,
         **{f"match({NAMES[peer]})": each.match for peer, each in node.progress.items() if each.match},
+        **{f"next({NAMES[peer]})": each.next for peer, each in node.progress.items()},
     }
 
 
@@ -100,7 +106,8 @@ def entries(found: Sequence[Entry]) -> str:
 def describe(message: Message) -> str:
     """Return a message's type and fields."""
     text = f"{message.type.name} term={message.term}"
-    for field, meaning in FIELDS.get(message.type, {"reject": ""}).items():
+    is_rejection = message.type is MessageType.APPEND_RESPONSE and message.reject
+    for field, meaning in (_REJECTION if is_rejection else FIELDS.get(message.type, {"reject": ""})).items():
         value = entries(message.entries) if field == "entries" else getattr(message, field)
         text += f"\n{' ' * 8}" if field == "entries" else " "
         text += f"{field}={value}" + (f" ({meaning})" if meaning else "")
@@ -121,7 +128,9 @@ class Walk:
 
     def step(self, name: str, action: str) -> str:
         """Let the node ``name`` do ``action``, and return what the page shows for that."""
-        if action == "settles":
+        if action == "misses":  # the messages to this node are lost, and the others arrive
+            self._in_flight = [each for each in self._in_flight if NAMES[each.to] != name]
+        if action in ("misses", "settles"):
             while self._in_flight or self._writing:
                 number = next(iter(self._writing), 0)
                 self.step(NAMES[number or self._in_flight[0].to], "syncs" if number else "receives")
@@ -137,7 +146,7 @@ class Walk:
         sys.settrace(trace)
         try:
             match action:
-                case "waits":
+                case "waits" | "ticks":
                     node.tick()
                 case "proposes":
                     node.propose(b"x")

@@ -90,6 +90,8 @@ from rusd.raft.messages import (
     MessageType,
     ReadState,
     Ready,
+    Reason,
+    Refusal,
     Snapshot,
 )
 from rusd.raft.node import Node
@@ -122,6 +124,8 @@ __all__ = [
     "RaftError",
     "ReadState",
     "Ready",
+    "Reason",
+    "Refusal",
     "ReplicationLimits",
     "Role",
     "Snapshot",

@@ -33,7 +33,7 @@ from typing import Final
 from rusd.base.compiling import mypyc_attr
 from rusd.raft import quorum
 from rusd.raft.errors import ChangeRefused, InvariantViolation, NotLeader
-from rusd.raft.messages import TRANSFER, Entry, Message, MessageType
+from rusd.raft.messages import TRANSFER, Entry, Message, MessageType, Reason, Refusal
 from rusd.raft.quorum import VoteResult
 from rusd.raft.reads import Reads
 from rusd.raft.state import NOBODY, Role
@@ -174,7 +174,7 @@ class Elections(Reads):
             self._transfer_target = NOBODY  # give up after one election timeout (thesis 3.10)
             self._watch_disk()
             if self.options.check_quorum and (not self.hears_a_majority() or self.disk_is_hung()):
-                self.become_follower(self.term, NOBODY)
+                self._step_down(Reason.HUNG_DISK if self.hears_a_majority() else Reason.NO_MAJORITY)
                 return
             for progress in self._progress.values():
                 progress.was_active, progress.active = progress.active, False
@@ -205,6 +205,10 @@ class Elections(Reads):
         if leader != NOBODY or self.role is Role.LEADER:
             self.restart_clock()
         self._enter(Role.FOLLOWER, leader)
+
+    def _step_down(self, reason: Reason) -> None:
+        self.become_follower(self.term, NOBODY)
+        self.role_reason = reason
 
     def resign(self, ticks: int) -> None:
         """Step down if this replica is the leader, forget the leader, and don't campaign for ``ticks`` ticks.
@@ -291,6 +295,7 @@ class Elections(Reads):
 
     def _enter(self, role: Role, leader: int) -> None:
         self.role = role
+        self.role_reason = None
         self.leader_id = leader
         self._votes = {}
         self._heartbeat_elapsed = 0
@@ -306,17 +311,15 @@ class Elections(Reads):
         super().committed_changed()
         position, configuration = self._configurations[-1]
         if self.role is Role.LEADER and position <= self.commit_index and self.id not in configuration.voters:
-            self.become_follower(self.term, NOBODY)
+            self._step_down(Reason.REMOVED)
 
     # -- votes ------------------------------------------------------------------------
 
     def on_vote_request(self, message: Message) -> None:
         """Answer a vote request (figure 2, RequestVote) or a PreVote request (thesis 9.6)."""
-        last_index, last_term = message.index, message.log_term  # of the candidate's log
         pre = message.type is MessageType.REQUEST_PRE_VOTE
-        # A PreVote request asks about a future term, in which this replica has not voted yet.
-        free = message.term > self.term if pre else self.may_vote_for(message.from_)
-        granted = free and self.is_up_to_date(last_term, last_index)
+        refusal = self._objection_to(message)
+        granted = refusal is None
         if granted and not pre:
             assert message.term == self.term, "a vote is for the current term"
             self.vote = message.from_
@@ -328,8 +331,24 @@ class Elections(Reads):
                 to=message.from_,
                 term=message.term if granted else self.term,
                 reject=not granted,
+                refusal=refusal,
             )
         )
+
+    def _objection_to(self, request: Message) -> Refusal | None:
+        """Return why this replica refuses a vote request or a PreVote request, or None if it agrees."""
+        last_index, last_term = request.index, request.log_term  # of the candidate's log
+        if request.type is MessageType.REQUEST_PRE_VOTE:
+            # The request must ask about a future term, in which this replica has not voted yet.
+            if request.term <= self.term:
+                return Refusal(Reason.TERM_HAS_BEGUN)
+        elif not self.may_vote_for(request.from_):
+            if self.vote in (NOBODY, request.from_):
+                return Refusal(Reason.HAS_LEADER, self.leader_id)
+            return Refusal(Reason.HAS_VOTED, self.vote)
+        if not self.is_up_to_date(last_term, last_index):
+            return Refusal(Reason.OUTDATED_LOG)
+        return None
 
     def on_vote_response(self, message: Message) -> None:
         """Count a vote.  A PreVote response that arrives after the PreVote phase is ignored."""
@@ -397,7 +416,10 @@ class Elections(Reads):
             kind = MessageType.APPEND_RESPONSE
         else:
             return
-        self.send(Message(type=kind, from_=self.id, to=message.from_, term=self.term, reject=True))
+        refusal = Refusal(Reason.OLD_TERM)
+        self.send(
+            Message(type=kind, from_=self.id, to=message.from_, term=self.term, reject=True, refusal=refusal)
+        )
 
     def recognise_leader(self, leader: int) -> None:
         """Follow ``leader``, which has sent a message in the current term (§5.2).
@@ -467,6 +489,7 @@ class Elections(Reads):
         """
         if self.may_campaign():
             self._begin_election(context=TRANSFER)
+            self.role_reason = Reason.TRANSFER
 
     def _hand_over_if_ready(self, target: int) -> None:
         progress = self._progress.get(target)

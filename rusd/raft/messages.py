@@ -14,7 +14,7 @@ longer to create, and every proposal needs an entry and several messages.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import Any, Final
 
 from rusd.base.compiling import mypyc_attr
@@ -170,6 +170,53 @@ class MessageType(IntEnum):
     READ_INDEX_RESPONSE = 12
 
 
+class Reason(Enum):
+    """Why a replica has refused a request, or changed its role.
+
+    Only the lessons and the lab read a reason, to explain what has happened.  Raft is correct without it.
+
+    Attributes:
+        OLD_TERM: The request is from an earlier term.
+        TERM_HAS_BEGUN: A PreVote request asks about the term that the replica is already in.
+        HAS_VOTED: The replica has voted for another candidate in this term.
+        HAS_LEADER: The replica hasn't voted for another candidate, but knows the leader of this term.
+        OUTDATED_LOG: The candidate's log is less up to date than the replica's.
+        NO_MATCH: The entry before the new ones is missing or different.
+        NO_MAJORITY: The leader no longer hears from a majority.
+        HUNG_DISK: The leader's disk hangs.
+        REMOVED: The leader's own removal is committed.
+        TRANSFER: The leader has told this replica to start an election.
+    """
+
+    OLD_TERM = auto()
+    TERM_HAS_BEGUN = auto()
+    HAS_VOTED = auto()
+    HAS_LEADER = auto()
+    OUTDATED_LOG = auto()
+    NO_MATCH = auto()
+    NO_MAJORITY = auto()
+    HUNG_DISK = auto()
+    REMOVED = auto()
+    TRANSFER = auto()
+
+
+@frozen
+class Refusal:
+    """Why a request was refused, with the facts of that moment.  The response may leave much later.
+
+    Attributes:
+        reason: The rule that has decided.
+        rival: For ``HAS_VOTED``, the candidate that has the vote.  For ``HAS_LEADER``, the leader.
+        wanted_term: For ``NO_MATCH``, the term that the leader expects the entry to have.
+        found: For ``NO_MATCH``, the follower's entry, or None if it has none at that index.
+    """
+
+    reason: Reason
+    rival: int = 0
+    wanted_term: int = 0
+    found: Entry | None = None
+
+
 _MESSAGE_FIELDS: Final = (
     "commit",
     "context",
@@ -240,9 +287,10 @@ class Message:
         reject_hint: In a rejected append, the last index at which the two logs can still match.
         context: The bytes that identify a read, or mark a leadership transfer.
         snapshot: The position of the snapshot that is sent.
+        refusal: Why a response refuses the request.  It isn't sent over a network, and ``==`` ignores it.
     """
 
-    __slots__ = _MESSAGE_FIELDS
+    __slots__ = (*_MESSAGE_FIELDS, "refusal")
 
     def __init__(
         self,
@@ -259,6 +307,7 @@ class Message:
         reject_hint: int = 0,
         context: bytes = b"",
         snapshot: Snapshot | None = None,
+        refusal: Refusal | None = None,
     ) -> None:
         self.type = type
         self.from_ = from_  # candidateId, leaderId
@@ -272,11 +321,12 @@ class Message:
         self.reject_hint = reject_hint
         self.context = context
         self.snapshot = snapshot
+        self.refusal = refusal
 
     def replace(self, **changes: Any) -> Message:
         """Return a copy in which the named fields have other values."""
         fields = {name: getattr(self, name) for name in _MESSAGE_FIELDS}
-        return Message(**{**fields, **changes})
+        return Message(**{**fields, "refusal": self.refusal, **changes})
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Message):

@@ -102,6 +102,7 @@ class Node(Elections):
         applied_index: The index of the last entry that the caller has applied.
         delivered_index: The index of the last entry that ``Ready.committed`` has returned.
         role: The replica's :class:`Role`.
+        role_reason: Why it has stepped down or started an election, or None after a higher term or a timeout.
         leader_id: The id of this term's leader, or 0 if it knows of none.
 
     Raises:

@@ -29,7 +29,7 @@ from rusd.base.compiling import mypyc_attr
 from rusd.raft import quorum
 from rusd.raft.errors import ContractError, InvariantViolation
 from rusd.raft.membership import Membership
-from rusd.raft.messages import Message, MessageType, Snapshot
+from rusd.raft.messages import Message, MessageType, Reason, Refusal, Snapshot
 from rusd.raft.progress import Flow, Progress
 from rusd.raft.state import Role
 
@@ -392,6 +392,8 @@ class Replication(Membership):
     def _reject(self, message: Message) -> None:
         prev_index, prev_term = message.index, message.log_term
         hint = self.log.last_at_or_below_term(prev_index, prev_term)
+        has_entry = self.log.base_index < prev_index <= self.log.last_index
+        found = self.log.slice(prev_index, prev_index)[0] if has_entry else None
         self.send(
             Message(
                 type=MessageType.APPEND_RESPONSE,
@@ -402,5 +404,6 @@ class Replication(Membership):
                 reject=True,
                 reject_hint=hint,
                 log_term=self.log.term(hint) or 0,
+                refusal=Refusal(Reason.NO_MATCH, wanted_term=prev_term, found=found),
             )
         )

@@ -19,7 +19,7 @@ from rusd.base.compiling import mypyc_attr
 from rusd.base.values import frozen
 from rusd.raft.errors import InvariantViolation
 from rusd.raft.log import Log
-from rusd.raft.messages import Configuration, HardState, Message, MessageType, ReadState, Snapshot
+from rusd.raft.messages import Configuration, HardState, Message, MessageType, ReadState, Reason, Snapshot
 from rusd.raft.progress import Progress
 
 NOBODY: Final = 0
@@ -161,6 +161,7 @@ class State:
 
         # -- Elections (figure 4)
         self.role = Role.FOLLOWER
+        self.role_reason: Reason | None = None  # why it has this role, unless the terms and votes show that
         self.leader_id = NOBODY  # the leader of this term, if known.  It is ``id`` exactly on a leader.
         self._votes: dict[int, bool] = {}  # the answers so far.  Empty on followers and leaders.
         self._elapsed = 0  # ticks since the election timeout started; on a leader, since its quorum check

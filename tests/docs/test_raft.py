@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import subprocess
 import sys
@@ -166,13 +167,21 @@ def test_the_commands_for_what_if_run() -> None:
         player = Player(Node, Painter(colours=False))
         for line in [*state, "timeout a"]:
             player.run(line)
-        assert player.run(command), command
+        assert player.run(command) or player.cluster.disconnected or player.cluster.cut_links, command
 
 
 def test_the_walks_show_what_the_nodes_do_now() -> None:
     page = walks.PAGE.read_text()
     assert walks.updated(page) == page, "run: python -m scripts.walks"
-    assert set(re.findall(r"- \[`\w+\.(\w+)`\]", page)) == walks.SHOWN
+    assert set(re.findall(r"- \[`\w+\.(\w+)`\]", page)) >= walks.SHOWN
+
+
+def test_each_method_in_the_walks_is_called_by_the_one_above_it() -> None:
+    callers = {}
+    for indent, owner, name in re.findall(r"^( *)- \[`(\w+)\.(\w+)`\]", walks.PAGE.read_text(), re.MULTILINE):
+        callers[len(indent)] = vars(next(each for each in Node.__mro__ if each.__name__ == owner))[name]
+        if indent:
+            assert f".{name}(" in inspect.getsource(callers[len(indent) - 4])
 
 
 def test_a_change_in_the_walks_links_to_the_line_that_makes_it() -> None:

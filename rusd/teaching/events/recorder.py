@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-import attrs
-
-from rusd.raft import Entry, Message, MessageType, Node, Role
+from rusd.raft import Entry, Message, MessageType, Node, Reason, Role
+from rusd.raft.messages import TRANSFER
 from rusd.teaching.events.wording import Wording
 
 Event = dict[str, Any]
@@ -50,6 +49,19 @@ _RULES = {
     MessageType.READ_INDEX_RESPONSE: "read-majority",
 }
 
+_RULES_BY_REASON = {
+    Reason.OLD_TERM: "old-term",
+    Reason.TERM_HAS_BEGUN: "pre-vote",
+    Reason.HAS_VOTED: "vote-once",
+    Reason.HAS_LEADER: "vote-once",
+    Reason.OUTDATED_LOG: "up-to-date-log",
+    Reason.NO_MATCH: "consistency-check",
+    Reason.NO_MAJORITY: "step-down",
+    Reason.HUNG_DISK: "hung-disk",
+    Reason.REMOVED: "removed-leader",
+    Reason.TRANSFER: "transfer",
+}
+
 
 class RecordedMember:
     """The recorder's view of a member.  Implements :class:`~rusd.teaching.events.wording.ServerFacts`."""
@@ -74,12 +86,6 @@ class RecordedMember:
         if log is None or not log.base_index < index <= log.last_index:
             return None
         return log.slice(index, index)[0]
-
-
-@attrs.frozen
-class _InFlight:
-    message: Message | None  # None if it isn't a rusd.raft message
-    event: Event
 
 
 class Recorder:
@@ -109,8 +115,7 @@ class Recorder:
         self._wording = Wording(name, self.label)
         self._texts: dict[int, tuple[Entry, list[Any]]] = {}
         self._members: dict[int, RecordedMember] = {}  # by Raft id
-        self._in_flight: dict[int, _InFlight] = {}
-        self._requests: dict[tuple[int, int], Message] = {}  # the latest one, by receiver and sender
+        self._in_flight: dict[int, Event] = {}
         self._last_id = 0
         self.is_on = True
 
@@ -182,7 +187,7 @@ class Recorder:
         is_same_election = before.get("role") == "candidate" and not changed.keys() & {"term", "leader"}
         if is_same_election and changed.get("role") == "follower":
             event["gives_up"] = True
-        rule = _rule_of_change(before, changed)
+        rule = _rule_of_change(before, changed, node.role_reason)
         if rule:
             event["rule"] = rule
         member.shown = {"state": member.state} | state
@@ -256,8 +261,7 @@ class Recorder:
         sender, receiver = self._member(message.from_), self._member(message.to)
         if sender.node is not None:
             self.observe(sender.node)  # first emit the state change that caused the message
-        cause = self._requests.get((message.from_, message.to))
-        text = self._wording.describe(message, sender, receiver, cause)
+        text = self._wording.describe(message, sender, receiver)
         event: Event = {
             "at": self._now(),
             "kind": "send",
@@ -268,7 +272,7 @@ class Recorder:
             "term": message.term,
             "text": text or TYPES[message.type],
             "fields": self._wording.fields(message),
-            "rule": _rule_of(message, cause, sender.node),
+            "rule": _rule_of(message),
         }
         if message.reject:
             event["refused"] = True
@@ -278,7 +282,7 @@ class Recorder:
             event["entries"] = [message.entries[0].index, message.entries[-1].index]
         if due is not None:
             event["due"] = due
-        self._in_flight[self._last_id] = _InFlight(message, event)
+        self._in_flight[self._last_id] = event
         self._emit(event)
         return self._last_id
 
@@ -310,7 +314,7 @@ class Recorder:
             }
             if due is not None:
                 event["due"] = due
-            self._in_flight[self._last_id] = _InFlight(None, event)
+            self._in_flight[self._last_id] = event
             self._emit(event)
         return self._last_id
 
@@ -318,17 +322,14 @@ class Recorder:
         """Record that the network has copied a message in flight, and return the id of the copy."""
         self._last_id += 1
         if (sent := self._in_flight.get(message_id)) is not None:
-            event = sent.event | {"at": self._now(), "id": self._last_id}
-            self._in_flight[self._last_id] = _InFlight(sent.message, event)
+            event = sent | {"at": self._now(), "id": self._last_id}
+            self._in_flight[self._last_id] = event
             self._emit(event)
         return self._last_id
 
     def arrived(self, message_id: int) -> None:
         """Record that a message has arrived.  Call this before the receiver handles it."""
-        sent = self._in_flight.pop(message_id, None)
-        if sent is not None:
-            if sent.message is not None:
-                self._requests[sent.message.to, sent.message.from_] = sent.message
+        if self._in_flight.pop(message_id, None) is not None:
             self._emit({"at": self._now(), "kind": "arrive", "id": message_id})
 
     def dropped(self, message_id: int) -> None:
@@ -354,12 +355,11 @@ class Recorder:
             event = self._member_event(at, member, member.node, state, timeout=state["role"] != "leader")
             event.pop("rule", None)
             yield event
-        yield from [each.event for each in self._in_flight.values()]
+        yield from list(self._in_flight.values())
 
     def forget_cluster(self) -> None:
         """Forget all members and their messages, because another cluster replaces them."""
         self._members.clear()
-        self._requests.clear()
         self.forget_messages()
 
     def forget_messages(self) -> None:
@@ -381,8 +381,10 @@ def _state_of(node: Node) -> dict[str, Any]:
     }
 
 
-def _rule_of_change(before: dict[str, Any], changed: dict[str, Any]) -> str:
-    """Return the Raft rule that explains a change in a member's state."""
+def _rule_of_change(before: dict[str, Any], changed: dict[str, Any], reason: Reason | None) -> str:
+    """Return the Raft rule that explains a change in a member's state.  ``reason`` is that of its role."""
+    if reason is not None and changed.keys() & {"role", "term"}:
+        return _RULES_BY_REASON[reason]
     match changed.get("role"):
         case "leader":
             return "vote-once"
@@ -391,7 +393,7 @@ def _rule_of_change(before: dict[str, Any], changed: dict[str, Any]) -> str:
         case "pre-candidate":
             return "pre-vote"
         case "follower" if before.get("role") == "leader":
-            return "higher-term" if "term" in changed else "step-down"
+            return "higher-term" if "term" in changed else ""
     if "term" in changed and before:
         is_still_candidate = before.get("role") == "candidate" and "role" not in changed
         return "next-election" if is_still_candidate else "higher-term"
@@ -402,16 +404,13 @@ def _rule_of_change(before: dict[str, Any], changed: dict[str, Any]) -> str:
     return "apply-durable" if "applied" in changed else ""
 
 
-def _rule_of(message: Message, cause: Message | None, sender: Node | None) -> str:
+def _rule_of(message: Message) -> str:
     """Return the rule that explains a message."""
-    if not message.reject or sender is None:
-        return _RULES[message.type]
-    if cause is None or cause.term < message.term:
-        return "old-term"
-    if message.type is MessageType.APPEND_RESPONSE:
-        return "consistency-check"
-    is_vote = cause.type is MessageType.REQUEST_VOTE
-    return "vote-once" if is_vote and not sender.may_vote_for(cause.from_) else "up-to-date-log"
+    if message.refusal is not None:
+        return _RULES_BY_REASON[message.refusal.reason]
+    if message.type is MessageType.REQUEST_VOTE and message.context == TRANSFER:
+        return "transfer"
+    return _RULES[message.type]
 
 
 Member = RecordedMember  # its name in earlier releases

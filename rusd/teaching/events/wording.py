@@ -19,6 +19,8 @@ from rusd.raft import (
     NoLeader,
     NotLeader,
     ProposalDropped,
+    Reason,
+    Refusal,
     TransferInProgress,
     decode_configuration,
 )
@@ -89,6 +91,12 @@ _PLAIN = {
     MessageType.READ_INDEX: "which entry must a read wait for?",
 }
 
+_REFUSALS = {
+    MessageType.VOTE_RESPONSE: "no vote",
+    MessageType.PRE_VOTE_RESPONSE: "no pre-vote",
+    MessageType.APPEND_RESPONSE: "rejected",
+}
+
 
 class Wording:
     """Produces human-readable descriptions of the messages between servers.
@@ -101,26 +109,27 @@ class Wording:
         self._label = label
 
     def describe(
-        self, message: Message, sender: ServerFacts, receiver: ServerFacts, cause: Message | None
+        self, message: Message, sender: ServerFacts, receiver: ServerFacts, cause: Message | None = None
     ) -> str:
         """Describe a message, or return "" if it tells the receiver nothing new.
 
-        ``cause`` is the message that ``sender`` is responding to.  It is None if the response had to wait for
-        a slow disk.
+        A refusal has the reason that the node gave when it decided.  ``cause`` has no effect.
         """
+        if message.reject:
+            objection = self._objection(message, receiver)
+            return f"{_REFUSALS[message.type]}: {objection}" if objection else _REFUSALS[message.type]
         match message.type:
             case MessageType.APPEND_ENTRIES:
                 return self._append(message, sender, receiver)
             case MessageType.APPEND_RESPONSE:
-                return self._append_response(message, sender, receiver, cause)
+                return self._acceptance(message, sender, receiver)
             case MessageType.REQUEST_VOTE | MessageType.REQUEST_PRE_VOTE:
                 last = sender.entry(message.index)
                 kind = "vote" if message.type is MessageType.REQUEST_VOTE else "pre-vote"
-                ending = f", last entry {self._label(last)}" if last else ""
+                ending = f", last entry {self._label(last)}" if last and last.term == message.log_term else ""
                 return f"{kind} request for term {message.term}{ending}"
             case MessageType.VOTE_RESPONSE | MessageType.PRE_VOTE_RESPONSE:
-                kind = "vote" if message.type is MessageType.VOTE_RESPONSE else "pre-vote"
-                return f"no {kind}: {self._objection(sender.node, cause)}" if message.reject else kind
+                return "vote" if message.type is MessageType.VOTE_RESPONSE else "pre-vote"
             case MessageType.INSTALL_SNAPSHOT:
                 last_index = message.snapshot.index if message.snapshot else message.index
                 return f"snapshot of entries 1 to {last_index}"
@@ -176,35 +185,35 @@ class Wording:
             return " ".join(map(self._label, entries))
         return f"{self._label(entries[0])} to {self._label(entries[-1])} ({len(entries)} entries)"
 
-    def _append_response(
-        self, message: Message, sender: ServerFacts, leader: ServerFacts, cause: Message | None
-    ) -> str:
-        if message.reject:
-            if cause is None or cause.term < message.term:
-                return f"rejected: already in term {message.term}"
-            wanted, found = self._entry_at(leader, message.index), sender.entry(message.index)
-            if found:
-                return f"rejected: has {self._label(found)}, not {wanted}"
-            return f"rejected: {wanted} is missing"
+    def _acceptance(self, message: Message, sender: ServerFacts, leader: ServerFacts) -> str:
         node = leader.node
         progress = node.progress.get(message.from_) if node else None
         if progress is None or progress.match >= message.index:
             return ""
+        if sender.node is not None and sender.node.term != message.term:
+            return describe_redundant(message)  # a later leader may have replaced that entry
         return f"accepted up to {self._entry_at(sender, message.index)}"
 
     def _entry_at(self, server: ServerFacts, index: int) -> str:
         entry = server.entry(index)
         return self._label(entry) if entry else f"entry {index}"
 
-    def _objection(self, node: Node | None, cause: Message | None) -> str:
-        assert node is not None
-        if cause is None or cause.term < node.term:
-            return f"already in term {node.term}"
-        if cause.type is MessageType.REQUEST_VOTE and not node.may_vote_for(cause.from_):
-            if node.vote == NOBODY:
-                return f"follows {self._name(node.leader_id)}"
-            return f"already voted for {'itself' if node.vote == node.id else self._name(node.vote)}"
-        return "has a more up-to-date log"
+    def _objection(self, response: Message, receiver: ServerFacts) -> str:
+        """Return the reason for a refusal, or "" if the response doesn't have one."""
+        match response.refusal:
+            case Refusal(Reason.OLD_TERM | Reason.TERM_HAS_BEGUN):
+                return f"already in term {response.term}"
+            case Refusal(Reason.HAS_VOTED, rival):
+                return f"already voted for {'itself' if rival == response.from_ else self._name(rival)}"
+            case Refusal(Reason.HAS_LEADER, rival):
+                return f"follows {self._name(rival)}"
+            case Refusal(Reason.OUTDATED_LOG):
+                return "has a more up-to-date log"
+            case Refusal(Reason.NO_MATCH, wanted_term=term, found=found):
+                entry = receiver.entry(response.index)  # a later leader may have replaced it
+                wanted = self._label(entry) if entry and entry.term == term else f"entry {response.index}"
+                return f"has {self._label(found)}, not {wanted}" if found else f"{wanted} is missing"
+        return ""
 
 
 Server = ServerFacts  # its name in earlier releases

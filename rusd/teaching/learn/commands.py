@@ -24,6 +24,7 @@ T = TypeVar("T")
 
 _PLACEHOLDERS = {  # the pattern for each word in capitals, and an example
     "SERVER": (r"(\S+)", "c"),
+    "NAME": (r"(\S+)", "a"),
     "LEADER": (r"(\S+)", "a"),
     "SENDER": (r"(\S+)", "a"),
     "STATE": (r"(.+)", "log 1 1 2:x"),
@@ -209,6 +210,13 @@ def _write_as(cluster: Cluster, value: str, request: str, name: str) -> None:
     _write(cluster, value, name, f"/{request}")
 
 
+def _cut(cluster: Cluster, name: str, others: str) -> None:
+    if "from" in cluster.servers:  # then this is a list of servers
+        cluster.disconnect([name, "from", *others.split()])
+    else:
+        cluster.cut(name, others.split())
+
+
 def _deliver(cluster: Cluster) -> None:
     cluster.deliver()
 
@@ -263,6 +271,7 @@ COMMANDS: tuple[Phrase[None], ...] = (
     Phrase("restart SERVER", "it restarts from its disk", Cluster.restart),
     Phrase("slow SERVER", "its disk stops completing writes", Cluster.slow_down),
     Phrase("sync SERVER", "its disk completes pending and future writes", Cluster.sync),
+    Phrase("disconnect NAME from SERVERS", "only its links to these servers are cut", _cut),
     Phrase(
         "disconnect SERVERS",
         "they are cut off from the other servers",

@@ -40,7 +40,9 @@ def draw(cluster: Cluster, painter: Painter) -> Iterator[str]:
     servers = cluster.servers.values()
     has_changed = any(entry.type is EntryType.CONFIGURATION for each in servers for entry in each.entries)
     rows = [_row(cluster, server) for server in servers]
-    return draw_rows(rows, painter, shows_majority=has_changed, may_condense=True)
+    yield from draw_rows(rows, painter, shows_majority=has_changed, may_condense=True)
+    for pair in cluster.cut_links:
+        yield INDENT + painter.faint(f"({wording.listed(pair)} cannot reach each other)")
 
 
 def draw_simplified(cluster: Cluster, painter: Painter, text_so_far: str) -> Iterator[str]:

@@ -256,6 +256,9 @@ class _LessonRecorder:
         if away:
             verb = "is" if len(away) == 1 else "are"
             faults[f"cut {away}"] = f"{wording.listed(away)} {verb} cut off from the others"
+        for pair in cluster.cut_links:
+            faults[f"cut {pair}"] = f"the link between {wording.listed(pair)} is cut"
+        links = set(map(frozenset, cluster.cut_links))
         for name in self._faults.keys() - faults.keys():
             self._emit({"kind": "fault", "id": name, "ended": True})
         for name in faults.keys() - self._faults.keys():
@@ -265,7 +268,7 @@ class _LessonRecorder:
             [one.id, other.id]
             for one in servers
             for other in servers
-            if (one.name in away) != (other.name in away)
+            if (one.name in away) != (other.name in away) or {one.name, other.name} in links
         ]
         if cut != self._cut:
             self._cut = cut

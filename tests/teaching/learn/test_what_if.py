@@ -209,6 +209,34 @@ def test_a_mistake_is_explained(script: str, message: str) -> None:
         played(script)
 
 
+def test_an_old_leader_can_reach_only_one_follower() -> None:
+    script = (
+        f"servers a b c d e; {ELECTED}; disconnect a from c d; disconnect e from a; write x to a; deliver"
+    )
+    cluster = after(script)
+    assert [name for name, each in cluster.servers.items() if len(each.entries) == 2] == ["a", "b"]
+    assert after(f"{script}; reconnect; heartbeat a; deliver").was_committed("x")
+    (leader,) = after(f"{script}; timeout c; deliver; heartbeat a; deliver").leaders()
+    assert leader.name == "c"
+
+
+def test_a_cut_link_is_drawn_and_animated() -> None:
+    prompt = Prompt(Node, PLAIN)
+    assert "(a and c cannot reach each other)" in prompt.run("disconnect c from a")
+    assert "no link to itself" in prompt.run("disconnect a from a")
+    events = record(parse("game", prompt.script))["events"]
+    assert [each["cut"] for each in events if each["kind"] == "links"] == [[[1, 3], [3, 1]]]
+
+
+def test_a_server_can_be_named_from() -> None:
+    assert after("servers a from b c; disconnect a from b").disconnected == {"a", "from", "b"}
+
+
+def test_a_pre_vote_for_a_term_that_has_begun_is_refused_for_that_reason() -> None:
+    script = "servers a b c with PreVote; timeout a; deliver from a to b; deliver from b to a; timeout c"
+    assert after(f"{script}; deliver from c to a").in_flight[-1].text == "no pre-vote: already in term 1"
+
+
 def test_a_game_is_corrected_undone_saved_and_animated() -> None:
     prompt = Prompt(Node, PLAIN)
     prompt.run("given a log 2 1")
