@@ -13,12 +13,14 @@ async def test_jobs_run_in_order_a_few_per_iteration_and_fail_only_their_own_tas
     shared, asked, ran = SharedSlice(100), [], {}
 
     async def submit(number):
+        fails = len(asked) == 25  # by position, because Trio starts the tasks in any order
+
         def job(_left):
             ran[number] = len(iterations.steps)
-            return 10 // (number != 25)
+            return 10 // (not fails)
 
         asked.append(number)
-        if number == 25:
+        if fails:
             with pytest.raises(ZeroDivisionError):
                 await shared.run(job)
         else:
