@@ -9,7 +9,8 @@ import signal
 from hypothesis import HealthCheck, settings
 
 pytest_plugins = [
-    f"tests.support.{name}" for name in ("hangs", "slow", "full", "systems", "tools", "browser")
+    f"tests.support.{name}"
+    for name in ("hangs", "slow", "folder_times", "full", "systems", "tools", "browser")
 ]
 
 YOUNG_OBJECTS = 30_000

@@ -19,6 +19,8 @@ import shlex
 import shutil
 import signal
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -145,13 +147,15 @@ def test_a_step_prints_what_it_shows(
     follow(step, folder, installed)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("name", TUTORIALS)
-@pytest.mark.parametrize(
-    "count", [pytest.param(FIRST_STEPS, id="first"), pytest.param(None, id="all", marks=pytest.mark.long)]
-)
-def test_a_new_user_can_follow_the_steps(name: str, count: int | None) -> None:
-    [(_, installation)], *steps = TUTORIALS[name][:count]
+def installing_words(step: list[tuple[str, str]]) -> set[str]:
+    """Return the words of a tutorial's first step, without the line that makes its folder."""
+    return set(step[0][1].partition("\n")[2].split())
+
+
+@contextmanager
+def installed_as_in(name: str) -> Iterator[tuple[Path, dict[str, str], dict[str, Any]]]:
+    """Let a new user follow a tutorial's first step.  Provide that user's folder, variables and account."""
+    [(_, installation)] = TUTORIALS[name][0]
     with new_user() as user:
         output = subprocess.check_output(
             ["sh", "-ec", f"{installation}printenv PWD PATH"],
@@ -163,7 +167,25 @@ def test_a_new_user_can_follow_the_steps(name: str, count: int | None) -> None:
         )
         folder, path = output.splitlines()[-2:]
         shutil.rmtree(user.clone)  # only the wheel that pip has built remains
-        if count is None:  # a later step needs etcd
-            shutil.copy(etcd_binary(), path.split(os.pathsep)[0])
-        for blocks in steps:
-            follow(blocks, Path(folder), user.variables | {"PATH": path}, **user.account)
+        yield Path(folder), user.variables | {"PATH": path}, user.account
+
+
+@pytest.mark.full
+def test_a_new_user_can_follow_the_first_steps() -> None:
+    """The tutorials share one installation, which has all their packages."""
+    with installed_as_in("testing") as (folder, variables, account):
+        for name, (first, *steps) in TUTORIALS.items():
+            assert installing_words(first) <= installing_words(TUTORIALS["testing"][0])
+            run(f"mkdir {name}", folder, variables, **account)
+            for blocks in steps[: FIRST_STEPS - 1]:
+                follow(blocks, folder / name, variables, **account)
+
+
+@pytest.mark.full
+@pytest.mark.long
+@pytest.mark.parametrize("name", TUTORIALS)
+def test_a_new_user_can_follow_all_steps(name: str) -> None:
+    with installed_as_in(name) as (folder, variables, account):
+        shutil.copy(etcd_binary(), variables["PATH"].split(os.pathsep)[0])  # a later step needs etcd
+        for blocks in TUTORIALS[name][1:]:
+            follow(blocks, folder, variables, **account)

@@ -1,4 +1,4 @@
-"""The option ``--without-slow``, which leaves out the tests that ``tests/slow.txt`` lists."""
+"""The options with which ``.ci/run`` leaves out the slowest tests, and those that it runs separately."""
 
 from __future__ import annotations
 
@@ -23,11 +23,21 @@ def is_listed(test_id: str, lines: Iterable[str]) -> bool:
 
 def pytest_addoption(parser):
     parser.addoption("--without-slow", action="store_true", help="leave out the tests in tests/slow.txt")
+    parser.addoption(
+        "--without-measured", action="store_true", help="leave out the tests of scripts/coverage --floors"
+    )
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    full = {item for item in items if item.get_closest_marker("full")}
+    omitted = set()
     if config.getoption("--without-slow"):
         lines = entries()
-        slow = {item for item in items if item.get_closest_marker("full") and is_listed(item.nodeid, lines)}
-        config.hook.pytest_deselected(items=list(slow))
-        items[:] = [item for item in items if item not in slow]
+        omitted |= {item for item in full if is_listed(item.nodeid, lines)}
+    if config.getoption("--without-measured"):
+        from scripts.floors import FLOORS
+
+        folders = tuple(f"tests/{package.removeprefix('rusd/')}/" for package in FLOORS)
+        omitted |= {item for item in items if item not in full and item.nodeid.startswith(folders)}
+    config.hook.pytest_deselected(items=list(omitted))
+    items[:] = [item for item in items if item not in omitted]
