@@ -11,7 +11,7 @@ much           ``garbage_bytes``, and a        Compactions that pile up don't pa
                                                of the log removes the garbage before it continues.
 too much       ``max_garbage_bytes``, and the  The next compaction in the log first removes the earlier
                whole store                     garbage, which delays the writes behind it.
-dangerous      twice the quota                 It counts against the quota, so writes are refused.
+dangerous      twice the quota, and 4 GiB      It counts against the quota, so writes are refused.
 =============  ==============================  ==========================================================
 
 The first two thresholds grow with the store, because a compaction also examines the records that it keeps.
