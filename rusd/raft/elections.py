@@ -20,8 +20,8 @@ the third makes a leader step down when it can no longer work:
 
 A leader can also transfer its leadership to a chosen follower (thesis 3.10).
 
-One detail differs from figure 2: a candidate becomes a follower as soon as a majority has refused
-its vote (:meth:`Elections._count_vote`).
+One detail differs from figure 2: a candidate becomes a follower as soon as it can no longer get
+a majority (:meth:`Elections._count_vote`).
 
 Previous module: ``state``, which declares the fields.  Next: ``replication``.
 """

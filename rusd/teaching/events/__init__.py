@@ -23,7 +23,7 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
 ``member``: member, and some of state, role, term, vote, leader, commit, applied, durable, timeout, progress
     Changes to a member.  ``durable`` is the last entry on its disk, and ``timeout`` an election
     timeout that starts now.  A leader's ``progress`` has ``[nextIndex, matchIndex]`` for each other member.
-    ``gives_up`` is true if a candidate becomes a follower because a majority rejected it.
+    ``gives_up`` is true if a candidate becomes a follower because it can no longer get a majority.
 ``log``: member, from, entries, base
     From the index ``from`` on, the log has exactly these entries.  Each one is ``[term, text, kind]``.
     Entries up to ``base`` are not shown.

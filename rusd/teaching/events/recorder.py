@@ -74,6 +74,7 @@ class RecordedMember:
         self.tail: list[Entry] = []  # the last entries that were shown
         self.last_index = 0  # of the log that was shown
         self.ticks_left = 0
+        self.forced_term = 0  # the term of the latest election that the user has forced
 
     @property
     def commit(self) -> int:
@@ -142,6 +143,10 @@ class Recorder:
             member.shown["state"] = state
             self._emit({"at": self._now(), "kind": "member", "member": member.number, "state": state})
 
+    def forced_to_campaign(self, node: Node) -> None:
+        """Record that the user has caused the node's election, although it looks like a transfer."""
+        self._member(node.id).forced_term = node.term
+
     def observe(self, node: Node) -> None:
         """Emit events for the changes in ``node`` since the last call."""
         if not self.is_on:
@@ -187,7 +192,8 @@ class Recorder:
         is_same_election = before.get("role") == "candidate" and not changed.keys() & {"term", "leader"}
         if is_same_election and changed.get("role") == "follower":
             event["gives_up"] = True
-        rule = _rule_of_change(before, changed, node.role_reason)
+        is_forced = node.role is Role.CANDIDATE and node.term == member.forced_term
+        rule = _rule_of_change(before, changed, None if is_forced else node.role_reason)
         if rule:
             event["rule"] = rule
         member.shown = {"state": member.state} | state
@@ -272,7 +278,7 @@ class Recorder:
             "term": message.term,
             "text": text or TYPES[message.type],
             "fields": self._wording.fields(message),
-            "rule": _rule_of(message),
+            "rule": _rule_of(message, sender),
         }
         if message.reject:
             event["refused"] = True
@@ -392,7 +398,7 @@ def _rule_of_change(before: dict[str, Any], changed: dict[str, Any], reason: Rea
             return "next-election" if before.get("role") == "candidate" else "random-timeout"
         case "pre-candidate":
             return "pre-vote"
-        case "follower" if before.get("role") == "leader":
+        case "follower" if before.get("role"):
             return "higher-term" if "term" in changed else ""
     if "term" in changed and before:
         is_still_candidate = before.get("role") == "candidate" and "role" not in changed
@@ -404,11 +410,12 @@ def _rule_of_change(before: dict[str, Any], changed: dict[str, Any], reason: Rea
     return "apply-durable" if "applied" in changed else ""
 
 
-def _rule_of(message: Message) -> str:
+def _rule_of(message: Message, sender: RecordedMember) -> str:
     """Return the rule that explains a message."""
     if message.refusal is not None:
         return _RULES_BY_REASON[message.refusal.reason]
-    if message.type is MessageType.REQUEST_VOTE and message.context == TRANSFER:
+    is_transfer = message.context == TRANSFER and message.term != sender.forced_term
+    if message.type is MessageType.REQUEST_VOTE and is_transfer:
         return "transfer"
     return _RULES[message.type]
 

@@ -217,6 +217,7 @@ class Lab:
     def _time_out(self, node: Node) -> None:
         order = RaftMessage(type=MessageType.TIMEOUT_NOW, from_=node.id, to=node.id, term=node.term)
         node.on_timeout_now(order)
+        self._recorder.forced_to_campaign(node)
 
     async def move_leader(self, member: int) -> None:
         """Transfer leadership to a member.  If the clock is slowed, this returns before it takes over."""

@@ -217,6 +217,12 @@ def _cut(cluster: Cluster, name: str, others: str) -> None:
         cluster.cut(name, others.split())
 
 
+def _disconnect(cluster: Cluster, names: str) -> None:
+    if "from" in names.split() and "from" not in cluster.servers:
+        raise StepError("name one server before `from`, and the others after it: `disconnect a from b c`")
+    cluster.disconnect(names.split())
+
+
 def _deliver(cluster: Cluster) -> None:
     cluster.deliver()
 
@@ -275,7 +281,7 @@ COMMANDS: tuple[Phrase[None], ...] = (
     Phrase(
         "disconnect SERVERS",
         "they are cut off from the other servers",
-        lambda cluster, names: cluster.disconnect(names.split()),
+        _disconnect,
     ),
     Phrase("reconnect", "all servers can reach each other again", Cluster.reconnect),
     Phrase("lose", "all messages in flight are lost", Cluster.lose),

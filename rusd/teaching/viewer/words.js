@@ -143,7 +143,7 @@ function roleLine(old, event, who, line) {
   }
   if (old.role === "leader") return line(MAIN, who, `steps down in term ${term}`);
   if (event.gives_up) {
-    return line(MAIN, who, `gives up term ${term}: a majority rejected it (figure 2 keeps it a candidate)`);
+    return line(MAIN, who, `gives up term ${term}: it can't get a majority (figure 2 keeps it a candidate)`);
   }
   return line(isCandidate(old) ? MESSAGES : ALL, who, `is a follower in term ${term}`);
 }

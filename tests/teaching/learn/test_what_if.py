@@ -224,6 +224,7 @@ def test_a_cut_link_is_drawn_and_animated() -> None:
     prompt = Prompt(Node, PLAIN)
     assert "(a and c cannot reach each other)" in prompt.run("disconnect c from a")
     assert "no link to itself" in prompt.run("disconnect a from a")
+    assert "name one server before" in prompt.run("disconnect a b from c")
     events = record(parse("game", prompt.script))["events"]
     assert [each["cut"] for each in events if each["kind"] == "links"] == [[[1, 3], [3, 1]]]
 
