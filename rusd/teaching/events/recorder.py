@@ -126,6 +126,7 @@ class Recorder:
         """Start observing a newly started member's node."""
         member = self._member(node.id)
         member.node, member.state = node, "up"
+        member.forced_term = 0  # a restarted member may reach that term again, in a real transfer
         member.shown, member.tail, member.last_index = {}, [], 0
         self.observe(node)
 
