@@ -20,8 +20,8 @@ import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from jwt.algorithms import Algorithm, get_default_algorithms
-from jwt.utils import base64url_decode
+from jwt.algorithms import get_default_algorithms
+from jwt.utils import base64url_decode, base64url_encode
 
 from rusd.base import der, pem
 from rusd.environment import LimitedThreads
@@ -135,35 +135,6 @@ def _key_in_certificate(data: bytes) -> bytes:
     return fields.whole()
 
 
-class _WithLoadedKeys(Algorithm):
-    """A PyJWT algorithm that uses the keys from :func:`load_keys` without revalidating them.
-
-    PyJWT's own checks refuse secrets that etcd accepts, and warn about short keys on every use.
-    """
-
-    def __init__(self, algorithm: Algorithm) -> None:
-        self._algorithm = algorithm
-
-    def prepare_key(self, key: Any) -> Any:
-        return key
-
-    def sign(self, msg: bytes, key: Any) -> bytes:
-        return self._algorithm.sign(msg, key)
-
-    def verify(self, msg: bytes, key: Any, sig: bytes) -> bool:
-        if isinstance(key, rsa.RSAPublicKey) and len(sig) != (key.key_size + 7) // 8:
-            return False  # OpenSSL would add missing leading zeros for PSS
-        return self._algorithm.verify(msg, key, sig)
-
-    @staticmethod
-    def to_jwk(key_obj: Any, as_dict: bool = False) -> Any:
-        raise NotImplementedError
-
-    @staticmethod
-    def from_jwk(jwk: Any) -> Any:
-        raise NotImplementedError
-
-
 @attrs.frozen
 class _Claims:
     identity: Identity
@@ -196,8 +167,8 @@ class SignedTokens:
         self._time = clock.time
         self._threads = LimitedThreads(threads, _MAX_CALLS_AT_ONCE)
         self._log = log
-        self._jws = jwt.PyJWS(algorithms=[])
-        self._jws.register_algorithm(method, _WithLoadedKeys(get_default_algorithms()[method]))
+        # Not jwt.encode and jwt.decode, because their checks refuse keys that etcd accepts.
+        self._algorithm = get_default_algorithms()[method]
         self._verified: WeakValueDictionary[bytes, _Claims] = WeakValueDictionary()
         self._latest: deque[_Claims] = deque(maxlen=remembered)  # keeps them in _verified
 
@@ -213,7 +184,7 @@ class SignedTokens:
     async def verify(self, token: bytes, revision: int, wait_applied: WaitApplied) -> Identity | None:
         try:
             claims = await self._threads.run(self._read, token)
-        except (jwt.InvalidTokenError, ValueError, OverflowError) as error:
+        except (jwt.InvalidTokenError, ValueError, OverflowError, RecursionError) as error:
             self._log.warn("failed to parse a JWT token", error=str(error))
             return None
         if not self._is_current(claims):
@@ -247,13 +218,24 @@ class SignedTokens:
         """Return the claims of ``token``.  Raises :class:`jwt.InvalidTokenError`."""
         if not _TOKEN.fullmatch(token):
             raise jwt.InvalidTokenError("token is malformed")
-        claims = json.loads(self._jws.decode(token, self._keys.verifying, [self._method]))
+        signed, _, signature = token.rpartition(b".")
+        if not self._is_signed(signed, base64url_decode(signature)):
+            raise jwt.InvalidTokenError("token signature is invalid")
+        header, claims = (json.loads(base64url_decode(part)) for part in signed.split(b"."))
+        if not isinstance(header, dict) or header.get("alg") != self._method:
+            raise jwt.InvalidTokenError("invalid signing method")
         match claims:
             case {"username": str(user), "revision": int() | float() as revision}:
                 not_before, expiry = claims.get("nbf", 0), claims.get("exp", math.inf)
                 if isinstance(not_before, int | float) and isinstance(expiry, int | float):
                     return _Claims(Identity(user, int(revision)), not_before, expiry)
         raise jwt.InvalidTokenError("a claim is missing or has the wrong type")
+
+    def _is_signed(self, message: bytes, signature: bytes) -> bool:
+        key = self._keys.verifying
+        if isinstance(key, rsa.RSAPublicKey) and len(signature) != (key.key_size + 7) // 8:
+            return False  # OpenSSL would add missing leading zeros for PSS
+        return self._algorithm.verify(message, key, signature)
 
     def new_prefix(self) -> str:
         return ""
@@ -269,7 +251,9 @@ class SignedTokens:
         return await self._threads.run(self._sign, payload)
 
     def _sign(self, payload: bytes) -> str:
-        return self._jws.encode(payload, self._keys.signing, self._method)
+        header = b'{"alg":"%s","typ":"JWT"}' % self._method.encode()
+        signed = base64url_encode(header) + b"." + base64url_encode(payload)
+        return (signed + b"." + base64url_encode(self._algorithm.sign(signed, self._keys.signing))).decode()
 
     def drop_user(self, user: str) -> None:
         """Do nothing, because the new auth revision already stops the user's tokens from accessing keys."""

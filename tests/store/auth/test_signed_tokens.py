@@ -147,6 +147,28 @@ async def test_a_member_with_the_public_key_verifies_but_issues_no_tokens(public
         await server.tokens.issue(LOGIN)
 
 
+async def test_another_library_accepts_an_issued_token() -> None:
+    token = await Server("jwt,sign-method=RS256,priv-key=rsa").tokens.issue(LOGIN)
+
+    assert jwt.get_unverified_header(token) == {"alg": "RS256", "typ": "JWT"}
+    assert jwt.decode(token, RSA.public_key(), ["RS256"], {"verify_exp": False})["username"] == "alice"
+
+
+@pytest.mark.parametrize(
+    "header", [b'{"alg":"HS256"}', b'{"alg":"none"}', b"{}", b"[]", b"{", b"[" * 100_000], ids=len
+)
+async def test_a_valid_signature_needs_a_header_with_its_method(header: bytes) -> None:
+    parts = (header, b'{"username":"alice","revision":7}')
+    signed = b".".join(base64.urlsafe_b64encode(part).rstrip(b"=") for part in parts)
+    signature = base64.urlsafe_b64encode(hmac.digest(FILES["secret"], signed, "sha256")).rstrip(b"=")
+
+    identity = await Server("jwt,sign-method=HS256,priv-key=secret").verify(
+        (signed + b"." + signature).decode()
+    )
+
+    assert (identity is not None) == (b"HS256" in header)
+
+
 async def test_a_token_from_another_program_may_have_no_expiry() -> None:
     server = Server("jwt,sign-method=RS256,pub-key=rsa.pub")
 
