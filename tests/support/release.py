@@ -23,6 +23,7 @@ RELEASES = (
     "e07ab007",
     "2c2abfef",
     "06f48161",
+    "d2d91e08",
 )
 """The released commits, oldest first."""
 
