@@ -388,7 +388,6 @@ class Context:
             message = await self.work.run(make(budget), budget)
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
-        await self.wait_for_room(message.size)
         await message.send(out, self.work)
 
     async def wait_for_room(self, size: int) -> None:

@@ -12,17 +12,14 @@ from etcdpb import rpc_pb2
 from rusd.api.services import errors, validate
 from rusd.api.services.context import Answer, Context, settled
 from rusd.api.services.encoding import (
-    Result,
     delete_response,
     key_response,
     large,
     long_delete_response,
-    long_put_response,
     long_range_response,
     long_txn_response,
     put_response,
     range_response,
-    record_bytes,
     txn_response,
 )
 from rusd.api.services.etcd_bugs import EtcdBug
@@ -89,7 +86,6 @@ class KVService:
         self._header = context.header
         self._sizes = context.work.sizes
         self._auth = context.machine.auth
-        self._budget = context.budget
 
     @property
     def _store(self) -> Store:
@@ -124,7 +120,7 @@ class KVService:
         if self._auth.enabled:
             since = self._check_range(call, request)
             self._auth.check_unchanged(since)  # a signed token can claim a revision in the future
-        if is_plain_get(request) and not (call.is_congested or self._budget.is_full):  # saves 10 % per call
+        if is_plain_get(request) and not call.is_congested:  # this fast path saves 10 % per call
             return key_response(
                 self._header.at(store.current_revision), store.get(request.key, request.revision)
             )
@@ -135,14 +131,9 @@ class KVService:
             self._note_leases(request, result)
         header = self._header.at(result.revision)
         # A long response copies the records only when it is sent.
-        if self._is_long(result) or call.is_congested:
+        if large(result, self._sizes) or call.is_congested:
             return self._context.long_answer(lambda budget: long_range_response(header, result, budget))
         return range_response(header, result)
-
-    def _is_long(self, result: Result) -> bool:
-        """Return whether the response for ``result`` must be sent in parts, or has to wait for memory."""
-        sizes = self._sizes
-        return large(result, sizes) or (self._budget.is_full and record_bytes(result) > sizes.small_bytes)
 
     def _note_leases(self, request: RangeRequest, result: RangeResult) -> None:
         """Warn if the first page of a ``keys_only`` result includes a lease that etcd would omit."""
@@ -284,11 +275,8 @@ class KVService:
         validate.check_put(request)
         return self._context.propose(call, _PUT, request, self._encode_put)
 
-    def _encode_put(self, put: PutResult) -> Answer:
-        header = self._header.at(put.revision)
-        if put.previous is not None and self._is_long(put):
-            return self._context.long_answer(partial(long_put_response, header, put))
-        return put_response(header, put)
+    def _encode_put(self, put: PutResult) -> bytes:
+        return put_response(self._header.at(put.revision), put)
 
     def delete_range(self, call: Call, request: DeleteRangeRequest) -> PendingAnswer:
         """Delete a range of keys."""
@@ -297,7 +285,7 @@ class KVService:
 
     def _encode_delete(self, deleted: DeleteResult) -> Answer:
         header = self._header.at(deleted.revision)
-        if self._is_long(deleted):
+        if large(deleted, self._sizes):
             return self._context.long_answer(lambda budget: long_delete_response(header, deleted, budget))
         return delete_response(header, deleted)
 
@@ -329,7 +317,7 @@ class KVService:
 
     def _encode_txn(self, txn: TxnResult, in_parts: bool = False) -> Answer:
         header = self._header.at(txn.revision)
-        if (txn.weight and self._is_long(txn)) or in_parts:
+        if (txn.weight and large(txn, self._sizes)) or in_parts:
             return self._context.long_answer(lambda budget: long_txn_response(header, txn, budget))
         return txn_response(header, txn)
 
@@ -428,7 +416,6 @@ class _RangeChunks:
     def __init__(self, context: Context, request: RangeRequest, responses: Responses, revision: int) -> None:
         self.size = FIRST_CHUNK_KEYS
         self.sent = 0
-        self._context = context
         self._responses = responses
         self._header = context.header
         self._revision = revision
@@ -440,7 +427,6 @@ class _RangeChunks:
         """Send a chunk.  Pass ``total`` and ``more`` only for the last one, which also gets a header."""
         header = b"" if total is None else self._header.at(self._revision)
         result = RangeResult(records, total or 0, more, self._revision, self._keys_only)
-        await self._context.wait_for_room(record_bytes(result))
         response = range_response(header, result)
         self.sent += len(records)
         if len(response) < self._target_bytes // 2:

@@ -31,8 +31,6 @@ from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 from rusd.store.watch.encoding import message_size
-from rusd.store.watch.outgoing import Outgoing
-from rusd.store.watch.publication import Publication
 from rusd.store.watch.responder import EventOrderError
 
 if TYPE_CHECKING:
@@ -86,8 +84,6 @@ class OpenStream:
         self._responses = responses
         self._call = call
         self._auth = context.machine.auth
-        self._memory = context.budget
-        self._small_bytes = context.work.sizes.small_bytes
         self._pull_bytes = context.work.sizes.pull_bytes
         self._watchers_at_once = context.work.sizes.leaving_at_once
         self._slice_steps: int = context.work.sizes.catch_up_steps
@@ -189,9 +185,8 @@ class OpenStream:
         try:
             if self._checks.is_behind:
                 self._checks.check_again()
-            room = 0 if self._memory.is_full else self._service.backlog_room + self._backlog_bytes
-            pull_bytes = self._pull_bytes_while_full() if self._memory.is_full else self._pull_bytes
-            messages = stream.pull(pull_bytes, room, self._responses.may_batch and not self._memory.is_full)
+            room = self._service.backlog_room + self._backlog_bytes
+            messages = stream.pull(self._pull_bytes, room, self._responses.may_batch)
             if serial_queue is not None:
                 serial_queue.do(self._send_steps(messages))
             elif messages:
@@ -204,34 +199,12 @@ class OpenStream:
         except Exception as error:
             self._fail(error)
             return HISTORY_MICROSECONDS
-        if stream.woken and pull_bytes:
+        if stream.woken:
             self._queue_up()
         if not stream.congested:
             self._uncongested.set()
         history = HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
         return self._slice_microseconds + 2 * len(messages) + history
-
-    def _pull_bytes_while_full(self) -> int:
-        """Return the budget for one small response, or 0 if the next one has to wait for memory."""
-        size = self._next_size()
-        # The size of a response from the history is unknown, so they are allowed while the backlog is
-        # small.  JSON streams are excluded, because the backlog doesn't count their responses.
-        may_try = self.stream.reads_history and self._service.has_little_backlog and not self._call.is_local
-        if size <= self._small_bytes or may_try:
-            return 1
-        self._memory.wait(self._writable_again, size)
-        return 0
-
-    def _next_size(self) -> int:
-        """Estimate the size of the next response with events, including its first previous value."""
-        item, hub = self.stream.next_item, self._service.context.hub
-        if self.stream.reads_history or isinstance(item, Outgoing):
-            return hub.sizes.batch_bytes
-        if not isinstance(item, Publication):
-            return 0
-        watcher, changes, _ = item.deliveries[self.stream][0]
-        previous = hub.history.previous(changes[0]) if changes and watcher.prev_kv else None
-        return item.size + (0 if previous is None else len(previous.event_field))
 
     def _keep_pieces(self, messages: Sequence[Payload]) -> None:
         for message in messages:
@@ -267,7 +240,6 @@ class OpenStream:
         """Cancel all watches when the call ends.  If there are many, this takes several time slices."""
         if self._share is not None:
             self._service.budget.report(self._share, 0)
-            self._memory.stop_waiting(self._writable_again)
             self._hold_backlog(0)
             self._share = None
             self._close_some()
@@ -312,9 +284,6 @@ class OpenStream:
     def _handle_request(self, request: rpc_pb2.WatchRequest, has_caught_up: bool = False) -> None:
         share = self._share
         assert share is not None
-        # The response to this request must not wait behind events that wait for memory.
-        if self.stream.woken:
-            self._queue_up()
         match request.WhichOneof("request_union"):
             case "create_request":
                 create = request.create_request
@@ -370,11 +339,6 @@ class WatchService:
         self.any_queued = Signal()
         self._rest_is_due = False  # the queue will be served in the next event loop iteration
         self.spent_in_callbacks = 0  # microseconds spent on requests since one was last left to a task
-
-    @property
-    def has_little_backlog(self) -> bool:
-        """Whether the responses from the history use less than a sixteenth of their memory limit."""
-        return self.backlog_room > self.context.work.sizes.backlog_bytes * 15 // 16
 
     def register(self, registry: Registry) -> None:
         """Add the service's methods to ``registry``."""
