@@ -32,10 +32,10 @@ class Sizes:
 
     large_records: int = 1000
     """A response with more records than this is large."""
-    large_bytes: int = 1 << 20
+    large_bytes: int = 256 << 10
     """A response with more bytes than this is large, unless it has only one record."""
     small_bytes: int = 16 << 10
-    """A response up to this size never waits for memory.  See :mod:`rusd.rpc.grpc.budget`."""
+    """Has no effect.  In 0.10.0, larger responses could wait for memory."""
     part_bytes: int = 256 << 10
     """The approximate size of the parts in which a large response is sent."""
     stream_keys: int = 1000
@@ -137,10 +137,7 @@ class Sizes:
     held_pieces: int = 4096
     """Has no effect.  Earlier releases ended a watch response from the history at this many pieces."""
     backlog_bytes: int = 256 << 20
-    """The memory limit for unfinished and unsent responses from the history, shared by all streams.
-
-    It is half of the total that the server will buffer for all clients.
-    """
+    """The memory limit for unfinished and unsent responses from the history, shared by all streams."""
     buffered_revisions: int = 130
     """How many responses etcd keeps for a slow client: 128 in a queue, plus one at each end of it."""
     catch_up_steps: int = 1000

@@ -774,6 +774,14 @@ class Config:
         "cancelled; both errors name this flag",
         unit="bytes",
     )
+    max_buffered_bytes: int = flag(
+        UINT,
+        0,
+        "how many bytes of requests and responses the server may hold for all clients together; above that, "
+        "it closes the connections that hold the most; 0 means a quarter of the memory that the process may "
+        "use, but at least 1 GiB and at most 4 GiB",
+        unit="bytes",
+    )
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,

@@ -32,7 +32,7 @@ from rusd.environment.network import (
     join_address,
 )
 from rusd.environment.service_records import DnsServiceRecords, ServiceRecords
-from rusd.environment.system.usage import processor_wait
+from rusd.environment.system.usage import processor_wait, usable_memory
 from rusd.environment.threads import LimitedThreads, Threads, WorkerThreads
 
 __all__ = [
@@ -184,6 +184,10 @@ def _unknown_wait() -> None:
     return None
 
 
+def _unknown_memory() -> int:
+    return 0
+
+
 @attrs.frozen
 class Environment:
     """The clock, disk, network and other external resources that a server uses.
@@ -261,6 +265,10 @@ class Environment:
     leaves them time to run: it doesn't busy-poll or block on its client and peer sockets, and it yields more
     often while it loads its data.
     """
+    usable_memory: Callable[[], int] = _unknown_memory
+    """A function that returns how many bytes of memory the process may use, or 0 if that is unknown.  The
+    server derives the default of ``--max-buffered-bytes`` from it.
+    """
 
     def reach(self, point: str) -> float | None:
         """Report that the server has reached ``point`` by calling the ``crash_point`` callback, if there is
@@ -291,4 +299,5 @@ def real_environment(*, fsync: bool = True, log_sink: LogSink | None = None) -> 
         log_sink=log_sink or LogOutputs(),
         processor_wait=processor_wait,
         log_write_wait=0.001,
+        usable_memory=usable_memory,
     )

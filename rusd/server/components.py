@@ -50,9 +50,9 @@ from rusd.member.peers import DataLoss, Identity, PeerTransport, peer_limits
 from rusd.member.replica import Core, Machine, Replica, Snapshotter, SnapshotTransfers
 from rusd.member.replica.serial_queues import SerialQueues
 from rusd.rpc.grpc import Budget, CallFilter, Registry, SlowCalls
+from rusd.rpc.grpc.budget import default_limit
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpHandler
 from rusd.rpc.net import Server as NetServer
-from rusd.rpc.net.backpressure import Backpressure
 from rusd.rpc.net.limits import GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES
 from rusd.rpc.net.poller import Poller
 from rusd.rpc.net.slots import Slots
@@ -160,7 +160,6 @@ class Components:
 
     inputs: Inputs
     replication: ReplicaComponents
-    backpressure: Backpressure
     context: Context
     services: Services
     background: BackgroundTasks
@@ -179,8 +178,9 @@ def build(inputs: Inputs) -> Components:
     config = inputs.config
     replication = _build_replication(inputs)
     observer = _observe_state(inputs, replication)
-    backpressure = Backpressure(_client_limits(config).buffered_bytes, inputs.environment.clock)
-    context = _build_context(inputs, replication, observer, backpressure.budget)
+    max_buffered_bytes = config.max_buffered_bytes or default_limit(inputs.environment.usable_memory())
+    budget = Budget(max_buffered_bytes, flag="--max-buffered-bytes")
+    context = _build_context(inputs, replication, observer, budget)
     services = Services(
         context,
         progress_interval=config.watch_progress_notify_interval,
@@ -230,13 +230,12 @@ def build(inputs: Inputs) -> Components:
     return Components(
         inputs=inputs,
         replication=replication,
-        backpressure=backpressure,
         context=context,
         services=services,
         background=background,
         peer_servers=_build_peer_servers(inputs, replication, context, services),
         client_servers=client_servers,
-        metrics_servers=_build_metrics_servers(inputs, replication, metrics),
+        metrics_servers=_build_metrics_servers(inputs, replication, metrics, budget),
         gateway_calls=gateway_calls,
         servers_with_calls=servers_with_calls,
     )
@@ -557,7 +556,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
 
 
 def _build_metrics_servers(
-    inputs: Inputs, replication: ReplicaComponents, metrics: Metrics
+    inputs: Inputs, replication: ReplicaComponents, metrics: Metrics, budget: Budget
 ) -> Sequence[NetServer]:
     slots = Slots(inputs.listeners.shares().metrics, closes_idle=True)
     return [
@@ -569,6 +568,7 @@ def _build_metrics_servers(
             _client_limits(inputs.config),
             replication.flusher,
             poller=replication.poller,
+            budget=budget,
             slots=slots,
             tls=inputs.security.metrics if url.is_tls else None,
             plain=not url.is_tls,
@@ -596,7 +596,7 @@ def _client_limits(config: Config) -> ConnectionLimits:
         keepalive_interval=config.grpc_keepalive_interval,
         keepalive_timeout=config.grpc_keepalive_timeout,
         # Large enough for a high-latency client to send any request without waiting for a window update.  The
-        # server narrows it if it has many clients, or many large requests.
+        # memory budget limits how much is buffered.
         stream_window=min(config.max_request_bytes + GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES),
         connection_window=MAX_WINDOW_BYTES,
         open_body_paths=OPEN_BODY_PATHS,

@@ -141,7 +141,6 @@ class Lifecycle:
         config, background = self._config, self._components.background
         replication, watch = self._components.replication, self._components.services.watch
         nursery.start_soon(replication.work.clean_up, name="free large objects")
-        nursery.start_soon(self._components.backpressure.run, name="resume work that waits for memory")
         nursery.start_soon(replication.snapshotter.run, name="write snapshots")
         nursery.start_soon(background.lease_expiry.run, name="lease expiry")
         nursery.start_soon(background.compactor.run, name="compaction")

@@ -19,6 +19,7 @@ from rusd.control.status import Status
 from rusd.environment import Environment, LogSink, RealClock, Transport
 from rusd.environment.memory import MemoryDisk
 from rusd.environment.system.ports import ports_kept
+from rusd.environment.system.usage import usable_memory
 from rusd.member.replica import Replica
 from rusd.server.restarts import tcp_addresses
 from rusd.server.server import RemovedError
@@ -477,6 +478,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
             hooks=self._hooks,
             threads=EndingThreads(),
             shares_process=True,
+            usable_memory=usable_memory,
             lease_clock=self.lease_clock,
             crash_point=self._crashes.reach if self._is_in_cluster else None,
         )

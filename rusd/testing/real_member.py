@@ -53,6 +53,7 @@ def find_unsupported(settings: Mapping[str, Any]) -> str:
         "listen_client_urls": len(urls) > 1 or any(url.is_unix for url in urls),
         "listen_client_http_urls": settings.get("listen_client_http_urls"),
         "max_watch_bytes": "max_watch_bytes" in settings,
+        "max_buffered_bytes": "max_buffered_bytes" in settings,
     }
     return next((name for name, is_needed in needs_rusd.items() if is_needed), "")
 

@@ -21,6 +21,7 @@ RUSDS_OWN = {
     "end-with-parent",
     "frozen-time",
     "max-watch-bytes",
+    "max-buffered-bytes",
     "ready-file",
 }
 

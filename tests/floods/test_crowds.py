@@ -1,6 +1,7 @@
-"""Ordinary clients that all act at once, and together need several times the memory budget.
+"""Crowds get the memory that they need, and no client waits for another.
 
-The tests stop Trio's clock with ``mock_clock``, because the budget's checks follow that clock too.
+The server's clock stands still in these tests, so a call that had to wait for some time would hang.
+``tests/interop/test_large_messages.py`` has similar loads from other projects' clients.
 """
 
 from __future__ import annotations
@@ -16,22 +17,18 @@ import trio
 import trio.testing
 
 from etcdpb import rpc_pb2 as pb
-from rusd.rpc.grpc import uploads
-from rusd.rpc.grpc.budget import PATIENCE_CHECKS
-from rusd.rpc.net.backpressure import CHECK_SECONDS
 from rusd.rpc.net.client import DEFAULT_LIMITS
-from rusd.store.watch import excerpts
 from rusd.testing import InlineThreads
 from tests.floods.conftest import FRAMES, PUT, RANGE, WATCH, message, request, watch_create
 from tests.support import http
 from tests.support.calls import connected
 from tests.support.inprocess import running
-from tests.support.scale import Scaled
 
 CLIENTS = 50
-LIMIT = 12 << 20
 VALUE = b"v" * 400_000
 ALL = {"key": b"k", "range_end": b"l"}
+NEEDED = CLIENTS * len(VALUE)
+"""The memory for one copy of the value for each client."""
 
 
 def budget_of(etcd):
@@ -39,40 +36,15 @@ def budget_of(etcd):
 
 
 @asynccontextmanager
-async def crowded(limit=LIMIT, **settings):
-    """Yield a server with a small budget.  Its clock advances whenever the clients have nothing to do."""
-
-    async def keep_checking():
-        while True:
-            await trio.testing.wait_all_tasks_blocked()
-            etcd.clock.advance(CHECK_SECONDS)
-
-    async with running(threads=InlineThreads(), **settings) as etcd, trio.open_nursery() as nursery:
-        budget_of(etcd).limit, budget_of(etcd).uploads.limit = limit, limit // 12
-        for server in etcd.server.components.client_servers:
-            server.limits = attrs.evolve(server.limits, wide_connections=2)
+async def crowded(limit=3 * NEEDED, **settings):
+    """Yield a server that has the value, and whose limit is not much more than the crowd needs."""
+    async with running(threads=InlineThreads(), max_buffered_bytes=limit, **settings) as etcd:
         await etcd.put(b"k", VALUE)
-        nursery.start_soon(keep_checking)
         yield etcd
-        nursery.cancel_scope.cancel()
-
-
-class Sampler(trio.abc.Instrument):
-    """Notes whether the budget has ever been full, or an upload has waited."""
-
-    def __init__(self, budget):
-        self._budget = budget
-        self.has_waited = False
-
-    def after_task_step(self, _task):
-        self.has_waited |= self._budget.is_full or self._budget.uploads.has_waiters
 
 
 async def all_at_once(etcd, act, window=1 << 20):
-    """Run ``act`` for each client.  Return whether any work had to wait, and check that none was evicted."""
-    budget = budget_of(etcd)
-    sampler = Sampler(budget)
-    trio.lowlevel.add_instrument(sampler)
+    """Run ``act`` for each client, and check that none was evicted."""
     async with AsyncExitStack() as stack:
         limits = attrs.evolve(DEFAULT_LIMITS, stream_window=window)
         connecting = partial(connected, etcd.server, etcd.environment, limits)
@@ -80,8 +52,7 @@ async def all_at_once(etcd, act, window=1 << 20):
         async with trio.open_nursery() as nursery:
             for client in clients:
                 nursery.start_soon(act, client)
-    assert budget.evicted == 0
-    return sampler.has_waited
+    assert budget_of(etcd).evicted == 0
 
 
 async def get(client):
@@ -131,14 +102,13 @@ async def touch_in_txn(client):
     assert response.responses[0].response_put.prev_kv.value == VALUE
 
 
-@pytest.mark.parametrize("limit", [LIMIT, 20 * LIMIT], ids=["above the limit", "below it"])
 @pytest.mark.parametrize(
     "act",
     [get, list_keys, stream_range, read_in_txn, lose_a_compare_and_swap, put, touch, touch_in_txn, swap],
 )
-async def test_all_calls_succeed(mock_clock, act, limit):
-    async with crowded(limit) as etcd:
-        assert await all_at_once(etcd, act, 4096 if act is stream_range else 1 << 20) == (limit == LIMIT)
+async def test_all_calls_succeed(mock_clock, act):
+    async with crowded() as etcd:
+        await all_at_once(etcd, act, 4096 if act is stream_range else 1 << 20)
 
 
 @pytest.mark.parametrize(("connections", "calls"), [(1, 40), (5, 8), (40, 1)])
@@ -155,9 +125,9 @@ async def test_concurrent_large_writes_succeed_however_they_share_connections(mo
 
 
 async def test_all_lists_that_are_sent_in_parts_succeed(mock_clock):
-    async with crowded(hooks=Scaled(large_bytes=1000)) as etcd:
+    async with crowded() as etcd:
         await etcd.put(b"k2", VALUE)
-        assert await all_at_once(etcd, list_keys)
+        await all_at_once(etcd, list_keys)
 
 
 def text(data):
@@ -175,17 +145,11 @@ async def test_all_json_calls_succeed(mock_clock, path, fields):
         assert text(VALUE) in answer.body
 
     async with crowded() as etcd:
-        assert await all_at_once(etcd, post)
+        await all_at_once(etcd, post)
 
 
 @pytest.mark.parametrize("start", [0, 2], ids=["live", "from the history"])
-@pytest.mark.parametrize("is_shared", [True, False], ids=["shared", "copied"])
-async def test_all_watchers_get_large_events(mock_clock, start, is_shared, monkeypatch):
-    if not is_shared:
-        if not excerpts.__file__.endswith(".py"):
-            pytest.skip("the cache of a compiled build can't be disabled")
-        monkeypatch.setattr(excerpts, "_STALE_FACTOR", 10**9)
-        monkeypatch.setattr(excerpts, "EVENT_BYTES", 10**7)
+async def test_all_watchers_get_large_events(mock_clock, start):
     created = []
 
     async def watch(client):
@@ -203,9 +167,8 @@ async def test_all_watchers_get_large_events(mock_clock, start, is_shared, monke
             assert [event.kv.mod_revision for event in events] == list(range(start or 3, 5))
             assert events[-2].prev_kv.value == VALUE
 
-    async with crowded(hooks=Scaled(backlog_bytes=LIMIT // 3)) as etcd:
-        has_waited = await all_at_once(etcd, watch, 4096)
-        assert has_waited or is_shared
+    async with crowded() as etcd:
+        await all_at_once(etcd, watch, 4096)
 
 
 async def connect_without_reading(etcd, data):
@@ -229,114 +192,90 @@ def json_call(path, body, length=0):
     )
 
 
+async def receive_until(channel, ending):
+    received = b""
+    while not received.endswith(ending):
+        await channel.wait_readable()
+        data = channel.try_receive(1 << 20)
+        assert data != b""
+        received += data or b""
+    return received
+
+
+async def receive_event_in_one_chunk(etcd):
+    channel = await connect_without_reading(etcd, json_call(b"watch", b'{"create_request":{"key":"aw=="}}'))
+    assert text(VALUE).encode() in await receive_until(channel, b"]}}\n\r\n")
+
+
+async def put_for_watchers(etcd, count, value=VALUE):
+    await etcd.until(lambda: etcd.server.components.context.hub.watcher_count == count)
+    await etcd.put(b"k", value)
+
+
 async def test_all_json_watchers_get_a_large_event_in_one_chunk(mock_clock):
-    async def watch(_client):
-        channel = await connect_without_reading(
-            etcd, json_call(b"watch", b'{"create_request":{"key":"aw=="}}')
-        )
-        received = b""
-        while not received.endswith(b"]}}\n\r\n"):
-            await channel.wait_readable()
-            data = channel.try_receive(1 << 20)
-            assert data != b""
-            received += data or b""
-        assert text(VALUE).encode() in received
+    async with crowded() as etcd, trio.open_nursery() as nursery:
+        nursery.start_soon(put_for_watchers, etcd, CLIENTS)
+        await all_at_once(etcd, lambda _client: receive_event_in_one_chunk(etcd))
 
-    async def write():
-        await etcd.until(lambda: etcd.server.components.context.hub.watcher_count == CLIENTS)
-        await etcd.put(b"k", VALUE)
 
-    async with crowded(2 * LIMIT) as etcd, trio.open_nursery() as nursery:
-        nursery.start_soon(write)
-        assert await all_at_once(etcd, watch)
-        assert not [event for event in etcd.events() if "memory is low" in event["msg"]]
+async def test_responses_that_have_been_read_do_not_make_the_server_split_chunks(mock_clock):
+    async with crowded(NEEDED) as etcd, AsyncExitStack() as stack:
+        while budget_of(etcd).total <= NEEDED * 3 // 4:
+            await get(await stack.enter_async_context(connected(etcd.server, etcd.environment)))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(put_for_watchers, etcd, 1)
+            await receive_event_in_one_chunk(etcd)
 
 
 async def test_paused_watchers_share_one_copy_of_an_event(mock_clock):
-    async with running() as etcd:
-        budget_of(etcd).limit = 3 * LIMIT
+    async with crowded(NEEDED // 2) as etcd:
         for _ in range(CLIENTS):
             await connect_without_reading(etcd, grpc_call(WATCH, watch_create(b"k"), end=False))
-        await etcd.until(lambda: etcd.server.components.context.hub.watcher_count == CLIENTS)
-        await etcd.put(b"k", bytes(1_000_000))
+        await put_for_watchers(etcd, CLIENTS, bytes(1_000_000))
         await trio.testing.wait_all_tasks_blocked()
-        assert (budget_of(etcd).is_full, budget_of(etcd).evicted) == (False, 0)
+        assert budget_of(etcd).exceeds(900_000)
+        assert budget_of(etcd).evicted == 0
 
 
+UNFINISHED_PUT = grpc_call(PUT, message(bytes(1_000_000))[:10_000], end=False)
 STALLING = {
     "gRPC read": grpc_call(RANGE, message(pb.RangeRequest(key=b"k")), end=True),
     "JSON read": json_call(b"kv/range", b'{"key":"aw=="}'),
     "JSON watch": json_call(b"watch", b'{"create_request":{"key":"aw==","start_revision":2}}'),
+    "gRPC write": UNFINISHED_PUT + FRAMES.data(1, bytes(10_000)) * 40,
+    "JSON write": json_call(b"kv/put", b" " * len(VALUE), 1_000_000),
 }
 
 
+async def stall(etcd, stalling):
+    await connect_without_reading(etcd, STALLING[stalling])
+    await trio.testing.wait_all_tasks_blocked()
+
+
 @pytest.mark.parametrize("stalling", STALLING)
-async def test_stalled_clients_delay_only_large_responses_and_only_for_a_while(mock_clock, stalling):
-    async def pass_checks(count):
-        for _ in range(count):
-            await etcd.pass_time(CHECK_SECONDS * 1.01)
-
-    async def get_large():
-        await get(etcd)
-        served.set()
-
-    served = trio.Event()
-    async with (
-        running(threads=InlineThreads(), hooks=Scaled(backlog_bytes=LIMIT // 3)) as etcd,
-        trio.open_nursery() as nursery,
-    ):
-        budget = budget_of(etcd)
-        budget.limit = LIMIT
-        await etcd.put(b"k", VALUE)
-        while not budget.is_full:
-            await connect_without_reading(etcd, STALLING[stalling])
-            await trio.testing.wait_all_tasks_blocked()
-        await pass_checks(2 * PATIENCE_CHECKS)
-        assert budget.evicted == 0, "no other client is waiting"
-        for _ in range(CLIENTS):
-            await connect_without_reading(etcd, STALLING[stalling])
-        await trio.testing.wait_all_tasks_blocked()
-        nursery.start_soon(get_large)
-
-        async with etcd.open("KV/RangeStream", pb.RangeRequest(**ALL, keys_only=True)) as keys:
-            assert (await keys.receive()).range_response.count == 1
-        async with etcd.open("Watch/Watch") as watch:
-            await watch.send(pb.WatchRequest(create_request={"key": b"small", "start_revision": 1}))
-            await watch.receive()
-            await etcd.put(b"small", bytes(10_000))
-            assert (await watch.receive()).events[0].kv.value == await etcd.value(b"small")
-        await etcd.pass_time(100)  # a pause of the member counts as one check
-        await pass_checks(PATIENCE_CHECKS - 1)
-        assert (served.is_set(), budget.evicted) == (False, 0)
-        await pass_checks(1)
-        await served.wait()
-        assert budget.evicted > 0
-        assert budget.total <= LIMIT
-
-
-@pytest.mark.parametrize("protocol", ["gRPC", "JSON"])
-async def test_stalled_writers_delay_only_large_writes_and_only_for_a_while(mock_clock, protocol):
-    if protocol == "JSON":
-        begun = json_call(b"kv/put", b" " * 70_000, 1_000_000)
-    else:
-        begun = (
-            grpc_call(PUT, message(bytes(1_000_000))[:10_000], end=False) + FRAMES.data(1, bytes(10_000)) * 6
-        )
-    async with running(threads=InlineThreads()) as etcd, trio.open_nursery() as nursery:
-        budget_of(etcd).uploads.limit = 2_000_000
-        for _ in range(10):
-            await connect_without_reading(etcd, begun)
-        await trio.testing.wait_all_tasks_blocked()
-        async with connected(etcd.server, etcd.environment) as client:
-            nursery.start_soon(client.put, b"large", bytes(1_000_000))
-            for _ in range(uploads.PATIENCE_CHECKS):
-                await client.put(b"small", bytes(20_000))
-                assert await client.value(b"small") == bytes(20_000)
-                await etcd.pass_time(CHECK_SECONDS * 1.01)
-            assert await etcd.value(b"large") is None
-            await etcd.pass_time(CHECK_SECONDS * 1.01)
-            assert await etcd.value(b"large") == bytes(1_000_000)
+async def test_stalled_clients_below_the_limit_stay_connected_and_delay_no_other(mock_clock, stalling):
+    async with crowded(NEEDED) as etcd:
+        while not budget_of(etcd).exceeds(NEEDED * 3 // 4):
+            await stall(etcd, stalling)
+        await etcd.pass_time(20)
+        for act in (get, list_keys, stream_range):
+            await act(etcd)
+        await etcd.put(b"not watched", VALUE)
         assert budget_of(etcd).evicted == 0
+
+
+@pytest.mark.parametrize("stalling", STALLING)
+async def test_above_the_limit_a_client_is_closed_and_the_log_names_the_flag(mock_clock, stalling):
+    async with crowded(NEEDED // 4) as etcd:
+        for _ in range(CLIENTS):
+            await stall(etcd, stalling)
+        assert not budget_of(etcd).exceeds(NEEDED // 4 + 2 * len(VALUE))
+        closed = [event for event in etcd.events() if "too much data" in event.get("reason", "")]
+        assert len(closed) == budget_of(etcd).evicted > 0
+        assert {event["limit"] for event in closed} == {
+            "5000000 bytes for all clients; use --max-buffered-bytes to allow more"
+        }
+        await etcd.put(b"small", b"value")
 
 
 async def test_one_connection_with_many_unfinished_requests_delays_no_other(mock_clock):
@@ -362,23 +301,4 @@ async def test_all_chunked_json_writes_succeed(mock_clock):
         assert channel.try_receive(100).startswith(b"HTTP/1.1 200")
 
     async with crowded() as etcd:
-        assert await all_at_once(etcd, post)
-
-
-async def test_a_watch_is_created_and_cancelled_while_its_events_wait_for_memory(mock_clock):
-    async with running(hooks=Scaled(backlog_bytes=0)) as etcd, etcd.open("Watch/Watch") as watch:
-        budget = budget_of(etcd)
-        budget.limit = LIMIT
-        await etcd.put(b"k", VALUE)
-        while not budget.is_full:
-            await connect_without_reading(etcd, STALLING["gRPC read"])
-            await trio.testing.wait_all_tasks_blocked()
-        for _ in range(2):
-            await watch.send(pb.WatchRequest(create_request={"key": b"k", "start_revision": 2}))
-            assert (await watch.receive()).created
-        await watch.send(pb.WatchRequest(cancel_request={"watch_id": 0}))
-        assert (await watch.receive()).canceled
-        budget.limit = 20 * LIMIT
-        await etcd.pass_time(2 * CHECK_SECONDS)
-        response = await watch.receive()
-        assert (response.watch_id, response.events[0].kv.value) == (1, VALUE)
+        await all_at_once(etcd, post)

@@ -84,7 +84,7 @@ async def test_responses_behind_a_closed_window(arena: MakeArena) -> None:
 
         await field.under(attack)
         assert attacker.goaway == TOO_MUCH
-        assert heaviest <= BUDGET
+        assert heaviest <= BUDGET + len(VALUE)  # one response may exceed the limit
         await field.gone()
         assert field.budget.total < MIB
 
@@ -177,7 +177,7 @@ async def test_streams_beyond_the_limit_are_refused(arena: MakeArena) -> None:
 
 
 async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
-    """No connection holds much.  Some wait, those that have stalled are closed, and the victim stays."""
+    """No connection holds much.  The largest are closed, and the victim stays."""
     async with arena() as field:
         await prepare(field)
         attackers = [await field.connect((4, 0)) for _ in range(30)]
@@ -185,13 +185,12 @@ async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
         async def attack() -> None:
             for attacker in attackers:
                 await attacker.send(call(1, RANGE, RANGE_FIRST, end=True))
-            while not field.budget.evicted:
-                await field.pass_time(1)
+            await field.until(lambda: field.budget.evicted >= 13)
 
         await field.under(attack)
-        assert field.budget.total <= BUDGET
+        assert field.budget.total <= BUDGET + len(VALUE)  # one response may exceed the limit
         field.clock.advance(2.0)
-        await field.until(lambda: field.connections <= 31 - field.budget.evicted)
+        await field.until(lambda: field.connections <= 31 - 13)
 
 
 async def test_a_watcher_behind_a_closed_window(arena: MakeArena) -> None:

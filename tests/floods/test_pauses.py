@@ -48,7 +48,7 @@ async def test_a_paused_watcher_resumes_where_it_stopped(arena: MakeArena, proto
 async def test_paused_watchers_count_towards_the_budget(arena: MakeArena, protocol: str) -> None:
     async with arena() as field:
         field.budget.limit = 120_000
-        await paused_watchers(field, protocol, 2)
+        await paused_watchers(field, protocol, 3)
         await field.until(lambda: field.budget.evicted > 0)
         assert any(
             event.get("reason", "").startswith("too much data is buffered") for event in field.sink.events()

@@ -25,7 +25,8 @@ pytestmark = pytest.mark.long
 ATTACK_SECONDS = 3.0
 ATTACKERS = 2
 CALLS_BEFORE = 400
-LARGEST_GROWTH_KB = 1300 * 1024  # the 768 MiB budget, socket and allocator overhead, and a margin
+LIMIT_BYTES = 256 << 20
+LARGEST_GROWTH_KB = 3 * LIMIT_BYTES // 1024
 SLOWER = 3.0
 SLOWER_ON_A_BUSY_MACHINE_SECONDS = 0.2
 ROOT = Path(__file__).resolve().parents[2]
@@ -33,7 +34,9 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    with Server("rusd", tmp_path_factory.mktemp("floods"), sync=False) as server:
+    with Server(
+        "rusd", tmp_path_factory.mktemp("floods"), [f"--max-buffered-bytes={LIMIT_BYTES}"], sync=False
+    ) as server:
         yield server
 
 

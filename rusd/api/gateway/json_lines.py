@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from etcdpb import rpc_pb2
 from rusd.api.gateway.protojson import encode, encode_elements
 from rusd.base.tasks.shared_slice import SharedSlice
-from rusd.rpc.net.local_call import TEXT_FACTOR
 from rusd.store.mvcc.nesting import parse
 from rusd.store.watch.encoding import message_size
 
@@ -95,10 +94,7 @@ class Lines:
                 self._texts.append(line)
                 used += cost
             else:
-                self._large, self._large_bytes = (
-                    _pieces(self._method, payload),
-                    TEXT_FACTOR * message_size(payload),
-                )
+                self._large, self._large_bytes = _pieces(self._method, payload), message_size(payload)
                 self._call.hold(self._large_bytes)
         return used + _SEND_MICROSECONDS
 

@@ -136,8 +136,8 @@ class Context:
 
     ``request_timeout`` is in seconds.  ``wait_for_compactions`` returns when all compactions so far have
     finished, and is None if no background task runs them.  ``hurry_compactions`` makes that task skip its
-    pauses.  ``crash_point`` is the environment's crash point hook.  Large responses wait while
-    ``budget`` is full.
+    pauses.  ``crash_point`` is the environment's crash point hook.  ``budget`` limits the memory
+    of the client connections.
     """
 
     def __init__(
@@ -165,7 +165,7 @@ class Context:
         crash_point: Callable[[str], float | None] | None = None,
         budget: Budget | None = None,
     ) -> None:
-        self.budget = budget or Budget(0)  # which is never full
+        self.budget = budget or Budget(0)
         self.replica = replica
         self.machine = machine
         self.access = access
@@ -391,14 +391,4 @@ class Context:
         await message.send(out, self.work)
 
     async def wait_for_room(self, size: int) -> None:
-        """Wait until the memory budget has room for a response of ``size`` bytes, unless it is small.
-
-        The caller must begin the response before it next yields.  This is a checkpoint only if it waits.
-        """
-        if self.budget.is_full and size > self.work.sizes.small_bytes:
-            has_room = trio.Event()
-            self.budget.wait(has_room.set, size)
-            try:
-                await has_room.wait()
-            finally:
-                self.budget.stop_waiting(has_room.set)
+        """Return immediately.  This method is kept for compatibility."""

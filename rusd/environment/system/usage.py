@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import resource
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 from rusd.environment import system
 
@@ -65,6 +67,34 @@ def processor_wait() -> float | None:
             return int(file.read(100).split()[1]) / 1e9
     except OSError:
         return None
+
+
+def usable_memory(root: str = "/") -> int:
+    """Return how many bytes this process may use: the physical memory, or a lower limit that applies to it.
+
+    ``root`` is the folder that contains ``proc`` and ``sys``.
+    """
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
+    if address_space != resource.RLIM_INFINITY:
+        limits.append(address_space)
+    for path in _cgroup_memory_files(Path(root)):
+        with suppress(OSError, ValueError):  # a cgroup without a limit has no such file, or it says "max"
+            limits.append(int(path.read_text()))
+    return min(limits)
+
+
+def _cgroup_memory_files(root: Path) -> list[Path]:
+    """Return where the memory limits of this process's cgroup and its ancestors would be, in v2 and v1."""
+    files = []
+    with suppress(OSError):  # only Linux has cgroups
+        for line in os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines():
+            _, controllers, name = line.split(":", 2)
+            if not controllers or "memory" in controllers.split(","):
+                file = "memory.limit_in_bytes" if controllers else "memory.max"
+                mount, group = root / "sys/fs/cgroup" / controllers, Path(name.lstrip("/"))
+                files += [mount / folder / file for folder in (group, *group.parents)]
+    return files
 
 
 def usable_cores() -> int:

@@ -15,7 +15,6 @@ status             codes, StatusError, ``grpc-message``
 quote              Go's ``%q``, which some error messages need
 deadlines          one heap of timers for a whole server
 budget             the server-wide limit on memory used for clients
-uploads            limits how many large requests are received at a time
 bounds             the size limits for budget and lingering
 keepalive          how often a client may ping
 lingering          streams that stay open after the response

@@ -145,11 +145,6 @@ class MessageReader:
         """The number of buffered bytes."""
         return len(self._buffer) + self._piece_bytes
 
-    @property
-    def missing(self) -> int:
-        """How many more bytes the next message needs, once :meth:`next_message` has seen its prefix."""
-        return self._wanted - len(self._buffer) if self._wanted > PREFIX_SIZE else 0
-
     def clear(self) -> None:
         """Discard the buffered data when the call has ended."""
         self._buffer.clear()

@@ -65,7 +65,6 @@ from rusd.rpc.grpc.server_call import (
 )
 from rusd.rpc.grpc.shortcut import ShortcutCall
 from rusd.rpc.grpc.status import Code, StatusError, deadline_exceeded, unexpected_error
-from rusd.rpc.grpc.uploads import Uploads
 from rusd.rpc.grpc.web_call import WebCall
 from rusd.rpc.http2 import Connection, ErrorCode, Role, Settings
 
@@ -142,8 +141,6 @@ class ServerConnection:
 
     Ending thousands of streams takes seconds.  If ``gradually`` is given, :meth:`drain`,
     :meth:`end_leaderless` and :meth:`lost` use that function to spread the work over time.
-
-    If ``uploads`` is given, large requests wait there to be admitted.
     """
 
     # Without slots, attribute access is slow on objects with 30 or more attributes.
@@ -183,7 +180,6 @@ class ServerConnection:
         "sender",
         "sends_pieces",
         "streams_go_first",
-        "uploads",
     )
 
     def __init__(
@@ -207,9 +203,7 @@ class ServerConnection:
         open_body_paths: frozenset[str] = frozenset(),
         call_limit: CallLimit | None = None,
         gradually: ForEach | None = None,
-        uploads: Uploads | None = None,
     ) -> None:
-        self.uploads = uploads
         self._open_body_paths = open_body_paths
         self._call_limit = call_limit or CallLimit()
         self._gradually = gradually

@@ -30,7 +30,6 @@ from rusd.rpc.grpc.framing import (
 from rusd.rpc.grpc.metadata import Header
 from rusd.rpc.grpc.request_checks import wants_leader
 from rusd.rpc.grpc.status import CANCELLED_TEXT, Code, StatusError
-from rusd.rpc.grpc.uploads import NARROW_WINDOW, needs_admission
 
 if TYPE_CHECKING:
     from rusd.rpc.grpc.deadlines import Deadline
@@ -88,7 +87,6 @@ class ServerCall(Call):
 
     __slots__ = (
         "_held_bytes",
-        "_is_admitted",
         "_on_writable",
         "_request_bytes",
         "began",
@@ -144,7 +142,6 @@ class ServerCall(Call):
         self.began = 0.0  # 0 except while the request is being handled
         self.on_cancelled = None
         self._on_writable: list[Callable[[], None]] | None = None
-        self._is_admitted: bool | None = None  # None for a small request, and False while a large one waits
         self._held_bytes = 0
         self._request_bytes = 0  # the latest request's share of _held_bytes
 
@@ -189,31 +186,18 @@ class ServerCall(Call):
             held.check_growth()
 
     def acknowledge(self, length: int, received: int, size: int) -> None:
-        """Give the client credit for ``length`` bytes of its request, unless that has to wait for admission.
-
-        ``received`` of the request's ``size`` bytes have arrived.
-        """
-        connection, uploads = self.connection, self.connection.uploads
-        if self._is_admitted is None and uploads is not None and needs_admission(received, size):
-            self._is_admitted = False
-            uploads.enter(connection, self, size, partial(self._admit, size))
-            if not self._is_admitted:
-                connection.http2.narrow_windows(NARROW_WINDOW)
-        if self._is_admitted is not False:
-            connection.http2.acknowledge(self.stream_id, length)
-
-    def _admit(self, size: int) -> None:
-        self._is_admitted = True
-        self.connection.http2.widen_window(self.stream_id, size)
-        self.connection.wrote()
+        """Give the client credit for ``length`` bytes.  This method is kept for compatibility."""
+        self.connection.http2.acknowledge(self.stream_id, length)
 
     def receive(self, data: bytes, end_stream: bool) -> None:
         """Handle a DATA frame on the slow path, for frames that aren't exactly one uncompressed message."""
         connection = self.connection
+        # Acknowledge immediately, because a partial message can't be consumed, and its length is bounded.
+        # A proxy that keeps the order of frames would also hold back its other streams for that credit.
+        connection.http2.acknowledge(self.stream_id, len(data))
         if end_stream:
             self.ended = True
         if self.served:  # a second message, which grpc-go ignores too
-            connection.http2.acknowledge(self.stream_id, len(data))
             return
         reader = self.partial
         if reader is None:
@@ -227,11 +211,9 @@ class ServerCall(Call):
             payload = reader.next_message()
         except StatusError as error:
             self.partial = None
-            connection.http2.acknowledge(self.stream_id, len(data))
             connection.held.change_partial(-size)
             connection.fail(self, error)
             return
-        self.acknowledge(len(data), size, size + reader.missing)
         if payload is not None:
             self.partial = None
             connection.held.change_partial(-size)
@@ -331,8 +313,6 @@ class ServerCall(Call):
         if self.partial is not None:
             self.connection.held.change_partial(-self.partial.size)
             self.partial = None
-        if self._is_admitted is not None and self.connection.uploads is not None:
-            self.connection.uploads.leave(self.connection, self)
         if self._held_bytes:
             self.connection.held.partial -= self._held_bytes
             self._held_bytes = 0

@@ -33,16 +33,7 @@ class WebCall(ServerCall):
     notified of new data.
     """
 
-    __slots__ = (
-        "_complete",
-        "_length",
-        "_max_bytes",
-        "body",
-        "headers",
-        "is_streamed",
-        "on_body",
-        "too_large",
-    )
+    __slots__ = ("_complete", "_max_bytes", "body", "headers", "is_streamed", "on_body", "too_large")
 
     def __init__(
         self, connection: ServerConnection, stream_id: int, headers: list[Header], max_bytes: int
@@ -52,8 +43,6 @@ class WebCall(ServerCall):
         self.path = dict(headers).get(b":path", b"").decode("latin-1")
         self.body = bytearray()
         self._max_bytes = max_bytes
-        length = self.header(b"content-length") or b""
-        self._length = min(int(length), max_bytes) if length.isdigit() else max_bytes
         self._complete = False
         self.served = True  # so that the connection does not look for gRPC messages in the body
         self.too_large = False
@@ -88,7 +77,7 @@ class WebCall(ServerCall):
             if self.on_body is not None:
                 self.on_body()
             return
-        self.acknowledge(len(data), len(self.body) + len(data), self._length)
+        connection.http2.acknowledge(self.stream_id, len(data))
         if self._complete:
             return
         self.body += data

@@ -21,8 +21,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NoReturn
 
-import attrs
-
 from rusd.rpc.http2 import frames
 from rusd.rpc.http2.errors import (
     ConnectionViolationError,
@@ -224,20 +222,10 @@ class Connection:
         self._announce(stream, stream.consume(length))
 
     def widen_window(self, stream_id: int, increment: int) -> None:
-        """Enlarge one stream's receive window.  Does nothing on a closed stream."""
-        stream = self._streams.get(stream_id)
-        if stream is not None:
-            increment = min(increment, MAX_WINDOW - stream.receive_limit)
-            stream.resize_receive_window(stream.receive_limit + increment)
-            self._announce(stream, increment)
+        """Do nothing.  This method is kept for compatibility."""
 
     def narrow_windows(self, size: int) -> None:
-        """Ask the peer to lower the initial receive window of all streams to ``size``, if it is larger."""
-        if size < self._settings.initial_window_size and not self.closed:
-            self._settings = attrs.evolve(self._settings, initial_window_size=size)
-            payload = encode_settings(self._settings, client=self._client)
-            self.sender.out.append(frames.frame(frames.SETTINGS, 0, 0, payload))
-            self._settings_unacknowledged += 1
+        """Do nothing, because clients such as .NET's still use credit that a smaller window takes back."""
 
     def ping(self, payload: bytes) -> None:
         """Send a PING.  Raises :class:`ValueError` unless ``payload`` is exactly eight bytes long."""
@@ -656,11 +644,11 @@ class Connection:
             return
         self._settings_unacknowledged -= 1
         self._decoder.set_limit(self._settings.header_table_size)
-        change = self._settings.initial_window_size - self._initial_receive_window
-        if change and not self._settings_unacknowledged:
-            self._initial_receive_window += change
+        limit = self._settings.initial_window_size
+        if limit != self._initial_receive_window:
+            self._initial_receive_window = limit
             for stream in self._streams.values():
-                stream.resize_receive_window(stream.receive_limit + change)
+                stream.resize_receive_window(limit)
                 # Credit that we haven't sent yet may cover the whole of the smaller window, so send it now.
                 self._announce(stream, stream.consume(0))
 

@@ -8,7 +8,6 @@ link             moves bytes between a socket and an HTTP/2 connection.  Start r
 poller           the one task that reads from all idle connections
 flusher          batches output from outside read callbacks into one send per connection
 streams          async request and response streams for handler tasks
-backpressure     the task that resumes the requests and responses that wait for memory
 watchdog         an HTTP/2 connection's timeouts and keepalive pings
 timer            the task that fires deadlines and timeouts
 http1            a client's HTTP/1.1 connection

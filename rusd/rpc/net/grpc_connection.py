@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing
 from functools import partial
 
 import trio
@@ -13,7 +12,7 @@ from rusd.base.logs import Logger
 from rusd.base.tasks.gradual import Gradual
 from rusd.environment import Channel, Clock
 from rusd.rpc.grpc.bounds import BOUNDS
-from rusd.rpc.grpc.budget import Budget
+from rusd.rpc.grpc.budget import EVICTION_REASON, Budget
 from rusd.rpc.grpc.call import LongAnswer
 from rusd.rpc.grpc.deadlines import Deadlines
 from rusd.rpc.grpc.keepalive import PingPolicy
@@ -91,7 +90,6 @@ class GrpcConnection:
             open_body_paths=limits.open_body_paths,
             call_limit=budget.calls,
             gradually=gradual.for_each,
-            uploads=budget.uploads,
         )
         self.link = Link(
             channel,
@@ -168,16 +166,17 @@ class GrpcConnection:
 
     # -- disconnecting the client --------------------------------------------------------
 
-    def end(self, code: ErrorCode, reason: str) -> None:
+    def end(self, code: ErrorCode, reason: str, **details: str) -> None:
         """Send GOAWAY with ``reason``, and close after giving the client ``goodbye_timeout`` to read it."""
-        self._log_end(code, reason)
+        self._log_end(code, reason, **details)
         self.engine.http2.goaway(code, reason.encode())
         self.engine.lost()
         self.wrote()
         self._deadlines.add(self._clock.monotonic() + self._limits.goodbye_timeout, self.link.close)
 
-    def _log_end(self, code: ErrorCode, reason: str) -> None:
-        self._log.warn("ending a connection", remote_addr=self.engine.peer, code=code.name, reason=reason)
+    def _log_end(self, code: ErrorCode, reason: str, **details: str) -> None:
+        peer = self.engine.peer
+        self._log.warn("ending a connection", remote_addr=peer, code=code.name, reason=reason, **details)
 
     def _relieved(self) -> int:
         return self.link.relieved
@@ -189,18 +188,9 @@ class GrpcConnection:
 
     def weigh(self) -> int:
         """Return the number of bytes buffered for this client."""
-        return self.engine.held.weigh() + max(0, self.link.left_bytes - self.engine.held.reserved)
+        return self.engine.held.weigh() + self.link.left_bytes
 
-    def unsent(self) -> int:
-        """Return the size of the unsent responses, or the memory that is reserved for them."""
-        return max(self.engine.sender.unsent_bytes + self.link.left_bytes, self.engine.held.reserved)
-
-    def sent(self) -> int:
-        """Return the number of bytes written to the socket so far."""
-        return self.engine.sender.sent - self.link.left_bytes
-
-    def shared(self) -> Sequence[memoryview]:
-        """Return the large unsent buffers that other connections may hold too, such as watch events."""
+    def _shared_buffers(self) -> Sequence[memoryview]:
         return self.engine.sender.last_buffers(BOUNDS.grain_bytes)
 
     def largest(self) -> int:
@@ -208,8 +198,8 @@ class GrpcConnection:
         return self.engine.sender.largest_queue()
 
     def evict(self) -> None:
-        """Close the connection, because others need the memory that this client uses."""
-        self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much data is buffered for this client")
+        """Close the connection, because the memory budget is exceeded and this client uses the most."""
+        self.end(ErrorCode.ENHANCE_YOUR_CALM, EVICTION_REASON, limit=self._budget.describe_limit())
 
     # -- for the engine ---------------------------------------------------------------
 
@@ -228,7 +218,7 @@ class GrpcConnection:
 
     def grew(self) -> None:
         if not self.engine.http2.closed:  # otherwise its last streams are about to end
-            self._budget.report(self, self.weigh())
+            self._budget.report(self, self.weigh(), self._shared_buffers)
 
     def crashed(self, call: ServerCall, error: Exception) -> None:
         self._log.error("handler failed", path=call.path, remote_addr=call.peer, error=error)
@@ -249,14 +239,13 @@ class GrpcConnection:
 
     async def _send_parts(self, call: ServerCall, answer: LongAnswer) -> None:
         """Send a multi-part response.  Only a limited number of large ones are sent concurrently."""
-        with closing(LongAnswerParts(call)) as parts:
-            if answer.is_large:
-                if self._long_answers is None:
-                    self._long_answers = trio.Semaphore(self._limits.long_answers)
-                async with self._long_answers:
-                    await answer.send(parts)
-            else:
-                await answer.send(parts)
+        if answer.is_large:
+            if self._long_answers is None:
+                self._long_answers = trio.Semaphore(self._limits.long_answers)
+            async with self._long_answers:
+                await answer.send(LongAnswerParts(call))
+        else:
+            await answer.send(LongAnswerParts(call))
         self.engine.finish(call)
 
 

@@ -12,7 +12,7 @@ import re
 import select
 import sys
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import aclosing, suppress
 
 import h11
@@ -21,9 +21,8 @@ import trio
 from rusd.base.logs import Logger
 from rusd.environment import Channel, Clock
 from rusd.rpc.grpc.bounds import BOUNDS
-from rusd.rpc.grpc.budget import Budget
+from rusd.rpc.grpc.budget import EVICTION_REASON, Budget
 from rusd.rpc.grpc.deadlines import Deadline, Deadlines
-from rusd.rpc.grpc.uploads import needs_admission
 from rusd.rpc.net.http import Header, HttpHandler, HttpRequest, HttpResponse, Parts, WebSocketResponse
 from rusd.rpc.net.http1_head import Head, Received
 from rusd.rpc.net.http1_response import LAST_CHUNK, has_length, response_head
@@ -102,9 +101,6 @@ class HttpConnection:
         self._draining = False
         self._has_ended = False  # the client will send nothing more, or the server has closed the connection
         self._reads = 0
-        self._sent_bytes = 0
-        self._admission: trio.Event | None = None  # only for a large request
-        self._uploads = None if budget is None else budget.uploads
 
     async def run(self, initial: bytes) -> None:
         """Serve requests until either side closes the connection.
@@ -144,8 +140,6 @@ class HttpConnection:
     def close(self) -> None:
         """Close the connection immediately."""
         self._has_ended = True
-        if self._admission is not None:
-            self._admission.set()
         if self._monitoring_poller is not None:
             self._monitoring_poller.forget(self._channel)
         self._channel.close()
@@ -160,24 +154,12 @@ class HttpConnection:
         """Return the size of the largest buffered response.  HTTP/1.1 has only one at a time."""
         return max(self._held_bytes, self._stalled_bytes)
 
-    def unsent(self) -> int:
-        """Return the size of the unsent response."""
-        return self.largest() if self._answering else 0
-
-    def sent(self) -> int:
-        """Return the number of bytes written to the socket so far."""
-        return self._sent_bytes
-
-    def shared(self) -> Sequence[memoryview]:
-        """Return no buffers, because each connection has its own."""
-        return ()
-
     def evict(self) -> None:
-        """Close the connection, because others need the memory that this client uses."""
+        """Close the connection, because the memory budget is exceeded and this client uses the most."""
+        assert self._budget is not None
+        limit = self._budget.describe_limit()
         self._log.warn(
-            "closing a connection",
-            remote_addr=self._channel.peer,
-            reason="too much data is buffered for this client",
+            "closing a connection", remote_addr=self._channel.peer, reason=EVICTION_REASON, limit=limit
         )
         self._budget = None  # the budget no longer tracks this connection
         self.close()
@@ -211,10 +193,6 @@ class HttpConnection:
         except _TooLargeError:
             await self._refuse(413, "request body too large")
             return False
-        finally:
-            if self._uploads is not None and self._admission is not None:
-                self._uploads.leave(self, self)
-                self._admission = None
         if isinstance(response, WebSocketResponse):
             await self._converse(request, response)
             return False
@@ -269,17 +247,11 @@ class HttpConnection:
         if line.method == b"CONNECT":
             raise h11.RemoteProtocolError("CONNECT is not supported", error_status_hint=405)
         body = bytearray()
-        max_bytes = self._limits.max_body_bytes
-        size = min(int(dict(line.headers).get(b"content-length", max_bytes)), max_bytes)
         is_chunked = any(name == b"transfer-encoding" for name, _ in line.headers)
         piece_bytes = _CHUNKED_PIECE_BYTES if is_chunked else self._limits.receive_bytes
         while isinstance(event := await self._next_event(parser, piece_bytes), h11.Data):
             body += event.data
             self._hold(len(body))
-            if self._uploads is not None and self._admission is None and needs_admission(len(body), size):
-                self._admission = trio.Event()
-                self._uploads.enter(self, self, size, self._admission.set)
-                await self._admission.wait()
             if len(body) > self._limits.max_body_bytes:
                 raise _TooLargeError
         self._received.put_back(parser.trailing_data[0])
@@ -443,7 +415,7 @@ class HttpConnection:
         self._hold(self._held_bytes + len(part))
 
     def _is_memory_low(self) -> bool:
-        return self._budget is not None and self._budget.total > self._budget.limit * 3 // 4
+        return self._budget is not None and self._budget.exceeds(self._budget.limit * 3 // 4)
 
     async def _send_chunk(self, chunk: _Chunk) -> None:
         """Send and empty ``chunk``, yielding to the event loop after each part if it is large."""
@@ -546,7 +518,6 @@ class HttpConnection:
         try:
             while data:
                 sent = self._channel.try_send(data)
-                self._sent_bytes += sent
                 data = data[sent:]
                 if data:
                     if stall is not None:

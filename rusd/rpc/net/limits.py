@@ -52,7 +52,7 @@ class ConnectionLimits:
 
     It limits only data in flight; see ``buffered_bytes``.
     """
-    buffered_bytes: int = 768 * 1024 * 1024
+    buffered_bytes: int = 1024 * 1024 * 1024
     """The total memory that all connections may use for their clients; see :mod:`rusd.rpc.grpc.budget`."""
     first_bytes_timeout: float = 10.0
     """The time allowed, after a connection's first byte, to identify its protocol.
@@ -112,11 +112,7 @@ class ConnectionLimits:
     open_body_paths: frozenset[str] = frozenset()
     """Over HTTP/2, requests for these paths are answered while their body is still arriving."""
     wide_connections: int = 32
-    """How many connections of a listener begin with the whole ``stream_window``, if large requests can wait.
-
-    Further ones get a narrow window, because a wide one can't be taken back in time if all clients send at
-    once.  With a wide window, a large request takes one round trip instead of two.
-    """
+    """Has no effect.  In 0.10.0, further connections got a smaller ``stream_window``."""
 
     @property
     def streams(self) -> int | None:

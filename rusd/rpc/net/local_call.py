@@ -19,7 +19,7 @@ from rusd.base.tasks.gradual import Gradual
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Clock
 from rusd.rpc.grpc.bounds import BOUNDS
-from rusd.rpc.grpc.budget import Budget
+from rusd.rpc.grpc.budget import EVICTION_REASON, Budget
 from rusd.rpc.grpc.call import Call, EndOfRequests, LongAnswer, PendingAnswer
 from rusd.rpc.grpc.deadlines import Deadline
 from rusd.rpc.grpc.framing import PREFIX_SIZE, Payload, too_large
@@ -39,9 +39,6 @@ It is a checkpoint, and loses no request if it is cancelled.  A :class:`StatusEr
 """
 
 _GRAIN_BYTES: Final = BOUNDS.grain_bytes
-
-TEXT_FACTOR: Final = 3
-"""A stream's response counts this many times, because its caller keeps both a decoded copy and the text."""
 
 _LONG_QUEUE_BYTES: Final = 1 << 20
 """How much a stream may queue while nearly all of the memory budget is free.
@@ -127,9 +124,10 @@ class LocalCalls:
         """Log an unexpected exception from a handler."""
         self._log.error("handler failed", path=call.path, remote_addr=call.peer, error=error)
 
-    def log_eviction(self, call: LocalCall, reason: str) -> None:
+    def log_eviction(self, call: LocalCall) -> None:
         """Log that a call is being ended for using too much memory."""
-        self._log.warn("ending a call", remote_addr=call.peer, reason=reason)
+        limit = self.budget.describe_limit()
+        self._log.warn("ending a call", remote_addr=call.peer, reason=EVICTION_REASON, limit=limit)
 
     def end_leaderless(self) -> None:
         """End the streams that require a leader.  Called when the cluster has had none for a while."""
@@ -179,7 +177,6 @@ class LocalCall(Call):
         self._max_queued_bytes = DEFAULT_LOW_WATER_MARK
         self._held_bytes = 0
         self._reported_bytes = 0
-        self._taken_bytes = 0  # the parts collected, and the responses that the caller has taken
         self._wake_caller: Callable[[], None] | None = None
         self._on_writable: list[Callable[[], None]] = []
         self._room: Signal | None = None
@@ -252,9 +249,7 @@ class LocalCall(Call):
             return None
         response = self._responses.popleft()
         was_writable = self.writable
-        size = _size(response)
-        self._queued_bytes -= size
-        self._taken_bytes += size
+        self._queued_bytes -= _size(response)
         if self._reported_bytes:
             self._report()
         if not was_writable and self.writable:
@@ -371,17 +366,15 @@ class LocalCall(Call):
             await self._room.wait()
 
     def begin_parts(self, size: int) -> None:
-        """Record the start of a multi-part response of ``size`` bytes, and reserve its memory."""
+        """Record the start of a multi-part response of ``size`` bytes."""
         self._note_duration(size)
-        if self.open:
-            self._queued_bytes += size
-            self._report()
 
     def add_part(self, part: bytes) -> None:
         """Buffer the next part of a multi-part response."""
         if self.open:
             self._parts.append(part)
-            self._taken_bytes += len(part)
+            self._queued_bytes += len(part)
+            self._report()
 
     def end_parts(self) -> None:
         """Join the buffered parts, and complete the call with them as its response."""
@@ -409,29 +402,16 @@ class LocalCall(Call):
 
     def weigh(self) -> int:
         """Return the number of bytes buffered for this call."""
-        return self._held_bytes + self.largest()
+        return self._held_bytes + self._queued_bytes
 
     def largest(self) -> int:
         """Return the size of the buffered responses, which the budget treats as a single response."""
-        return self._queued_bytes * (TEXT_FACTOR if self.method.kind is HandlerKind.STREAM else 1)
-
-    def unsent(self) -> int:
-        """Return the size of the responses, including the one that a stream's caller is converting."""
-        return self.weigh() if self.method.kind is HandlerKind.STREAM else self._queued_bytes
-
-    def sent(self) -> int:
-        """Return a count of bytes that grows while the call makes progress."""
-        return self._taken_bytes
-
-    def shared(self) -> Sequence[memoryview]:
-        """Return no buffers, because the caller makes its own copy of each response."""
-        return ()
+        return self._queued_bytes
 
     def evict(self) -> None:
-        """End the call, because others need the memory that it uses."""
-        reason = "too much data is buffered for this client"
-        self._owner.log_eviction(self, reason)
-        error = StatusError(Code.UNAVAILABLE, reason)
+        """End the call, because the server is over its memory budget and this call uses the most."""
+        self._owner.log_eviction(self)
+        error = StatusError(Code.UNAVAILABLE, EVICTION_REASON)
         self.interrupt(error)
         self._error = error  # even if the call succeeded, because its responses are lost
         self._forget_responses()

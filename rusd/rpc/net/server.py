@@ -13,7 +13,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 from typing import Protocol as Interface
 
-import attrs
 import trio
 
 from rusd.base.logs import Logger
@@ -26,7 +25,6 @@ from rusd.rpc.grpc.deadlines import Deadline, Deadlines
 from rusd.rpc.grpc.registry import Registry
 from rusd.rpc.grpc.request_checks import CallFilter
 from rusd.rpc.grpc.server_call import SlowCalls
-from rusd.rpc.grpc.uploads import NARROW_WINDOW
 from rusd.rpc.net.flusher import Flusher
 from rusd.rpc.net.grpc_connection import GrpcConnection
 from rusd.rpc.net.http import HttpHandler
@@ -175,7 +173,6 @@ class Server:
         self._clock = environment.clock
         self._log = log.of_module(__name__)
         self.limits = limits
-        self._narrow_limits = attrs.evolve(limits, stream_window=min(limits.stream_window, NARROW_WINDOW))
         self._flusher = flusher
         self.call_filter = call_filter or CallFilter()
         self.slow_calls = slow_calls
@@ -412,9 +409,6 @@ class Server:
         return found
 
     async def _serve_grpc(self, client: _Client, registry: Registry) -> None:
-        limits = self.limits
-        if self.budget.uploads is not None and self._serving > limits.wide_connections:
-            limits = self._narrow_limits
         async with trio.open_nursery() as nursery:
             connection = GrpcConnection(
                 client.channel,
@@ -423,7 +417,7 @@ class Server:
                 clock=self._clock,
                 deadlines=self._timer.deadlines,
                 flusher=self._flusher,
-                limits=limits,
+                limits=self.limits,
                 budget=self.budget,
                 log=self._log,
                 poller=self._poller,

@@ -15,9 +15,6 @@ from rusd.rpc.grpc.server_call import ServerCall, StreamCall
 OFFERED_AT_ONCE: Final = 100
 """The maximum number of a stream's messages to handle without yielding.  This takes about a millisecond."""
 
-_RESERVED_BYTES: Final = 2 << 20
-"""The most that a response in parts queues at a time, which is one part with a value of the largest size."""
-
 
 class StreamRequests:
     """Implements :class:`rusd.rpc.grpc.call.Requests` for one call.  Only one task may receive at a time."""
@@ -151,27 +148,15 @@ class StreamResponses:
 class LongAnswerParts:
     """Implements :class:`rusd.rpc.grpc.call.AnswerParts` for one call, for use by a single task."""
 
-    __slots__ = ("_call", "_reserved", "_room")
+    __slots__ = ("_call", "_room")
 
     def __init__(self, call: ServerCall) -> None:
         self._call = call
-        self._reserved = 0
         self._room = Signal()
         call.on_writable(self._room.set)
 
     def begin(self, size: int) -> None:
-        self.reserve(min(size, _RESERVED_BYTES))
         self._call.begin_answer(size)
-
-    def reserve(self, size: int) -> None:
-        """Charge ``size`` bytes to the connection's unsent responses, until :meth:`close`."""
-        self._reserved += size
-        self._call.connection.held.reserved += size
-        self._call.connection.held.check_growth()
-
-    def close(self) -> None:
-        """Return the reserved memory."""
-        self._call.connection.held.reserved -= self._reserved
 
     async def send(self, part: bytes) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()

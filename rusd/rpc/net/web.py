@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import aclosing, closing
+from contextlib import aclosing
 from functools import partial
 from typing import Final
 from wsgiref.handlers import format_date_time
@@ -39,23 +39,23 @@ async def answer(call: WebCall, handler: HttpHandler, clock: Clock, log: Logger)
         except Exception as error:
             log.error("http handler failed", path=request.target, error=error)
             response = HttpResponse(500, [_PLAIN_TEXT], b"Internal Server Error\n")
+    call.hold(len(response.body) if isinstance(response.body, bytes) else response.held_bytes)
     headers = [(name.lower(), value) for name, value in response.headers]
     headers.append((b"date", format_date_time(clock.time()).encode()))
     body = response.body
     if isinstance(body, bytes) and not any(name == b"content-length" for name, _ in headers):
         headers.append((b"content-length", b"%d" % len(body)))
     call.begin([(b":status", b"%d" % response.status), *_allowed(headers)])
-    with closing(LongAnswerParts(call)) as parts:
-        parts.reserve(len(body) if isinstance(body, bytes) else response.held_bytes)
-        if not isinstance(body, bytes):
-            async with aclosing(body):
-                if request.method != "HEAD":
-                    async for part in body:
-                        await _send_part(call, parts, part, response.whole_lines)
-                        del part  # a watch may wait for days
-        elif request.method != "HEAD":
-            for start in range(0, len(body), _PART_BYTES):
-                await parts.send(body[start : start + _PART_BYTES])
+    parts = LongAnswerParts(call)
+    if not isinstance(body, bytes):
+        async with aclosing(body):
+            if request.method != "HEAD":
+                async for part in body:
+                    await _send_part(call, parts, part, response.whole_lines)
+                    del part  # a watch may wait for days
+    elif request.method != "HEAD":
+        for start in range(0, len(body), _PART_BYTES):
+            await parts.send(body[start : start + _PART_BYTES])
     call.end()
 
 

@@ -38,6 +38,7 @@ from rusd.control.methods import METHODS, RANGE_STREAM, WATCH, is_stream, path_o
 from rusd.control.server import NO_BACKUPS, Backup, Commands
 from rusd.environment import Environment, Listener
 from rusd.rpc.grpc import Call, CallFilter, Code, EndOfRequests, Registry, Requests, Responses, StatusError
+from rusd.rpc.grpc.budget import default_limit
 from rusd.rpc.net import (
     Client,
     ClientStream,
@@ -174,7 +175,7 @@ class Proxy:
         """
         environment, log, hooks = self._environment, self._log, self._environment.hooks
         config = config or Config()
-        limits = _client_limits(config)
+        limits = _client_limits(config, default_limit(environment.usable_memory()))
         registry = self.registry()
         registry.wrap_handlers(hooks.wrap_handler)
         make_server = partial(Server, registry, call_filter=hooks.wrap_call_filter(CallFilter()))
@@ -434,7 +435,7 @@ class ProxyControl(Commands):
         return await translated(self.proxy.ask(name, request))
 
 
-def _client_limits(config: Config) -> ConnectionLimits:
+def _client_limits(config: Config, buffered_bytes: int) -> ConnectionLimits:
     request_bytes = config.max_request_bytes + (32 << 20)  # so that etcd itself rejects oversized requests
     return ConnectionLimits(
         max_request_bytes=request_bytes,
@@ -444,6 +445,7 @@ def _client_limits(config: Config) -> ConnectionLimits:
         keepalive_interval=config.grpc_keepalive_interval,
         keepalive_timeout=config.grpc_keepalive_timeout,
         stall_timeout=math.inf,
+        buffered_bytes=buffered_bytes,
         # A paused member sends no window update, so a larger request would not reach the timeline.
         stream_window=min(config.max_request_bytes + GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES),
         connection_window=MAX_WINDOW_BYTES,

@@ -3,6 +3,7 @@
 // Usage: interop http://host:port. Prints "ok <check>" for each check that passed and exits with status 1 at
 // the first that didn't. With "restart" as a second argument it only follows a restart; see followRestart.
 // With "timed-out KEY" it shows how a write fails; see showTimedOutWrite. With "load", see makeLoad.
+// With "large" or "large-json CA-FILE", see sendLargeMessages.
 package main
 
 import (
@@ -55,6 +56,14 @@ func main() {
 	}
 	if len(os.Args) > 2 && os.Args[2] == "restart" {
 		checks = []check{{"restart", followRestart}}
+	}
+	if len(os.Args) > 2 && os.Args[2] == "large" {
+		checks = []check{{"large messages", largeMessages}}
+	}
+	if len(os.Args) > 3 && os.Args[2] == "large-json" {
+		checks = []check{{"large messages", func(context.Context, *clientv3.Client) error {
+			return largeJSONMessages(os.Args[1], os.Args[3])
+		}}}
 	}
 	for _, one := range checks {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)

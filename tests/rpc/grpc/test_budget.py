@@ -10,7 +10,7 @@ from google.protobuf.wrappers_pb2 import StringValue
 
 from rusd.rpc.grpc import Code, LongAnswer, PendingAnswer
 from rusd.rpc.grpc.bounds import BOUNDS
-from rusd.rpc.grpc.budget import Budget, CallLimit
+from rusd.rpc.grpc.budget import Budget, CallLimit, default_limit
 from rusd.rpc.http2 import ErrorCode, Settings
 
 
@@ -101,6 +101,21 @@ def test_a_response_of_any_size_may_be_buffered_beside_other_connections() -> No
     assert budget.evicted == 0
     small.hold(901)
     assert (small.gone, large.gone) == (False, True)
+
+
+def test_a_buffer_that_several_connections_hold_counts_once() -> None:
+    budget, event = Budget(1000), bytes(600)
+    for buffer in (event, event, event, bytes(600)):
+        assert budget.evicted == 0
+        holder = Holder(budget)
+        holder.held = len(buffer)
+        budget.report(holder, holder.held, lambda buffer=buffer: [memoryview(buffer)])
+    assert budget.evicted == 1
+
+
+@pytest.mark.parametrize(("usable_gib", "limit_gib"), [(0, 1), (2, 1), (4, 1), (12, 3), (16, 4), (64, 4)])
+def test_the_default_limit_is_a_quarter_of_the_memory_within_bounds(usable_gib, limit_gib) -> None:
+    assert default_limit(usable_gib << 30) == limit_gib << 30
 
 
 def test_a_closed_connection_is_not_counted() -> None:

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rusd.rpc.http2 import ErrorCode, Role, Settings
+from rusd.rpc.http2 import PREFACE, ErrorCode, Role, Settings
 from rusd.rpc.http2.streams import MAX_WINDOW, FlowControl
+from tests.rpc.http2.conftest import Endpoint
 
 WINDOW, FRAME = 4, 5  # settings
 
@@ -115,10 +116,10 @@ def test_a_bare_end_stream_is_sent_despite_a_negative_window(make_server: Any, f
 
 
 @pytest.mark.parametrize(("payload", "kinds"), [(b"", []), (b"x", ["RST_STREAM"])])
-def test_only_an_empty_frame_is_accepted_in_a_negative_window(make_server, frames, payload, kinds):
-    server = make_server()
-    server.feed(frames.headers(1), frames.data(1, bytes(1000)))
-    server.connection.narrow_windows(100)
+def test_only_an_empty_frame_is_accepted_in_a_negative_window(frames, payload, kinds):
+    server = Endpoint(Role.SERVER, Settings(initial_window_size=100))
+    server.connection.initiate()
+    server.feed(PREFACE, frames.settings(), frames.headers(1), frames.data(1, bytes(1000)))
     server.feed(frames.settings_ack())
     assert [frame.kind for frame in server.feed(frames.data(1, payload, end=True))] == kinds
 

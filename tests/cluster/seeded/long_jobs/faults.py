@@ -6,14 +6,12 @@ import math
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from unittest.mock import Mock
 
 import trio
 
 from etcdpb import rpc_pb2
 from rusd.raft.log import Log
 from rusd.rpc.grpc import StatusError
-from rusd.rpc.grpc.budget import Holder
 from tests.cluster.seeded.long_jobs.reach import JOBS, Reach
 from tests.cluster.seeded.world import World
 from tests.support.cluster import Machine
@@ -64,22 +62,6 @@ class MemberFaults:
             with trio.move_on_after(1):
                 await self.move_leader(machine)
             await self._world.pause(2.5)
-
-    async def fill_memory_budgets(self) -> None:
-        """Keep filling the memory budget of some member for a moment.  Runs until cancelled."""
-        while True:
-            await self._world.pause(0.5)
-            machine = self._random.choice(self._world.members)
-            if machine.is_serving:
-                budget = machine.components.context.budget
-                hog = Mock(spec=Holder, **{"weigh.return_value": budget.limit * 3 // 4})
-                hog.shared.return_value, hog.sent.return_value, hog.unsent = (), 0, hog.weigh
-                self._world.log(f"the memory budget of {machine.name} is full")
-                budget.report(hog, hog.weigh())
-                try:
-                    await self._world.pause(0.8)
-                finally:
-                    budget.forget(hog)
 
     def _reset_connections(self, machine: Machine) -> None:
         for other in self._world.members:

@@ -22,7 +22,6 @@ _SMALL_SIZES = {
     "sample_every": (2, 4),
     "large_records": (3, 20),
     "large_bytes": (500, 10_000),
-    "small_bytes": (0, 300, 5000),
     "part_bytes": (4000, 30_000),
     "stream_keys": (10, 25),
     "publish_at_once": (2, 10, 30),
@@ -125,8 +124,6 @@ class Plan:
     """Whether each member must lead after the load, and let a lease expire."""
     computes_slowly: bool
     """Whether a fault can make a member take simulated time for each slice of applying entries."""
-    lacks_memory: bool
-    """Whether the memory budget of a member is sometimes full, so that its large responses wait."""
     keeps_history: bool
     """Whether compactions advance slowly, so that a stalled reader is checked instead of being cancelled."""
     clients: list[str]
@@ -221,7 +218,6 @@ def choose_plan(chance: random.Random) -> Plan:
         uses_locks=chance.random() < 0.25,
         rotates_leader=chance.random() < 0.6,
         computes_slowly=chance.random() < (0.8 if "revive" in clients else 0.35),
-        lacks_memory=chance.random() < 0.4,
         keeps_history=keeps_history,
         clients=clients,
         steady_clients=steady,

@@ -217,8 +217,6 @@ class _Run:
         async with trio.open_nursery() as nursery:
             if self._plan.changes_permissions:
                 nursery.start_soon(self._permissions.use)
-            if self._plan.lacks_memory:
-                nursery.start_soon(self._faults.fill_memory_budgets)
             if len(world.members) == 5:
                 await self._faults.interrupt_transfers()
             elif len(world.members) == 3 and chance.random() < 0.08:
