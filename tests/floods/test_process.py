@@ -6,10 +6,13 @@ The figures are printed (``pytest -s``).  The assertions leave a margin for a bu
 from __future__ import annotations
 
 import json
+import shlex
+import socket
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -70,6 +73,22 @@ def test_another_client_hardly_notices_and_memory_stays_bounded(server: Server, 
     assert server.running
     assert highest - memory < LARGEST_GROWTH_KB
     assert p99(during) < max(SLOWER * p99(before), SLOWER_ON_A_BUSY_MACHINE_SECONDS)
+
+
+def test_the_default_limit_fits_into_a_limited_address_space(tmp_path: Path) -> None:
+    limited = tmp_path / "limited"
+    limited.write_text(f'#!/bin/sh\nulimit -v {4 << 20}\nexec {shlex.quote(sys.executable)} -m rusd "$@"\n')
+    limited.chmod(0o755)
+    with Server(str(limited), tmp_path, sync=False) as server, ExitStack() as stack:
+        opening, *requests = HOARDERS["requests that never end"]()
+        for _ in range(8):  # 9.5 GB in total
+            connection = stack.enter_context(socket.create_connection(server.host_and_port))
+            with suppress(ConnectionError):
+                for data in (opening, *requests):
+                    connection.sendall(data)
+        put(stack.enter_context(closing(Client(server.target))), b"large", bytes(1_000_000))
+        print(f"peak memory: {resident_kb(server.pid, 'VmHWM') // 1024} MB")
+        assert f"{1 << 30} bytes for all clients" in server.log_path.read_text()
 
 
 def start_attacker(name: str, server: Server) -> subprocess.Popen[str]:
