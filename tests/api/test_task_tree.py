@@ -69,7 +69,6 @@ server
 │  ├─ raft
 │  ├─ raft ticks
 │  └─ snapshot transfers
-├─ resume work that waits for memory
 ├─ stop if removed
 ├─ stop if the data is lost
 ├─ watch progress
