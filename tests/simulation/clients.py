@@ -64,6 +64,11 @@ class Clients:
         self._world.trace.asked(self._number, process, what)
         process.handle(lambda: getattr(self, f"_{what}")(process, choice))
 
+    def read_everywhere(self) -> None:
+        """Send a linearizable read of all keys to every server."""
+        for host in self._world.hosts.values():
+            self.ask("read", host, 0)
+
     def _put(self, process: Process, choice: int) -> None:
         value = b"v%d" % self._number + b"." * (choice // 7 % 40)
         lease = 0
@@ -71,6 +76,12 @@ class Clients:
             lease = sorted(self.leases)[choice // 11 % len(self.leases)]
         request = rpc_pb2.PutRequest(key=self._key(choice), value=value, lease=lease)
         self._propose(process, RequestKind.PUT, request, value=value)
+
+    def _read_back(self, process: Process, choice: int) -> None:
+        """Write a key, and read from every server after the response.  One of them may not have the write."""
+        value = b"v%d" % self._number
+        request = rpc_pb2.PutRequest(key=self._key(choice), value=value)
+        self._propose(process, RequestKind.PUT, request, value=value, reads_back=True)
 
     def _delete(self, process: Process, choice: int) -> None:
         key = self._key(choice)
@@ -157,6 +168,7 @@ class Clients:
         value: bytes = b"",
         lease: int = 0,
         ttl: int = 0,
+        reads_back: bool = False,
     ) -> None:
         sent = self._new_request(f"{kind.name} {value!r}", value=value, lease=lease, ttl=ttl)
 
@@ -166,6 +178,8 @@ class Clients:
             if not isinstance(error, ReplicaError):
                 self._world.trace.applied(sent.number, process.core.applied_index)
             process.host.respond_later(lambda: self._written(process, sent, result, error))
+            if reads_back and error is None:
+                self._world.scheduler.after(1, self.read_everywhere)
 
         try:
             process.core.propose(kind, decoded(request), settled, process.seconds)
@@ -174,8 +188,16 @@ class Clients:
 
     def _read_index(self, process: Process, confirmed: object) -> None:
         assert callable(confirmed)
+        committed = len(self._world.safety.committed) - 1
+
+        def checked(result: object, error: Exception | None) -> None:
+            confirmed(result, error)
+            applied = process.core.applied_index
+            if error is None:  # after the check of the response, because a stale value says more
+                process.host.respond_later(lambda: _check_read_index(process, applied, committed))
+
         try:
-            if process.core.read_index(confirmed):
+            if process.core.read_index(checked):
                 confirmed(None, None)
         except ReplicaError:
             self._world.coverage["requests refused"] += 1
@@ -284,3 +306,9 @@ class Clients:
     def revoked(self, lease: int) -> None:
         """Forget a lease that a client revoked."""
         self.leases.pop(lease, None)
+
+
+def _check_read_index(process: Process, applied: int, committed: int) -> None:
+    if applied < committed:
+        text = f"{process} serves a read at entry {applied}, but {committed} was committed before the read"
+        raise Violation(properties.READ_INDEX, text)

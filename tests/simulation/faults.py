@@ -13,6 +13,7 @@ from rusd.store.state import MemberError
 from tests.simulation.host import Crash
 from tests.simulation.network import NO_MESSAGE_FAULTS, MessageFaults
 from tests.simulation.process import READ_TIMEOUT_MILLISECONDS
+from tests.simulation.schedule import CHANGED
 from tests.simulation.watchers import Watcher
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ class Faults:
         self._storms = 0
         self._is_over = False
         self._ambushes: list[tuple[tuple[int, ...], int, int]] = []
+        self._read_delays: tuple[int, ...] = ()
+        self._last_changed = 1  # the server that the latest change of the members was about
         world.safety.on_elected = self._elected
 
     def end(self) -> None:
@@ -52,6 +55,8 @@ class Faults:
 
     def _host(self, number: int) -> SimulatedMachine:
         """Return the host with this number. 0 means the newest leader, or host 1 if there is no leader."""
+        if number == CHANGED:
+            return self._world.hosts[self._last_changed]
         if number:
             return self._world.hosts[number]
         leaders = self._world.leaders()
@@ -62,6 +67,10 @@ class Faults:
     def ask(self, what: str, host: int, choice: int) -> None:
         """A client sends a request to ``host``."""
         self._world.clients.ask(what, self._host(host), choice)
+
+    def read_after_elections(self, delays: tuple[int, ...]) -> None:
+        """From now on, clients read from every server this many milliseconds after each election."""
+        self._read_delays = delays
 
     def watch(self, number: int, start: int, max_poll_ms: int) -> None:
         """A client starts a watch."""
@@ -111,8 +120,26 @@ class Faults:
         gone = process.host.id if leader else voters[choice // 7 % len(voters)]
         self._propose_change(process, rusd_pb2.ConfigurationChange.REMOVE_MEMBER, gone)
 
+    def replace(self, leader: bool, choice: int) -> None:
+        """The leader takes the next step to replace a voter, or itself: add a learner, promote it, remove."""
+        process = self._host(0).process
+        if process is None or not process.serving:
+            return
+        members, change = process.machine.members, rusd_pb2.ConfigurationChange
+        voters = [member.id for member in members.all() if not member.is_learner]
+        learners = [member.id for member in members.all() if member.is_learner]
+        unused = [me for me in self._world.hosts if not members.get(me) and not members.is_removed(me)]
+        if len(voters) > 3:
+            gone = process.host.id if leader else voters[choice % len(voters)]
+            self._propose_change(process, change.REMOVE_MEMBER, gone)
+        elif learners:
+            self._propose_change(process, change.PROMOTE_LEARNER, learners[0])
+        elif unused:
+            self._propose_change(process, change.ADD_LEARNER, unused[0])
+
     def _propose_change(self, process: Process, kind: rusd_pb2.ConfigurationChange.Type, member: int) -> None:
         change = rusd_pb2.ConfigurationChange(type=kind, member=rusd_pb2.Member(id=member))
+        self._last_changed = member
 
         def settled(_result: object, error: Exception | None) -> None:
             self._world.coverage["changes answered"] += error is None
@@ -172,11 +199,17 @@ class Faults:
         self._world.network.heal_all_cuts()
         self.partition(side, 3000)
 
+    def heal(self) -> None:
+        """Restore all links."""
+        self._world.network.heal_all_cuts()
+
     def ambush(self, side: tuple[int, ...], delay: int, requests: int) -> None:
         """Like :meth:`rotate`, but wait until just after the next election."""
         self._ambushes.append((side, delay, requests))
 
     def _elected(self) -> None:
+        for read_delay in self._read_delays:
+            self._world.scheduler.after(read_delay, self._world.clients.read_everywhere)
         if self._ambushes and not self._is_over:
             side, delay, requests = self._ambushes.pop()
             self._ambushes.clear()

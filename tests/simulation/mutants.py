@@ -7,13 +7,14 @@ or watchers.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 
 import attrs
 
 from rusd.member.replica import Core
 from rusd.member.replica.forwarding import Forward
-from rusd.raft import Ready, Role
+from rusd.raft import Message, MessageType, Node, Ready, Role, has_majority
+from rusd.raft.quorum import majority
 from rusd.store.watch import History, WatchHub, WatchStream
 from rusd.store.watch.history import Record
 from rusd.store.watch.watcher import Watcher
@@ -62,9 +63,67 @@ from tests.simulation.replica_mutants import (
     WaitsForTheDisk,
     WritesOnlyEntries,
 )
-from tests.simulation.schedule import AMBUSHING, CHANGING, ROUGH, TURNING, Profile
+from tests.simulation.schedule import AMBUSHING, CHANGING, READING, ROUGH, TURNING, Profile
 from tests.simulation.snapshots import Snapshots, Transfer
 from tests.simulation.world import Settings, spare_hosts
+
+# -- a follower's request that confirms its own read ------------------------------------
+
+
+class _SkipsTheRound(Node):
+    """A leader that answers some of its followers' reads without a round of heartbeats."""
+
+    def request_confirms_read(self, follower: int) -> bool:
+        raise NotImplementedError
+
+    def on_read_index(self, message: Message) -> None:
+        if not self.request_confirms_read(message.from_):
+            super().on_read_index(message)
+            return
+        kind, index = MessageType.READ_INDEX_RESPONSE, self.commit_index
+        self.send(message.replace(type=kind, from_=self.id, to=message.from_, index=index))
+
+
+def _is_majority_with(node: Node, follower: int, counted: Set[int]) -> bool:
+    """Decide like ``request_confirms_read``, but count the servers in ``counted`` as if they were voters."""
+    voters = node.configuration.voters
+    return node.may_serve_reads() and len({node.id, follower} & (voters | counted)) >= majority(len(voters))
+
+
+class TrustsAnyTwoVoters(_SkipsTheRound):
+    """Breaks this rule: a follower's request confirms its read only if it and the leader are a majority."""
+
+    def request_confirms_read(self, follower: int) -> bool:
+        return self.may_serve_reads() and {self.id, follower} <= self.configuration.voters
+
+
+class TrustsLearners(_SkipsTheRound):
+    """Breaks this rule: a learner's request does not count towards the majority that confirms a read."""
+
+    def request_confirms_read(self, follower: int) -> bool:
+        return _is_majority_with(self, follower, self.configuration.learners)
+
+
+class TrustsRemovedServers(_SkipsTheRound):
+    """Breaks this rule: a removed server's request does not count towards the majority for a read."""
+
+    def request_confirms_read(self, follower: int) -> bool:
+        return _is_majority_with(self, follower, {follower} - self.configuration.members)
+
+
+class TrustsItselfWhenRemoved(_SkipsTheRound):
+    """Breaks this rule: a leader that has appended its own removal does not count itself for a read."""
+
+    def request_confirms_read(self, follower: int) -> bool:
+        return _is_majority_with(self, follower, {self.id})
+
+
+class TrustsRequestsTooSoon(_SkipsTheRound):
+    """Breaks this rule: a request confirms a read only after the leader has committed in its own term."""
+
+    def request_confirms_read(self, follower: int) -> bool:
+        return has_majority(self.configuration.voters, (self.id, follower))
+
 
 # -- the replica ------------------------------------------------------------------------
 
@@ -278,6 +337,11 @@ MUTANTS = (
     Mutant(ReadsUnconfirmed, properties.LINEARIZABILITY, quiet=False, seed=1),
     Mutant(ReadsTooSoon, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=61),
     Mutant(CountsOldHeartbeats, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=15),
+    Mutant(TrustsAnyTwoVoters, properties.READ_INDEX, size=5, profile=READING, quiet=False, seed=22),
+    Mutant(TrustsLearners, properties.READ_INDEX, profile=READING, quiet=False),
+    Mutant(TrustsRemovedServers, properties.READ_INDEX, size=4, profile=READING, quiet=False, seed=15),
+    Mutant(TrustsItselfWhenRemoved, properties.READ_INDEX, size=4, profile=READING, quiet=False, seed=24),
+    Mutant(TrustsRequestsTooSoon, properties.READ_INDEX, profile=READING, quiet=False, seed=1),
     Mutant(ChangesAtAnyTime, properties.ONE_CHANGE, profile=CHANGING, seed=1),
     Mutant(KeepsTheConfiguration, properties.INVARIANTS, profile=CHANGING, seed=6),
     Mutant(LeadsWithoutAVote, properties.LEADER_VOTES, profile=CHANGING, seed=18),

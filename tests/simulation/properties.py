@@ -38,6 +38,12 @@ LEADER_VOTES = "a leader is a voter"
 LINEARIZABILITY = "linearizability"
 """Each response matches the state of a single store at one instant between request and response."""
 
+READ_INDEX = "a read index is recent"
+"""6.4: a read that asks Raft waits for every entry that was committed before the read began.
+
+This is stricter than linearizability, which fails only if a client happens to have seen such an entry.
+"""
+
 ONCE = "at most once"
 """A proposal is applied at most once, whatever the network does, and each response matches its request."""
 

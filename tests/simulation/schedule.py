@@ -13,6 +13,9 @@ import attrs
 
 Arguments = tuple[object, ...]
 
+CHANGED = -1
+"""In place of a server's number: the server that the latest change of the members was about."""
+
 
 @attrs.frozen
 class Decision:
@@ -31,6 +34,7 @@ class Profile:
     """A mix of requests and faults.  The floats are average rates per second of simulated time."""
 
     requests: float = 24.0
+    read_backs: float = 0.0
     crashes: float = 0.4
     everybody: float = 0.03
     partitions: float = 0.5
@@ -45,6 +49,7 @@ class Profile:
     transfers: float = 0.12
     changes: float = 0.0
     removals: float = 0.0
+    torn_changes: float = 0.0
     lost_entries: float = 0.04
     watchers: int = 4
     seconds: int = 12
@@ -93,6 +98,24 @@ AMBUSHING = Profile(
 )
 """New leaders are cut off just after their election, again and again, as in figure 8."""
 
+READING = Profile(
+    requests=4.0,
+    read_backs=6.0,
+    crashes=0.1,
+    partitions=0.0,
+    cuts=0.1,
+    storms=0.15,
+    slow_disks=0.4,
+    pauses=0.05,
+    transfers=0.4,
+    torn_changes=0.4,
+    skews=0.6,
+    lost_entries=0.0,
+    watchers=0,
+    seconds=20,
+)
+"""Clients read their writes from every server, while leaders are cut off during changes of the members."""
+
 CALM = Profile(
     requests=60.0,
     crashes=0.0,
@@ -115,6 +138,7 @@ PROFILES = {
     "shrinking": SHRINKING,
     "turning": TURNING,
     "ambushing": AMBUSHING,
+    "reading": READING,
 }
 
 REQUESTS = {
@@ -165,7 +189,7 @@ class _ScheduleBuilder:
             for at in self._times(rate):
                 arguments: Arguments = getattr(self, f"_{what}")()
                 found.append(Decision(at, what, arguments))
-        return found
+        return found + self._read_backs() + self._torn_changes()
 
     def _times(self, rate: float) -> list[int]:
         """Return random times, about ``rate`` per second.
@@ -196,6 +220,31 @@ class _ScheduleBuilder:
                 (what,) = self._chance.choices(names, weights)
                 arguments = (what, host, self._chance.getrandbits(30))
                 found.append(Decision(at + self._chance.randint(0, 30), "ask", arguments))
+        return found
+
+    def _read_backs(self) -> list[Decision]:
+        """Return reads at the moments when a server most likely lags: after a write, or an election."""
+        found = [
+            Decision(at, "ask", ("read_back", self._host(), self._chance.getrandbits(30)))
+            for at in self._times(self._profile.read_backs)
+        ]
+        if found:
+            delays = tuple(self._milliseconds(most // 2, most) for most in (8, 16, 32, 64, 128))
+            found.append(Decision(0, "read_after_elections", (delays,)))
+        return found
+
+    def _torn_changes(self) -> list[Decision]:
+        """Return changes of the members, each followed by a partition while its entry is being replicated.
+
+        The leader keeps up to two servers on its side, often the one that the change is about.
+        """
+        found: list[Decision] = []
+        for at in self._times(self._profile.torn_changes):
+            found.append(Decision(at - 400, "heal"))  # or the change would seldom reach a majority
+            anyone = self._chance.randint(1, self._size)
+            side = self._chance.choice(({CHANGED}, {CHANGED}, {anyone}, {CHANGED, anyone}))
+            found.append(Decision(at, "replace", self._remove()))
+            found.append(Decision(at + self._milliseconds(4, 20), "rotate", (tuple(sorted({0, *side})), 0)))
         return found
 
     def _watchers(self) -> list[Decision]:

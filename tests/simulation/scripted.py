@@ -25,9 +25,8 @@ class ScriptedCluster:
         self.faults = Faults(self.world)
         for host in self.world.hosts.values():
             host.start()
-        self.until(
-            lambda: all(process.serving for process in self.world.processes()) and self.world.leaders()
-        )
+        members = self.world.processes()[: self.world.settings.voters]
+        self.until(lambda: all(process.serving for process in members) and self.world.leaders())
 
     def wait(self, milliseconds: int) -> None:
         """Let time pass."""

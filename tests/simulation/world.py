@@ -165,7 +165,7 @@ class World:
 
 def spare_hosts(profile: Profile) -> int:
     """Return the number of extra servers that can join the cluster under this profile."""
-    return 3 if profile.changes else 0
+    return 3 if profile.changes or profile.torn_changes else 0
 
 
 def simulate(
