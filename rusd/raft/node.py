@@ -91,6 +91,7 @@ class Node(Elections):
         pre_vote: Whether a replica asks before it starts an election.
         check_quorum: Whether a leader steps down when it no longer hears from a majority.
         limits: How much a leader sends and keeps.  The default is ``ReplicationLimits()``.
+        read_shortcut: Whether a follower's request can confirm its read, without a round of heartbeats.
 
     Attributes:
         id: The replica's id.
@@ -150,6 +151,7 @@ class Node(Elections):
         pre_vote: bool = True,
         check_quorum: bool = True,
         limits: ReplicationLimits = DEFAULT_LIMITS,
+        read_shortcut: bool = True,
     ) -> None:
         if id == NOBODY:
             raise ValueError("a replica's id must not be 0")
@@ -169,6 +171,7 @@ class Node(Elections):
             pre_vote=pre_vote,
             check_quorum=check_quorum,
             limits=limits,
+            read_shortcut=read_shortcut,
         )
         super().__init__(id, log, hard_state, configuration, applied=applied, random=random, options=options)
         self.restart_clock()

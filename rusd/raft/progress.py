@@ -64,8 +64,9 @@ class Progress:
             leader assumes that the peer is down.
         paused: In the state PROBE: whether the leader waits for an answer before it sends the next append.
             An answer to the last append or to a heartbeat ends the wait.
-        awaited: The index of the last entry that a client of the peer waits for.  The caller sets it.  The
-            peer is told at once when this entry is committed, even if ``Node.expects_entries`` is set.
+        awaited: The index of the last entry that a client of the peer waits for.  The caller sets it for a
+            write, and the node for a read.  The peer is told at once when this entry is committed, even if
+            ``Node.expects_entries`` is set.
         log_kept_after: The leader keeps the entries after this index for a peer that receives a snapshot.
             :meth:`Node.keep_log` sets it.  It is None before that, and after :meth:`Node.release_log`.
     """

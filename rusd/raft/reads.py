@@ -11,6 +11,7 @@ leader makes sure of this in three steps:
 
 Then the read can be executed on any replica that has applied all entries up to the read
 index.  So a follower can execute a read, too: it asks the leader only for the read index.
+With three voters, its request can even replace step 3 (:meth:`Reads.request_confirms_read`).
 
 Steps 2 and 3 are called a *round*, and there is only one round at a time.  Reads that arrive
 during a round wait until it has ended.  Then they all share the next round.  If a heartbeat
@@ -50,10 +51,13 @@ class Reads(Replication):
         """Ask up to which index the log must be applied before a read may be answered.  The answer appears in
         ``Ready.reads`` with the same ``context``.
 
-        ``context`` can be any bytes.  The caller uses it to recognise its read.
+        The caller uses ``context`` to recognise its read.  It can be any bytes, but it must be unique on this
+        replica, also across restarts.  Otherwise a delayed message about an earlier read could confirm a
+        later one, which would return stale data.  Several reads may share a context if all of them began
+        before the first call with it.
 
         Sometimes there is no answer, because a message was lost or the leader has changed.
-        So the caller has to call this method again after a while.
+        So the caller has to call this method again after a while.  It may use the same context for that.
 
         Raises :class:`NoLeader` if this replica knows of no leader.
 
@@ -100,6 +104,33 @@ class Reads(Replication):
         """Return whether a majority has answered the current round of heartbeats (thesis 6.4, step 3)."""
         return quorum.has_majority(self.configuration.voters, self._round_acks)
 
+    def request_confirms_read(self, follower: int) -> bool:
+        """Return whether the leader may answer ``follower``'s request for a read index without a round.
+
+        It may if it has committed an entry of its own term, and the two of them are a majority of the voters.
+        A learner or a removed server doesn't count.  Neither does a leader that has appended its own removal.
+
+        This rule is not in the thesis, and Raft is correct without it.  The leader's commit index covers
+        every entry that was committed before the read began, for these reasons:
+
+        1. The follower sent its request after the read began, because contexts are unique
+           (:meth:`read_index`).  The request has the leader's term, or ``Node.step`` would not pass it on.
+           So each of the two replicas was in this term at some time after the read began.
+        2. A vote counts only when it is durable, and a replica never returns to a term below its durable one.
+           So neither of them had cast a vote that counts in a later term when the read began.  The request's
+           own term need not be durable, and a vote after the request doesn't matter.
+        3. The first leader of a later term needs the vote of one of them.  It has this leader's latest
+           configuration or the previous one, and their majorities overlap (thesis 4.1).  So no later term had
+           a leader when the read began.
+        4. The commit index covers all that was committed in this term.  It also covers the earlier terms,
+           because the leader has committed an entry of its own.
+        """
+        return (
+            self.options.read_shortcut
+            and self.may_serve_reads()
+            and quorum.has_majority(self.configuration.voters, (self.id, follower))
+        )
+
     def wants_read_round(self) -> bool:
         """Return whether reads are waiting, and a new round of heartbeats to confirm them can start now."""
         return bool(self._gathering) and not self._confirming and self.may_serve_reads()
@@ -131,8 +162,11 @@ class Reads(Replication):
             self._confirm_reads()
 
     def on_read_index(self, message: Message) -> None:
-        """Add a follower's read to the reads that wait for the next round."""
-        self._gathering.append((message.from_, message.context))
+        """Confirm a follower's read at once if possible.  Otherwise the read waits for the next round."""
+        if self.request_confirms_read(message.from_):
+            self._send_read_index(message.from_, self.commit_index, message.context)
+        else:
+            self._gathering.append((message.from_, message.context))
 
     def on_read_index_response(self, message: Message) -> None:
         """Handle the leader's confirmation of a read.  The read appears in the next ``Ready``."""
@@ -145,14 +179,20 @@ class Reads(Replication):
         for asker, context in confirmed:
             if asker == self.id:
                 self._reads.append(ReadState(self._read_index, context))
-                continue
-            self.send(
-                Message(
-                    type=MessageType.READ_INDEX_RESPONSE,
-                    from_=self.id,
-                    to=asker,
-                    term=self.term,
-                    index=self._read_index,
-                    context=context,
-                )
+            else:
+                self._send_read_index(asker, self._read_index, context)
+
+    def _send_read_index(self, follower: int, read_index: int, context: bytes) -> None:
+        progress = self._progress.get(follower)
+        if progress is not None and progress.awaited < read_index:
+            progress.awaited = read_index  # the read waits until the follower knows that this is committed
+        self.send(
+            Message(
+                type=MessageType.READ_INDEX_RESPONSE,
+                from_=self.id,
+                to=follower,
+                term=self.term,
+                index=read_index,
+                context=context,
             )
+        )

@@ -33,7 +33,7 @@ _NEVER_WAIT: Final = frozenset(
         MessageType.INSTALL_SNAPSHOT,
         MessageType.TIMEOUT_NOW,
         MessageType.READ_INDEX_RESPONSE,
-        # These messages promise nothing.
+        # These messages promise nothing that a crash could break.
         MessageType.REQUEST_PRE_VOTE,
         MessageType.READ_INDEX,
     }
@@ -102,6 +102,8 @@ class Options:
             when its disk hangs.  Also, followers ignore candidates while their leader is active (thesis
             4.2.3).
         limits: How much a leader sends and keeps.
+        read_shortcut: If true, a leader confirms a follower's read without heartbeats if the two of them
+            are a majority.
 
     Raises:
         ValueError: A time is out of range.
@@ -112,6 +114,7 @@ class Options:
     pre_vote: bool = True
     check_quorum: bool = True
     limits: ReplicationLimits = ReplicationLimits()
+    read_shortcut: bool = True
 
     def __attrs_post_init__(self) -> None:
         if self.election_ticks < 2:

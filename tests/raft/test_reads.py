@@ -8,7 +8,17 @@ import pytest
 
 from rusd.raft import Change, ChangeKind, MessageType, Node, NoLeader, ReadState, Role
 from rusd.teaching.learn.mutants import ReadsTooSoon, ReadsUnconfirmed
-from tests.raft.builders import acknowledge, append, carry_out, make_leader, make_node, message, sent, tick
+from tests.raft.builders import (
+    acknowledge,
+    append,
+    carry_out,
+    make_leader,
+    make_node,
+    message,
+    response_to,
+    sent,
+    tick,
+)
 from tests.raft.stories import elect, led_by_a
 
 HEARTBEAT = MessageType.HEARTBEAT
@@ -167,7 +177,7 @@ def test_a_leader_that_steps_down_forgets_its_reads() -> None:
 
 def test_a_follower_asks_its_leader() -> None:
     """6.4: a follower asks the leader for a current read index."""
-    leader, follower = settled_leader(), make_node([1], me=2)
+    leader, follower = settled_leader(read_shortcut=False), make_node([1], me=2)
     follower.step(message(HEARTBEAT, 1, from_=1, to=2, commit=1))
     carry_out(follower)
     follower.read_index(b"r")
@@ -178,6 +188,103 @@ def test_a_follower_asks_its_leader() -> None:
     (reply,) = [m for m in sent(leader) if m.type is MessageType.READ_INDEX_RESPONSE]
     follower.step(reply)
     assert carry_out(follower).reads == [ReadState(1, b"r")]
+
+
+def ask(leader: Node, follower: int, *, term: int | None = None) -> list[int]:
+    """Pass a follower's request to ``leader``, and return the read indexes that it sends at once."""
+    leader.step(message(MessageType.READ_INDEX, term or leader.term, from_=follower, context=b"r"))
+    return [m.index for m in sent(leader) if m.type is MessageType.READ_INDEX_RESPONSE]
+
+
+def test_a_read_at_one_of_three_voters_takes_two_messages() -> None:
+    leader, follower = settled_leader(), make_node([1], me=2)
+    follower.step(message(HEARTBEAT, 1, from_=1, to=2, commit=1))
+    carry_out(follower)
+    follower.read_index(b"r")
+    (question,) = sent(follower)
+    follower.step(response_to(leader, question))
+    assert carry_out(follower).reads == [ReadState(1, b"r")]
+
+
+@pytest.mark.parametrize(
+    ("voters", "follower", "expected"),
+    [(2, 2, [1]), (3, 2, [1]), (4, 2, []), (5, 2, []), (3, 8, []), (2, 8, []), (3, 9, [])],
+)
+def test_a_request_confirms_a_read_only_for_a_majority(voters: int, follower: int, expected: list) -> None:
+    """8 is a learner, and 9 is not a member."""
+    leader = settled_leader(voters=range(1, voters + 1), learners=(8,))
+    assert ask(leader, follower) == expected
+    assert leader.pending_reads() == 1 - len(expected)
+
+
+@pytest.mark.parametrize(
+    ("voters", "change", "expected"),
+    [
+        (4, Change(ChangeKind.REMOVE, 1), []),
+        (3, Change(ChangeKind.REMOVE, 1), []),
+        (4, Change(ChangeKind.REMOVE, 2), []),
+        (3, Change(ChangeKind.DEMOTE, 2), []),
+        (3, Change(ChangeKind.ADD_VOTER, 4), []),
+        (4, Change(ChangeKind.REMOVE, 4), [1]),
+    ],
+)
+def test_a_request_counts_in_the_latest_configuration(voters: int, change: Change, expected: list) -> None:
+    leader = settled_leader(voters=range(1, voters + 1))
+    leader.propose_configuration(change)
+    assert ask(leader, 2) == expected
+
+
+def test_a_request_confirms_no_read_before_the_leader_has_committed_in_its_term() -> None:
+    leader = make_leader([1, 1])
+    assert ask(leader, 2) == []
+    acknowledge(leader, 3, 3)
+    assert ask(leader, 2) == [3]
+
+
+@pytest.mark.parametrize("term", [1, 3])
+def test_a_request_of_another_term_confirms_no_read(term: int) -> None:
+    leader = settled_leader(terms=[1])
+    assert ask(leader, 2, term=term) == []
+    assert leader.pending_reads() == 0
+
+
+def test_a_request_confirms_no_other_read() -> None:
+    """The request may have been sent before the other read began."""
+    leader = settled_leader()
+    leader.read_index(b"own")
+    carry_out(leader)
+    assert ask(leader, 2) == [1]
+    assert leader.pending_reads() == 1
+
+
+@pytest.mark.parametrize("read_shortcut", [True, False])
+def test_a_follower_that_reads_is_told_the_commit_index_at_once(read_shortcut: bool) -> None:
+    """The leader holds the commit index back, but the follower can't serve the read without it."""
+    leader = settled_leader(read_shortcut=read_shortcut)
+    leader.expects_entries = True
+    leader.propose(b"x")
+    carry_out(leader)
+    acknowledge(leader, 3, 2)
+    assert sent(leader) == []
+    leader.step(message(MessageType.READ_INDEX, 1, from_=2, context=b"r"))
+    if not read_shortcut:
+        leader.step(message(RESPONSE, 1, from_=3, index=heartbeat_round(leader)))
+    assert [(m.to, m.commit) for m in sent(leader) if m.type is MessageType.APPEND_ENTRIES] == [(2, 2)]
+
+
+def test_a_read_does_not_lower_the_index_that_a_write_waits_for() -> None:
+    leader = settled_leader()
+    _, leader.progress[2].awaited = leader.propose(b"x")
+    assert ask(leader, 2) == [1]
+    assert leader.progress[2].awaited == 2
+
+
+def test_a_lesson_confirms_a_followers_read_with_heartbeats() -> None:
+    """Released scripts deliver and drop messages by their number, so a read must keep all its messages."""
+    cluster = led_by_a("abc", Node)
+    cluster.read("b")
+    cluster.deliver_round()
+    assert [each.message.type for each in cluster.in_flight] == [HEARTBEAT, HEARTBEAT]
 
 
 def test_a_read_without_a_leader_is_refused() -> None:

@@ -13,7 +13,7 @@ import attrs
 
 from rusd.member.replica import Core
 from rusd.member.replica.forwarding import Forward
-from rusd.raft import Message, MessageType, Node, Ready, Role, has_majority
+from rusd.raft import Node, Ready, Role, has_majority
 from rusd.raft.quorum import majority
 from rusd.store.watch import History, WatchHub, WatchStream
 from rusd.store.watch.history import Record
@@ -44,6 +44,7 @@ from rusd.teaching.learn.mutants import (
     SkipsPreVote,
     SkipsTheConsistencyCheck,
     TruncatesWithoutConflict,
+    TrustsAnyTwoVoters,
     UsesFixedTimeouts,
     VotesForAnyLog,
     VotesTwice,
@@ -70,55 +71,34 @@ from tests.simulation.world import Settings, spare_hosts
 # -- a follower's request that confirms its own read ------------------------------------
 
 
-class _SkipsTheRound(Node):
-    """A leader that answers some of its followers' reads without a round of heartbeats."""
-
-    def request_confirms_read(self, follower: int) -> bool:
-        raise NotImplementedError
-
-    def on_read_index(self, message: Message) -> None:
-        if not self.request_confirms_read(message.from_):
-            super().on_read_index(message)
-            return
-        kind, index = MessageType.READ_INDEX_RESPONSE, self.commit_index
-        self.send(message.replace(type=kind, from_=self.id, to=message.from_, index=index))
-
-
 def _is_majority_with(node: Node, follower: int, counted: Set[int]) -> bool:
     """Decide like ``request_confirms_read``, but count the servers in ``counted`` as if they were voters."""
     voters = node.configuration.voters
     return node.may_serve_reads() and len({node.id, follower} & (voters | counted)) >= majority(len(voters))
 
 
-class TrustsAnyTwoVoters(_SkipsTheRound):
-    """Breaks this rule: a follower's request confirms its read only if it and the leader are a majority."""
-
-    def request_confirms_read(self, follower: int) -> bool:
-        return self.may_serve_reads() and {self.id, follower} <= self.configuration.voters
-
-
-class TrustsLearners(_SkipsTheRound):
+class TrustsLearners(Node):
     """Breaks this rule: a learner's request does not count towards the majority that confirms a read."""
 
     def request_confirms_read(self, follower: int) -> bool:
         return _is_majority_with(self, follower, self.configuration.learners)
 
 
-class TrustsRemovedServers(_SkipsTheRound):
+class TrustsRemovedServers(Node):
     """Breaks this rule: a removed server's request does not count towards the majority for a read."""
 
     def request_confirms_read(self, follower: int) -> bool:
         return _is_majority_with(self, follower, {follower} - self.configuration.members)
 
 
-class TrustsItselfWhenRemoved(_SkipsTheRound):
+class TrustsItselfWhenRemoved(Node):
     """Breaks this rule: a leader that has appended its own removal does not count itself for a read."""
 
     def request_confirms_read(self, follower: int) -> bool:
         return _is_majority_with(self, follower, {self.id})
 
 
-class TrustsRequestsTooSoon(_SkipsTheRound):
+class TrustsRequestsTooSoon(Node):
     """Breaks this rule: a request confirms a read only after the leader has committed in its own term."""
 
     def request_confirms_read(self, follower: int) -> bool:
@@ -326,25 +306,25 @@ MUTANTS = (
     Mutant(VotesForAnyLog, properties.LEADER_COMPLETENESS, quiet=False),
     Mutant(CommitsOldTerms, properties.LEADER_COMPLETENESS, size=5, profile=AMBUSHING, quiet=False, seed=205),
     Mutant(SkipsTheConsistencyCheck, properties.LOG_MATCHING, profile=TURNING, seed=2),
-    Mutant(TruncatesWithoutConflict, properties.ACKNOWLEDGED),
+    Mutant(TruncatesWithoutConflict, properties.ACKNOWLEDGED, seed=1),
     Mutant(CountsItselfEarly, properties.QUORUM),
-    Mutant(CountsReplacedWrites, properties.APPLIED, seed=3),
+    Mutant(CountsReplacedWrites, properties.APPLIED, seed=8),
     Mutant(AnswersEarly, properties.STABLE_STORAGE),
     Mutant(KeepsLeadingInNewTerms, properties.LEADER_FOUND, quiet=False),
     Mutant(CommitsBeyondTheMessage, properties.STATE_MACHINE_SAFETY, quiet=False),
     Mutant(HeartbeatsCommit, properties.QUORUM),
     Mutant(AppliesBeforeItsDisk, properties.APPLIED),
     Mutant(ReadsUnconfirmed, properties.LINEARIZABILITY, quiet=False, seed=1),
-    Mutant(ReadsTooSoon, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=61),
+    Mutant(ReadsTooSoon, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=4),
     Mutant(CountsOldHeartbeats, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=15),
-    Mutant(TrustsAnyTwoVoters, properties.READ_INDEX, size=5, profile=READING, quiet=False, seed=22),
+    Mutant(TrustsAnyTwoVoters, properties.READ_INDEX, size=5, profile=READING, quiet=False, seed=34),
     Mutant(TrustsLearners, properties.READ_INDEX, profile=READING, quiet=False),
     Mutant(TrustsRemovedServers, properties.READ_INDEX, size=4, profile=READING, quiet=False, seed=15),
     Mutant(TrustsItselfWhenRemoved, properties.READ_INDEX, size=4, profile=READING, quiet=False, seed=24),
     Mutant(TrustsRequestsTooSoon, properties.READ_INDEX, profile=READING, quiet=False, seed=1),
-    Mutant(ChangesAtAnyTime, properties.ONE_CHANGE, profile=CHANGING, seed=1),
+    Mutant(ChangesAtAnyTime, properties.ONE_CHANGE, profile=CHANGING, seed=2),
     Mutant(KeepsTheConfiguration, properties.INVARIANTS, profile=CHANGING, seed=6),
-    Mutant(LeadsWithoutAVote, properties.LEADER_VOTES, profile=CHANGING, seed=18),
+    Mutant(LeadsWithoutAVote, properties.LEADER_VOTES, profile=CHANGING, seed=1),
     Mutant(SkipsPreVote, properties.LEADER_STAYS),
     Mutant(HeedsEveryCandidate, properties.LEADER_STAYS),
     Mutant(NeverStepsDown, properties.STEPS_DOWN),
@@ -352,28 +332,28 @@ MUTANTS = (
     Mutant(IgnoresOldTerms, properties.LEADER_FOUND, pre_vote=False, seed=1),
     Mutant(UsesFixedTimeouts, properties.LEADER_FOUND, size=5, quiet=False, seed=10),
     Mutant(ConfiguresWhenCommitted, properties.QUORUM, profile=CHANGING),
-    Mutant(KeepsLeadingWhenRemoved, properties.LEADER_FOUND, profile=CHANGING, seed=58),
-    Mutant(SkipsTheChangeCheck, properties.CAUGHT_UP, profile=CHANGING, seed=311),
+    Mutant(KeepsLeadingWhenRemoved, properties.LEADER_FOUND, profile=CHANGING, seed=78),
+    Mutant(SkipsTheChangeCheck, properties.CAUGHT_UP, profile=CHANGING, seed=318),
     Mutant(ForwardsTwice, properties.ONCE),
     Mutant(ReadsAtOnce, properties.LINEARIZABILITY, seed=2),
-    Mutant(AppliesBeforeTheSnapshot, properties.APPLIED, seed=13),
+    Mutant(AppliesBeforeTheSnapshot, properties.APPLIED, seed=11),
     Mutant(AnswersBeforeTheSync, properties.STABLE_STORAGE),
     Mutant(WritesOnlyEntries, properties.STABLE_STORAGE),
     Mutant(WaitsForTheDisk, properties.NO_WORK_LEFT),
-    Mutant(KeepsTheCommitIndex, properties.NO_WORK_LEFT),
+    Mutant(KeepsTheCommitIndex, properties.NO_WORK_LEFT, seed=1),
     Mutant(SendsASnapshotOnce, properties.CAUGHT_UP, seed=159),
     Mutant(AppliesWhatIsNotDurable, properties.APPLIED),
     Mutant(ReadsBeforeApplying, properties.LINEARIZABILITY, seed=2),
     Mutant(ForwardsToEachLeader, properties.ONCE),
-    Mutant(MissesPauses, properties.CERTAINTY, seed=48),
+    Mutant(MissesPauses, properties.CERTAINTY, seed=17),
     Mutant(AsksOnlyOnce, properties.PROGRESS, seed=14),
     Mutant(NeverSyncs, properties.DURABILITY),
     Mutant(ReportsSnapshotsTooEarly, properties.DURABILITY),
     Mutant(ServesAtOnce, properties.SERIALIZABLE, seed=15),
     Mutant(ProgressAheadOfEvents, properties.WATCH),
-    Mutant(DropsEventsOfSlowStreams, properties.WATCH, seed=1),
-    Mutant(GoesBackInTime, properties.WATCH, seed=3),
-    Mutant(SkipsEventsBeforeSnapshots, properties.WATCH, seed=3),
+    Mutant(DropsEventsOfSlowStreams, properties.WATCH, seed=4),
+    Mutant(GoesBackInTime, properties.WATCH, seed=37),
+    Mutant(SkipsEventsBeforeSnapshots, properties.WATCH, seed=22),
     Mutant(SendsEarlierEvents, properties.WATCH),
     Mutant(SendsProgressTooEarly, properties.WATCH),
 )

@@ -170,8 +170,8 @@ class PendingReads:
     def _context(self, number: int) -> bytes:
         """Return the bytes that identify a request.  Raft returns the same bytes with the read index.
 
-        The bytes include ``boot``, so that a response from before a restart can't be mistaken for the
-        response to a new request.
+        The bytes include ``boot``, because Raft needs contexts that are unique across restarts.  For the same
+        reason, a read never joins a request that has already been made.
         """
         return _CONTEXT.pack(self._boot, number)
 

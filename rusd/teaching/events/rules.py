@@ -271,7 +271,8 @@ RULES = {
     "read-majority": Rule(
         "A majority confirms a read",
         "6.4, step 3",
-        "A read is confirmed only when a majority replies to a heartbeat. A deposed leader answers no reads.",
+        "A read is confirmed only when a majority shows that it is still in the leader's term, usually by"
+        " replying to a heartbeat. A deposed leader answers no reads.",
         "Reads.is_confirmed_leader",
         "ReadsUnconfirmed",
         "reads",
@@ -282,6 +283,14 @@ RULES = {
         "Only heartbeats that were sent after a read arrives can confirm that read.",
         "Reads.on_heartbeat_response",
         "CountsOldHeartbeats",
+    ),
+    "read-request": Rule(
+        "A follower's request can confirm its read",
+        "",
+        "If a follower and the leader are a majority, the follower's request confirms its read without"
+        " heartbeats. The server uses this shortcut, but the lessons don't.",
+        "Reads.request_confirms_read",
+        "TrustsAnyTwoVoters",
     ),
     # -- members
     "new-configuration": Rule(

@@ -81,6 +81,13 @@ class ReadsTooSoon(Node):
         return True
 
 
+class TrustsAnyTwoVoters(Node):
+    """Breaks this rule: a follower's request confirms its read only if it and the leader are a majority."""
+
+    def request_confirms_read(self, follower: int) -> bool:
+        return self.may_serve_reads() and {self.id, follower} <= self.configuration.voters
+
+
 class ChangesAtAnyTime(Node):
     """Breaks thesis 4.1: two changes never overlap, and a new leader first commits an entry in its term."""
 

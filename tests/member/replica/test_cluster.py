@@ -342,6 +342,20 @@ def test_a_read_at_a_deposed_leader_fails_when_it_learns_of_its_successor(cluste
     assert [type(error) for _, error in outcomes] == [LeaderChangedError]
 
 
+def test_a_delayed_request_confirms_no_later_read(cluster: CoreCluster) -> None:
+    """The leader trusts that a request is newer than its reads, so a later read needs a new request."""
+    late: list[Message | Forward] = []
+    cluster.lost = lambda thing: late.append(thing) is None
+    first = cluster.read(2)
+    cluster.settle()
+    second = cluster.read(2)
+    cluster.settle()
+    cluster.lost = lambda _thing: False
+    cluster.cores[1].node.step(late[0])
+    cluster.settle()
+    assert (first, second) == ([(None, None)], [])
+
+
 def test_a_read_response_from_before_a_restart_confirms_no_new_read(cluster: CoreCluster) -> None:
     """Read numbers start over after a restart, and a response may be in flight during the restart."""
     late: list[Message] = []
