@@ -10,6 +10,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.api.services import lease as lease_service
+from rusd.api.services.request_batches import RequestBatches
 from rusd.base.sizes import Sizes
 from rusd.base.wire import length_delimited
 from rusd.rpc.grpc import Code, StatusError
@@ -160,6 +161,20 @@ async def test_a_follower_forwards_renewals_together_and_answers_in_order(
         round_trips = (trio.current_time() - began) / (2 * LATENCY_SECONDS)
         # A batch takes a second call if one of its leases is gone, or if the leader has no batches.
         assert count // 10 <= round_trips < 5 + 2 * (count // 10 + 1)
+
+
+async def test_a_stream_with_one_renewal_starts_no_batches(autojump_clock, monkeypatch):
+    batches = []
+    serve = RequestBatches.serve
+    monkeypatch.setattr(
+        RequestBatches,
+        "serve",
+        lambda self, first, handle: batches.append(first) or serve(self, first, handle),
+    )
+    async with distant_cluster() as (leader, follower):
+        await grant_all(leader, [1, 2])
+        assert (await renew(follower, [1]), batches) == ([101], [])
+        assert (await renew(follower, [1, 2]), batches) == ([101, 102], [2])
 
 
 async def test_the_checkpoints_of_a_batch_are_cleared_together(autojump_clock):

@@ -13,7 +13,7 @@ import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.api.services.lease import LeaseService
+from rusd.api.services.lease_renewals import LeaseRenewals
 from rusd.base.groups import leaves
 from rusd.rpc.grpc import StatusError
 from rusd.store.state import replacement
@@ -321,13 +321,13 @@ async def test_a_member_without_a_leader_fails_as_if_it_did_not_catch_up(autojum
 async def test_a_follower_renews_a_lease_while_permissions_keep_changing(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    renew, roles = LeaseService._renew_for_peer, ["first", "second", "third"]
+    renew, roles = LeaseRenewals._renew_many_for_peer, ["first", "second", "third"]
 
-    async def change_and_renew(service: LeaseService, payload: bytes) -> bytes:
+    async def change_and_renew(service: LeaseRenewals, payload: bytes) -> bytes:
         await leader.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=roles.pop(0)), **root)
         return await renew(service, payload)
 
-    monkeypatch.setattr(LeaseService, "_renew_for_peer", change_and_renew)
+    monkeypatch.setattr(LeaseRenewals, "_renew_many_for_peer", change_and_renew)
     async with running_cluster("a", "b", "c", bcrypt_cost=4) as cluster:
         leader, (follower, _) = await cluster.leader(), await cluster.followers()
         await leader.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))

@@ -8,6 +8,7 @@
 * ``header``, ``encoding``, ``long_message``: response encoding
 * ``remote``: requests that another member must handle, usually the leader
 * ``kv``, ``watch``, ``lease``, ``cluster``, ``maintenance``, ``auth``, ``health``: the services
+* ``lease_renewals``, ``request_batches``: renewing leases, and forwarding a stream's renewals together
 * ``reconfiguration``, ``member_changes``, ``votes``: validating and applying membership changes
 * ``lock``, ``election``: services on top of KV; ``recipes`` and ``abandoned_keys`` are shared by both
 """

@@ -33,10 +33,12 @@ class RequestBatches(Generic[T]):
 
         Then raise the error that ended the requests, such as :class:`~rusd.rpc.grpc.EndOfRequests`.
         """
-        self._waiting.append(first)
-        await with_background(self._read, partial(self._handle_all, handle))
+        await with_background(partial(self._read, first), partial(self._handle_all, handle))
 
-    async def _read(self) -> None:
+    async def _read(self, first: T) -> None:
+        # The handler is woken only now, so that its first batch includes the requests that have arrived.
+        self._waiting.append(first)
+        self._has_more.set()
         try:
             while True:
                 request = await self._requests.receive_rest(self._take)
