@@ -26,7 +26,8 @@ class Services:
     """One instance of each service.
 
     ``progress_interval`` and ``minimum_ttl`` are in seconds.  ``strict_reconfiguration`` is
-    ``--strict-reconfig-check``.  Defragmentation calls ``shrink_disk`` and awaits the result.
+    ``--strict-reconfig-check``.  Defragmentation calls ``shrink_disk`` and awaits the result.  ``flush``
+    writes the connections' buffered output to their sockets.
     """
 
     def __init__(
@@ -38,9 +39,10 @@ class Services:
         strict_reconfiguration: bool = True,
         snapshots: SnapshotFiles | None = None,
         shrink_disk: Callable[[], Awaitable[None] | None] = lambda: None,
+        flush: Callable[[], None] = lambda: None,
     ) -> None:
         self.kv = KVService(context)
-        self.watch = WatchService(context, progress_interval=progress_interval)
+        self.watch = WatchService(context, progress_interval=progress_interval, flush=flush)
         self.lease = LeaseService(context, minimum_ttl=minimum_ttl)
         self.cluster = ClusterService(context, strict=strict_reconfiguration)
         self.maintenance = MaintenanceService(context, snapshots or SnapshotFiles(context), shrink_disk)

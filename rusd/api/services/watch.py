@@ -15,7 +15,7 @@ See :mod:`rusd.store.watch` for the full path of an event.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -42,6 +42,9 @@ RESPONSE_OVERHEAD_BYTES: Final = 512 * 1024
 
 HISTORY_MICROSECONDS: Final = 2_000
 """The estimated time for a stream to read a full slice of the history."""
+
+SENT_BYTES_PER_MICROSECOND: Final = 1000
+"""The estimated speed of sending events."""
 
 REQUEST_MICROSECONDS: Final = 50
 """The estimated time to handle one request."""
@@ -176,7 +179,7 @@ class OpenStream:
             had_watchers = bool(stream.watchers)
             self._close_some()
             return HISTORY_MICROSECONDS if had_watchers else 1
-        if self._failure is not None or not self._responses.writable:
+        if self._failure is not None or not (self._responses.writable or self._flush_for_room()):
             stream.has_stalled = True
             return 1  # the stream is queued again when it becomes writable
         serial_queue = self._serial_queue
@@ -204,7 +207,17 @@ class OpenStream:
         if not stream.congested:
             self._uncongested.set()
         history = HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
-        return self._slice_microseconds + 2 * len(messages) + history
+        sending = stream.live_bytes // SENT_BYTES_PER_MICROSECOND  # the steps count bytes too
+        return self._slice_microseconds + 2 * len(messages) + (history if history > sending else sending)
+
+    def _flush_for_room(self) -> bool:
+        """Send the buffered output now, and return whether the stream has become writable.
+
+        A connection buffers only a few large events between flushes.  If the stream waited for the next
+        flush, it would fall behind the writers although its client keeps up.
+        """
+        self._service.flush()
+        return self._responses.writable
 
     def _keep_pieces(self, messages: Sequence[Payload]) -> None:
         for message in messages:
@@ -327,10 +340,16 @@ class OpenStream:
 
 
 class WatchService:
-    """etcdserverpb.Watch.  ``progress_interval`` is in seconds."""
+    """etcdserverpb.Watch.
 
-    def __init__(self, context: Context, *, progress_interval: float) -> None:
+    ``progress_interval`` is in seconds.  ``flush`` writes the connections' buffered output to their sockets.
+    """
+
+    def __init__(
+        self, context: Context, *, progress_interval: float, flush: Callable[[], None] = lambda: None
+    ) -> None:
         self.context = context
+        self.flush = flush
         self.budget = WatchBudget(context.limits.max_watch_bytes)
         self.backlog_room: int = context.work.sizes.backlog_bytes  # minus what the streams are using
         self._ticks: ProgressTicks[OpenStream] = ProgressTicks(progress_interval, context.random.random)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from rusd.base.sizes import SIZES, Sizes
-from rusd.base.steps import Steps, TimeBudget, is_steps
+from rusd.base.steps import BYTES_PER_RECORD, Steps, TimeBudget, is_steps
 from rusd.member.replica import configuration_changes
 from rusd.member.replica.errors import RequestTimeoutError, SupersededError
 from rusd.member.replica.future import Callback
@@ -271,6 +271,8 @@ class Applier:
             self._budget.left = 0.0  # the next entry has to wait until this entry is complete
             return
         self.applied_index, self.applied_term = entry.index, entry.term
+        # If bytes were free, one time slice could publish far more than any watcher can be sent in between.
+        self._budget.left -= len(entry.data) // BYTES_PER_RECORD
         if late_callback is not None:
             late_callback(result, failure)
         if pending is not None:

@@ -36,7 +36,8 @@ def overdue_publications(
     in one step.
 
     A batch ends at a progress response, which must not overtake events or be overtaken by them.  It also ends
-    at a large revision, because its watchers have yet to find their changes.
+    at a large revision, because its watchers have yet to find their changes.  And it doesn't begin with a
+    revision that fills a response by itself, because merging would only slow the stream down.
     """
     publications: list[Publication] = []
     total = largest = 0
@@ -44,6 +45,8 @@ def overdue_publications(
         if not isinstance(item, Publication) or item.blocks or len(publications) == sizes.batch_revisions:
             break
         if total >= sizes.batch_deliveries and len(publications) > 1:
+            break
+        if not publications and item.size >= sizes.pull_bytes:
             break
         publications.append(item)
         count = len(item.deliveries[stream])

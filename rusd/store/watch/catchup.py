@@ -11,7 +11,7 @@ changes that the watcher still needs.
 A response has up to 1000 revisions.  etcd does not limit its size, so a client that accepts only 4 MiB fails
 on a large backlog.  That client must fail with rusd too, or its tests would be misleading.  So a response
 ends early only if the stream runs out of buffer space, or if etcd would not have batched its revisions
-(``Watcher.buffered``).
+(``Watcher.buffered``): those that it queues for a slow client, and those that arrive here in a snapshot.
 
 All events from a revision go in the same response, unless the client asked for fragments.  A revision can
 have a million changes, so a slice may end in the middle of one.

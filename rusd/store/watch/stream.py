@@ -101,6 +101,7 @@ class WatchStream:
         "has_stalled",
         "held_bytes",
         "history_steps",
+        "live_bytes",
         "unsent",
         "watchers",
         "woken",
@@ -125,6 +126,8 @@ class WatchStream:
 
         ``Sizes.catch_up_steps`` is the number allowed per slice.
         """
+        self.live_bytes = 0
+        """Roughly how many bytes of live watchers' events the last :meth:`pull` returned."""
         self._next_id = 0
         self._queued: list[bytes] = []
         self._catch_up: CatchUp | None = None
@@ -314,10 +317,10 @@ class WatchStream:
         :attr:`unfinished_bytes` has reached ``room_bytes``.  New revisions are batched only if ``may_batch``
         is true.  With a budget of 0, only the responses to requests are returned.
 
-        Raises :class:`~rusd.store.watch.responder.EventOrderError` instead of repeating or skipping events.
+        Raises :class:`~rusd.store.watch.responder.EventOrderError` if the responder notices a bug.
         """
         messages: list[Message] = []
-        self.history_steps = 0
+        self.history_steps = self.live_bytes = 0
         if self._awaiting_tick:
             self._tick_some()
         if self._queued:
@@ -348,7 +351,7 @@ class WatchStream:
 
     def _take_pending(self, messages: list[Message], budget: int, may_batch: bool) -> None:
         """Work through ``_pending`` as the table at the top of this module says, for one time slice."""
-        pending, done = self._pending, 0
+        pending, done, whole_budget = self._pending, 0, budget
         try:
             while done < len(pending) and budget > 0:
                 item = pending[done]
@@ -382,6 +385,7 @@ class WatchStream:
                 done += 1
         finally:
             del pending[:done]
+        self.live_bytes = whole_budget - budget
 
     def _take_outgoing(self, outgoing: Outgoing, messages: list[Message], budget: int) -> int:
         """Append a slice of the responses.  Return the rest of the budget, or 0 if the time slice is over."""
@@ -504,6 +508,8 @@ class WatchStream:
         for watcher in self.watchers.values():
             if watcher.state is WatcherState.LIVE:
                 self._hub.leave_live(watcher)
+                # etcd keeps a longer log, so it would send these revisions one by one.
+                watcher.buffered = _NEVER
                 self._catch_up_with(watcher, watcher.first_lost or last_revision + 1)
         if self.has_output:
             self._notify()

@@ -56,6 +56,15 @@ def test_callers_are_answered_in_log_order(make: Make) -> None:
     assert replica.machine.applied == [b"%d" % number for number in range(10)]
 
 
+def test_large_entries_use_up_a_time_slice_sooner(make: Make) -> None:
+    replica = make().lead()
+    for _ in range(5):
+        replica.put(bytes(100 << 10))
+    replica.persist()
+    assert replica.core.apply(150)
+    assert replica.core.unapplied == 3
+
+
 def test_a_refusal_by_the_state_machine_is_reported_and_later_entries_still_apply(make: Make) -> None:
     replica = make().lead()
     refused, fine = replica.put(b"refuse"), replica.put(b"k")
