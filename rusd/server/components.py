@@ -186,6 +186,7 @@ def build(inputs: Inputs) -> Components:
         progress_interval=config.watch_progress_notify_interval,
         minimum_ttl=minimum_ttl(config.election_ticks, config.heartbeat_interval),
         strict_reconfiguration=config.strict_reconfig_check,
+        flush=replication.flusher.flush,
         shrink_disk=replication.snapshotter.shrink,
         snapshots=SnapshotFiles(context, threads=inputs.environment.threads),
     )
