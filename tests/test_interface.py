@@ -27,12 +27,21 @@ REPLACED = {"rusd.mvcc.table"}
 FOLDED = {"rusd.raft.pairs.Pairs"}
 """Base classes that no release has offered, and whose members are now in their subclass."""
 
+HUB_DEFAULTS = {
+    f"WatchHub.__init__({name}): Parameter default": "None stands for the same limit"
+    for name in ("max_deliveries", "max_bytes")
+}
+
 EXCEPTIONS = {
     "f5bf907": {
+        **HUB_DEFAULTS,
         "Dump.take(budget): Parameter default": "the default is still 1,000, under a new name",
         "Dump.next_chunk(budget): Parameter default": "None is the store's size, by default 1,000 too",
     },
+    "4e9f0d8": HUB_DEFAULTS,
+    "480ce26": HUB_DEFAULTS,
     "26797c24": {
+        **HUB_DEFAULTS,
         "GatewayOnDemand.__init__(most_values): Parameter default": "the same default, under a new name",
     },
 }

@@ -62,8 +62,8 @@ class ServerObserver(Observer):
         self._clock = clock
         self._log = log.of_module(__name__)
 
-    def revision_published(self, revision: int, records: Sequence[Record]) -> None:
-        self.hub.publish(revision, records)
+    def revision_published(self, revision: int, records: Sequence[Record]) -> int | None:
+        return self.hub.publish(revision, records)
 
     def is_long(self, changes: int) -> bool:
         return self.hub.is_long(changes)

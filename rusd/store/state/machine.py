@@ -61,8 +61,11 @@ _ADDITIONS = frozenset(
 class Observer:
     """Notified synchronously of state changes.  The methods do nothing; override the ones you need."""
 
-    def revision_published(self, revision: int, records: Sequence[Record]) -> None:
-        """Called when ``revision`` becomes readable.  ``records`` are its changes."""
+    def revision_published(self, revision: int, records: Sequence[Record]) -> int | None:
+        """Called when ``revision`` becomes readable.  ``records`` are its changes.
+
+        May return the cost of the work that this causes, in records, which is charged to the time budget.
+        """
 
     def is_long(self, changes: int) -> bool:
         """Return whether a revision with this number of changes requires :meth:`revision_steps`."""
@@ -70,7 +73,7 @@ class Observer:
 
     def revision_steps(
         self, revision: int, records: Sequence[Record], turn: TimeBudget
-    ) -> Steps[Callable[[], None]]:
+    ) -> Steps[Callable[[], object]]:
         """Called before a ``revision`` with many ``records`` is published.
 
         Prepare for it in steps, and return a callback.  The callback is called instead of
@@ -268,17 +271,18 @@ class StateMachine:
             + self.alarms.bytes_in_use
         )
 
-    def _put(self, request: PutRequest, _budget: TimeBudget) -> PutResult:
+    def _put(self, request: PutRequest, budget: TimeBudget) -> PutResult:
         lease = request.lease
         if request.ignore_value or request.ignore_lease or (lease and not self.leases.exists(lease)):
             transaction = self.store.begin()
             result = apply_put(transaction, request, self.leases.exists)
-            self._publish(transaction)
+            self._publish(transaction, budget)
             return result
         # Any other put is certain to succeed, so it doesn't need a transaction.
         record, previous = self.store.put(request.key, request.value, lease)
         self._follow_lease(record, previous)
-        self.observer.revision_published(record.mod_revision, [record])
+        if cost := self.observer.revision_published(record.mod_revision, [record]):
+            budget.left -= cost
         return PutResult(record.mod_revision, record, previous if request.prev_kv else None)
 
     def _delete_range(
@@ -303,7 +307,7 @@ class StateMachine:
                 return TxnResult(put.revision, succeeded, [put], 0 if put.previous is None else 1)
         transaction = self.store.begin()
         result = apply_short_branch(transaction, request, succeeded, self.leases.exists)
-        self._publish(transaction)
+        self._publish(transaction, budget)
         return result
 
     def _txn_steps(self, request: TxnRequest, budget: TimeBudget) -> Steps[TxnResult]:
@@ -331,7 +335,9 @@ class StateMachine:
         yield from wide.free_steps(budget)
         return result
 
-    def _publish(self, transaction: WriteTransaction, tell: Callable[[], None] | None = None) -> None:
+    def _publish(
+        self, transaction: WriteTransaction, budget: TimeBudget, tell: Callable[[], object] | None = None
+    ) -> None:
         """Publish a small transaction.
 
         ``tell`` is the function that :meth:`Observer.revision_steps` returned.
@@ -341,10 +347,10 @@ class StateMachine:
             return
         for position, record in enumerate(changes.records):
             self._follow_lease(record, changes.previous[position])
-        if tell is None:
-            self.observer.revision_published(changes.revision, changes.records)
-        else:
+        if tell is not None:
             tell()
+        elif cost := self.observer.revision_published(changes.revision, changes.records):
+            budget.left -= cost
 
     def _follow_lease(self, record: Record, previous: Record | None) -> None:
         """Move a key from its ``previous`` record's lease to the new record's lease."""
@@ -363,11 +369,11 @@ class StateMachine:
         """
         changes = transaction.changes
         few = len(changes.records) <= self.store.publish_at_once
-        tell: Callable[[], None] | None = None
+        tell: Callable[[], object] | None = None
         if not few or self.observer.is_long(len(changes.records)):
             tell = yield from self.observer.revision_steps(changes.revision, changes.records, budget)
         if few:
-            self._publish(transaction, tell)
+            self._publish(transaction, budget, tell)
             if revoked:
                 self._remove_lease(revoked)
             return

@@ -40,22 +40,30 @@ from rusd.store.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 DEFAULT_MAX_RESPONSE_BYTES: Final = 1572864 + (512 << 10)
 """The size at which responses are split into fragments: etcd's default ``max-request-bytes`` plus 512 kB."""
 
+_SENT_BYTES_PER_RECORD: Final = 2048
+"""Sending this many bytes to a watcher costs as much as one record."""
+
+_MAX_CHARGED_WATCHERS: Final = 32
+"""A write is charged for at most this many watchers, so that a crowd cannot hold the writers back."""
+
 
 class WatchHub:
     """Tracks a server's watch streams and distributes new revisions to them.
 
     ``history`` is the store.  When its current or compacted revision changes, :meth:`publish` or
-    :meth:`compacted` must be called before any other task runs.  ``discard`` frees a long list.  By default,
-    ``max_deliveries`` and ``max_bytes`` come from ``sizes``.  Other values are strict limits, without a
-    reserve (:mod:`rusd.store.watch.publication`).
+    :meth:`compacted` must be called before any other task runs.  ``discard`` frees a long list.
+
+    A server takes the limits for unsent revisions from ``sizes``.  A test can pass ``max_deliveries`` or
+    ``max_bytes`` instead.  These limits are strict, because the hub then uses no reserve
+    (:mod:`rusd.store.watch.publication`).
     """
 
     def __init__(
         self,
         history: History,
         *,
-        max_deliveries: int = MAX_DELIVERIES,
-        max_bytes: int = MAX_BYTES,
+        max_deliveries: int | None = None,
+        max_bytes: int | None = None,
         sizes: Sizes = SIZES,
         discard: Discard = list.clear,
     ) -> None:
@@ -72,9 +80,12 @@ class WatchHub:
         self._live: Matcher[Watcher] = Matcher()
         self._discard = discard
         self._reserve = Reserve(sizes.reserve_bytes, discard)
-        reserve = None
-        if (max_deliveries, max_bytes) == (MAX_DELIVERIES, MAX_BYTES):
+        reserve: Reserve | None = None
+        if max_deliveries is None and max_bytes is None:
             max_deliveries, max_bytes, reserve = sizes.unsent_deliveries, sizes.unsent_bytes, self._reserve
+        else:  # strict limits, for tests
+            max_deliveries = MAX_DELIVERIES if max_deliveries is None else max_deliveries
+            max_bytes = MAX_BYTES if max_bytes is None else max_bytes
         self._recent = Recent(max_deliveries, max_bytes, discard, reserve)
         # A large revision has its own limit, or the next small one would displace it.  The revisions behind
         # it get more room too, because they wait for the server, and not only for the client.
@@ -112,8 +123,11 @@ class WatchHub:
         self.streams[stream] = None
         return stream
 
-    def publish(self, revision: int, records: Sequence[Record]) -> None:
+    def publish(self, revision: int, records: Sequence[Record]) -> int:
         """Notify the matching watchers of the new current ``revision``, whose changes are ``records``.
+
+        Returns the cost of sending the events, in records.  If the state machine ignored that cost, it would
+        apply large values faster than the server can send them to several watchers.
 
         Raises :class:`ValueError` if a revision was skipped.
         """
@@ -121,12 +135,10 @@ class WatchHub:
             raise ValueError(f"revision {revision} published after {self.current_revision}")
         self.current_revision = revision
         if not self.watcher_count:
-            return
+            return 0
         if len(records) == 1:  # nearly always
             hits = self._hits_of_one(revision, records[0])
-            if hits:
-                self._deliver(revision, size_of(records), hits)
-            return
+            return self._deliver(revision, size_of(records), hits) if hits else 0
         found: dict[Watcher, list[Record]] = {}
         matched: list[Record] = []
         for record in records:
@@ -135,9 +147,11 @@ class WatchHub:
                 matched.append(record)
             for watcher, _, _ in hits:
                 found.setdefault(watcher, []).append(record)
-        if found:
-            size = size_of(matched) + POINTER_BYTES * sum(map(len, found.values()))
-            self._deliver(revision, size, [(each, changes, each.last_hit) for each, changes in found.items()])
+        if not found:
+            return 0
+        size = size_of(matched) + POINTER_BYTES * sum(map(len, found.values()))
+        hits = [(each, changes, each.last_hit) for each, changes in found.items()]
+        return self._deliver(revision, size, hits)
 
     def is_long(self, changes: int) -> bool:
         """Return whether a revision with this number of changes should be published in steps."""
@@ -219,10 +233,11 @@ class WatchHub:
         if hits:
             self._deliver(revision, found_bytes, hits)
 
-    def _deliver(self, revision: int, size: int, hits: list[Delivery]) -> None:
+    def _deliver(self, revision: int, size: int, hits: list[Delivery]) -> int:
         is_delayed = self._large.deliveries or self._behind_large.deliveries
         recent = self._behind_large if is_delayed else self._recent
         recent.add(Publication(revision, size, hits, recent))
+        return size // _SENT_BYTES_PER_RECORD * min(len(hits), _MAX_CHARGED_WATCHERS)
 
     def _hits_of_one(self, revision: int, record: Record) -> list[Delivery]:
         changes = (record,)

@@ -1,6 +1,7 @@
 """A stream that falls behind gets several revisions in one response."""
 
 import attrs
+import pytest
 
 from rusd.base.sizes import SIZES
 from tests.store.watch.responses import mod_revisions
@@ -75,6 +76,24 @@ def test_a_batched_response_ends_at_the_budget(world):
     for _ in range(10):
         world.put(b"k", bytes(10_000))
     assert {len(response.events) for response in client.drain(45_000)} == {5}
+
+
+@pytest.mark.parametrize(("value_bytes", "is_merged"), [(60_000, True), (70_000, False)])
+def test_revisions_that_each_fill_a_response_are_not_merged(world, value_bytes, is_merged):
+    client = watching(world, 100)
+    for _ in range(3):
+        world.put(b"k", bytes(value_bytes))
+    assert len(client.pull(SIZES.pull_bytes)[0].events) == 1 + is_merged
+    assert bool(client.stream.history_steps) == is_merged
+
+
+@pytest.mark.parametrize(
+    ("value_bytes", "watchers", "cost"), [(1000, 100, 0), (2000, 31, 31), (2000, 33, 32), (20_480, 2, 20)]
+)
+def test_a_write_is_charged_for_sending_a_large_value_to_a_few_watchers(world, value_bytes, watchers, cost):
+    watching(world, watchers)
+    record, _ = world.store.put(b"k", bytes(value_bytes), 0)
+    assert world.hub.publish(record.mod_revision, [record]) == cost
 
 
 def test_a_cancelled_watcher_gets_no_more_of_a_batch(world):

@@ -1,0 +1,111 @@
+"""The server creates no backlog for a watcher that reads, and serves other clients while it sends."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+
+import attrs
+import pytest
+import trio
+
+from etcdpb import rpc_pb2
+from rusd.base.sizes import SIZES
+from rusd.rpc.net.client import DEFAULT_LIMITS
+from rusd.testing import MemoryTransport
+from tests.support.calls import connected
+from tests.support.cluster import running_cluster
+from tests.support.inprocess import running
+from tests.support.scale import Scaled
+
+SHORT_QUEUES = {"unsent_bytes": 2 << 20, "buffered_revisions": 2}
+"""A watcher that is 2 MiB behind reads the history, and gets all of its backlog in one response."""
+
+FAST_READER = attrs.evolve(
+    DEFAULT_LIMITS, stream_window=16 << 20, connection_window=16 << 20, receive_bytes=16 << 20
+)
+"""A client that takes all of the server's output in each event loop iteration."""
+
+
+def fast_cluster(*names, **settings):
+    def prepare(machine):
+        machine.sizes, machine.syncs_in_thread = attrs.evolve(SIZES, **SHORT_QUEUES), True
+
+    return running_cluster(
+        *names, prepare=prepare, network=MemoryTransport(buffer_bytes=16 << 20), **settings
+    )
+
+
+async def open_watch(stack, machine):
+    calls = await stack.enter_async_context(connected(machine.server, machine.environment, FAST_READER))
+    stream = await stack.enter_async_context(calls.open("Watch/Watch"))
+    await stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k")))
+    assert (await stream.receive()).created
+    return stream
+
+
+async def largest_response(stream, events):
+    """Read this number of events, and return the size of the largest response."""
+    revisions, largest = [], 0
+    while len(revisions) < events:
+        response = await stream.receive()
+        assert not response.canceled
+        revisions += [event.kv.mod_revision for event in response.events]
+        largest = max(largest, response.ByteSize())
+    assert revisions == list(range(revisions[0], revisions[0] + events))
+    return largest
+
+
+@pytest.mark.parametrize(
+    ("value_bytes", "watchers", "is_txn"),
+    [(30_000, 1, False), (100_000, 1, False), (1_000_000, 1, False), (100_000, 8, False), (100_000, 8, True)],
+)
+async def test_watchers_keep_up_with_writes_that_commit_together(
+    autojump_clock, value_bytes, watchers, is_txn
+):
+    put = rpc_pb2.PutRequest(key=b"k", value=bytes(value_bytes))
+    txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put)])
+
+    async def read(stream):
+        assert await largest_response(stream, count) < value_bytes + 100
+
+    async with fast_cluster("a") as cluster, AsyncExitStack() as stack:
+        machine, count = cluster["a"], 6_000_000 // value_bytes
+        streams = [await open_watch(stack, machine) for _ in range(watchers)]
+        machine.thread_seconds = lambda: 0.5  # a slow disk
+        async with trio.open_nursery() as nursery:
+            for _ in range(count):
+                nursery.start_soon(machine.call, *(("KV/Txn", txn) if is_txn else ("KV/Put", put)))
+            for stream in streams:
+                nursery.start_soon(read, stream)
+
+
+@pytest.mark.parametrize("needs_snapshot", [False, True])
+async def test_a_followers_watcher_gets_small_responses_after_a_partition(autojump_clock, needs_snapshot):
+    settings = {"snapshot_count": 30, "snapshot_catchup_entries": 1} if needs_snapshot else {}
+    async with fast_cluster("a", "b", "c", **settings) as cluster, AsyncExitStack() as stack:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        stream, store = await open_watch(stack, follower), follower.state.store
+        cluster.isolate(follower)
+        await trio.sleep(30)  # so that the leader sends it nothing more
+        for _ in range(50):
+            await leader.put(b"k", bytes(100_000))
+        cluster.network.heal()
+        assert await largest_response(stream, 50) < SIZES.batch_bytes + 101_000
+        assert (follower.state.store is not store) == needs_snapshot
+
+
+@pytest.mark.parametrize(("value_bytes", "puts"), [(100_000, 4), (400_000, 1)])
+async def test_many_watchers_of_large_values_share_a_time_slice(value_bytes, puts):
+    """Other clients are served only between event loop iterations."""
+    async with running(hooks=Scaled(pump_microseconds=1000)) as etcd, AsyncExitStack() as stack:
+        hub = etcd.server.components.context.hub
+        streams = [await open_watch(stack, etcd) for _ in range(30)]
+        async with trio.open_nursery() as nursery:
+            for _ in range(puts):
+                nursery.start_soon(etcd.put, b"k", bytes(value_bytes))
+            for stream in streams:
+                nursery.start_soon(largest_response, stream, puts)
+            while (before := hub.events_sent) < puts * len(streams):
+                await trio.lowlevel.checkpoint()
+                # Trio runs the tasks of an iteration in any order, so up to two iterations have passed.
+                assert (hub.events_sent - before) * value_bytes <= 2_000_000
