@@ -38,7 +38,7 @@ An event normally travels from a write to the wire in four steps:
    that is writable.  The stream's responder encodes the deliveries and advances the watchers.  The last
    stream to take its deliveries frees the publication.
 4. **Send.**  The service passes the responses to the gRPC layer.  If the client stops reading, the stream
-   becomes unwritable, and the service stops pulling until there is room again.
+   stays unwritable even after a flush, and the service stops pulling until there is room again.
 
 States
 ------
@@ -82,10 +82,11 @@ Tests call :meth:`WatchHub.check`, which calls the other ``check()`` methods nam
 8. A progress notification never overtakes an event, because it waits in the same pending list, behind all
    revisions that it covers (``WatchStream.check``).
 
-One rule is also enforced outside tests: each event is sent exactly once, and in order.  Only
-``Responder._advance`` moves ``next``, and every response with events passes through it.  It refuses a
-response that begins before ``next``, and a delivery whose predecessor was not sent.  The stream then ends
-with an error, and the client resumes its watches.
+A part of "exactly once" is also checked outside tests.  Only ``Responder._advance`` moves ``next``, and every
+response with events passes through it.  It refuses a response that begins before ``next``, and a live
+delivery whose predecessor was not sent.  The stream then ends with an error, and the client resumes its
+watches.  This guard compares only the revisions at which responses begin and end.  So it doesn't notice an
+event that the catch-up skips or the hub fails to match, or one that is missing or repeated inside a response.
 
 Example
 -------

@@ -1,4 +1,4 @@
-"""If a bug would repeat or skip an event, the stream fails instead."""
+"""If a bug would repeat a revision or skip a live delivery, the stream fails instead."""
 
 from __future__ import annotations
 
