@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import tracemalloc
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
@@ -124,6 +125,28 @@ async def test_concurrent_large_writes_succeed_however_they_share_connections(mo
         assert (await etcd.get(b"k")).kvs[0].version == 41
 
 
+@pytest.mark.parametrize("act", [get, list_keys, read_in_txn, lose_a_compare_and_swap, touch, touch_in_txn])
+async def test_one_connection_may_ask_for_more_than_the_limit(mock_clock, act):
+    async with crowded(2 * NEEDED) as etcd, trio.open_nursery() as nursery:
+        for _ in range(4 * CLIENTS):
+            nursery.start_soon(act, etcd)
+
+
+async def test_an_unread_list_of_keys_is_not_encoded_in_advance(mock_clock):
+    listing = grpc_call(RANGE, message(pb.RangeRequest(**ALL, keys_only=True)), end=True)
+    async with crowded() as etcd:
+        for number in range(100):
+            await etcd.put(b"k%d" % number + bytes(50_000), b"")
+        tracemalloc.start()
+        try:
+            await connect_without_reading(etcd, listing)
+            await trio.testing.wait_all_tasks_blocked()
+            held, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert 200_000 < held < 2_000_000
+
+
 async def test_all_lists_that_are_sent_in_parts_succeed(mock_clock):
     async with crowded() as etcd:
         await etcd.put(b"k2", VALUE)
@@ -192,6 +215,9 @@ def json_call(path, body, length=0):
     )
 
 
+JSON_WATCH = json_call(b"watch", b'{"create_request":{"key":"aw=="}}')
+
+
 async def receive_until(channel, ending):
     received = b""
     while not received.endswith(ending):
@@ -203,7 +229,7 @@ async def receive_until(channel, ending):
 
 
 async def receive_event_in_one_chunk(etcd):
-    channel = await connect_without_reading(etcd, json_call(b"watch", b'{"create_request":{"key":"aw=="}}'))
+    channel = await connect_without_reading(etcd, JSON_WATCH)
     assert text(VALUE).encode() in await receive_until(channel, b"]}}\n\r\n")
 
 
@@ -216,6 +242,18 @@ async def test_all_json_watchers_get_a_large_event_in_one_chunk(mock_clock):
     async with crowded() as etcd, trio.open_nursery() as nursery:
         nursery.start_soon(put_for_watchers, etcd, CLIENTS)
         await all_at_once(etcd, lambda _client: receive_event_in_one_chunk(etcd))
+
+
+async def test_json_watchers_share_an_event_until_they_convert_it(mock_clock):
+    value = VALUE[:100_000]
+
+    async def watch(_client):
+        channel = await connect_without_reading(etcd, JSON_WATCH)
+        assert text(value).encode() in await receive_until(channel, b"]}}\n\r\n")
+
+    async with crowded(CLIENTS * len(value) // 2) as etcd, trio.open_nursery() as nursery:
+        nursery.start_soon(put_for_watchers, etcd, CLIENTS, value)
+        await all_at_once(etcd, watch)
 
 
 async def test_responses_that_have_been_read_do_not_make_the_server_split_chunks(mock_clock):

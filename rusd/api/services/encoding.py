@@ -10,8 +10,6 @@ For results that are :func:`large`, a second function builds a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from operator import attrgetter
 from typing import Final
 
 from rusd.api.services.header import revision_only
@@ -38,41 +36,30 @@ _PLAIN_PUT_HEADS: Final = varint_heads(
     lambda revision: length_delimited(_TXN_RESPONSES, length_delimited(_OP_PUT, revision_only(revision)))
 )
 
-_without_value = attrgetter("field_without_value")
-
 Result = RangeResult | PutResult | DeleteResult | TxnResult | None
 
 
 def large(result: Result, sizes: Sizes = SIZES) -> bool:
-    """Return whether the response for ``result`` is too large to encode in one time slice."""
+    """Return whether the response for ``result`` should be sent in parts, to save time slices or memory."""
+    count = 0
     if isinstance(result, RangeResult):
-        return _many(result.records, sizes)
-    if isinstance(result, DeleteResult):
-        return _many(result.previous, sizes)
-    if isinstance(result, TxnResult) and result.weight > 1:
-        return result.weight > sizes.large_records or record_bytes(result) > sizes.large_bytes
-    return False
-
-
-def _many(records: Sequence[Record], sizes: Sizes) -> bool:
-    count = len(records)
-    if count <= 1:
-        return False
-    return count > sizes.large_records or sum([len(record.field) for record in records]) > sizes.large_bytes
+        count = len(result.records)
+    elif isinstance(result, DeleteResult):
+        count = len(result.previous)
+    elif isinstance(result, TxnResult):
+        count = result.weight
+    return count > sizes.large_records or record_bytes(result) > sizes.large_bytes
 
 
 def record_bytes(result: Result) -> int:
     """Return the total size of the records in ``result``.  Use this only if there are few records."""
-    match result:
-        case RangeResult(records=records, keys_only=True):
-            return sum([len(record.key) for record in records])
-        case RangeResult(records=records) | DeleteResult(previous=records):
-            return sum([len(record.field) for record in records])
-        case PutResult(previous=previous):
-            return 0 if previous is None else len(previous.field)
-        case TxnResult(responses=responses):
-            return sum(map(record_bytes, responses))
-    return 0
+    if isinstance(result, RangeResult):
+        return sum([len(record.key if result.keys_only else record.field) for record in result.records])
+    if isinstance(result, DeleteResult):
+        return sum([len(record.field) for record in result.previous])
+    if isinstance(result, PutResult):
+        return 0 if result.previous is None else len(result.previous.field)
+    return 0 if result is None else sum(map(record_bytes, result.responses))
 
 
 def range_response(header: bytes, result: RangeResult) -> bytes:
@@ -95,10 +82,7 @@ def long_range_response(header: bytes, result: RangeResult, budget: TimeBudget) 
     """Encode a large ``RangeResponse``."""
     message = LongMessage()
     message.add(header)
-    if result.keys_only:
-        yield from message.add_encoded(result.records, budget, _without_value)
-    else:
-        yield from message.add_records(result.records, budget)
+    yield from message.add_records(result.records, budget, keys_only=result.keys_only)
     message.add(varint_field(_RANGE_MORE, result.more) + varint_field(_RANGE_COUNT, result.count))
     return message
 

@@ -16,6 +16,7 @@ from rusd.api.services.encoding import (
     key_response,
     large,
     long_delete_response,
+    long_put_response,
     long_range_response,
     long_txn_response,
     put_response,
@@ -275,8 +276,11 @@ class KVService:
         validate.check_put(request)
         return self._context.propose(call, _PUT, request, self._encode_put)
 
-    def _encode_put(self, put: PutResult) -> bytes:
-        return put_response(self._header.at(put.revision), put)
+    def _encode_put(self, put: PutResult) -> Answer:
+        header = self._header.at(put.revision)
+        if put.previous is not None and large(put, self._sizes):
+            return self._context.long_answer(partial(long_put_response, header, put))
+        return put_response(header, put)
 
     def delete_range(self, call: Call, request: DeleteRangeRequest) -> PendingAnswer:
         """Delete a range of keys."""

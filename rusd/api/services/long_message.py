@@ -7,7 +7,7 @@ is never in memory.  But gRPC sends a message's size first, so the record sizes 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _MEASURE_COST = 1 / 8
 """The cost of measuring one record's size, in time budget units."""
 
-_PART_PIECES = 4096
+_PART_PIECES = 2048
 """The maximum number of pieces per part.  A transaction's response can have a huge number of tiny pieces."""
 
 
@@ -33,16 +33,18 @@ class _Run:
     If ``tag`` is not empty, it replaces each record's own tag, which is the first byte of its field.
     """
 
-    __slots__ = ("records", "tag")
+    __slots__ = ("keys_only", "records", "tag")
 
-    def __init__(self, records: Sequence[Record], tag: bytes) -> None:
+    def __init__(self, records: Sequence[Record], tag: bytes, keys_only: bool) -> None:
         self.records = records
         self.tag = tag
+        self.keys_only = keys_only
 
     def pieces(self) -> Iterator[bytes]:
         tag = self.tag
         for record in self.records:
-            yield tag + record.field[1:] if tag else record.field
+            field = record.field_without_value if self.keys_only else record.field
+            yield tag + field[1:] if tag else field
 
 
 class LongMessage:
@@ -65,32 +67,20 @@ class LongMessage:
         self._spent += content._spent
         self.size += content.size
 
-    def add_records(self, records: Sequence[Record], budget: TimeBudget, tag: bytes = b"") -> Steps[None]:
+    def add_records(
+        self, records: Sequence[Record], budget: TimeBudget, tag: bytes = b"", *, keys_only: bool = False
+    ) -> Steps[None]:
         """Append the fields of ``records``, with ``tag`` instead of their own tag if one is given.
 
         The caller must not use the list afterwards, because it is emptied once the message has been sent.
         """
         for start in range(0, len(records), budget.page):
             page = records[start : start + budget.page]
-            self.size += sum([len(record.field) for record in page])
-            budget.left -= len(page) * _MEASURE_COST
+            self.size += sum([len(each.field_without_value if keys_only else each.field) for each in page])
+            budget.left -= len(page) * (1 if keys_only else _MEASURE_COST)
             if budget.left <= 0:
                 yield
-        self._items.append(_Run(records, tag))
-        self.free_later(records)
-
-    def add_encoded(
-        self, records: Sequence[Record], budget: TimeBudget, encode: Callable[[Record], bytes]
-    ) -> Steps[None]:
-        """Append ``encode(record)`` for each record.
-
-        The records are encoded now rather than when they are sent, so the results should be small.
-        """
-        for start in range(0, len(records), budget.page):
-            self.add(b"".join(map(encode, records[start : start + budget.page])))
-            budget.left -= budget.page
-            if budget.left <= 0:
-                yield
+        self._items.append(_Run(records, tag, keys_only))
         self.free_later(records)
 
     def free_later(self, items: Sequence[object]) -> None:

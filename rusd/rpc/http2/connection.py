@@ -225,7 +225,7 @@ class Connection:
         """Do nothing.  This method is kept for compatibility."""
 
     def narrow_windows(self, size: int) -> None:
-        """Do nothing, because clients such as .NET's still use credit that a smaller window takes back."""
+        """Do nothing, because a shrinking window breaks clients such as .NET's."""
 
     def ping(self, payload: bytes) -> None:
         """Send a PING.  Raises :class:`ValueError` unless ``payload`` is exactly eight bytes long."""

@@ -408,6 +408,10 @@ class LocalCall(Call):
         """Return the size of the buffered responses, which the budget treats as a single response."""
         return self._queued_bytes
 
+    def _shared_buffers(self) -> Sequence[memoryview]:
+        pieces = [piece for each in self._responses if isinstance(each, list) for piece in each]
+        return [memoryview(piece) for piece in pieces if len(piece) >= _GRAIN_BYTES]
+
     def evict(self) -> None:
         """End the call, because the server is over its memory budget and this call uses the most."""
         self._owner.log_eviction(self)
@@ -420,7 +424,7 @@ class LocalCall(Call):
         weight = self.weigh()
         if abs(weight - self._reported_bytes) >= _GRAIN_BYTES:
             self._reported_bytes = weight
-            self._owner.budget.report(self, weight)
+            self._owner.budget.report(self, weight, self._shared_buffers)
 
     def _forget_responses(self) -> None:
         self._responses.clear()
