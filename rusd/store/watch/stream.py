@@ -315,7 +315,7 @@ class WatchStream:
         A single response may exceed the budget, and a large one is returned in pieces.  As in etcd, a
         response from the history covers up to 1000 revisions.  It ends early if it is large and
         :attr:`unfinished_bytes` has reached ``room_bytes``.  New revisions are batched only if ``may_batch``
-        is true.  With a budget of 0, only the responses to requests are returned.
+        is true.
 
         Raises :class:`~rusd.store.watch.responder.EventOrderError` if the responder notices a bug.
         """
@@ -326,9 +326,9 @@ class WatchStream:
         if self._queued:
             messages += self._queued
             self._queued.clear()
-        if self._catch_up is not None and budget_bytes:
+        if self._catch_up is not None:
             self._take_history(self._catch_up, messages, budget_bytes, room_bytes)
-        if self._pending and budget_bytes:
+        if self._pending:
             left = budget_bytes - sum(map(message_size, messages)) if messages else budget_bytes
             may_batch = may_batch and (self.has_stalled or len(self.watchers) > 1)
             self._take_pending(messages, max(1, left), may_batch)  # a catch-up must not starve live watchers
