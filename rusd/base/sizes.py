@@ -33,7 +33,7 @@ class Sizes:
     large_records: int = 1000
     """A response with more records than this is large."""
     large_bytes: int = 256 << 10
-    """A response with more bytes than this is large.  A plain get of one key never counts as large."""
+    """A response with more bytes than this is large, unless it has only one record."""
     small_bytes: int = 16 << 10
     """Has no effect.  In 0.10.0, larger responses could wait for memory."""
     part_bytes: int = 256 << 10

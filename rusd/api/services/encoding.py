@@ -10,6 +10,7 @@ For results that are :func:`large`, a second function builds a
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from rusd.api.services.header import revision_only
@@ -40,26 +41,35 @@ Result = RangeResult | PutResult | DeleteResult | TxnResult | None
 
 
 def large(result: Result, sizes: Sizes = SIZES) -> bool:
-    """Return whether the response for ``result`` should be sent in parts, to save time slices or memory."""
-    count = 0
+    """Return whether the response for ``result`` is too large to encode in one time slice."""
     if isinstance(result, RangeResult):
-        count = len(result.records)
-    elif isinstance(result, DeleteResult):
-        count = len(result.previous)
-    elif isinstance(result, TxnResult):
-        count = result.weight
-    return count > sizes.large_records or record_bytes(result) > sizes.large_bytes
+        return _many(result.records, sizes)
+    if isinstance(result, DeleteResult):
+        return _many(result.previous, sizes)
+    if isinstance(result, TxnResult) and result.weight > 1:
+        return result.weight > sizes.large_records or record_bytes(result) > sizes.large_bytes
+    return False
+
+
+def _many(records: Sequence[Record], sizes: Sizes) -> bool:
+    count = len(records)
+    if count <= 1:
+        return False
+    return count > sizes.large_records or sum([len(record.field) for record in records]) > sizes.large_bytes
 
 
 def record_bytes(result: Result) -> int:
     """Return the total size of the records in ``result``.  Use this only if there are few records."""
-    if isinstance(result, RangeResult):
-        return sum([len(record.key if result.keys_only else record.field) for record in result.records])
-    if isinstance(result, DeleteResult):
-        return sum([len(record.field) for record in result.previous])
-    if isinstance(result, PutResult):
-        return 0 if result.previous is None else len(result.previous.field)
-    return 0 if result is None else sum(map(record_bytes, result.responses))
+    match result:
+        case RangeResult(records=records, keys_only=True):
+            return sum([len(record.key) for record in records])
+        case RangeResult(records=records) | DeleteResult(previous=records):
+            return sum([len(record.field) for record in records])
+        case PutResult(previous=previous):
+            return 0 if previous is None else len(previous.field)
+        case TxnResult(responses=responses):
+            return sum(map(record_bytes, responses))
+    return 0
 
 
 def range_response(header: bytes, result: RangeResult) -> bytes:

@@ -274,22 +274,27 @@ class KVService:
         if (refused := self._context.check_quota(put_cost(request))) is not None:
             return refused
         validate.check_put(request)
-        return self._context.propose(call, _PUT, request, self._encode_put)
+        encode = partial(self._encode_previous, call) if request.prev_kv else self._encode_put
+        return self._context.propose(call, _PUT, request, encode)
 
-    def _encode_put(self, put: PutResult) -> Answer:
-        header = self._header.at(put.revision)
-        if put.previous is not None and large(put, self._sizes):
-            return self._context.long_answer(partial(long_put_response, header, put))
-        return put_response(header, put)
+    def _encode_put(self, put: PutResult) -> bytes:
+        return put_response(self._header.at(put.revision), put)
+
+    def _encode_previous(self, call: Call, put: PutResult) -> Answer:
+        if put.previous is not None and call.is_congested:
+            return self._context.long_answer(partial(long_put_response, self._header.at(put.revision), put))
+        return self._encode_put(put)
 
     def delete_range(self, call: Call, request: DeleteRangeRequest) -> PendingAnswer:
         """Delete a range of keys."""
         validate.check_delete_range(request)
-        return self._context.propose(call, RequestKind.DELETE_RANGE, request, self._encode_delete)
+        return self._context.propose(
+            call, RequestKind.DELETE_RANGE, request, partial(self._encode_delete, call)
+        )
 
-    def _encode_delete(self, deleted: DeleteResult) -> Answer:
+    def _encode_delete(self, call: Call, deleted: DeleteResult) -> Answer:
         header = self._header.at(deleted.revision)
-        if large(deleted, self._sizes):
+        if deleted.previous and (large(deleted, self._sizes) or call.is_congested):
             return self._context.long_answer(lambda budget: long_delete_response(header, deleted, budget))
         return delete_response(header, deleted)
 
@@ -308,7 +313,7 @@ class KVService:
         if has_open_delete and finish(needs_guards_steps(context, request, ENDLESS)):
             return LongAnswer(partial(self._send_guarded_txn, call, request))
         if not read_only(request):
-            return context.propose(call, _TXN, request, self._encode_txn)
+            return context.propose(call, _TXN, request, partial(self._encode_written_txn, call))
         return self._read(request, partial(self._read_txn, call, request))
 
     def _read(self, request: TxnRequest, build_response: Callable[[], Answer]) -> Answer | PendingAnswer:
@@ -318,6 +323,9 @@ class KVService:
         elif is_serializable(request):
             return self._context.answer(build_response)
         return self._context.read(build_response)
+
+    def _encode_written_txn(self, call: Call, txn: TxnResult) -> Answer:
+        return self._encode_txn(txn, txn.weight > 0 and call.is_congested)
 
     def _encode_txn(self, txn: TxnResult, in_parts: bool = False) -> Answer:
         header = self._header.at(txn.revision)
