@@ -165,13 +165,16 @@ class Unary:
             response.on_settled = partial(self._relay, entry, relayed)
         return relayed
 
-    def _relay(self, entry: Entry, relayed: PendingAnswer, response: PendingAnswer) -> None:
+    def _relay(self, entry: Entry, relayed: RelayedAnswer, response: PendingAnswer) -> None:
         response.on_settled = None  # break the reference cycle between the two responses
         if response.error is not None:
             self._timeline.finish(entry, response.error)
             relayed.fail(response.error)
         elif response.payload is not None:
-            relayed.settle(self._recorded_payload(entry, response.payload))
+            payload = self._recorded_payload(entry, response.payload)
+            if relayed.is_given_up and isinstance(payload, LongAnswer):  # it is recorded only when it is sent
+                self._injector.nursery.start_soon(_discard, payload, name=f"abandoned {self._name}")
+            relayed.settle(payload)
 
     def _recorded_payload(self, entry: Entry, response: bytes | LongAnswer) -> bytes | LongAnswer:
         if isinstance(response, LongAnswer):

@@ -11,14 +11,15 @@ import trio.testing
 import rusd
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
-from rusd.control import Control, Faults, LeaseClock, find_error
+from rusd.control import Control, ControlHooks, Faults, LeaseClock, find_error
 from rusd.control.api import ControlApi, ControlPort
 from rusd.environment import RealClock, real_environment
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import HttpRequest
-from rusd.testing import ListSink, local_config
+from rusd.testing import InlineThreads, ListSink, local_config
 from tests.control.targets import Watches, started
 from tests.control.test_api import Api
+from tests.support.inprocess import running
 from tests.testing.clients import Client
 
 
@@ -40,6 +41,29 @@ async def test_a_control_port_serves_an_embedded_server() -> None:
         await nursery.start(port.serve_control, Control(server, port.faults, LeaseClock(environment.clock)))
         assert await trio.to_thread.run_sync(Api(port.url, "secret"), "/compact", {}) == (200, {"result": 1})
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("value_bytes", [10, 400_000], ids=["whole", "in parts"])
+async def test_a_write_is_recorded_as_applied_after_its_client_has_given_up(value_bytes: int) -> None:
+    class SlowApplying(ControlHooks):
+        may_apply = None
+
+        async def before_apply(self, first_index: int, last_index: int) -> None:
+            if self.may_apply is not None:
+                delete.cancel()
+                await self.may_apply.wait()
+
+    hooks = SlowApplying(Faults(RealClock()))
+    async with running(hooks=hooks, threads=InlineThreads()) as etcd:
+        for key in (b"k1", b"k2"):
+            await etcd.put(key, bytes(value_bytes))
+        hooks.may_apply = trio.Event()
+        with trio.CancelScope() as delete:
+            await etcd.delete(b"k", b"l", prev_kv=True)
+        await trio.testing.wait_all_tasks_blocked()
+        hooks.may_apply.set()
+        await trio.testing.wait_all_tasks_blocked()
+        assert "applied at revision 4, but the client had given up" in hooks.faults.timeline
 
 
 @pytest.mark.parametrize("path", ["/timeline", "/timeline.txt"])

@@ -204,13 +204,15 @@ class RelayedAnswer(PendingAnswer):
     The wrapper completes it after ``source`` has completed.  :meth:`give_up` is forwarded to ``source``.
     """
 
-    __slots__ = ("_source",)
+    __slots__ = ("_source", "is_given_up")
 
     def __init__(self, source: PendingAnswer) -> None:
         super().__init__()
         self._source = source
+        self.is_given_up = False
 
     def give_up(self) -> None:
+        self.is_given_up = True
         self._source.give_up()
 
 
