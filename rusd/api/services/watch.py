@@ -207,7 +207,8 @@ class OpenStream:
         if not stream.congested:
             self._uncongested.set()
         history = HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
-        sending = stream.live_bytes // SENT_BYTES_PER_MICROSECOND  # the steps count bytes too
+        sending = stream.live_bytes // SENT_BYTES_PER_MICROSECOND
+        # Take the larger cost, because the history's steps already include their bytes.
         return self._slice_microseconds + 2 * len(messages) + (history if history > sending else sending)
 
     def _flush_for_room(self) -> bool:

@@ -44,7 +44,7 @@ _SENT_BYTES_PER_RECORD: Final = 2048
 """Sending this many bytes to a watcher costs as much as one record."""
 
 _MAX_CHARGED_WATCHERS: Final = 32
-"""A write is charged for at most this many watchers, so that a crowd cannot hold the writers back."""
+"""A write is charged for at most this many watchers, which limits how much a crowd slows the writers."""
 
 
 class WatchHub:
@@ -237,7 +237,10 @@ class WatchHub:
         is_delayed = self._large.deliveries or self._behind_large.deliveries
         recent = self._behind_large if is_delayed else self._recent
         recent.add(Publication(revision, size, hits, recent))
-        return size // _SENT_BYTES_PER_RECORD * min(len(hits), _MAX_CHARGED_WATCHERS)
+        if size < _SENT_BYTES_PER_RECORD:
+            return 0
+        receivers = sum([not watcher.stream.is_dropping() for watcher, _, _ in hits])
+        return size // _SENT_BYTES_PER_RECORD * min(receivers, _MAX_CHARGED_WATCHERS)
 
     def _hits_of_one(self, revision: int, record: Record) -> list[Delivery]:
         changes = (record,)

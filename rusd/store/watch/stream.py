@@ -291,7 +291,7 @@ class WatchStream:
     def reads_history(self) -> bool:
         """Whether a watcher needs the history, or a response is partly encoded.  Both take several slices."""
         is_switching = isinstance(self.next_item, Switch)
-        return bool(self._catch_up or is_switching or self._is_dropping() or self.unfinished_bytes)
+        return bool(self._catch_up or is_switching or self.is_dropping() or self.unfinished_bytes)
 
     @property
     def unfinished_bytes(self) -> int:
@@ -445,7 +445,7 @@ class WatchStream:
         if not self._pending:
             self._queued.append(self._progress(mark))
         elif self._marks < MAX_PROGRESS_MARKS:
-            self._pending.insert(-1 if self._is_dropping() else len(self._pending), mark)
+            self._pending.insert(-1 if self.is_dropping() else len(self._pending), mark)
             self._marks += 1
         self._notify()
 
@@ -478,7 +478,7 @@ class WatchStream:
         for watcher, _, _ in publication.deliveries[self]:
             watcher.last_hit = publication.revision
             self.unsent += 1
-        if self._is_dropping():
+        if self.is_dropping():
             self._drop(publication)
         else:
             self._pending.append(publication)
@@ -554,7 +554,7 @@ class WatchStream:
                     sent_up_to[watcher] = item.revision
         for watcher, revision in sent_up_to.items():
             if watcher.state is _LIVE and revision < watcher.last_hit:
-                assert watcher in switching or self._is_dropping(), "a live watcher would miss an event"
+                assert watcher in switching or self.is_dropping(), "a live watcher would miss an event"
                 assert watcher.first_lost > revision, "a dropped delivery was not recorded"
 
     # -- bookkeeping --------------------------------------------------------
@@ -565,7 +565,8 @@ class WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
-    def _is_dropping(self) -> bool:
+    def is_dropping(self) -> bool:
+        """Return whether the stream has fallen so far behind that it drops new events."""
         return bool(self._pending) and isinstance(self._pending[-1], Gap)
 
     def _newest_publications(self) -> Iterator[Publication]:

@@ -96,6 +96,15 @@ def test_a_write_is_charged_for_sending_a_large_value_to_a_few_watchers(world, v
     assert world.hub.publish(record.mod_revision, [record]) == cost
 
 
+def test_a_write_is_not_charged_for_a_watcher_that_has_stopped_reading(world):
+    watching(world, 1)
+    costs = []
+    for _ in range(200):
+        record, _ = world.store.put(b"k", bytes(200_000), 0)
+        costs.append(world.hub.publish(record.mod_revision, [record]))
+    assert (costs[0], costs[-1]) == (97, 0)
+
+
 def test_a_cancelled_watcher_gets_no_more_of_a_batch(world):
     client = watching(world, 100)
     for _ in range(10):
