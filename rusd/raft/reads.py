@@ -116,12 +116,15 @@ class Reads(Replication):
         1. The follower sent its request after the read began, because contexts are unique
            (:meth:`read_index`).  The request has the leader's term, or ``Node.step`` would not pass it on.
            So each of the two replicas was in this term at some time after the read began.
+
         2. A vote counts only when it is durable, and a replica never returns to a term below its durable one.
            So neither of them had cast a vote that counts in a later term when the read began.  The request's
            own term need not be durable, and a vote after the request doesn't matter.
+
         3. The first leader of a later term needs the vote of one of them.  It has this leader's latest
            configuration or the previous one, and their majorities overlap (thesis 4.1).  So no later term had
            a leader when the read began.
+
         4. The commit index covers all that was committed in this term.  It also covers the earlier terms,
            because the leader has committed an entry of its own.
         """
