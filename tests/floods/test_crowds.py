@@ -125,8 +125,8 @@ async def test_concurrent_large_writes_succeed_however_they_share_connections(mo
         assert (await etcd.get(b"k")).kvs[0].version == 41
 
 
-@pytest.mark.parametrize("act", [get, list_keys, read_in_txn, lose_a_compare_and_swap, touch, touch_in_txn])
-async def test_one_connection_may_ask_for_more_than_the_limit(mock_clock, act):
+@pytest.mark.parametrize("act", [get, list_keys, read_in_txn])
+async def test_one_connection_may_read_more_than_the_limit(mock_clock, act):
     async with crowded(2 * NEEDED) as etcd, trio.open_nursery() as nursery:
         for _ in range(4 * CLIENTS):
             nursery.start_soon(act, etcd)

@@ -10,7 +10,6 @@ For results that are :func:`large`, a second function builds a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from rusd.api.services.header import revision_only
@@ -42,20 +41,14 @@ Result = RangeResult | PutResult | DeleteResult | TxnResult | None
 
 def large(result: Result, sizes: Sizes = SIZES) -> bool:
     """Return whether the response for ``result`` is too large to encode in one time slice."""
+    count = 0
     if isinstance(result, RangeResult):
-        return _many(result.records, sizes)
-    if isinstance(result, DeleteResult):
-        return _many(result.previous, sizes)
-    if isinstance(result, TxnResult) and result.weight > 1:
-        return result.weight > sizes.large_records or record_bytes(result) > sizes.large_bytes
-    return False
-
-
-def _many(records: Sequence[Record], sizes: Sizes) -> bool:
-    count = len(records)
-    if count <= 1:
-        return False
-    return count > sizes.large_records or sum([len(record.field) for record in records]) > sizes.large_bytes
+        count = len(result.records)
+    elif isinstance(result, DeleteResult):
+        count = len(result.previous)
+    elif isinstance(result, TxnResult):
+        count = result.weight
+    return count > 1 and (count > sizes.large_records or record_bytes(result) > sizes.large_bytes)
 
 
 def record_bytes(result: Result) -> int:

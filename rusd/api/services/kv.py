@@ -16,7 +16,6 @@ from rusd.api.services.encoding import (
     key_response,
     large,
     long_delete_response,
-    long_put_response,
     long_range_response,
     long_txn_response,
     put_response,
@@ -274,27 +273,19 @@ class KVService:
         if (refused := self._context.check_quota(put_cost(request))) is not None:
             return refused
         validate.check_put(request)
-        encode = partial(self._encode_previous, call) if request.prev_kv else self._encode_put
-        return self._context.propose(call, _PUT, request, encode)
+        return self._context.propose(call, _PUT, request, self._encode_put)
 
     def _encode_put(self, put: PutResult) -> bytes:
         return put_response(self._header.at(put.revision), put)
 
-    def _encode_previous(self, call: Call, put: PutResult) -> Answer:
-        if put.previous is not None and call.is_congested:
-            return self._context.long_answer(partial(long_put_response, self._header.at(put.revision), put))
-        return self._encode_put(put)
-
     def delete_range(self, call: Call, request: DeleteRangeRequest) -> PendingAnswer:
         """Delete a range of keys."""
         validate.check_delete_range(request)
-        return self._context.propose(
-            call, RequestKind.DELETE_RANGE, request, partial(self._encode_delete, call)
-        )
+        return self._context.propose(call, RequestKind.DELETE_RANGE, request, self._encode_delete)
 
-    def _encode_delete(self, call: Call, deleted: DeleteResult) -> Answer:
+    def _encode_delete(self, deleted: DeleteResult) -> Answer:
         header = self._header.at(deleted.revision)
-        if deleted.previous and (large(deleted, self._sizes) or call.is_congested):
+        if large(deleted, self._sizes):
             return self._context.long_answer(lambda budget: long_delete_response(header, deleted, budget))
         return delete_response(header, deleted)
 
@@ -313,7 +304,7 @@ class KVService:
         if has_open_delete and finish(needs_guards_steps(context, request, ENDLESS)):
             return LongAnswer(partial(self._send_guarded_txn, call, request))
         if not read_only(request):
-            return context.propose(call, _TXN, request, partial(self._encode_written_txn, call))
+            return context.propose(call, _TXN, request, self._encode_txn)
         return self._read(request, partial(self._read_txn, call, request))
 
     def _read(self, request: TxnRequest, build_response: Callable[[], Answer]) -> Answer | PendingAnswer:
@@ -323,9 +314,6 @@ class KVService:
         elif is_serializable(request):
             return self._context.answer(build_response)
         return self._context.read(build_response)
-
-    def _encode_written_txn(self, call: Call, txn: TxnResult) -> Answer:
-        return self._encode_txn(txn, txn.weight > 0 and call.is_congested)
 
     def _encode_txn(self, txn: TxnResult, in_parts: bool = False) -> Answer:
         header = self._header.at(txn.revision)

@@ -239,8 +239,8 @@ class WatchHub:
         recent.add(Publication(revision, size, hits, recent))
         if size < _SENT_BYTES_PER_RECORD:
             return 0
-        receivers = sum([not watcher.stream.is_dropping() for watcher, _, _ in hits])
-        return size // _SENT_BYTES_PER_RECORD * min(receivers, _MAX_CHARGED_WATCHERS)
+        receivers = sum([not watcher.stream.is_dropping() for watcher, _, _ in hits[:_MAX_CHARGED_WATCHERS]])
+        return size // _SENT_BYTES_PER_RECORD * receivers
 
     def _hits_of_one(self, revision: int, record: Record) -> list[Delivery]:
         changes = (record,)

@@ -38,6 +38,7 @@ class Recorder(Hooks):
 
     def begin_serving(self, nursery: trio.Nursery) -> None:
         """Start a task that writes the report when ``nursery`` is cancelled."""
+        self._faults.begin_serving(nursery)
         nursery.start_soon(self._report_at_end, name="report the last writes")
 
     async def _report_at_end(self) -> None:
