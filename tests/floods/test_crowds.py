@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import struct
 import tracemalloc
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -197,8 +198,10 @@ async def test_all_watchers_get_large_events(mock_clock, start):
 async def connect_without_reading(etcd, data):
     host, _, port = etcd.server.client_urls[0].removeprefix("http://").rpartition(":")
     channel = await etcd.environment.transport.connect(host, int(port))
-    while data := data[channel.try_send(data) :]:
-        await channel.wait_writable()
+    for start in range(0, len(data), 1 << 20):
+        part = data[start : start + (1 << 20)]
+        while part := part[channel.try_send(part) :]:
+            await channel.wait_writable()
     return channel
 
 
@@ -327,6 +330,22 @@ async def test_one_connection_with_many_unfinished_requests_delays_no_other(mock
         await trio.testing.wait_all_tasks_blocked()
         for _ in range(3):
             await etcd.put(b"k", bytes(1_000_000))
+
+
+async def test_many_unfinished_requests_shrink_no_window_and_get_credit(mock_clock):
+    """Each request uses more than half of its window, which is when the server replenishes it."""
+    begun, streams = message(bytes(2_000_000))[:10_000], range(1, 80, 2)
+    sent = [FRAMES.preface, FRAMES.settings(), FRAMES.settings_ack()]
+    for n in streams:
+        sent += [FRAMES.headers(n, request(PUT)), FRAMES.data(n, begun), FRAMES.data(n, bytes(16_000)) * 70]
+    async with running() as etcd:
+        for _ in range(CLIENTS):
+            await connect_without_reading(etcd, UNFINISHED_PUT)
+        channel = await connect_without_reading(etcd, b"".join([*sent, FRAMES.ping()]))
+        frames = FRAMES.parse(await receive_until(channel, FRAMES.ping(ack=True)))
+    (settings,) = [frame.payload for frame in frames if frame.kind == "SETTINGS" and frame.payload]
+    assert dict(struct.iter_unpack(">HI", settings))[4] == 2 << 20  # INITIAL_WINDOW_SIZE
+    assert {frame.stream_id for frame in frames if frame.kind == "WINDOW_UPDATE"} == {0, *streams}
 
 
 async def test_all_chunked_json_writes_succeed(mock_clock):

@@ -33,6 +33,8 @@ PYTHON_PACKAGES = {
     "etcd3gw": prepare.RUSD_AND_ETCD3GW,
 }
 
+# On a busy machine, HAProxy 2.6 can end a connection that carries several large responses with
+# INTERNAL_ERROR, also with a real etcd.  So each get has its own connection from HAProxy to the server.
 HAPROXY = """
 global
     maxconn 100
@@ -43,7 +45,10 @@ defaults
     timeout server 5m
 listen etcd
     bind 127.0.0.1:{port} proto h2
+    use_backend gets if {{ path_end /Range }}
     server member {target} proto h2
+backend gets
+    server member {target} proto h2 max-reuse 0
 """
 
 NGINX = """
