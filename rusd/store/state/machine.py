@@ -66,6 +66,7 @@ class Observer:
 
         May return the cost of the work that this causes, in records, which is charged to the time budget.
         """
+        return 0
 
     def is_long(self, changes: int) -> bool:
         """Return whether a revision with this number of changes requires :meth:`revision_steps`."""
