@@ -157,6 +157,10 @@ def start(self, context):
     self._own.info("right")
     self._log.info("wrong")
     context.log.warn("wrong")
+
+class Observer:
+    def cost(self) -> int | None:
+        "Nothing."
 """
     assert sorted(fault.partition(":")[0] for fault in violations(source)) == [
         "10",
@@ -164,6 +168,7 @@ def start(self, context):
         "15",
         "21",
         "22",
+        "25",
         "3",
         "5",
     ]
@@ -183,6 +188,21 @@ def violations(source: str) -> Iterator[str]:
                 yield f"{node.lineno}: use the real default, because ... is not of the argument's type"
         elif isinstance(node, ast.Call) and ast.unparse(node.func) in {"attrs.field", "attr.ib"}:
             yield f"{node.lineno}: use a plain default, because the field would contain attrs' own object"
+        elif isinstance(node, ast.ClassDef) and not _is_protocol(node):
+            yield from _empty_methods_with_results(node)
+
+
+def _is_protocol(owner: ast.ClassDef) -> bool:
+    """A module that has its own class ``Protocol`` imports that of ``typing`` as ``Interface``."""
+    return any(ast.unparse(base).startswith(("Protocol", "Interface")) for base in owner.bases)
+
+
+def _empty_methods_with_results(owner: ast.ClassDef) -> Iterator[str]:
+    for method in owner.body:
+        if isinstance(method, ast.FunctionDef | ast.AsyncFunctionDef) and method.returns is not None:
+            is_empty = len(method.body) == 1 and ast.get_docstring(method)
+            if is_empty and ast.unparse(method.returns) != "None":
+                yield f"{method.lineno}: add a return statement, because the compiled method would crash"
 
 
 def _loggers_of_other_modules(tree: ast.AST) -> Iterator[str]:
