@@ -99,7 +99,7 @@ async def test_many_watchers_of_large_values_share_a_time_slice(value_bytes, put
     """Other clients are served only between event loop iterations."""
     async with running(hooks=Scaled(pump_microseconds=1000)) as etcd, AsyncExitStack() as stack:
         hub = etcd.server.components.context.hub
-        streams = [await open_watch(stack, etcd) for _ in range(30)]
+        streams = [await open_watch(stack, etcd) for _ in range(60)]
         async with trio.open_nursery() as nursery:
             for _ in range(puts):
                 nursery.start_soon(etcd.put, b"k", bytes(value_bytes))
@@ -107,5 +107,6 @@ async def test_many_watchers_of_large_values_share_a_time_slice(value_bytes, put
                 nursery.start_soon(largest_response, stream, puts)
             while (before := hub.events_sent) < puts * len(streams):
                 await trio.lowlevel.checkpoint()
-                # Trio runs the tasks of an iteration in any order, so up to two iterations have passed.
-                assert (hub.events_sent - before) * value_bytes <= 2_000_000
+                # A time slice sends 1 MB.  Trio runs tasks in any order, so up to two iterations have passed.
+                # Each has one slice, and one of them has two more if it empties the queue and applies a put.
+                assert (hub.events_sent - before) * value_bytes <= 4_000_000
