@@ -346,7 +346,13 @@ class Cluster(Machines[Machine]):
     async def agree(self) -> None:
         """Wait until all serving members have applied the same entries, then check their state."""
         serving = self._serving()
-        await self.until(lambda: len({machine.replica.applied_index for machine in serving}) == 1)
+        cores = [machine.replica.core for machine in serving]
+        await self.until(
+            lambda: (
+                len({core.applied_index for core in cores}) == 1
+                and all(core.between_entries for core in cores)
+            )
+        )
         assert len({machine.state.store.current_revision for machine in serving}) == 1
         assert len({tuple(machine.state.members.all()) for machine in serving}) == 1
         for machine in serving:

@@ -609,3 +609,4 @@ class Core:
         self.node.check()
         assert self._applier.applied_index <= self.node.commit_index, "applied beyond the commit index"
         self._applier.check()
+        self._held.check()

@@ -97,3 +97,8 @@ class HeldProposals:
         self._proposals.clear()
         self._without_leader.clear()
         self._bytes = 0
+
+    def check(self) -> None:
+        """Raise :class:`AssertionError` if the total size or the index doesn't match the proposals."""
+        assert self._bytes == sum(len(data) for _, data in self._proposals.values()), "the total size"
+        assert self._without_leader <= set(self._proposals), "a proposal is listed, but no longer held"

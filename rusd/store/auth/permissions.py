@@ -65,6 +65,10 @@ class KeyRanges:
             return key < end
         return key < end and range_end != OPEN_END and range_end <= end
 
+    def equals(self, other: KeyRanges) -> bool:
+        """Return whether both were made from the same ranges in the same order, and so answer alike."""
+        return self._intervals == other._intervals
+
 
 class Rights:
     """The combined permissions of a set of roles.

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-from typing import TYPE_CHECKING
 
 from etcdpb import auth_pb2, rpc_pb2, rusd_pb2
 from rusd.store.auth.errors import (
@@ -34,9 +33,7 @@ from rusd.store.auth.errors import (
 )
 from rusd.store.auth.permissions import READWRITE, Rights, is_valid_range
 from rusd.store.auth.records import Role, User
-
-if TYPE_CHECKING:
-    from rusd.store.auth.tokens import Identity
+from rusd.store.auth.tokens import Identity
 
 ROOT = "root"
 """The user that always exists while access control is enabled, and the role that allows everything."""
@@ -418,6 +415,21 @@ class AuthStore:
             assert role.name == name.encode(), "a role is stored under the wrong name"
             role.check()
         assert self.bytes_in_use == self._add_up_sizes(), "bytes_in_use is wrong"
+        assert self.is_prepared == (ROOT in self._users), "is_prepared is wrong"
+        for name, user in self._users.items():
+            self._check_cached_rights(name, user)
+
+    def _check_cached_rights(self, name: str, user: User) -> None:
+        """Check that the user's next request would get exactly the permissions of the user's roles."""
+        caches = user.rights, user.checked_at, dict(self._shared_rights)
+        cached = self._rights_for_keys(Identity(name, self.revision))
+        user.rights, user.checked_at, self._shared_rights = caches  # refreshing them could hide a bug
+        assert cached.is_root == (ROOT in user.roles), f"the cached root role of {name} is stale"
+        if not cached.is_root:
+            granted = [each for role in sorted(user.roles) for each in self._roles[role].permissions]
+            fresh = Rights(granted, self.revision)
+            assert cached.readable.equals(fresh.readable), f"the cached read permissions of {name} are stale"
+            assert cached.writable.equals(fresh.writable), f"the cached write permissions of {name} are stale"
 
 
 def _decode_hash(text: str) -> bytes:

@@ -43,6 +43,11 @@ class KeySet:
         for shard in self.shards:
             yield list(shard)
 
+    def check(self) -> None:
+        """Raise :class:`AssertionError` unless each key is in the shard where :meth:`discard` looks."""
+        for number, shard in enumerate(self.shards):
+            assert all(hash(key) % len(self.shards) == number for key in shard), "a key is in the wrong shard"
+
     def _spread(self, count: int) -> None:
         """Split the single set of keys into ``count`` shards."""
         # Use a new list, so that any iteration over the old one still terminates.

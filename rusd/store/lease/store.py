@@ -265,3 +265,5 @@ class LeaseStore:
         attached = [key for lease_id in self._leases for key in self.keys(lease_id)]
         assert len(attached) == len(set(attached)), "a key is attached to two leases"
         assert 0 not in self._leases, "a lease with id 0"
+        for lease in self._leases.values():
+            lease.keys.check()

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from rusd.store.mvcc.index import KeyIndex
 from rusd.store.mvcc.record import Record
 
 _MAX_KEY_BYTES: Final = 4096
@@ -22,7 +23,7 @@ class PageCounts:
     """
 
     def __init__(self, max_positions: int = 1024) -> None:
-        self._room = max_positions
+        self._max_positions = self._room = max_positions
         # (range end, revision) → remaining keys → the key before them, the first of them, and the number of
         # readers at this position.
         self._lists: dict[tuple[bytes, int], dict[int, tuple[bytes, bytes, int]]] = {}
@@ -67,3 +68,14 @@ class PageCounts:
             if before <= key <= first:
                 return remaining + 1 if key == before else remaining  # some clients repeat the last key
         return None
+
+    def check(self, index: KeyIndex, compact_revision: int) -> None:
+        """Count the keys in ``index`` again, and raise :class:`AssertionError` if a cached count differs."""
+        used = sum(map(len, self._lists.values()))
+        assert 0 <= self._room == self._max_positions - used, "the cached positions are miscounted"
+        for (range_end, revision), positions in self._lists.items():
+            if revision < compact_revision:  # no reader can continue this listing
+                continue
+            for remaining, (before, first, _) in positions.items():
+                counts = [index.at(key, range_end, revision, 1)[1] for key in (before, first)]
+                assert counts == [remaining + 1, remaining], f"the cached count from {first!r} on is wrong"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from array import array
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -108,3 +109,22 @@ class Reclaimable:
             if number < last:
                 size += self._chunks.pop(number)[_TOTAL]
         return size
+
+    def check(self, retained: Sequence[Record]) -> None:
+        """Raise :class:`AssertionError` unless the counters match the store's changes, oldest first."""
+        expected: Counter[int] = Counter()
+        next_change: dict[bytes, int] = {}  # its revision, by key
+        for record in reversed(retained):
+            freed_at = next_change.get(record.key)
+            if not record.version and freed_at != record.mod_revision:
+                freed_at = record.mod_revision + 1
+            if freed_at is not None:
+                expected[freed_at] += space_of(record)
+            next_change[record.key] = record.mod_revision
+        counted: Counter[int] = Counter()
+        for number, chunk in self._chunks.items():
+            assert chunk[_TOTAL] == sum(chunk[:_TOTAL]), "the total of a chunk is wrong"
+            for position in range(_TOTAL):
+                if chunk[position]:
+                    counted[(number << _CHUNK_BITS) + position] = chunk[position]
+        assert counted == expected, "the reclaimable bytes are miscounted"

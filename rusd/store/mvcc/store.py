@@ -439,6 +439,9 @@ def _check(store: Store) -> None:
     indexed = {id(record) for record in per_key}
     assert all(id(record) in indexed for record in kept), "a retained change is not in the index"
     assert store.bytes_retained == store.account(kept), "the size depends on the compactions' progress"
+    store.page_counts.check(index, store.compact_revision)
+    if not store.publishing:
+        store.reclaimable.check(kept)
     if store.compactions or store.publishing:
         return
     assert len(kept) == len(records) == len(per_key), "history and index differ"

@@ -65,6 +65,15 @@ class Alarms:
         self._counts = Counter(alarm for _, alarm in self._active)
         self._summarise()
 
+    def check(self) -> None:
+        """Raise :class:`AssertionError` unless the counts and flags match the active alarms."""
+        types = [alarm for _, alarm in self._active]
+        assert dict(self._counts) == dict(Counter(types)), "the alarms are miscounted"
+        assert (self.nospace, self.corrupt) == (NOSPACE in types, CORRUPT in types), (
+            "a flag is wrong"
+        )
+        assert self.bytes_in_use == ALARM_BYTES * len(types), "the size of the alarms is wrong"
+
     def _summarise(self) -> None:
         self.bytes_in_use = ALARM_BYTES * len(self._active)
         self.nospace = NOSPACE in self._counts

@@ -15,14 +15,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, cast
 
+from rusd.store.auth.errors import AuthError
 from rusd.store.auth.permissions import is_empty_range
+from rusd.store.auth.tokens import Identity
 from rusd.store.mvcc.requests import DeleteRangeRequest, Operation, PutRequest, RangeRequest, TxnRequest
 from rusd.store.state.proposal import AnyRequest, RequestKind
 
 if TYPE_CHECKING:
     from etcdpb import rpc_pb2
     from rusd.store.auth.store import AuthStore
-    from rusd.store.auth.tokens import Identity
     from rusd.store.lease import LeaseStore
 
 _FOR_ADMINS = frozenset(
@@ -150,6 +151,19 @@ class Authorization:
         if identity is None or identity.revision != self._auth.revision:
             return False
         return identity == self._leases.writer(lease_id)
+
+    def check_known_writers(self) -> None:
+        """Raise :class:`AssertionError` if a lease's cached writer may not write one of its keys."""
+        for lease_id in self._leases.ids():
+            for user in self._auth.users():
+                identity = Identity(user, self._auth.revision)
+                if not self._is_known_writer(lease_id, identity):
+                    continue
+                try:
+                    for key in self._leases.attached(lease_id):
+                        self._auth.check_write(identity, key)
+                except AuthError:
+                    raise AssertionError(f"the cached writer of lease {lease_id} is stale") from None
 
     def check_lease_reads(self, lease_id: int, identity: Identity | None) -> None:
         """Check that the user may read all of a lease's keys.  The lease need not exist."""

@@ -22,6 +22,7 @@ from rusd.store.auth.store import AuthStore
 from rusd.store.lease import LeaseStore
 from rusd.store.mvcc import Compaction, Store, apply_put, delete_steps, txn_steps
 from rusd.store.mvcc.garbage import is_too_much
+from rusd.store.mvcc.keys import FROM_KEY
 from rusd.store.mvcc.operations import PutResult, TxnResult, apply_short_branch, is_short, keys_compare
 from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest, WideTxn, pieces
 from rusd.store.state.alarms import Alarms
@@ -527,11 +528,26 @@ class StateMachine:
         self.observer.access_changed(kind, request)
 
     def check(self) -> None:
-        """Check the invariants within and between all components.  Raises :class:`AssertionError`."""
+        """Raise :class:`AssertionError` if a cache, an index or a count differs from its source.
+
+        Call this only between entries.  It reads the whole state, so only tests call it.
+        """
         self.store.check()
         self.leases.check()
         self.members.check()
         self.auth.check()
+        self.alarms.check()
+        self._check_keys_of_leases()
+        self.authorization.check_known_writers()
+
+    def _check_keys_of_leases(self) -> None:
+        """Check that a lease's keys are exactly the keys that name it."""
+        naming: dict[int, set[bytes]] = {}
+        for record in self.store.range(b"", FROM_KEY).records:
+            naming.setdefault(record.lease, set()).add(record.key)
+        for lease_id in self.leases.ids():  # data from etcd can have keys whose lease is missing
+            wrong = naming.get(lease_id, set()) ^ set(self.leases.attached(lease_id))
+            assert not wrong, f"lease {lease_id} lacks or wrongly has the keys {sorted(wrong)}"
 
 
 def _adds_data(kind: RequestKind, request: AnyRequest) -> bool:

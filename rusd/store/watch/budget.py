@@ -72,6 +72,10 @@ class WatchBudget:
             heaviest.evict()
         return True
 
+    def check(self) -> None:
+        """Raise :class:`AssertionError` unless the total is the sum of the shares."""
+        assert self.total == sum(share.held for share in self._shares), "the watchers' memory is miscounted"
+
     def _heaviest(self, asking: Share, more: int) -> Share:
         """Return the largest share of the client that uses the most memory.
 

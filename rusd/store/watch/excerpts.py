@@ -61,8 +61,12 @@ class Excerpts:
         self._records.clear()
         self.held = self._refused_bytes = 0
 
-    def check(self) -> None:
-        """Check the invariants.  Raises :class:`AssertionError`."""
+    def check(self, history: History) -> None:
+        """Check the sizes, and encode each event again.  Raises :class:`AssertionError`."""
         fields = [*self._plain.values(), *self._with_previous.values()]
         assert self.held == sum(map(len, fields)) + EVENT_BYTES * len(fields), "the memory of the excerpts"
         assert self.held <= self._limit or len(fields) == 1, "too many excerpts"
+        records = {id(record): record for record in self._records}
+        for prev_kv in (False, True):
+            for number, field in self.of(prev_kv).items():
+                assert field == encode_event(records[number], history, prev_kv), "an excerpt is stale"

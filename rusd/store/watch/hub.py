@@ -297,10 +297,11 @@ class WatchHub:
         """Check the invariants of the hub and its streams.  Raises :class:`AssertionError`."""
         assert self.current_revision == self.history.current_revision, "a revision was not published"
         self._live.check()
-        for recent in self._unsent:
+        for recent in (self._recent, self._large, self._behind_large):
             recent.check()
+        self._reserve.check(list({item for stream in self.streams for item in stream.newest_publications()}))
         self.index.check()
-        self.excerpts.check()
+        self.excerpts.check(self.history)
         watchers = [watcher for stream in self.streams for watcher in stream.watchers.values()]
         states = [watcher.state for watcher in watchers]
         assert len(watchers) == self.watcher_count, "watchers"

@@ -88,6 +88,12 @@ class Block:
         self._skipped += len(candidates) - len(found)
         return found, steps + len(candidates) // CHEAP
 
+    def check(self) -> None:
+        """Raise :class:`AssertionError` if the block's index of keys doesn't match its changes."""
+        if self._keys:
+            pairs = sorted((change.key, number) for number, change in enumerate(self.changes))
+            assert pairs == list(zip(self._keys, self._order, strict=True)), "a block's keys are wrong"
+
 
 def free(blocks: Sequence[Block], discard: Discard) -> None:
     """Free ``blocks`` in steps."""
@@ -167,3 +173,4 @@ class HistoryIndex:
             assert end <= start <= _position_of(block.changes[0]), "blocks overlap"
             end = block.end
             assert _position_of(block.changes[-1]) < end, "a change is outside its block"
+            block.check()

@@ -133,9 +133,17 @@ class Reserve:
     def _is_full(self) -> bool:
         return _charge(self._changes_bytes, self.deliveries) > self.max_bytes
 
-    def check(self) -> None:
-        """Check the running totals.  Raises :class:`AssertionError` if one is wrong."""
-        assert bool(self._shares) == bool(self.deliveries) == bool(self._changes_bytes), "the reserve leaks"
+    def check(self, unsent: Sequence[Publication]) -> None:
+        """Check the running totals against all ``unsent`` publications.  Raises :class:`AssertionError`."""
+        kept = [item for item in unsent if item.keeper is self]
+        shares: dict[WatchStream, int] = {}
+        count = 0
+        for item in kept:
+            for stream, deliveries in item.deliveries.items():
+                shares[stream] = shares.get(stream, 0) + _charge(item.size, len(deliveries))
+                count += len(deliveries)
+        assert (self._shares, self.deliveries) == (shares, count), "the reserve's deliveries"
+        assert self._changes_bytes == sum(item.size for item in kept), "the reserve's bytes"
         assert not self._is_full(), "too much is reserved"
 
 

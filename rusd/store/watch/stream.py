@@ -487,7 +487,7 @@ class WatchStream:
     def keep_only_next_responses(self) -> None:
         """Fall behind after as many responses as etcd keeps for a stream, if more are pending."""
         earlier, first_dropped = self.unsent, 0
-        for item in self._newest_publications():
+        for item in self.newest_publications():
             earlier -= len(item.deliveries[self])
             if earlier < self._hub.sizes.buffered_revisions:
                 break
@@ -530,7 +530,7 @@ class WatchStream:
 
     def _check_pending(self) -> None:
         """Check the table at the top of this module."""
-        pending, publications = self._pending, list(self._newest_publications())[::-1]
+        pending, publications = self._pending, list(self.newest_publications())[::-1]
         assert not any(isinstance(item, Outgoing | Switch) for item in pending[1:]), "an item is not first"
         assert not any(isinstance(item, Gap) for item in pending[:-1]), "a gap is not last"
         revisions = [item.revision for item in publications]
@@ -548,7 +548,7 @@ class WatchStream:
     def _check_unsent_events_have_a_source(self) -> None:
         switching = {each for item in self._pending[:1] if isinstance(item, Switch) for each in item.watchers}
         sent_up_to = {watcher: watcher.next - 1 for watcher in self.watchers.values()}
-        for item in reversed(list(self._newest_publications())):
+        for item in reversed(list(self.newest_publications())):
             for watcher, _, follows in item.deliveries[self]:
                 if follows <= sent_up_to.get(watcher, -1) < item.revision:
                     sent_up_to[watcher] = item.revision
@@ -569,7 +569,8 @@ class WatchStream:
         """Return whether the stream has fallen so far behind that it drops new events."""
         return bool(self._pending) and isinstance(self._pending[-1], Gap)
 
-    def _newest_publications(self) -> Iterator[Publication]:
+    def newest_publications(self) -> Iterator[Publication]:
+        """Yield the publications that this stream has yet to send, newest first."""
         for item in reversed(self._pending):
             if isinstance(item, Outgoing):
                 yield from reversed(item.publications)

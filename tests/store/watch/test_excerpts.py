@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from rusd.base.sizes import Sizes
-from rusd.store.watch import excerpts
+from rusd.store.watch.excerpts import Excerpts
 from tests.store.watch.conftest import Response, World
 
 
@@ -19,8 +19,8 @@ from tests.store.watch.conftest import Response, World
 def encoded(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """The arguments of each miss in the cache."""
     calls: list[object] = []
-    encode = excerpts.encode_event
-    monkeypatch.setattr(excerpts, "encode_event", lambda *given: calls.append(given) or encode(*given))
+    encode = Excerpts.encode
+    monkeypatch.setattr(Excerpts, "encode", lambda *given: calls.append(given[1:]) or encode(*given))
     return calls
 
 
