@@ -61,6 +61,7 @@ def main() -> int:
     parser.add_argument("seeds", help="a seed, or FIRST:END")
     parser.add_argument("--processes", type=int, default=1, help="how many seeds run at once")
     parser.add_argument("--coverage", action="store_true", help="measure which lines the seeds reach")
+    parser.add_argument("-x", "--exitfirst", action="store_true", help="stop at the first seed that fails")
     kinds = parser.add_mutually_exclusive_group()
     for flag, run, text in (
         ("--rights", run_with_administrator, "change only permissions, and test access during each change"),
@@ -81,6 +82,9 @@ def main() -> int:
             if isinstance(outcome, str):
                 failed += 1
                 print(f"seed {seed}: {outcome}", flush=True)
+                if options.exitfirst:
+                    pool.shutdown(cancel_futures=True)
+                    return 1
             elif outcome is not None:
                 results.append(outcome)
     has_reach = summarise(results) if results else True

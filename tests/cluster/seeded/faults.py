@@ -34,6 +34,7 @@ class Faults:
         while True:
             await trio.sleep(self._random.uniform(0.1, 1.0))
             await self._random.choice(faults)()
+            self._world.invariants.faults += 1
 
     @property
     def _names(self) -> list[str]:

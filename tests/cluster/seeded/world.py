@@ -19,6 +19,7 @@ from rusd.rpc.grpc import Code, StatusError
 from rusd.server.listeners import StartError
 from rusd.server.server import RemovedError
 from rusd.testing import MemoryTransport
+from tests.cluster.seeded.invariants import Invariants
 from tests.support.cluster import Cluster, Machine, running_cluster
 from tests.support.task_order import current_scheduler
 from tests.support.waiting import until
@@ -70,6 +71,7 @@ class World:
         self.flags: Callable[[Machine], dict[str, Any]] = lambda _machine: {}
         self.root = Login("root")
         self.trace: list[str] = []
+        self.invariants = Invariants()
         self.caught_up_at: dict[int, float] = {}
         """For each term, when its leader had applied an entry of that term."""
         self._leaders: dict[int, Machine] = {}  # by term
@@ -97,11 +99,17 @@ class World:
             self.members = list(self.cluster.machines.values())
             current_scheduler().before_step = self.observe
             yield
+        self.check_requirements()
 
     def observe(self) -> None:
-        """Add elections and warnings to the trace.  Called before each step of the event loop."""
+        """Check the members, and add elections and warnings to the trace.  Called before each step."""
         leaders = 0
         for machine in self.members:
+            if machine.is_serving and not self._broken_requirement:
+                try:
+                    self.invariants.check(machine, current_scheduler().steps)
+                except AssertionError as error:
+                    self.require(False, f"an invariant of {machine.name} is broken: {error}")
             for line in machine.sink.lines[self._lines_read[machine] :]:
                 self._lines_read[machine] += 1
                 event = json.loads(line)

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from operator import attrgetter
 
-from etcdpb import auth_pb2, rpc_pb2, v3election_pb2
+from google.protobuf.message import Message
+
+from etcdpb import rpc_pb2, v3election_pb2
 from rusd.rpc.grpc import StatusError
-from tests.cluster.seeded.long_jobs.access import ranges_of
+from tests.cluster.seeded.long_jobs.access import Access, ranges_of
 from tests.cluster.seeded.long_jobs.connection import Connection, Writer
 from tests.cluster.seeded.long_jobs.model import COMPACTED, NO_SPACE
 from tests.cluster.seeded.long_jobs.oracle import Oracle, brief
-from tests.cluster.seeded.world import PASSWORD, World
+from tests.cluster.seeded.long_jobs.reuse import ROLES, USERS, account_change
+from tests.cluster.seeded.world import World
 
 END_ALARM = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=1, alarm="NOSPACE")
 
@@ -40,42 +44,35 @@ class AdminJobs:
         self._values = (b"%d" % number for number in itertools.count(1))
 
     async def account(self, connection: Connection) -> None:
-        """Change users and roles that no client uses, and read them back."""
+        """Change the users and roles of :mod:`.reuse`, and read them back."""
         for _ in range(self._random.choice((1, 4))):
             await self._change_account(connection)
 
     async def _change_account(self, connection: Connection) -> None:
-        user, role = self._random.choice(("carol", "dave")), self._random.choice(("one", "two"))
-        key, kind = self._random.choice((b"a", b"b")), self._random.randrange(3)
-        permission = auth_pb2.Permission(permType=kind, key=key, range_end=self._random.choice((b"", b"c")))
-        changes = [
-            *[rpc_pb2.AuthUserAddRequest(name=user, password=PASSWORD)] * 2,
-            *[rpc_pb2.AuthRoleAddRequest(name=role)] * 2,
-            *[rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role)] * 2,
-            *[rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission)] * 3,
-            rpc_pb2.AuthUserDeleteRequest(name=user),
-            rpc_pb2.AuthUserChangePasswordRequest(name=user, password=PASSWORD),
-            rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role),
-            rpc_pb2.AuthRoleDeleteRequest(role=role),
-            rpc_pb2.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=permission.range_end),
-        ]
-        await self._ask_auth(connection, self._random.choice(changes))
-        first = self._world.applied_index()
-        users = await self._ask_auth(connection, rpc_pb2.AuthUserListRequest())
-        roles = await self._ask_auth(connection, rpc_pb2.AuthRoleListRequest())
-        its_roles = await self._ask_auth(connection, rpc_pb2.AuthUserGetRequest(name=user))
-        granted = await self._ask_auth(connection, rpc_pb2.AuthRoleGetRequest(role=role))
-        status = await self._ask_auth(connection, rpc_pb2.AuthStatusRequest())
-        states = [each.access for each in self._model.positions_from(first)]
-        ranges = granted and ranges_of(granted.perm)
-        for what, got, possible in (
-            ("the users", list(users.users), [sorted(each.users) for each in states]),
-            ("the roles", list(roles.roles), [sorted(each.roles) for each in states]),
-            (user, its_roles and set(its_roles.roles), [each.users.get(user) for each in states]),
-            (role, ranges, [each.roles.get(role) for each in states]),
-            ("the status", (status.enabled, status.authRevision), [(s.enabled, s.revision) for s in states]),
-        ):
-            assert got in possible, f"{what}: got {got}, not one of {possible}"
+        user, role = self._random.choice(USERS), self._random.choice(list(ROLES))
+        await self._ask_auth(connection, account_change(self._random, user, role))
+
+        async def read(request: Message, got: Callable, view: Callable[[Access], object]) -> None:
+            first = self._oracle.start().first
+            response = await self._ask_auth(connection, request)
+            value = response and got(response)
+            self._oracle.observe(brief(request), value, first, lambda at: view(at.access))
+
+        await read(rpc_pb2.AuthUserListRequest(), lambda got: list(got.users), lambda at: sorted(at.users))
+        await read(rpc_pb2.AuthRoleListRequest(), lambda got: list(got.roles), lambda at: sorted(at.roles))
+        await read(
+            rpc_pb2.AuthUserGetRequest(name=user), lambda got: set(got.roles), lambda at: at.users.get(user)
+        )
+        await read(
+            rpc_pb2.AuthRoleGetRequest(role=role),
+            lambda got: ranges_of(got.perm),
+            lambda at: at.roles.get(role),
+        )
+        await read(
+            rpc_pb2.AuthStatusRequest(),
+            attrgetter("enabled", "authRevision"),
+            attrgetter("enabled", "revision"),
+        )
 
     async def _ask_auth(self, connection: Connection, request: object) -> object:
         """Return the response, or None if the request is impossible with the current accounts."""
@@ -94,10 +91,9 @@ class AdminJobs:
             await self._writer.write(connection, "Maintenance/Alarm", start)
             await self._world.pause(0.1)
         await self._writer.write(connection, "Maintenance/Alarm", END_ALARM)
-        first = self._world.applied_index()
+        first = self._oracle.start().first
         alarms = (await connection.ask("Maintenance/Alarm", rpc_pb2.AlarmRequest())).alarms
-        possible = {each.has_alarm for each in self._model.positions_from(first)}
-        assert bool(alarms) in possible, f"the alarms are {alarms}, but having one was {possible}"
+        self._oracle.observe("whether there is an alarm", bool(alarms), first, attrgetter("has_alarm"))
 
     async def inspect(self, connection: Connection) -> None:
         """Ask a member for its status and its list of members."""

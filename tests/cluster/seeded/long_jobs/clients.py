@@ -27,6 +27,7 @@ from tests.cluster.seeded.long_jobs.oracle import Oracle
 from tests.cluster.seeded.long_jobs.plan import Plan
 from tests.cluster.seeded.long_jobs.reach import Reach
 from tests.cluster.seeded.long_jobs.requests import ALL, MAX_PUTS, Requests
+from tests.cluster.seeded.long_jobs.reuse import ReuseJobs
 from tests.cluster.seeded.long_jobs.unusual import UnusualJobs
 from tests.cluster.seeded.long_jobs.watches import Watches
 from tests.cluster.seeded.world import NO_LOGIN, World
@@ -89,12 +90,15 @@ class Jobs:
         self._leases = LeaseJobs(world, oracle, writer, self._requests, deadlines)
         self._admin = AdminJobs(world, oracle, writer)
         self._unusual = UnusualJobs(world, oracle, writer, self._requests)
+        has_users = plan.uses_access_control and "account" in plan.clients
+        self._reuse = ReuseJobs(world.random, oracle, writer, self._requests, has_users=has_users)
         self._bulk_puts = world.random.randint(8, 20)
         self.last_backup: tuple[StateMachine, int] | None = None
         """The state in the last backup, and the index of its last entry."""
 
     async def run(self, job: str, connection: Connection) -> None:
-        [owner] = [each for each in (self, self._leases, self._admin, self._unusual) if hasattr(each, job)]
+        parts = self, self._leases, self._admin, self._unusual, self._reuse
+        [owner] = [each for each in parts if hasattr(each, job)]
         await getattr(owner, job)(connection)
 
     def _past_revision(self) -> int:

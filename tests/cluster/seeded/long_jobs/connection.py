@@ -27,7 +27,7 @@ class Connection(ConnectedCalls):
         super().__init__(client)
         self.machine = machine
         self.server_ended = machine.ended
-        self._user = user  # empty without access control
+        self.user = user  # empty without access control
         self._token = ""
         self.pace = pace
         self.requires_leader = False
@@ -58,8 +58,8 @@ class Connection(ConnectedCalls):
 
     async def log_in(self) -> list[tuple[str, bytes]]:
         """Log in if that is necessary, and return the metadata for a call."""
-        if self._user and not self._token:
-            self._token = await log_in(self, self._user)
+        if self.user and not self._token:
+            self._token = await log_in(self, self.user)
         return metadata(self._token) + [("hasleader", b"true")] * self.requires_leader
 
     async def receive(self, stream: Stream) -> Any:

@@ -201,6 +201,7 @@ class MemberFaults:
         finally:  # a suspended task can't even be cancelled
             self._scheduler.suspended.discard(machine)
         del world.victims[machine]
+        world.invariants.faults += 1
         world.cluster.heal()
         for other in [each for each, its_fault in world.victims.items() if its_fault == "partition"]:
             world.cluster.cut(other)

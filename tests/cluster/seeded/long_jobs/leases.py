@@ -146,7 +146,7 @@ class LeaseJobs:
 
     async def _renew(self, connection: Connection, leases: list[int]) -> None:
         async with connection.stream("Lease/LeaseKeepAlive") as stream:
-            first, began = self._world.applied_index(), trio.current_time()
+            first, began = self._oracle.start().first, trio.current_time()
             lowest = self._world.lowest_applied_index()
             self._ever_renewed.update(leases)
             for lease in leases:
@@ -164,12 +164,11 @@ class LeaseJobs:
     def _check_renewal(
         self, first_index: int, began: float, response: rpc_pb2.LeaseKeepAliveResponse
     ) -> None:
-        lease, ttls = response.ID, self._ttls(response.ID, first_index)
         if response.TTL:
-            self._deadlines.renewed(lease, began)
+            self._deadlines.renewed(response.ID, began)
         elif self._world.may_have_two_leaders(began):  # as in etcd, the old one doesn't know a new lease
             return
-        assert response.TTL in ttls, f"lease {lease} was renewed for {response.TTL} s, not for one of {ttls}"
+        self._oracle.observe_lease(response.ID, response.TTL, first_index)
 
     async def ask(self, connection: Connection) -> None:
         """Look up another client's lease, and list all leases."""
@@ -180,30 +179,27 @@ class LeaseJobs:
         ) is None:
             return
         listed = {each.ID for each in response.leases}
-        states = [set(each.leases) for each in self._model.positions_from(first)]
+        states = [set(each.leases) for each in self._model.positions_from(first).values()]
         assert set.intersection(*states) <= listed <= set.union(*states), (
             f"the leases {sorted(listed)} were listed, not {sorted(states[0])} or {sorted(states[-1])}"
         )
+        for lease in sorted(states[0] - listed):
+            self._oracle.observe_lease(lease, 0, first)
 
     def _any_lease(self) -> int:
         leases = [lease for lease in self._model.granted_ttls if FIRST_ID <= lease < 2 * FIRST_ID]
         return self._random.choice(leases[-12:] or [FIRST_ID - 1])
 
-    def _ttls(self, lease: int, first_index: int) -> set[int]:
-        """Return the TTLs of a lease since the entry ``first_index``.  0 means that it was absent."""
-        return {each.leases.get(lease, 0) for each in self._model.positions_from(first_index)}
-
     async def _look_up(self, connection: Connection, lease: int) -> None:
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=self._random.random() < 0.7)
         await connection.log_in()
-        start, term, first = self._oracle.start(), self._model.term, self._world.applied_index()
+        start, term = self._oracle.start(), self._model.term
         promised = self._deadlines.earliest(lease, self._model.granted_ttls.get(lease, 0), term)
         response = await connection.ask("Lease/LeaseTimeToLive", request)
-        granted, ttls = response.grantedTTL, self._ttls(lease, first)
-        assert granted in ttls, f"lease {lease} has a granted TTL of {granted} s, not one of {ttls}"
+        self._oracle.observe_lease(lease, response.grantedTTL, start.first)
         if request.keys:
             self._oracle.check_leased(start, response)
-        if not granted:
+        if not response.grantedTTL:
             assert (response.TTL, response.keys) == (-1, []), f"lease {lease} is gone, but has {response}"
         elif term == self._model.term:
             if promised == math.inf:  # the leader was still catching up when the call began

@@ -23,9 +23,10 @@ from tests.simulation.model import within
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 FUTURE = "etcdserver: mvcc: required revision is a future revision"
 NO_LEASE = "etcdserver: requested lease not found"
+LEASE_EXISTS = "etcdserver: lease already exists"
 NO_KEY = "etcdserver: key not found"
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
-REFUSALS = (COMPACTED, FUTURE, NO_LEASE, NO_KEY, NO_SPACE, DENIED)
+REFUSALS = (COMPACTED, FUTURE, NO_LEASE, LEASE_EXISTS, NO_KEY, NO_SPACE, DENIED)
 """The errors that only applying an entry can cause, so the model must have the same."""
 
 Keys = dict[bytes, KeyValue]
@@ -85,6 +86,7 @@ class Model:
         self.access = Access()
         self.keys_at: dict[int, Keys] = {1: {}}
         self.changes: dict[int, list[Change]] = {1: []}
+        self.index_of_revision = {1: 0}
         self.positions = {0: Position(1, -1, {}, False, self.access)}
         self.outcomes: dict[int, Outcome] = {}
         self.entries: dict[int, Entry] = {}
@@ -93,9 +95,9 @@ class Model:
 
     # -- reads ------------------------------------------------------------------------
 
-    def positions_from(self, index: int) -> list[Position]:
-        """Return the states after the entry ``index`` and after each later one."""
-        return [self.positions[each] for each in range(index, self.index + 1) if each in self.positions]
+    def positions_from(self, index: int) -> dict[int, Position]:
+        """Return the states after the entry ``index`` and after each later one, by index."""
+        return {each: self.positions[each] for each in range(index, self.index + 1) if each in self.positions}
 
     def range(self, request: rpc_pb2.RangeRequest, revision: int) -> rpc_pb2.RangeResponse:
         """Return the response of a member that is at ``revision``."""
@@ -188,6 +190,7 @@ class Model:
             return
         if self._new:
             self.revision += 1
+            self.index_of_revision[self.revision] = self.index
             self.keys_at[self.revision], self.changes[self.revision] = self._keys, self._new
 
     def _admit(self, request: Message, identity: Identity | None) -> None:
@@ -264,6 +267,8 @@ class Model:
         return rpc_pb2.CompactionResponse()
 
     def _grant(self, request: rpc_pb2.LeaseGrantRequest) -> rpc_pb2.LeaseGrantResponse:
+        if request.ID in self.leases:
+            raise RefusedError(LEASE_EXISTS)
         self.leases[request.ID] = self.granted_ttls[request.ID] = request.TTL
         return rpc_pb2.LeaseGrantResponse(ID=request.ID, TTL=request.TTL)
 

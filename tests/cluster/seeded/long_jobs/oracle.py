@@ -6,7 +6,7 @@ A failed check raises :class:`AssertionError`.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, MutableSequence
 from contextlib import closing
 from itertools import zip_longest
 from typing import NamedTuple
@@ -21,7 +21,7 @@ from rusd.etcd_files.database import HASH_BYTES, read_backend
 from rusd.raft import Node, Ready
 from rusd.store.state import StateMachine
 from tests.cluster.seeded.long_jobs.access import access_of
-from tests.cluster.seeded.long_jobs.model import Model, keys_by_lease
+from tests.cluster.seeded.long_jobs.model import Model, Position, keys_by_lease
 
 
 class Start(NamedTuple):
@@ -30,15 +30,22 @@ class Start(NamedTuple):
     index: int
     revision: int
     compacted: int
+    first: int
+    """The index of the oldest state that a linearizable call may see."""
 
 
 class Oracle:
-    """Follows the committed log of members whose Raft node is a :attr:`node_class`."""
+    """Follows the committed log of members whose Raft node is a :attr:`node_class`.
 
-    def __init__(self) -> None:
+    ``applied_index()`` returns the index of an entry that some member has applied.
+    """
+
+    def __init__(self, applied_index: Callable[[], int]) -> None:
+        self._applied_index = applied_index
+        self._seen_index = 0
         self.model = Model()
         self.seen_revision = 1
-        """The highest revision in any response.  A later linearizable read must not be older."""
+        """The highest revision that any response implies.  A later linearizable read must not be older."""
         self._seen_compaction = -1
         follow = self._follow
 
@@ -60,7 +67,31 @@ class Oracle:
 
     def start(self) -> Start:
         """Call this before sending a request."""
-        return Start(self.model.index, self.seen_revision, self._seen_compaction)
+        first = max(self._seen_index, self._applied_index())
+        return Start(self.model.index, self.seen_revision, self._seen_compaction, first)
+
+    def _see(self, index: int) -> None:
+        """Note that a client has seen the effect of the entry ``index``."""
+        self._seen_index = max(self._seen_index, index)
+        self.seen_revision = max(self.seen_revision, self.model.positions[index].revision)
+
+    def observe(self, what: str, got: object, first: int, view: Callable[[Position], object]) -> None:
+        """Check that ``got`` is the ``view`` of a state from the entry ``first`` on.
+
+        Later linearizable calls must not see an older state.  For example, once a call has said that a lease
+        is gone, no read may return its keys.
+        """
+        possible = []
+        for index, state in self.model.positions_from(first).items():
+            if (value := view(state)) == got:
+                self._see(index)
+                return
+            possible += [value] * (value not in possible)
+        raise AssertionError(f"{what}: got {got}, not one of {possible}")
+
+    def observe_lease(self, lease: int, ttl: int, first: int) -> None:
+        """Like :meth:`observe`, for the granted TTL of a lease.  0 means that the lease is absent."""
+        self.observe(f"the TTL of lease {lease}", ttl, first, lambda state: state.leases.get(lease, 0))
 
     def outcomes(self, start: Start, request: Message) -> Iterator[tuple[int, Message | str]]:
         """Yield the index and the expected response of each entry since ``start`` that has ``request``."""
@@ -78,12 +109,13 @@ class Oracle:
             if expected != _without_headers(response):
                 continue
             if revision is None:
+                self._see(index)
                 return
             # The headers of these responses are made later, such as when the compaction has finished.
             is_late = isinstance(request, rpc_pb2.CompactionRequest | rpc_pb2.AlarmRequest)
             right = model.positions[index].revision
             if revision == right or (is_late and revision > right):
-                self.seen_revision = max(self.seen_revision, revision)
+                self._see(max(index, model.index_of_revision[revision]))
                 self._seen_compaction = max(self._seen_compaction, model.positions[index].compacted)
                 return
         assert expected is not None, f"{brief(request)} got a response, but is not in the log"
@@ -101,7 +133,7 @@ class Oracle:
             assert is_txn or not 0 < request.revision < start.compacted, f"{brief(request)} is compacted"
         expected = self.model.read_txn(request, revision) if is_txn else self.model.range(request, revision)
         _require_equal(request, _without_headers(response), expected)
-        self.seen_revision = max(self.seen_revision, revision)
+        self._see(self.model.index_of_revision[revision])
 
     def check_compacted(self, request: Message, revision: int) -> None:
         """Check that a read at ``revision`` may fail as compacted."""
@@ -170,21 +202,27 @@ def require_same(what: str, got: object, expected: object) -> None:
 def brief(message: Message | str | None) -> str:
     """Return the beginning of a message, on one line."""
     if not isinstance(message, Message):
-        return repr(message)
+        return f"{message!r:.160}"
     text = text_format.MessageToString(message, as_one_line=True)
     return f"{type(message).__name__}({text[:160]}{'…' * (len(text) > 160)})"
 
 
+def first_difference(got: object, expected: object, path: str = "") -> str:
+    """Describe where two unequal messages or lists first differ, such as ``responses[2].kvs[0].lease``."""
+    if isinstance(got, Message) and type(got) is type(expected):
+        for name in got.DESCRIPTOR.fields_by_name:
+            if getattr(got, name) != getattr(expected, name):
+                return first_difference(getattr(got, name), getattr(expected, name), f"{path}.{name}")
+    elif isinstance(got, MutableSequence):
+        for number, (one, right) in enumerate(zip_longest(got, expected)):
+            if one != right:
+                sizes = f" (of {len(got)}, not {len(expected)})" * (len(got) != len(expected))
+                return first_difference(one, right, f"{path}[{number}{sizes}]")
+    return f"{path.lstrip('.') or 'the result'} is {brief(got)}, not {brief(expected)}"
+
+
 def _require_equal(request: Message, got: Message | str, expected: Message | str) -> None:
-    if got == expected:
-        return
-    if isinstance(got, rpc_pb2.RangeResponse) and got.kvs != expected.kvs:
-        wrong, right = next(pair for pair in zip_longest(got.kvs, expected.kvs) if pair[0] != pair[1])
-        raise AssertionError(
-            f"{brief(request)} returned {len(got.kvs)} of {len(expected.kvs)} keys, "
-            f"with {brief(wrong)} in place of {brief(right)}"
-        )
-    raise AssertionError(f"{brief(request)} returned {brief(got)}, not {brief(expected)}")
+    assert got == expected, f"{brief(request)}: {first_difference(got, expected)}"
 
 
 def _without_headers(response: Message | str) -> Message | str:

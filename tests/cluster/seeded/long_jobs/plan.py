@@ -99,6 +99,7 @@ _OPTIONAL_CLIENTS = (
     "ask",
     "inspect",
     "paginate",
+    "reuse",
 )
 _RARE_CLIENTS = ("account", "alarm", "elect", "misuse", "replace")
 _SESSION_CLIENTS = ("session", "renew", "renew")
@@ -149,10 +150,13 @@ class Plan:
         return "bulk" in self.steady_clients
 
     def __str__(self) -> str:
+        usual = attrs.asdict(SIZES)
+        sizes = [f"{name}={size}" for name, size in attrs.asdict(self.sizes).items() if size != usual[name]]
         return (
             f"{self.members} members, {self.keys} keys, {self.settings}; small {list(self.constants)}; "
             f"{', '.join(name for name, value in attrs.asdict(self).items() if value is True)}; "
-            f"clients {self.clients}, steady {self.steady_clients}, stalled {self.stalled_clients}"
+            f"clients {self.clients}, steady {self.steady_clients}, stalled {self.stalled_clients}; "
+            f"Sizes({', '.join(sizes)})"
         )
 
 
@@ -182,7 +186,8 @@ def choose_plan(chance: random.Random) -> Plan:
     sizes["lease_checkpoint_seconds"] = 1
     changes_members = chance.random() < 0.2
     clients += ["downgrade"] * (not changes_members and chance.random() < 0.2)  # it keeps new members out
-    uses_access_control = chance.random() < 0.35
+    uses_access_control = chance.random() < 0.45
+    clients += ["account", "reuse"] * (uses_access_control and chance.random() < 0.5)
     changes_permissions = uses_access_control and chance.random() < 0.6
     keeps_history = "bulk" not in steady and chance.random() < 0.4
     mode, retention = chance.choice((("periodic", "2s"), ("revision", "30")))

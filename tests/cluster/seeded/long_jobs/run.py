@@ -42,6 +42,7 @@ from tests.cluster.seeded.long_jobs.oracle import Oracle, require_same
 from tests.cluster.seeded.long_jobs.plan import choose_plan
 from tests.cluster.seeded.long_jobs.reach import Pairs, Reach
 from tests.cluster.seeded.long_jobs.requests import ALL
+from tests.cluster.seeded.long_jobs.reuse import ROLES, USERS
 from tests.cluster.seeded.rights import PermissionWorkload
 from tests.cluster.seeded.world import PASSWORD, World
 from tests.support.access import READWRITE, add_role, add_user
@@ -55,9 +56,6 @@ FAULT_SECONDS = 2.0
 
 MAX_STEPS = 20_000
 """A job counts as starved if it doesn't finish within this many iterations of the event loop."""
-
-CHECK_EVERY_STEPS = 199
-"""How often the members check their own invariants during the load."""
 
 MAX_ENTRIES = 20
 """A job also counts as starved if this many entries are applied while it waits to begin."""
@@ -100,7 +98,7 @@ class _Run:
         self._world = world
         self._plan = choose_plan(world.random)
         self._scheduler = current_scheduler()
-        self._oracle = Oracle()
+        self._oracle = Oracle(world.applied_index)
         self._reach = Reach(world.log)
         self._deadlines = Deadlines(world, self._oracle.model)
         self._permissions = PermissionWorkload(world)
@@ -126,8 +124,6 @@ class _Run:
                 self._deadlines.check_expiries()
                 for machine in world.members:
                     self._reach.sample(machine)
-                    if self._scheduler.steps % CHECK_EVERY_STEPS == 0 and machine.is_serving:
-                        self._check_invariants(machine)
 
             self._scheduler.before_step = before_step
             clients = Clients(world, plan, self._jobs, self._reach, model)
@@ -144,7 +140,6 @@ class _Run:
             await self._check_members(clients)
             await self._wait_for(self._short_leases, clients)
             await self._check_last_backup()
-            world.check_requirements()
         log = b"".join(b"%d %d %d" % (index, *each[:2]) for index, each in model.positions.items())
         fingerprint = zlib.crc32(repr((world.trace, self._scheduler.steps)).encode() + log)
         return Result(self._reach.pairs, self._max_steps, len(model.expiries), fingerprint)
@@ -162,16 +157,6 @@ class _Run:
         machine.node_class = WatchedNode
         machine.after_slice = self._reach.after_slice
         machine.apply_seconds = (lambda: 0.0) if self._plan.computes_slowly else None
-
-    def _check_invariants(self, machine: Machine) -> None:
-        context = machine.components.context
-        try:
-            context.hub.check()
-            if machine.replica.core.between_entries:
-                context.lessor.check()
-                machine.replica.core.check()
-        except AssertionError as error:
-            self._world.require(False, f"an invariant of {machine.name} is broken: {error}")
 
     @contextmanager
     def small_constants(self) -> Iterator[None]:
@@ -206,6 +191,10 @@ class _Run:
         if self._plan.uses_access_control:
             await add_role(machine, "keys", (READWRITE, ALL["key"], ALL["range_end"]))
             await add_user(machine, "bob", PASSWORD, ("keys",))
+            for role, its_range in ROLES.items():
+                await add_role(machine, role, (READWRITE, *its_range))
+            for user in USERS:
+                await add_user(machine, user, PASSWORD, tuple(ROLES))
             await self._permissions.prepare()
         async with clients.connect(machine, Client("fill")) as connection:
             await self._jobs.fill(connection)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import zip_longest
 
 from etcdpb import rpc_pb2
 from etcdpb.kv_pb2 import Event
 from tests.cluster.seeded.long_jobs.model import Model
-from tests.cluster.seeded.long_jobs.oracle import brief
+from tests.cluster.seeded.long_jobs.oracle import brief, first_difference
 
 
 class Watch:
@@ -102,10 +103,12 @@ class Watches:
             event for each in range(watch.next, last + 1) for event in model.events(watch.request, each)
         ]
         name = f"{brief(watch.request)} from revision {watch.next} to {last}"
-        assert len(events) == len(expected), f"{name} got {len(events)} events, not {len(expected)}"
-        for got, wanted in zip(events, expected, strict=True):
+        for got, wanted in zip_longest(events, expected):
+            assert wanted, f"{name} got the extra event {brief(got)}"
+            is_next = got and (got.kv.mod_revision, got.kv.key) == (wanted.kv.mod_revision, wanted.kv.key)
+            assert is_next, f"{name} misses {brief(wanted)}, and got {brief(got)} in its place"
             # As in etcd, the previous value is looked up when the event is sent.
             if not got.HasField("prev_kv") and got.kv.mod_revision <= model.compacted:
                 wanted.ClearField("prev_kv")
-            assert got == wanted, f"{name} got {brief(got)}, not {brief(wanted)}"
+            assert got == wanted, f"{name} got {brief(got)}, whose {first_difference(got, wanted)}"
         watch.next = last + 1
