@@ -11,7 +11,7 @@ from tests.support.inprocess import running
 from tests.support.scale import Scaled
 
 LEASE, KEYS = 7, 60
-SMALL_STEPS = Scaled(page=2, apply_records=4, publish_at_once=2, many_leased_keys=10, lease_shards=4)
+SMALL_STEPS = Scaled(page=2, apply_records=1, publish_at_once=2, many_leased_keys=10, lease_shards=4)
 
 
 async def has_time_to_live(etcd) -> bool:

@@ -39,16 +39,22 @@ def kind_of(request) -> RequestKind:
     return RequestKind[name if name in RequestKind.__members__ else name.removeprefix("AUTH_")]
 
 
+def revision_and_leases(state: StateMachine) -> tuple[int, set[int]]:
+    return state.store.current_revision, set(state.leases.ids())
+
+
 def apply_in_steps(state: StateMachine, entry: Entry) -> str | None:
     """Apply an entry, and return its error message, if any.  Readers can run after each step."""
-    budget = TimeBudget(1, SMALL_STEPS)
+    budget, before, during = TimeBudget(1, SMALL_STEPS), revision_and_leases(state), []
     try:
         result = apply_entry(state, entry, budget)
         for _ in result if is_steps(result) else ():
             check_leases_exist(state)
-            budget.left = 8
+            during.append(revision_and_leases(state))
+            budget.left = 1
     except STATE_ERRORS as error:
         return errors.from_state(error).message
+    assert all(each in (before, revision_and_leases(state)) for each in during), "an entry is partly visible"
     finish(state.store.compaction_steps(ENDLESS))
     return None
 
@@ -98,8 +104,9 @@ def test_members_agree_with_the_model_and_with_their_own_sources(seed):
     members.apply(rpc_pb2.AuthUserAddRequest(name="root"))
     members.apply(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
     members.apply(ENABLE)
-    for _ in range(500):
-        draw, user = chance.random(), chance.choice(USERS)
+    for step in range(500):
+        # Some caches live only until the accounts change, so there are stretches with only keys and leases.
+        draw, user = chance.uniform(0 if step % 100 < 60 else 0.33, 1), chance.choice(USERS)
         if draw < 0.3:
             members.apply(account_change(chance, user, chance.choice(list(ROLES))))
         elif draw < 0.33:
