@@ -97,7 +97,7 @@ class Members:
         self.oracle.check_state(self.follower, self.oracle.model.index, "the follower")
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(10))
 def test_members_agree_with_the_model_and_with_their_own_sources(seed):
     chance, members = random.Random(seed), Members()
     model, requests = members.oracle.model, Requests(chance, KEYS, 0, may_read_all=False)
