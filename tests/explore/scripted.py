@@ -254,6 +254,9 @@ class World:
     def show(self, text):
         pass
 
+    def advise(self, text):
+        pass
+
     def estimate(self, first, runs, budget):
         pass
 

@@ -85,16 +85,17 @@ def now():
 # -- for the tests
 
 
-def explore(test, *, replay=None, memory=None, command=str, call_seconds=0.002, **options):
+def explore(test, *, replay=None, memory=None, command=str, call_seconds=0.002, screen=None, **options):
     """Call ``test(etcd)`` for each schedule, and return the whole result.
 
-    A program computes for ``call_seconds`` before each call.  ``options`` are those of :class:`Exploration`.
+    A program computes for ``call_seconds`` before each call.  Progress is written to the stream ``screen``.
+    ``options`` are those of :class:`Exploration`.
     """
     host = SimulatedHost(call_seconds)
     exploration = Exploration(
         memory or Memory(None, ""),
         command,
-        Progress(None),
+        Progress(screen),
         replay=replay and Plan.from_token(replay),
         host=host,
         **options,
@@ -111,7 +112,7 @@ def run_test(test, **options):
     return result.coverage
 
 
-def result_of(*actors, values=(), replay=None, call_seconds=0.002, **options):
+def result_of(*actors, values=(), replay=None, call_seconds=0.002, screen=None, **options):
     """Run a full search of programs that have no check.  The keys in ``values`` exist at the start."""
 
     def test(etcd):
@@ -119,7 +120,7 @@ def result_of(*actors, values=(), replay=None, call_seconds=0.002, **options):
             etcd.put(key, "0")
         etcd.explore(*actors, **{"first": False, "depth": 1} | options)
 
-    return explore(test, replay=replay, call_seconds=call_seconds)
+    return explore(test, replay=replay, call_seconds=call_seconds, screen=screen)
 
 
 def verdicts(result):

@@ -92,3 +92,42 @@ def test_an_invalid_token_is_rejected_before_any_test(project):
     run = run_pytest(project, "--etcd-replay=nonsense")
     assert run.status == pytest.ExitCode.USAGE_ERROR
     assert "not a replay token" in run.output
+
+
+LONG_ACTOR = """
+import pytest
+import rusd.explore
+from rusd.explore.runs import collector
+from tests.explore.programs import blind_increment
+
+
+class EarlyLimit(collector.RunLimit):
+    def __init__(self, script):
+        super().__init__(script)
+        self.first_deadline -= self.seconds
+
+
+@pytest.fixture(autouse=True)
+def each_run_seems_long(monkeypatch):
+    monkeypatch.setattr(collector, "RunLimit", EarlyLimit)
+
+
+def test_fixture(etcd):
+    etcd.put("n", "0")
+    etcd.explore(blind_increment, faults="lost")
+
+
+def test_function():
+    rusd.explore.run_test(test_fixture, remember=False)
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("flag", ["--capture=fd", "--capture=sys", "--capture=no", "-n1"])
+def test_the_advice_for_a_long_actor_appears_once_although_the_output_is_captured(project, flag):
+    (project / "test_it.py").write_text(LONG_ACTOR)
+    run = run_pytest(project, flag)
+    assert run.status == pytest.ExitCode.OK, run.output
+    advised = re.findall(r"test_it.py::(\w+): Still waiting for a to exit", run.output)
+    assert advised == ["test_fixture", "test_function"], run.output
+    assert run.output.count("run it as a service") == 2

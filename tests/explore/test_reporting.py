@@ -1,6 +1,7 @@
 """What a search says about its gaps, and what a trace or a replay shows besides the calls."""
 
 import contextlib
+import io
 import itertools
 import re
 from types import SimpleNamespace
@@ -229,6 +230,28 @@ def test_progress_extends_the_limit_of_a_run(work, prefix):
             sleep(3.5)
 
     assert not result_of(actor, patience=4, prefix=prefix, faults=[], runs=1).findings
+
+
+def test_a_long_actor_gets_advice_at_the_first_deadline_and_continues():
+    screen, advised_at = io.StringIO(), []
+
+    def heartbeat(address):
+        began = now()
+        while not screen.getvalue():
+            assert now() - began < 200, "there is no advice"
+            put(address, "alive", now())
+            sleep(3.5)
+        advised_at.append(now() - began)
+        put(address, "done", "")
+
+    def short(address):
+        put(address, "other", "")
+
+    result = result_of(short, heartbeat, patience=4, faults=[], runs=1, screen=screen)
+    assert not result.findings
+    assert 120 <= advised_at[0] < 124
+    advice = r"Still waiting for b to exit, after 120 s\. If an actor never exits, run it as a service .*\n"
+    assert re.fullmatch(advice, screen.getvalue())
 
 
 @pytest.mark.parametrize("seconds", [0, 0.4, 2])

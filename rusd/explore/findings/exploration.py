@@ -119,6 +119,7 @@ class Exploration:
             needs_rusd=needs_rusd,
             note=self._listener.show,
             live=self._live,
+            advise=self._listener.advise,
         )
 
     def finish(self, first: Outcome, play: Play, workers: Workers | None = None) -> Result:

@@ -18,6 +18,9 @@ class Listener(Protocol):
     def show(self, text: str) -> None:
         """Show a transient status message."""
 
+    def advise(self, text: str) -> None:
+        """Show advice that can't wait for the end of the current run."""
+
     def estimate(self, first: Outcome, runs: int, budget: float | None) -> None:
         """Called after the first run, with the expected number of runs and the time limit in seconds."""
 

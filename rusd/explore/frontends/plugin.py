@@ -6,7 +6,10 @@ is imported only when a test calls ``explore``.
 
 from __future__ import annotations
 
+import contextlib
+import os
 from collections.abc import Generator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -20,6 +23,9 @@ PROPERTY = "etcd explore"
 
 _runs = StashKey[Any]()
 """The :class:`~rusd.explore.frontends.pytest_runs.PytestRuns` of a test that has called ``explore``."""
+
+_stderr = StashKey[Any]()
+"""A copy of standard error that pytest doesn't capture.  It reaches the terminal from pytest-xdist too."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -39,7 +45,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Reject an invalid replay token before any test runs."""
+    """Copy standard error while it isn't captured, and reject an invalid replay token."""
+    with contextlib.suppress(OSError):  # standard error may be closed
+        stash_of(config)[_stderr] = stderr = os.fdopen(os.dup(2), "wb", buffering=0)
+        config.add_cleanup(stderr.close)
     if (token := config.getoption("--etcd-replay")) is not None:
         from rusd.explore.schedules.schedule import Plan
 
@@ -47,6 +56,12 @@ def pytest_configure(config: pytest.Config) -> None:
             Plan.from_token(token)
         except ValueError as error:
             raise pytest.UsageError(f"--etcd-replay: {error}") from None
+
+
+def _announce(item: pytest.Item, text: str) -> None:
+    if _stderr in (stash := stash_of(item.config)):
+        with contextlib.suppress(OSError):  # the reader is gone, but the search should continue
+            stash[_stderr].write(f"\n{item.nodeid}: {text}\n".encode(errors="replace"))
 
 
 # These are old-style hook wrappers, because this module must load with any version of pytest.
@@ -66,7 +81,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
             item.stash[_runs] = PytestRuns(item)
         return item.stash[_runs].trial
 
-    with running.offered(begin):
+    with running.offered(begin), running.announcing_with(partial(_announce, item)):
         outcome = yield
     if _runs in stash_of(item):
         try:

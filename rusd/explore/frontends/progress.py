@@ -6,7 +6,7 @@ import math
 import os
 import re
 import time
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from rusd.base.printable import printable
@@ -36,7 +36,8 @@ class Progress:
 
     If ``writes_lines`` is true, results are also printed as permanent lines, and when there is no terminal
     the status is printed every ``interval`` seconds as well.  If ``prints_traces`` is true, each finding is
-    printed with its trace.  ``jobs`` is the number of parallel runs, or 0 for automatic.
+    printed with its trace.  ``jobs`` is the number of parallel runs, or 0 for automatic.  If ``announce``
+    is given, it prints advice in place of ``stream``, which a test runner may be capturing.
     """
 
     def __init__(
@@ -47,6 +48,7 @@ class Progress:
         prints_traces: bool = False,
         jobs: int = 1,
         interval: float = 10.0,
+        announce: Callable[[str], None] | None = None,
     ) -> None:
         self.printed: list[Finding] = []
         """The findings whose traces have been printed."""
@@ -61,6 +63,8 @@ class Progress:
         self._writes_lines = writes_lines
         self._jobs = jobs
         self._interval = interval
+        self._announce = announce
+        self._has_advised = False
         self._process = os.getpid()
         self._began = self._written_at = time.monotonic()
         self._note = ""
@@ -86,6 +90,17 @@ class Progress:
             self._replace_note(f" exploring: {printable(text)}")
         elif time.monotonic() - self._written_at >= self._interval:
             self.say(f"exploring: {text} (after {time.monotonic() - self._began:.0f} s)")
+
+    def advise(self, text: str) -> None:
+        """Print the first advice as a permanent line, even without ``writes_lines``."""
+        if self._has_advised or os.getpid() != self._process:
+            return
+        self._has_advised = True
+        self.erase()
+        if self._announce is not None:
+            self._announce(text)
+        elif self._stream is not None:
+            self._write(f"{text}\n")
 
     def confirming(self, title: str, seconds: float) -> None:
         """Record that a failure is being confirmed, and tell the user if that will exceed the time limit."""

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from rusd.base.quoting import shell_line
+from rusd.explore import running
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.report import write_report
@@ -48,7 +49,7 @@ class PytestRuns:
         config = self._config = item.config
         self._item: Any = item
         reporter: Any = config.pluginmanager.get_plugin("terminalreporter")
-        self._progress = Progress(reporter and reporter._tw._file)
+        self._progress = Progress(reporter and reporter._tw._file, announce=running.find_announcer())
         token = config.getoption("--etcd-replay")
         self._exploration = Exploration(
             Memory(_cache_folder(config), item.nodeid),

@@ -16,6 +16,7 @@ import attrs
 import trio
 
 from rusd.base.quoting import shell_line
+from rusd.explore import running
 from rusd.explore.findings.exploration import PARALLEL_ADVICE, Exploration, Play
 from rusd.explore.findings.memory import FOLDER, Memory
 from rusd.explore.findings.report import write_report
@@ -87,7 +88,7 @@ def run_test(
     token = replay or os.environ.get("RUSD_REPLAY")
     name = f"{getattr(test, '__module__', '')}.{getattr(test, '__qualname__', '')}"
     script = shell_line([os.path.basename(sys.executable), *sys.orig_argv[1:]])
-    with Progress(sys.stderr) as progress:
+    with Progress(sys.stderr, announce=running.find_announcer()) as progress:
         exploration = Exploration(
             Memory(Path(FOLDER) if remember else None, f"{sys.argv[0]} {name}"),
             lambda token: f"RUSD_REPLAY={token} {script}",

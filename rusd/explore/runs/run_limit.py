@@ -17,8 +17,9 @@ class RunLimit:
     """Cancels :attr:`scope` after ``script.max_seconds`` without progress."""
 
     def __init__(self, script: Script) -> None:
-        self.scope = trio.move_on_at(trio.current_time() + script.max_seconds)
-        self._seconds = script.max_seconds
+        self.seconds = script.max_seconds
+        self.first_deadline = trio.current_time() + self.seconds
+        self.scope = trio.move_on_at(self.first_deadline)
         self._extensions_left = script.limits.steps  # because an actor can also poll with writes
         self._calls: set[Hashable] = set()
 
@@ -31,7 +32,7 @@ class RunLimit:
 
     def note_progress(self) -> None:
         """Extend the deadline.  A burst of calls within one second uses only one extension."""
-        deadline = trio.current_time() + self._seconds
+        deadline = trio.current_time() + self.seconds
         if self._extensions_left and deadline > self.scope.deadline + 1:
             self._extensions_left -= 1
             self.scope.deadline = deadline

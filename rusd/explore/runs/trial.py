@@ -29,6 +29,7 @@ from rusd.explore.programs.functions import ASYNC_LIBRARIES, Ending, Function, g
 from rusd.explore.programs.host import Host
 from rusd.explore.programs.leftovers import end_spinning_threads
 from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.hangs import names
 from rusd.explore.rules.harm import RULES_OF_DATA, Dependents, data_of
 from rusd.explore.runs.arrivals import Arrivals, Surroundings
 from rusd.explore.runs.client import Client
@@ -39,6 +40,7 @@ from rusd.explore.runs.limits import LearnedTimings
 from rusd.explore.runs.outcome import Cutoff
 from rusd.explore.runs.outcome import Mode as Mode  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.outcome import Outcome as Outcome  # noqa: PLC0414
+from rusd.explore.runs.run_limit import RunLimit
 from rusd.explore.runs.run_loop import RunLoop
 from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import Server, Steps
@@ -141,6 +143,7 @@ class Trial:
     If ``needs_rusd`` is true and the server turns out to be a real etcd, the run stops immediately.
     ``variables`` is added to each command's environment.  ``note`` is called with a progress message while
     the run is waiting for something.  ``live`` is called with the rows of a service's trace as they happen.
+    ``advise`` is called with advice if the actors of a first run take very long.
     """
 
     def __init__(
@@ -153,6 +156,7 @@ class Trial:
         needs_rusd: bool = False,
         note: Callable[[str], None] = lambda text: None,
         live: Callable[[str], None] | None = None,
+        advise: Callable[[str], None] = lambda text: None,
     ) -> None:
         self.variables: dict[str, str] = {}
         self.surroundings = Surroundings()
@@ -168,6 +172,7 @@ class Trial:
         self._host = host or Host()
         self._note = note
         self._live = live
+        self._advise = advise
         self._plan = plan
         self._mode = mode
         self._timings = timings
@@ -335,6 +340,10 @@ class Trial:
                     _stop_lease_clock(context, steps.ledger, nursery)
                 if self._live and history.services:
                     nursery.start_soon(self._show_live, history, self._live, name="show the trace")
+                if cast.actors and mode.reference is None:  # with a reference, they are known to exit
+                    nursery.start_soon(
+                        self._advise_if_long, run_loop.limit, steps.clients, name="advise on long actors"
+                    )
                 with run_loop.limit.scope as limit:
                     await run_loop.run()
                 nursery.cancel_scope.cancel()
@@ -352,6 +361,16 @@ class Trial:
             overrun = f"a run made no progress for {script.max_seconds:g} s; more patience raises that limit"
             outcome = attrs.evolve(outcome, cutoff=Cutoff.RUN_LIMIT, overrun=overrun)
         return outcome, _run_of(steps.clients, [fault.kind.name for fault in history.faults])
+
+    async def _advise_if_long(self, limit: RunLimit, clients: Sequence[Client]) -> None:
+        """Give advice if only its progress keeps a run alive.  Heartbeats can do that for hours."""
+        await trio.sleep_until(limit.first_deadline)
+        actors = [each.name for each in clients if each.incarnation.is_live and not each.is_service]
+        if actors and limit.scope.deadline > limit.first_deadline:
+            self._advise(
+                f"Still waiting for {names(actors)} to exit, after {limit.seconds:g} s. "
+                "If an actor never exits, run it as a service instead (--service, or services= in Python)."
+            )
 
     async def _show_live(self, history: History, say: Callable[[str], None]) -> None:
         mode, trace = self._mode, LiveTrace(history)
@@ -467,12 +486,11 @@ def _open_addresses(context: ServerContext, cast: Cast, options: Options) -> lis
 
     ``options.port`` goes to the first service, or to ``a`` if there are no services.
     """
-    names = cast.names
-    fixed = names[len(cast.actors)] if cast.services else names[0]
+    fixed = cast.names[len(cast.actors) if cast.services else 0]
     try:
         addresses = [
             context.address_for(name, port=options.port if name == fixed else 0, endpoints=options.endpoints)
-            for name in names
+            for name in cast.names
         ]
     except ValueError as error:
         raise ExploreError(str(error)) from None
