@@ -30,12 +30,13 @@ from rusd.testing.garbage import tune_collector
 from rusd.testing.member_flags import read_settings
 from rusd.testing.on_demand import MAX_SERVERS, serve_on_demand
 from rusd.testing.served_cluster import ServedCluster
-from rusd.testing.variables import MAX_MEMBERS
+from rusd.testing.variables import MAX_MEMBERS, add_ports_flag
 
 DESCRIPTION = """\
 Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
-ports. Once the cluster has a leader, the command prints one line of JSON with `client_urls`, \
-`control_url`, `control_token`, `timeline_url`, `members`, `pid`, and etcdctl's variables in `env`.
+ports unless you pass --port. Once the cluster has a leader, the command prints one line of JSON with \
+`client_urls`, `control_url`, `control_token`, `timeline_url`, `members`, `pid`, and etcdctl's variables in \
+`env`.
 
 Other flags of `rusd --help` are passed on to all members. For example, \
 --heartbeat-interval=20 --election-timeout=200 makes elections five times as fast. Flags for data \
@@ -112,7 +113,15 @@ def _make_checked(
     """Validate the command's arguments, and create the cluster.  ``members`` is the default size."""
     options.members = _checked_size(members if options.members is None else options.members)
     control, token, logs_token = options.control, options.control_token, not options.ready_file
-    return make_cluster(options, flags, control=control, token=token, logs_token=logs_token, streams=streams)
+    return make_cluster(
+        options,
+        flags,
+        control=control,
+        token=token,
+        logs_token=logs_token,
+        client_port=options.port,
+        streams=streams,
+    )
 
 
 def _checked_size(members: int) -> int:
@@ -174,20 +183,27 @@ def make_cluster(
     control: str = "127.0.0.1:0",
     token: str = "",
     logs_token: bool = True,
-    client_port: int = 0,
+    client_port: int | Sequence[int] = 0,
     is_quiet: bool = False,
     streams: Mapping[str, LogSink] | None = None,
 ) -> ServedCluster:
     """Create a cluster from ``--members``, ``--frozen-time``, ``--tls`` and ``--auth`` in ``options``.
 
     ``flags`` are passed to the members.  ``control`` and ``token`` are the control API's address and token.
-    If ``is_quiet`` is true, the API logs only errors.  See :class:`ServedCluster` for ``streams``.  Raises
-    :class:`ValueError` for invalid flags.
+    ``client_port`` is the first member's port, or a port for each member.  If ``is_quiet`` is true, the API
+    logs only errors.  See :class:`ServedCluster` for ``streams``.  Raises :class:`ValueError` for invalid
+    flags.
     """
+    ports = [client_port] if isinstance(client_port, int) else client_port
+    if len(ports) > 1 and len(ports) != options.members:
+        raise ValueError(
+            f"--port has {len(ports)} ports, but --members is {options.members}; give one port for each "
+            "member, or a single one for the first member"
+        )
     environment = real_environment(log_sink=streams["stderr"] if streams else None)
     etcd = chosen_etcd()
     settings, warnings = read_settings(flags, options.members, tls=options.tls, for_etcd=bool(etcd))
-    if client_port and "listen_client_urls" in settings:
+    if any(ports) and "listen_client_urls" in settings:
         raise ValueError("pass either --port or --listen-client-urls, not both")
     control, token = settings.pop("control", "") or control, settings.pop("control_token", token)
     is_frozen = options.frozen_time or settings.get("frozen_time", False)
@@ -201,9 +217,7 @@ def make_cluster(
 
         if name := find_unsupported(settings):
             refuse(f"--{name.replace('_', '-')}")
-    return ServedCluster(
-        port, options.members, settings, client_port, warnings, streams=streams, etcd_binary=etcd
-    )
+    return ServedCluster(port, options.members, settings, ports, warnings, streams=streams, etcd_binary=etcd)
 
 
 async def _serve(cluster: ServedCluster, options: argparse.Namespace) -> int:
@@ -238,6 +252,7 @@ def make_parser(kind: type[Parser] = Parser) -> Parser:
         type=int,
         help=f"the number of members, from 1 to {MAX_MEMBERS} (default: 3, or 1 with --on-demand)",
     )
+    add_ports_flag(parser)
     add(
         "--on-demand",
         action="store_true",

@@ -31,9 +31,9 @@ _FOR_LOG_FILES = ("log_outputs", "enable_log_rotation", "log_rotation_config_jso
 class ServedCluster(Cluster):
     """A cluster that also serves the control API, through ``port``, in its event loop.
 
-    If ``client_port`` is given, the first member listens on it.  ``warnings`` describe problems with
-    ``settings``.  ``streams`` holds the log sinks that replace "stderr" and "stdout" in ``--log-outputs``.
-    With ``etcd_binary``, the members are processes of that program.
+    The first members listen on ``client_ports``, where 0 means a free port.  ``warnings`` describe problems
+    with ``settings``.  ``streams`` holds the log sinks that replace "stderr" and "stdout" in
+    ``--log-outputs``.  With ``etcd_binary``, the members are processes of that program.
     """
 
     saves_page = False
@@ -43,7 +43,7 @@ class ServedCluster(Cluster):
         port: ControlPort,
         size: int,
         settings: Mapping[str, Any],
-        client_port: int = 0,
+        client_ports: Sequence[int] = (),
         warnings: Sequence[str] = (),
         *,
         streams: Mapping[str, LogSink] | None = None,
@@ -58,17 +58,13 @@ class ServedCluster(Cluster):
         self._log_format = ""
         self._log_files = contextlib.ExitStack()
         self._port = port
-        self._client_port = client_port
-        urls = settings.get("listen_client_urls")
-        if client_port:
-            urls = parse_urls(f"{'https' if self.ca_file else 'http'}://127.0.0.1:{client_port}")
-        if urls:
-            urls = [_with_port(url) for url in urls]
-            advertised = settings.get("advertise_client_urls") or [reachable(url) for url in urls]
-            # With SO_REUSEPORT, it would share the port and the clients with another rusd.
-            self[0].configure(
-                listen_client_urls=urls, advertise_client_urls=advertised, socket_reuse_port=False
-            )
+        self._client_ports = client_ports
+        scheme, advertised = "https" if self.ca_file else "http", settings.get("advertise_client_urls")
+        if urls := settings.get("listen_client_urls"):
+            _listen_at(self[0], [_with_port(url) for url in urls], advertised)
+        for index, number in enumerate(client_ports):
+            if number:
+                _listen_at(self[index], parse_urls(f"{scheme}://127.0.0.1:{number}"), advertised)
 
     @property
     def urls(self) -> list[str]:
@@ -127,8 +123,8 @@ class ServedCluster(Cluster):
             return "its event loop stopped"
 
     async def _open(self) -> None:
-        if self._client_port:
-            await _check_port(self._client_port)
+        for port in filter(None, self._client_ports):
+            await _check_port(port)
         if any(name in self._log_settings for name in FOR_LOG):
             self._open_log()
         await super()._open()
@@ -184,6 +180,14 @@ class ServedCluster(Cluster):
             "password": self.password,
         }
         return {name: value for name, value in content.items() if value is not None}
+
+
+def _listen_at(member: Member, urls: Sequence[Url], advertised: Sequence[Url] | None) -> None:
+    member.configure(
+        listen_client_urls=urls,
+        advertise_client_urls=advertised or [reachable(url) for url in urls],
+        socket_reuse_port=False,  # or it would share the port and the clients with another rusd
+    )
 
 
 def _with_port(url: Url) -> Url:

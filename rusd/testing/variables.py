@@ -34,10 +34,7 @@ _PART = re.compile(r"\{(\w+)\}")
 
 
 def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = PARTS) -> None:
-    """Add the ``--port`` and ``--env`` options.  ``parts`` are the placeholders that ``--env`` accepts.
-
-    The parser's epilog must include :data:`PARTS_HELP`.
-    """
+    """Add a ``--port`` option for the first member, and the option of :func:`add_env_flag`."""
     group.add_argument(
         "--port",
         metavar="N",
@@ -46,6 +43,26 @@ def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = 
         help="serve the first member on this port of 127.0.0.1, for tests with a fixed address; the other "
         "members get free ports (default: a free port)",
     )
+    add_env_flag(group, parts)
+
+
+def add_ports_flag(group: argparse._ActionsContainer) -> None:
+    """Add a ``--port`` option that also takes a port for each member.  Its value is a tuple."""
+    group.add_argument(
+        "--port",
+        metavar="N[,N...]",
+        type=_ports,
+        default=(),
+        help="serve on these ports of 127.0.0.1, for tests with fixed addresses; give one port for each "
+        "member, or a single one for the first member; 0 means a free port (default: free ports)",
+    )
+
+
+def add_env_flag(group: argparse._ActionsContainer, parts: Sequence[str] = PARTS) -> None:
+    """Add the ``--env`` option.  ``parts`` are the placeholders that it accepts.
+
+    The parser's epilog must include :data:`PARTS_HELP`.
+    """
     group.add_argument(
         "--env",
         metavar="NAME[=TEXT]",
@@ -99,6 +116,14 @@ def _port(text: str) -> int:
     if not (text.isascii() and text.isdigit() and int(text) <= 65535):
         raise argparse.ArgumentTypeError(f"expected a port number up to 65535, such as 2379, not {text!r}")
     return int(text)
+
+
+def _ports(text: str) -> tuple[int, ...]:
+    ports = tuple(map(_port, text.split(",")))
+    for port in filter(None, ports):
+        if ports.count(port) > 1:
+            raise argparse.ArgumentTypeError(f"port {port} is repeated; each member needs its own port")
+    return () if ports == (0,) else ports
 
 
 def _own_variable(parts: Sequence[str], word: str) -> tuple[str, str]:

@@ -13,7 +13,9 @@ import grpc
 import pytest
 
 from rusd.testing.cluster_command import main
+from rusd.testing.ports import free_ports
 from tests.control.test_api import Api
+from tests.support.tools import etcd_binary
 from tests.support.waiting import eventually
 from tests.test_cli import DEADLINE, Running
 from tests.testing.clients import Client
@@ -123,6 +125,9 @@ def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
         ("5", "use --members 5"),
         ("--data-dir=here", "the members keep no data"),
         ("--sise=5", "Did you mean --members?"),
+        ("--port=2379,2380", "--port has 2 ports, but --members is 3"),
+        ("--port=1,2,3,4", "--port has 4 ports, but --members is 3"),
+        ("--port=1,2,2", "port 2 is repeated"),
         ("--control=here", "must be HOST:PORT"),
     ],
 )
@@ -163,6 +168,26 @@ def test_members_are_added_and_removed(tmp_path: Path) -> None:
         outage = api("/members/1/outage", {"kind": "down"})[1]["result"]
         assert api("/members/1/end-outage", {"outage": outage}) == (200, {})
         assert api("/members/1/put", {"key": "k", "value": "v"})[0] == 200
+    finally:
+        cluster.kill()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("server", ["rusd", "etcd"])
+def test_each_member_keeps_its_port_across_restarts(tmp_path: Path, server: str) -> None:
+    ports = free_ports(3)
+    flags = ("--port", ",".join(map(str, ports)), "--heartbeat-interval=50", "--election-timeout=500")
+    binary = str(etcd_binary()) if server == "etcd" else ""
+    cluster = Running(tmp_path, "cluster", *flags, RUSD_ETCD_BINARY=binary)
+    try:
+        api = Api(cluster.ready["control_url"], cluster.ready["control_token"])
+        api("/put", {"key": "k", "value": "v"})
+        for restart in {"member": 2}, {}:
+            assert api("/restart", restart) == (200, {})
+            assert api("/ready-file")[1]["client_urls"] == [f"http://127.0.0.1:{port}" for port in ports]
+            for port in ports:
+                with Client(f"127.0.0.1:{port}") as client:
+                    assert client.get(b"k") == b"v"
     finally:
         cluster.kill()
 

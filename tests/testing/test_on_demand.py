@@ -23,6 +23,7 @@ from etcdpb import rpc_pb2
 from rusd.testing.cluster_command import main
 from rusd.testing.member_flags import read_settings
 from rusd.testing.on_demand import MAX_SERVERS
+from rusd.testing.ports import free_ports
 from tests.control.targets import COMPACTED, Renewals, Watches
 from tests.control.test_api import Api
 from tests.support.waiting import eventually
@@ -93,6 +94,17 @@ def test_servers_share_nothing_and_a_stop_frees_ports_and_files(rusd):
     for url in (*one["client_urls"], *other["client_urls"], one["control_url"], *named[0], *named[1]):
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2])))
+
+
+def test_fixed_ports_serve_one_cluster_at_a_time(rusd):
+    ports = free_ports(2)
+    flag = f"--port={ports[0]},{ports[1]}"
+    for _ in range(2):
+        with rusd.server(flag, members=2) as ready:
+            assert ready["client_urls"] == [f"http://127.0.0.1:{port}" for port in ports]
+            status, text = api_of(rusd.ready)("/start", {"flags": [f"--port={ports[1]}"]})
+            assert status == 400
+            assert f"port {ports[1]} is in use" in text
 
 
 @pytest.mark.parametrize("path", ["/start", "/stop"])

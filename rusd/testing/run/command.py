@@ -33,7 +33,15 @@ from rusd.testing.run.programs import (
 )
 from rusd.testing.run.signals import Signals, describe_status, exit_as
 from rusd.testing.saved_pages import FOLDER_VARIABLE
-from rusd.testing.variables import MAX_MEMBERS, PARTS, PARTS_HELP, add_address_flags, fill, with_addresses
+from rusd.testing.variables import (
+    MAX_MEMBERS,
+    PARTS,
+    PARTS_HELP,
+    add_env_flag,
+    add_ports_flag,
+    fill,
+    with_addresses,
+)
 
 DESCRIPTION = """\
 Start an in-memory server, run a command, clean up, and exit with the command's status. The command finds \
@@ -46,6 +54,7 @@ EPILOG = f"""\
 Examples:
   rusd run -- go test ./...
   rusd run --port 2379 -- make test               for tests with a fixed address
+  rusd run --members 3 --port 2379,22379,32379 -- make test
   rusd run --env ETCD_ADDR -- npm test            for tests that read their own variable
   rusd run --members 3 --tls --auth -- npm test
   rusd run --open -- ./my-service                 to see its calls in a browser
@@ -303,7 +312,8 @@ def make_parser() -> Parser:
         default=1,
         help=f"the number of members, at most {MAX_MEMBERS}; with 0, no server is started (default: 1)",
     )
-    add_address_flags(parser, (*PARTS, "etcd"))
+    add_ports_flag(parser)
+    add_env_flag(parser, (*PARTS, "etcd"))
     add(
         "--no-etcdctl-env",
         action="store_true",

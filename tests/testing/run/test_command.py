@@ -265,12 +265,28 @@ def test_a_command_that_does_not_start_gets_one_message(run, tmp_path, words, st
     assert re.fullmatch(f"rusd run: {message}\n", result[2])
 
 
-def test_a_port_in_use_is_not_shared(run) -> None:
+@pytest.mark.parametrize("ports", ["{}", "0,0,{}"])
+def test_a_port_in_use_is_not_shared(run, ports) -> None:
     with socket.create_server(("127.0.0.1", 0), reuse_port=True) as other:
         port = other.getsockname()[1]
-        status, output, errors = run("--members=3", f"--port={port}", "--", "echo", "started")
+        status, output, errors = run("--members=3", f"--port={ports.format(port)}", "--", "echo", "started")
     assert (status, output) == (125, "")
     assert re.fullmatch(f"rusd run: .* port {port} is in use; .*\n", errors)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_first_member_or_each_member_gets_its_port(run, count) -> None:
+    ports = [str(free_port()) for _ in range(count)]
+    status, output, _ = run("--members=3", "--port", ",".join(ports), "printenv", "RUSD_ENDPOINT")
+    endpoints = output.strip().split(",")
+    assert (status, len(endpoints)) == (0, 3)
+    assert endpoints[:count] == [f"127.0.0.1:{port}" for port in ports]
+
+
+@pytest.mark.full
+def test_port_0_needs_no_server(run) -> None:
+    assert run(NO_SERVER, "--port=0", "true") == (0, "", "")
 
 
 def test_a_server_death_is_reported_even_if_the_command_failed_first(start) -> None:
@@ -307,6 +323,9 @@ def test_a_server_death_terminates_the_command(start) -> None:
         ("--max-txn-ops=5 true", "use --flag=--max-txn-ops=5"),
         ("--flag max-txn-ops true", "needs a complete flag"),
         ("--port 70000 true", "expected a port number up to 65535"),
+        ("--port 2379, true", "expected a port number up to 65535"),
+        ("--members 3 --port 2379,2380,2379 true", "port 2379 is repeated"),
+        ("--members 0 --port 2379,2380 true", "--port needs a server"),
         ("--env 127.0.0.1:2379 true", "expected a variable name"),
     ],
 )
