@@ -84,7 +84,7 @@ def copier(address, *, is_fixed):
 
 
 def works_after(lines, program):
-    """Run the printed ``lines`` as a test, and return whether the program still does its work."""
+    """Run the printed ``lines`` as a test, and return whether the program works.  There must be no hint."""
     host = SimulatedHost()
     with host.server({}, None) as etcd:
         etcd.put("in", "0")
@@ -98,6 +98,7 @@ def works_after(lines, program):
         etcd.put("in", "1")
         host.sleep(1)
         actor.stop()
+        assert etcd.take_hints() == {}
         return etcd.get("out") is not None
 
 
@@ -117,6 +118,7 @@ def finding_of(program, **options):
         (partial(member, attempts=20), {"replay": "a.idle.1=outage.prolonged"}, "time.sleep(15)"),
         (rejoining_member, {"replay": "a.idle.1=expire,a.after1.leasegrant.1=lost"}, 'count=2, key="out"'),
         (copier, {"faults": "break-watch"}, 'etcd.break_watches("server stopped")'),
+        (copier, {"replay": "a.idle.1=compact"}, 'etcd.ignore_hint("missed-nothing")'),
         (copier, {"replay": "a.idle.1=compact.missed"}, "etcd.hold_events()"),
         (copier, {"replay": "a.idle.1=outage.refused"}, 'etcd.outage("refused")'),
     ],

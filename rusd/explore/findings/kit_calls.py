@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from rusd.api.services import errors
-from rusd.control import leaderless, outages
+from rusd.control import hints, leaderless, outages
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.errors import known_errors, short_text
 from rusd.control.holds import WAIT_SECONDS
@@ -164,8 +164,12 @@ class _Test:
             case faults.CompactMissedChange():
                 hold = _do("hold_events", client=client)
                 statements = [hold, *_changes(after), *unrelated, compacted, _do("release")]
+            case faults.Compact() if fault.call:
+                statements = [*unrelated, _do("compact")]
             case faults.Compact():
-                statements = [*unrelated, _do("compact") if fault.call else compacted]
+                # The watch of an idle service is up to date, and the finding shows that this is enough.
+                intended = [_do("ignore_hint", name=hints.MISSED_NOTHING)] * fault.hits_idle_service
+                statements = [*unrelated, *intended, compacted]
             case faults.Bystander():
                 statements = unrelated
             case faults.Rewrite() | faults.Delete():
