@@ -161,6 +161,8 @@ def test_a_replay_shows_its_steps_during_the_run_and_says_what_recovered():
 
 
 def test_the_limit_ends_a_run_that_waits_for_a_call_that_an_outage_has_discarded():
+    lifetimes = []
+
     def starter(address):
         with contextlib.suppress(Exception):
             put(address, "k", "0")
@@ -168,15 +170,21 @@ def test_the_limit_ends_a_run_that_waits_for_a_call_that_an_outage_has_discarded
 
     def writer(address):
         began = now()
+        lifetimes.append(0)
         while True:
             with contextlib.suppress(Exception):
                 put(address, "k", "1")
-            assert now() - began < 600, "the run does not end"
+            lifetimes[-1] = now() - began
+            assert lifetimes[-1] < 200, "the run does not end"
             sleep(1)
+
+    def test(etcd):
+        etcd.explore(services=[starter, writer], patience=4)
 
     name = label_of("KV/Put", b"k")
     with pytest.raises(ExploreError, match="does not match the program's calls"):
-        result_of(services=[starter, writer], replay=f"a.{name}.1=outage.refused,b.{name}.1=lost")
+        explore(test, replay=f"a.{name}.1=outage.refused,b.{name}.1=lost", has_only_services=True)
+    assert max(lifetimes) == pytest.approx(160, abs=2)  # the limit, with its allowance for two faults
 
 
 @pytest.mark.parametrize(("patience", "limit"), [(1, 120), (8, 200)])

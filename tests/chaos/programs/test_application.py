@@ -27,7 +27,8 @@ async def test_stdout_and_stderr_lines_are_forwarded() -> None:
 
 
 async def test_a_command_is_stopped_when_the_time_runs_out() -> None:
-    assert await play_application("sleep 600", {}, 0, lambda *_: None) == TERMINATED
+    # Without exec, the shell may be forking when the signal arrives.  Its child is then killed 5 s later.
+    assert await play_application("exec sleep 600", {}, 0, lambda *_: None) == TERMINATED
 
 
 async def test_a_program_gets_time_to_exit_although_its_shell_exits_at_once(tmp_path: Path) -> None:
