@@ -94,6 +94,25 @@ def test_the_race_example_fails_if_its_bug_is_introduced(project: Path) -> None:
     assert "assert b'1' == b'2'" in result.output
 
 
+@pytest.mark.parametrize("value", ["done", "wrong"])
+def test_the_unittest_example_shows_the_timeline_of_a_failure(project: Path, value: str) -> None:
+    save_examples(PAGE.replace('client.put("jobs/1", "done")', f'client.put("jobs/1", "{value}")'), project)
+    assert "`python -m unittest --buffer`" in PAGE
+    done = subprocess.run(
+        [python_with(RUSD_AND_ETCD3GW), "-m", "unittest", "--buffer"],
+        cwd=project,
+        env=os.environ | {"PYTHONPATH": str(ROOT), "RUSD_ETCD_BINARY": "/no/such/etcd"},
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert "Ran 1 test" in done.stderr
+    assert done.returncode == (value == "wrong"), done.stderr
+    assert ("Put jobs/1" in done.stdout + done.stderr) == (value == "wrong")
+    assert ("runs rusd although RUSD_ETCD_BINARY is set" in done.stderr) == (value == "wrong")
+
+
 def paste(begin: str, server: Running) -> str:
     """Run the commands that begin with ``begin``, and return their output."""
     (script,) = indented(begin, OTHER_LANGUAGES)
