@@ -32,7 +32,7 @@ async def test_a_command_is_stopped_when_the_time_runs_out() -> None:
 
 
 async def test_a_program_gets_time_to_exit_although_its_shell_exits_at_once(tmp_path: Path) -> None:
-    program = f"trap 'sleep 0.2; echo >{tmp_path}/ended; exit' TERM; echo up; sleep 600 & wait"
+    program = f"trap 'sleep 0.2; echo >{tmp_path}/ended; exit' TERM; (echo up; exec sleep 600) & wait"
     with trio.fail_after(60), trio.CancelScope() as scope:
         await play_application(f"sh -c {shlex.quote(program)}; true", {}, 600, lambda *_: scope.cancel())
     assert (tmp_path / "ended").exists()
