@@ -144,7 +144,7 @@ def _changed(node: ast.AST, **fields: object) -> ast.AST:
     return changed
 
 
-def _span(source: str, node: ast.expr | ast.stmt) -> tuple[int, int]:
+def span(source: str, node: ast.expr | ast.stmt) -> tuple[int, int]:
     """Return where a node begins and ends, in bytes."""
     assert node.end_lineno is not None
     assert node.end_col_offset is not None
@@ -161,7 +161,7 @@ def mutants(name: str, source: str) -> Iterator[Mutant]:
             text = ast.unparse(new)
             change = f"{name}:{old.lineno}:{old.col_offset}: {ast.unparse(old)} -> {text}"
             yield Mutant(
-                change, source, *_span(source, old), f"({text})" if isinstance(new, ast.expr) else text
+                change, source, *span(source, old), f"({text})" if isinstance(new, ast.expr) else text
             )
 
 
@@ -194,7 +194,7 @@ class _Prober(ast.NodeTransformer):
             return node  # a probe compares values, but here it matters which object is changed
         if not self._in_function or not isinstance(node, ast.expr | ast.stmt):
             return self.generic_visit(node)
-        start, end = _span(self._group[0].raft, node)
+        start, end = span(self._group[0].raft, node)
         inside = {n: each for n, each in enumerate(self._group) if start <= each.start and each.end <= end}
         if isinstance(node, ast.stmt):
             dropped = [n for n, each in inside.items() if (each.start, each.text) == (start, "pass")]
