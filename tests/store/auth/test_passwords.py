@@ -82,3 +82,13 @@ async def test_an_impossible_cost_is_replaced_with_a_warning(cost: int) -> None:
         "use default bcrypt cost instead of the invalid given cost",
         cost,
     )
+    assert (line["min-cost"], line["max-cost"], line["default-cost"]) == (4, 31, 10)
+
+
+@pytest.mark.parametrize("cost", [4, 31])
+def test_the_lowest_and_the_highest_cost_are_accepted(cost: int) -> None:
+    sink = ListSink()
+
+    make_passwords(cost, sink)
+
+    assert sink.lines == []

@@ -262,6 +262,8 @@ async def test_a_signature_without_its_leading_zero_is_refused() -> None:
 
     assert await server.verify(token) == Identity("alice", 7)
     assert not await server.verify(f"{signed}.{base64.urlsafe_b64encode(signature[1:]).decode().rstrip('=')}")
+    longer = base64.urlsafe_b64encode(b"\0" + signature).decode().rstrip("=")
+    assert not await server.verify(f"{signed}.{longer}")
 
 
 # -- files of keys --------------------------------------------------------------------------
@@ -308,6 +310,8 @@ def test_a_certificate_may_have_the_serial_number_0() -> None:
     [
         ("what", 'auth: invalid auth options: unknown kind of token "what": use simple or jwt'),
         ("simple,x", 'auth: invalid auth options: "x" must have the form name=value'),
+        ("simple,x=y=z", 'auth: invalid auth options: "x=y=z" must have the form name=value'),
+        ("a", 'auth: invalid auth options: unknown kind of token "a"'),
         ("jwt,ttl=1s,ttl=2s", "auth: invalid auth options: ttl is given twice"),
         ("jwt", 'auth: invalid auth options: unknown sign-method "": use one of RS256, '),
         ("jwt,sign-method=none,priv-key=rsa", 'auth: invalid auth options: unknown sign-method "none"'),
@@ -325,6 +329,8 @@ def test_a_certificate_may_have_the_serial_number_0() -> None:
         ("jwt,sign-method=RS256,priv-key=p256", "key is not a valid RSA private key"),
         ("jwt,sign-method=ES256,pub-key=ed25519.pub", "key is not a valid ECDSA public key"),
         ("jwt,sign-method=EdDSA,priv-key=rsa", "key is not a valid Ed25519 private key"),
+        ("jwt,sign-method=ES384,priv-key=p256", "key has the curve secp256r1, but ES384 needs secp384r1"),
+        ("jwt,sign-method=ES512,pub-key=p256.pub", "key has the curve secp256r1, but ES512 needs secp521r1"),
         ("jwt,sign-method=ES256,priv-key=p384", "key has the curve secp384r1, but ES256 needs secp256r1"),
     ],
 )
@@ -345,3 +351,91 @@ def test_unusable_options_are_refused_with_the_reason(option: str, message: str)
 )
 def test_questionable_options_are_accepted_with_a_warning(option: str, warning: str) -> None:
     assert Server(option).warnings == [warning]
+
+
+def test_matching_keys_and_all_known_options_are_accepted_without_a_warning() -> None:
+    assert Server("jwt,sign-method=ES256,priv-key=p256,pub-key=p256.pub,ttl=1m").warnings == []
+
+
+def test_an_unknown_option_is_named_in_the_warning() -> None:
+    (line,) = Server("jwt,sign-method=HS256,priv-key=secret,x=y").sink.lines
+
+    assert json.loads(line)["keys"] == ["x"]
+
+
+def test_an_rsa_key_needs_1024_bits() -> None:
+    def load(bits: int) -> None:
+        key = rsa.RSAPublicNumbers(65537, 2 ** (bits - 1) + 1).public_key()
+        load_keys(
+            "RS256", b"", key.public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.PKCS1)
+        )
+
+    load(1024)
+    with pytest.raises(ValueError, match="key has 1023 bits"):
+        load(1023)
+
+
+def test_a_private_key_with_a_password_is_refused() -> None:
+    encryption = serialization.BestAvailableEncryption(b"password")
+    text = P256.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+
+    with pytest.raises(ValueError, match=r"without a password; an RSA key must have two primes$"):
+        load_keys("ES256", text, b"")
+
+
+# -- times and revisions --------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("option", "ttl"), [("", 300), (",ttl=", 300), (",ttl=10m", 600)])
+async def test_a_token_expires_exactly_after_its_ttl(option: str, ttl: int) -> None:
+    server = Server(f"jwt,sign-method=HS256,priv-key=secret{option}")
+    server.clock.advance(-server.clock.time() % 1)
+    token = await server.tokens.issue(LOGIN)
+    claims = base64.urlsafe_b64decode(token.split(".")[1] + "==")
+    assert claims == b'{"username":"alice","revision":7,"exp":%d}' % (server.clock.time() + ttl)
+
+    server.clock.advance(ttl - 0.25)
+    assert await server.verify(token) and server.identify(token)
+    server.clock.advance(0.25)
+    assert server.identify(token) is None
+    assert server.tokens.keep(token.encode()) is None
+
+
+async def test_a_token_is_valid_from_its_start_time_on() -> None:
+    server = Server("jwt,sign-method=ES256,pub-key=p256.pub")
+    token = sign({"username": "alice", "revision": 7, "nbf": server.clock.time() + 1}, P256, "ES256")
+
+    assert await server.verify(token) is None
+    server.clock.advance(1)
+    assert await server.verify(token) == Identity("alice", 7)
+
+
+@pytest.mark.parametrize("claim", ['"nbf":"1"', '"exp":"9e9"', '"exp":null', '"revision":1e999'])
+async def test_a_time_or_a_revision_must_be_a_number(claim: str) -> None:
+    server = Server("jwt,sign-method=ES256,pub-key=p256.pub")
+    token = jwt.PyJWS().encode(b'{"username":"alice","revision":7,%b}' % claim.encode(), P256, "ES256")
+
+    assert await server.verify(token) is None
+    assert json.loads(server.sink.lines[0])["error"] not in ("", "None", None)
+
+
+@pytest.mark.parametrize(
+    ("claims", "is_newer"),
+    [
+        (b'{"revision":8}', True),
+        (b'{"revision":7}', True),
+        (b'{"revision":6}', False),
+        (b'{"revision":"8"}', False),
+        (b"{}", False),
+        (b"{", False),
+        (b"[" * 5000, False),
+        (b" " * 7000, True),  # too long to be read on the event loop
+    ],
+    ids=itertools.count(),
+)
+def test_a_token_is_newer_unless_it_has_an_earlier_revision(claims: bytes, is_newer: bool) -> None:
+    tokens = Server("jwt,sign-method=HS256,priv-key=secret").tokens
+
+    assert tokens.claims_to_be_newer(b"a.%b.c" % base64.urlsafe_b64encode(claims), 0, 7) is is_newer
+    assert not tokens.claims_to_be_newer(b"no dots", 0, 7)
+    assert tokens.new_prefix() == ""
