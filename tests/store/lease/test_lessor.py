@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import math
 import tracemalloc
+from typing import Any
 
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from rusd.base.sizes import SIZES
+from rusd.base.sizes import SIZES, Sizes
 from rusd.store.lease import LeaseExpiredError, LeaseNotFoundError, LeaseStore, Lessor, NotPrimaryError
 from rusd.store.lease.lessor import EXPIRED_LIMIT, RETRY_INTERVAL_S
+from tests.store.pauses import longest_step, run_in_steps
 
 
 class Member:
     """A lease store with its lessor, driven as the apply loop drives them."""
 
-    def __init__(self, *, checkpoints: bool = False) -> None:
-        self.leases = LeaseStore()
-        self.lessor = Lessor(self.leases, checkpoints=checkpoints)
+    def __init__(self, *, sizes: Sizes = SIZES, **options: Any) -> None:
+        self.leases = LeaseStore(sizes)
+        self.lessor = Lessor(self.leases, **options)
 
     def grant(self, lease_id: int, ttl: int, now: float) -> None:
         self.leases.grant(lease_id, ttl)
@@ -93,7 +95,7 @@ def test_renewing_an_unknown_lease_gives_zero(leader: Member) -> None:
 
 def test_an_expired_lease_is_not_renewed_and_the_caller_waits_for_its_revocation(leader: Member) -> None:
     leader.grant(1, 10, 0.0)
-    with pytest.raises(LeaseExpiredError):
+    with pytest.raises(LeaseExpiredError, match=r"^lease 1: expired"):
         leader.lessor.renew(1, 10.0)
     told: list[bool] = []
     leader.lessor.when_revoked(1, told.append)
@@ -124,7 +126,7 @@ def test_the_remaining_time_is_in_whole_seconds_and_may_be_zero_or_less(leader: 
     assert leader.lessor.remaining(1, 9.5) == 0
     assert leader.lessor.remaining(1, 10.5) == 0
     assert leader.lessor.remaining(1, 12.5) == -2
-    with pytest.raises(LeaseNotFoundError):
+    with pytest.raises(LeaseNotFoundError, match=r"^lease 2: not found$"):
         leader.lessor.remaining(2, 0.0)
 
 
@@ -140,9 +142,10 @@ def test_a_follower_keeps_leases_forever() -> None:
     member.grant(1, 10, 0.0)
     assert member.lessor.next_deadline() is None
     assert member.lessor.expired(1e9) == []
-    assert member.lessor.by_expiry() == [1]
+    assert member.lessor.by_expiry() == run_in_steps(member.lessor.by_expiry_steps) == [1]
+    assert member.lessor.overdue(1e9) == []
     for ask in (member.lessor.renew, member.lessor.remaining):
-        with pytest.raises(NotPrimaryError, match="not a primary lessor"):
+        with pytest.raises(NotPrimaryError, match=r"^lease 1: not a primary lessor$"):
             ask(1, 0.0)
 
 
@@ -164,6 +167,9 @@ def test_a_new_leader_gives_a_checkpointed_lease_what_is_left_of_it() -> None:
     assert member.lessor.remaining(1, 0.0) == 701
     assert member.lessor.has_checkpoint(1)
     assert not member.lessor.has_checkpoint(2)
+    for remaining in (1, 0):
+        member.checkpoint(1, remaining, 0.0)
+        assert member.lessor.has_checkpoint(1) is bool(remaining)
 
 
 def test_promoting_a_leader_again_shortens_no_lease(leader: Member) -> None:
@@ -178,6 +184,7 @@ def test_promoting_a_leader_again_shortens_no_lease(leader: Member) -> None:
 
 def test_a_demoted_leader_lets_nothing_expire(leader: Member) -> None:
     leader.grant(1, 10, 0.0)
+    assert leader.lessor.primary
     leader.lessor.demote()
     leader.lessor.check()
     assert not leader.lessor.primary
@@ -202,7 +209,7 @@ def test_leases_are_listed_by_the_time_they_have_left(leader: Member) -> None:
         leader.grant(lease_id, ttl, 0.0)
     leader.lessor.renew(2, 9.0)
     leader.lessor.renew(3, 15.0)
-    assert leader.lessor.by_expiry() == [2, 1, 3]
+    assert leader.lessor.by_expiry() == run_in_steps(leader.lessor.by_expiry_steps) == [2, 1, 3]
 
 
 def test_a_new_leader_does_not_spread_up_to_a_thousand_leases() -> None:
@@ -401,10 +408,12 @@ def test_reserved_leases_are_left_out_until_they_are_released(leader: Member) ->
         leader.grant(lease_id, ttl, 0.0)
     reserved = leader.lessor.reserve_overdue(30.0)
     assert reserved == [2, 1]
+    assert [leader.lessor.is_reserved(lease_id) for lease_id in (1, 2, 3, 4)] == [True, True, False, False]
     assert leader.lessor.expired(30.0 + 2 * RETRY_INTERVAL_S) == []
     leader.revoke(2)
     leader.lessor.release(reserved)
     leader.lessor.check()
+    assert not leader.lessor.is_reserved(1)
     assert leader.lessor.expired(40.0) == [1]
 
 
@@ -460,10 +469,12 @@ def test_leases_are_served_while_their_timers_are_being_started():
     lessor, settled = member.lessor, []
     lessor.promote(0.0, 1.0, in_steps=True)
     assert lessor.remaining(3, 2.0) == 4
-    assert lessor.remaining(3, 100.0) > 0  # it can't have expired without a timer
+    assert lessor.remaining(3, 100.0) == 1  # it can't have expired without a timer
     assert lessor.renew(3, 100.0) == 5
     assert lessor.renew(99_999, 100.0) == 0
-    assert len(lessor.by_expiry()) == 5000
+    assert len(lessor.by_expiry()) == len(run_in_steps(lessor.by_expiry_steps)) == 5000
+    with pytest.raises(LeaseNotFoundError):
+        lessor.remaining(99_999, 100.0)
     lessor.when_revoked(4, settled.append)
     assert not settled
     member.revoke(4)
@@ -496,3 +507,160 @@ def test_a_lease_expires_behind_thousands_that_were_renewed():
         calls += 1
     assert found == [last]
     assert calls > 2  # no call looks at all of them
+
+
+SMALL = Sizes(page=2, turn_records=1, sort_run=4, sample_every=2, spread_from_leases=6, spread_per_second=2)
+
+
+def follower(*ttls: int, sizes: Sizes = SMALL, **options: Any) -> Member:
+    """Return a member whose leases have these TTLs, and the ids 1, 2 and so on."""
+    member = Member(sizes=sizes, **options)
+    for lease_id, ttl in enumerate(ttls, start=1):
+        member.leases.grant(lease_id, ttl)
+    return member
+
+
+def expiries(member: Member) -> list[float]:
+    """Let all leases expire, and return when they did."""
+    times = []
+    while (now := member.lessor.next_deadline()) is not None:
+        for lease_id in member.lessor.expired(now):
+            times.append(now)
+            member.revoke(lease_id)
+    return times
+
+
+@pytest.mark.parametrize(
+    ("ttls", "expected"),
+    [
+        ([10] * 5, [10] * 5),
+        ([10] * 6, [10, 10, 11.5, 12, 12.5, 13]),
+        ([10] * 7, [10, 10, 11.5, 12, 12.5, 13, 13.5]),
+        ([20, 20, 20, 10, 10, 11], [10, 10, 11.5, 20, 20, 21.5]),
+        ([10, 12, 12, 12, 30, 40], [10, 12, 12, 13.5, 30, 40]),
+        ([10, 10, 10, 10, 12, 13], [10, 10, 11.5, 12, 12.5, 13]),
+    ],
+)
+def test_a_new_leader_delays_only_the_leases_that_exceed_the_rate(
+    ttls: list[int], expected: list[float]
+) -> None:
+    member = follower(*ttls)
+    member.lessor.promote(-1.0, 1.0)
+    assert expiries(member) == expected
+
+
+@pytest.mark.parametrize("count", [4, 8])
+def test_leases_may_be_revoked_renewed_or_granted_again_at_any_step_of_a_promotion(count: int) -> None:
+    for steps in range(3 * count):
+        member = follower(*range(10, 10 * count + 1, 10))
+        lessor = member.lessor
+        lessor.promote(0.0, 1.0, in_steps=True)
+        for _ in range(steps):
+            lessor.continue_promotion()
+        member.revoke(count)
+        member.revoke(1)
+        member.grant(1, 7, 5.0)
+        assert lessor.renew(2, 5.0) == 20
+        finish_promotion(lessor)
+        assert expiries(member) == [12, 25, *range(31, 10 * count, 10)]
+
+
+def test_each_step_of_a_promotion_handles_only_a_few_leases() -> None:
+    lessor = follower(*[10] * 40, sizes=Sizes(turn_records=2)).lessor
+    lessor.promote(0.0, 1.0, in_steps=True)
+    assert 45 <= finish_promotion(lessor) <= 55
+
+
+def test_overdue_leases_include_those_whose_timers_were_not_started_yet() -> None:
+    lessor = follower(10, 20, 30).lessor
+    lessor.promote(0.0, 1.0, in_steps=True)
+    assert lessor.overdue(21.0) == [1, 2]
+    assert not lessor.is_promoting
+
+
+def test_a_renewal_after_a_short_checkpoint_or_a_long_extension_gives_exactly_the_ttl() -> None:
+    member = follower(10, 100)
+    member.checkpoint(2, 5, 0.0)
+    member.lessor.promote(0.0, 50.0)
+    assert (member.lessor.renew(1, 1.0), member.lessor.renew(2, 1.0)) == (10, 100)
+    assert expiries(member) == [11, 101]
+
+
+def test_a_lease_whose_revocation_was_proposed_cannot_be_renewed(leader: Member) -> None:
+    leader.grant(1, 10, 0.0)
+    assert leader.lessor.expired(10.0) == [1]
+    assert not leader.lessor.is_reserved(1)
+    with pytest.raises(LeaseExpiredError):
+        leader.lessor.renew(1, 11.0)
+
+
+def test_a_new_term_tells_the_callers_that_wait_for_a_revocation(leader: Member) -> None:
+    leader.grant(1, 10, 0.0)
+    told: list[bool] = []
+    leader.lessor.when_revoked(1, told.append)
+    leader.lessor.promote(5.0, 1.0)
+    assert told == [False]
+    assert expiries(leader) == [16]
+
+
+def test_many_leases_are_listed_by_expiry_in_short_steps() -> None:
+    lessor = follower(*range(1000, 0, -10)).lessor
+    lessor.promote(0.0, 1.0)
+    assert run_in_steps(lessor.by_expiry_steps) == list(range(100, 0, -1))
+    _, records = longest_step(lessor.by_expiry_steps)
+    assert records < 20
+
+
+@pytest.mark.parametrize("count", [3, 4])
+def test_the_owner_frees_large_collections(count: int) -> None:
+    discarded: list[Any] = []
+    sizes = Sizes(large_records=3)
+    lessor = follower(*[1000] * count, sizes=sizes, checkpoints=True, discard=discarded.append).lessor
+    for action, collections in (
+        (lambda: lessor.promote(0.0, 1.0), 1),
+        (lambda: lessor.promote(0.0, 1.0), 4),
+        (lambda: run_in_steps(lessor.by_expiry_steps), 1),
+        (lessor.demote, 3),
+    ):
+        action()
+        assert list(map(len, discarded)) == ([count] * collections if count > 3 else [])
+        discarded.clear()
+        lessor.check()
+
+
+def test_grants_renewals_and_revocations_are_counted(leader: Member) -> None:
+    lessor = leader.lessor
+    for lease_id, ttl in ((1, 1), (2, 60), (3, 2**23 + 1)):
+        leader.grant(lease_id, ttl, 0.0)
+        lessor.renew(lease_id, 0.0)
+    leader.revoke(1)
+    leader.revoke(2)
+    assert (lessor.renewed, lessor.revoked, lessor.expirations) == (3, 2, 0)
+    assert lessor.granted.counts == [1, *[0] * 5, 1, *[0] * 17, 1]
+
+
+def test_a_new_leader_checkpoints_only_the_leases_that_outlast_the_interval() -> None:
+    member = follower(300, 301, 1000, 1000, sizes=SIZES, checkpoints=True)
+    member.checkpoint(3, 200, 0.0)
+    member.lessor.promote(10.0, 0.0)
+    member.lessor.renew(1, 20.0)
+    assert member.lessor.due_checkpoints(309.0) == []
+    assert member.lessor.due_checkpoints(310.0) == [(2, 1), (4, 700)]
+    assert member.lessor.due_checkpoints(310.0) == []
+
+
+def test_a_checkpoint_postpones_the_next_one_and_an_expired_lease_gets_none() -> None:
+    member = follower(1000, 400, sizes=SIZES, checkpoints=True)
+    member.lessor.promote(0.0, 0.0)
+    member.checkpoint(1, 0, 200.0)
+    member.checkpoint(9, 0, 200.0)
+    assert member.lessor.due_checkpoints(400.0) == []
+    assert member.lessor.due_checkpoints(500.0) == [(1, 500)]
+    member.lessor.demote()
+    assert member.lessor.next_deadline() is None
+
+
+def test_a_lessor_makes_no_checkpoints_by_default() -> None:
+    lessor = follower(1000).lessor
+    lessor.promote(0.0, 0.0)
+    assert lessor.next_deadline() == 1000

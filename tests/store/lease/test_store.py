@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from rusd.base.sizes import SIZES
 from rusd.store.lease import (
     MAX_TTL,
+    LeaseError,
     LeaseExistsError,
     LeaseNotFoundError,
     LeaseState,
@@ -16,6 +17,7 @@ from rusd.store.lease import (
     LeaseTTLTooLargeError,
     minimum_ttl,
 )
+from tests.store.pauses import TINY, longest_step, run_in_steps
 from tests.support.slices import Sliced
 
 
@@ -154,12 +156,96 @@ def test_a_dump_is_in_order_of_ids_and_loads_without_attachments() -> None:
 
 @pytest.mark.parametrize(
     ("election_ticks", "heartbeat_ms", "seconds"),
-    [(10, 100, 2), (10, 1000, 15), (11, 100, 2), (20, 100, 3), (2, 1, 1), (10, 500, 8)],
+    [
+        (10, 100, 2),
+        (10, 1000, 15),
+        (11, 100, 2),
+        (20, 100, 3),
+        (2, 1, 1),
+        (10, 500, 8),
+        (11, 1000, 16),
+        (1, 1001, 2),
+    ],
 )
 def test_the_minimum_ttl_is_one_and_a_half_election_timeouts_rounded_up(
     election_ticks: int, heartbeat_ms: int, seconds: int
 ) -> None:
     assert minimum_ttl(election_ticks, heartbeat_ms) == seconds
+
+
+@pytest.mark.parametrize(
+    ("lease_id", "ttl", "message"),
+    [
+        (0, 60, "lease 0: not found"),
+        (7, 60, "lease 7: exists already"),
+        (8, 9_000_000_001, "lease 8: TTL of 9000000001 s is too large"),
+    ],
+)
+def test_a_refused_grant_names_the_lease(lease_id: int, ttl: int, message: str) -> None:
+    leases = LeaseStore()
+    leases.grant(7, 9_000_000_000)
+    with pytest.raises(LeaseError) as caught:
+        leases.grant(lease_id, ttl)
+    assert (caught.value.lease_id, str(caught.value)) == (lease_id, message)
+
+
+@pytest.mark.parametrize("count", [0, 2, 3, 20])
+def test_each_way_of_listing_has_the_same_keys_however_many_there_are(count: int) -> None:
+    leases = LeaseStore(TINY)
+    leases.grant(1, 60)
+    keys = [b"%02d" % number for number in range(count)]
+    for key in keys * 2:
+        leases.attach(key, 1)
+    for left in (keys, keys[1::2]):
+        assert leases.keys(1) == sorted(leases.attached(1)) == left
+        assert sorted(key for part in leases.key_parts(1) for key in part) == left
+        assert run_in_steps(lambda budget: leases.keys_steps(1, budget)) == left
+        assert leases.key_count(1) == len(left)
+        for key in keys[::2]:
+            leases.detach(key, 1)
+    assert set().union(*leases.revoke(1)) == set(keys[1::2])
+    assert list(leases.attached(1)) == list(leases.key_parts(1)) == []
+
+
+def test_the_keys_of_a_large_lease_come_in_small_parts() -> None:
+    leases = LeaseStore(TINY)
+    leases.grant(1, 60)
+    for number in range(200):
+        leases.attach(b"%d" % number, 1)
+    assert max(map(len, leases.key_parts(1))) < 50
+    _, records = longest_step(lambda budget: leases.keys_steps(1, budget))
+    assert records < 50
+
+
+def test_a_lease_that_is_granted_again_has_no_keys_and_no_writer() -> None:
+    leases = LeaseStore()
+    leases.grant(1, 60)
+    leases.attach(b"k", 1)
+    leases.set_writer(1, "u")
+    assert leases.writer(1) == "u"
+    leases.revoke(1)
+    leases.set_writer(1, "u")
+    assert leases.writer(1) is None
+    leases.grant(1, 60)
+    assert (leases.keys(1), leases.writer(1)) == ([], None)
+
+
+def test_a_cut_keeps_its_leases_through_repeated_changes_and_a_snapshot() -> None:
+    leases = LeaseStore()
+    for lease_id in (3, 1, 2, 5, 4):
+        leases.grant(lease_id, 60)
+    expected = list(leases.states())
+    closed, first, second = leases.cut(), leases.cut(), leases.cut()
+    closed.close()
+    closed.close()
+    leases.checkpoint(1, 30)
+    leases.checkpoint(1, 20)
+    leases.revoke(2)
+    assert run_in_steps(first.steps) == expected
+    with pytest.raises(LeaseNotFoundError):  # nothing is saved for it any more
+        run_in_steps(closed.steps)
+    leases.take_over(LeaseStore())
+    assert run_in_steps(second.steps) == expected
 
 
 IDS = st.integers(min_value=0, max_value=4)
