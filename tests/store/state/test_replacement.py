@@ -14,7 +14,7 @@ from rusd.raft import Configuration, Entry, EntryType, HardState, Log, Message, 
 from rusd.server.bootstrap.force_new_cluster import sole_member_entries
 from rusd.store.auth.tokens import Identity
 from rusd.store.state import RequestKind, StateMachine, proposal, replacement
-from tests.support.access import READ, READWRITE
+from tests.support.access import READ, READWRITE, WRITE
 
 
 def grant(kind: int, range_end: bytes = b"c") -> rpc_pb2.AuthRoleGrantPermissionRequest:
@@ -100,3 +100,24 @@ def test_the_completed_grant_has_the_same_caller_and_user() -> None:
 def test_an_ordinary_revocation_needs_no_second_half() -> None:
     request = proposal.decode(FIRST).request  # even with the field of a first half
     assert not replacement.second_half(proposal.encode(RequestKind.ROLE_REVOKE_PERMISSION, 9, 1, 5, request))
+
+
+def test_the_two_entries_have_a_permanent_layout() -> None:
+    assert SECOND.endswith(grant(READ).SerializeToString() + b"\xc2\x3e\7replace")
+    assert proposal.read_head(FIRST) == (0x80 | RequestKind.ROLE_REVOKE_PERMISSION, 9, 1, 0, 0)
+    assert FIRST.endswith(b"\n\1r\x12\1a\x1a\1c" + b"\xc2\x3e\x0c" + b"\5" + bytes(11))
+
+
+@pytest.mark.parametrize("identity", [None, Identity("root", 3)])
+def test_only_a_marked_grant_is_split_and_only_its_revocation_is_completed(identity: Identity | None) -> None:
+    def entry(kind: RequestKind, request: proposal.AnyRequest, number: int = 5) -> bytes:
+        return proposal.encode(kind, 9, 1, number, request, identity=identity)
+
+    plain, marked = grant(WRITE), replacement.marked(grant(WRITE))
+    grants = RequestKind.ROLE_GRANT_PERMISSION
+    assert [kind for kind in RequestKind if replacement.is_marked(entry(kind, marked))] == [grants]
+    assert not replacement.is_marked(entry(grants, plain))
+    assert replacement.second_half(replacement.first_half(entry(grants, marked))) == entry(grants, plain)
+    first_halves = [kind for kind in RequestKind if replacement.is_first_half(entry(kind, plain, number=0))]
+    assert first_halves == [RequestKind.ROLE_REVOKE_PERMISSION]
+    assert replacement.second_half(b"") == b""

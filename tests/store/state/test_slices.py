@@ -16,8 +16,10 @@ from hypothesis import strategies as st
 from etcdpb import rpc_pb2
 from rusd.base.sizes import SIZES
 from rusd.base.steps import TimeBudget
+from rusd.store.mvcc.requests import WideTxn
 from rusd.store.state import STATE_ERRORS, Observer, RequestKind, StateMachine, snapshot
 from rusd.store.watch import WatchHub, WatchStream
+from tests.store.pauses import TINY, longest_step, run_in_steps
 from tests.support.requests import decoded
 from tests.support.results import describe
 
@@ -283,3 +285,119 @@ def test_a_cut_of_many_leases_is_a_point_in_time_view() -> None:
     assert tuple(states) == expected
     assert pauses > 3
     cut.close()
+
+
+# -- leases during a large entry ----------------------------------------------------------------
+
+
+class Listener(Observer):
+    """Records what is published and revoked.  It asks for steps if ``is_slow``."""
+
+    def __init__(self, is_slow: bool = False) -> None:
+        self.told: list[object] = []
+        self.prepared: list[int] = []
+        self._is_slow = is_slow
+
+    def revision_published(self, revision: int, records: Any) -> None:
+        self.told.append((revision, [record.key for record in records]))
+
+    def is_long(self, changes: int) -> bool:
+        return self._is_slow and changes > 0
+
+    def revision_steps(self, revision: int, records: Any, turn: TimeBudget) -> Any:
+        self.prepared.append(revision)
+        turn.spend(1)
+        yield
+        tell = yield from super().revision_steps(revision, records, turn)
+        return lambda: (self.prepared.remove(revision), tell())
+
+    def lease_revoked(self, lease_id: int) -> None:
+        self.told.append(lease_id)
+
+
+def puts(leases: dict[bytes, int]) -> rpc_pb2.TxnRequest:
+    return rpc_pb2.TxnRequest(
+        success=[{"request_put": {"key": key, "lease": lease}} for key, lease in leases.items()]
+    )
+
+
+def with_leases(leases: dict[bytes, int], observer: Observer | None = None) -> StateMachine:
+    """Return a machine with tiny steps, the leases 1 to 3, and these keys with their leases."""
+    machine = StateMachine(observer, sizes=TINY)
+    for lease in (1, 2, 3):
+        machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=60))
+    run_in_steps(lambda budget: machine.apply(RequestKind.TXN, decoded(puts(leases)), budget))
+    return machine
+
+
+def leases_by_key(machine: StateMachine) -> dict[bytes, int]:
+    return {record.key: record.lease for record in machine.store.range(*ALL).records}
+
+
+BEFORE = {b"a": 0, b"b": 1, b"c": 1, b"d": 0, b"e": 2, b"f": 2, b"g": 2, b"h": 3, b"i": 2}
+MOVES = {b"new": 3, b"b": 2, b"a": 1, b"e": 0, b"c": 1, b"d": 0, b"other": 0, b"h": 1, b"i": 3}
+
+
+def without(keys: bytes) -> dict[bytes, int]:
+    return {key: lease for key, lease in BEFORE.items() if key not in keys}
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "entry", "after", "changed"),
+    [
+        (RequestKind.TXN, puts(MOVES), BEFORE | MOVES, list(MOVES)),
+        (RequestKind.TXN, WideTxn(puts(MOVES).SerializeToString()), BEFORE | MOVES, list(MOVES)),
+        (RequestKind.TXN, puts({b"b": 2, b"c": 1}), BEFORE | {b"b": 2}, [b"b", b"c"]),
+        (
+            RequestKind.DELETE_RANGE,
+            rpc_pb2.DeleteRangeRequest(key=b"a", range_end=b"f"),
+            without(b"abcde"),
+            b"a b c d e".split(),
+        ),
+        (RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1), without(b"bc"), [b"b", b"c"]),
+        (RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=2), without(b"efgi"), b"e f g i".split()),
+    ],
+    ids=["txn", "wide txn", "small txn", "delete", "small revocation", "revocation"],
+)
+def test_keys_and_leases_change_in_one_step_and_a_lease_never_lacks_a_key(
+    kind: RequestKind, entry: Any, after: dict[bytes, int], changed: list[bytes], is_slow: bool
+) -> None:
+    listener = Listener(is_slow)
+    machine = with_leases(BEFORE, listener)
+    listener.told.clear()
+    revoked = [entry.ID] if kind is RequestKind.LEASE_REVOKE else []
+    were_prepared = set()
+
+    def check_reads() -> None:
+        is_published = machine.store.current_revision == 3
+        assert leases_by_key(machine) == (after if is_published else BEFORE)
+        assert listener.told == ([(3, changed), *revoked] if is_published else [])
+        assert set(machine.leases.ids()) == {1, 2, 3} - set(revoked if is_published else ())
+        assert all(
+            key in machine.leases.keys(lease) for key, lease in leases_by_key(machine).items() if lease
+        )
+        were_prepared.update(listener.prepared)
+
+    result = run_in_steps(lambda budget: machine.apply(kind, decoded(entry), budget), check_reads)
+    check_reads()
+    assert machine.store.current_revision == 3
+    assert result is None if revoked else result.revision == 3
+    assert (were_prepared, listener.prepared) == ({3} if is_slow or len(changed) > 2 else set(), [])
+    attached = [(key, lease) for lease in machine.leases.ids() for key in machine.leases.keys(lease)]
+    assert sorted(attached) == sorted(pair for pair in after.items() if pair[1])
+    machine.check()
+
+
+@pytest.mark.parametrize("name", ["txn", "wide txn", "delete", "revocation"])
+def test_no_step_handles_all_keys_of_a_large_entry(name: str) -> None:
+    keys = [b"k%03d" % number for number in range(200)]
+    machine, moves = with_leases(dict.fromkeys(keys, 1)), puts(dict.fromkeys(keys, 2))
+    kind, entry = {
+        "txn": (RequestKind.TXN, moves),
+        "wide txn": (RequestKind.TXN, WideTxn(moves.SerializeToString())),
+        "delete": LARGE["delete"],
+        "revocation": (RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1)),
+    }[name]
+    request = decoded(entry)
+    assert max(longest_step(lambda budget: machine.apply(kind, request, budget))) < len(keys)

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock, call
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcdpb import rpc_pb2, rusd_pb2
+from rusd.store.lease import LeaseNotFoundError
 from rusd.store.mvcc import SnapshotFormatError
-from rusd.store.state import RequestKind, StateMachine, snapshot
+from rusd.store.state import Member, Observer, RequestKind, StateMachine, snapshot
+from rusd.store.state.loading import Loading
+from tests.store.pauses import TINY, longest_step, run_in_steps
+from tests.support.requests import decoded
 
 
 def chunks(cut: snapshot.Cut, between: Callable[[], object] = lambda: None) -> list[bytes]:
@@ -100,6 +105,8 @@ def test_the_header_has_the_log_position() -> None:
     assert (header.index, header.term) == (12, 3)
     assert list(header.configuration.voters) == [7, 9]
     assert list(header.configuration.learners) == [8]
+    loading = Loading(cut.header)
+    assert (loading.index_and_term, loading.configuration) == ((12, 3), ({7, 9}, {8}))
 
 
 def test_equal_states_have_equal_headers() -> None:
@@ -142,3 +149,93 @@ def test_a_key_whose_lease_is_not_in_the_snapshot_stays(make: Callable[..., Any]
     assert record is not None
     assert record.lease == 5
     assert not loaded.leases.exists(5)
+
+
+def with_leased_keys(*leases: int) -> StateMachine:
+    machine = StateMachine(Mock(wraps=Observer()), sizes=TINY)
+    for lease in leases:
+        machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=60 + lease))
+        machine.apply(RequestKind.PUT, decoded(rpc_pb2.PutRequest(key=b"%d" % lease, lease=lease)))
+    return machine
+
+
+def everything(machine: StateMachine) -> tuple[object, ...]:
+    return (
+        list(map(repr, machine.store.range(b"\0", b"\0").records)),
+        (machine.store.current_revision, machine.store.compact_revision),
+        [(lease, machine.leases.keys(lease.lease_id)) for lease in machine.leases.states()],
+        (machine.members.all(), machine.members.removed(), machine.alarms.active()),
+        (machine.auth.state(), machine.cluster_version, machine.downgrade_target),
+    )
+
+
+@pytest.mark.parametrize("downgrade_target", ["", "3.6.0"])
+@pytest.mark.parametrize("has_source", [False, True])
+def test_a_snapshot_replaces_every_part_of_the_state_in_one_step(
+    downgrade_target: str, has_source: bool
+) -> None:
+    source, machine = with_leased_keys(1, 2, 3, 4, 5), with_leased_keys(5, 6)
+    source.leases.checkpoint(2, 7)
+    source.store.compact(3)
+    source.members.load([Member(1, ("peer",), "one", ("client",)), Member(2, (), is_learner=True)], [3])
+    source.alarms.activate(1, rpc_pb2.CORRUPT)
+    source.auth.add_user(rpc_pb2.AuthUserAddRequest(name="new"))
+    source.cluster_version, source.downgrade_target = "3.7.0", downgrade_target
+    machine.members.load([Member(9, ())], [8])
+    machine.alarms.activate(9, rpc_pb2.NOSPACE)
+    machine.auth.add_user(rpc_pb2.AuthUserAddRequest(name="old"))
+    machine.cluster_version = machine.downgrade_target = "3.5.0"
+    expected, before, store = everything(source), everything(machine), machine.store
+
+    cut = snapshot.cut(source, 1, 1, {1}, {2})
+    loading = Loading(run_in_steps(cut.header_steps), TINY)
+    for chunk in chunks(cut):
+        loading.feed(chunk)
+    if has_source:
+        loading.take_keys_from(source)
+        assert (source.store.key_count, len(source.leases)) == (0, 0)
+    else:
+        run_in_steps(loading.finish_steps)
+    assert everything(machine) == before
+    former_store, former_leases = loading.adopt(machine)
+
+    assert everything(machine) == expected
+    assert (former_store, set(former_leases), machine.store.puts) == (store, {5, 6}, 2)
+    assert machine.store.sizes is machine.leases.sizes is TINY
+    assert machine.observer.password_changed.mock_calls == [call("old")]
+    machine.check()
+
+
+def test_a_closed_cut_holds_neither_the_history_nor_the_leases() -> None:
+    machine = with_leased_keys(1)
+    cut = snapshot.cut(machine, 1, 1, {1}, ())
+    machine.apply(RequestKind.PUT, decoded(rpc_pb2.PutRequest(key=b"1")))
+    job = machine.store.compact(3)
+    assert not any(job.step() for _ in range(10))
+    cut.close()
+    assert any(job.step() for _ in range(10))
+    machine.leases.revoke(1)
+    with pytest.raises(LeaseNotFoundError):
+        run_in_steps(cut.header_steps)
+
+
+def test_no_step_of_writing_or_loading_handles_all_leases() -> None:
+    cut = snapshot.cut(with_leased_keys(*range(1, 151)), 1, 1, {1}, ())
+    assert max(longest_step(cut.header_steps)) < 150
+    loading = Loading(cut.header, TINY)
+    for chunk in chunks(cut):
+        loading.feed(chunk)
+    assert max(longest_step(loading.finish_steps)) < 150
+
+
+def test_records_that_need_no_decoding_are_loaded_like_chunks() -> None:
+    source, machine = with_leased_keys(1, 2), StateMachine()
+    cut = snapshot.cut(source, 1, 1, {1}, ())
+    loading, records = Loading(cut.header), source.store.range(b"\0", b"\0").records
+    first, _, last = chunks(cut)
+    loading.feed(first)
+    loading.add(list(records))
+    loading.feed(last)
+    run_in_steps(loading.finish_steps)
+    loading.adopt(machine)
+    assert everything(machine) == everything(source)
