@@ -73,6 +73,8 @@ class Mutant:
         old, new = (re.findall(r"\w+|\s+|[=!<>]+|.", each.decode()) for each in (self.original, self.source))
         first = _common_length(old, new)
         last = _common_length(old[first:][::-1], new[first:][::-1])
+        while last and old[first:-last].count("(") > old[first:-last].count(")"):
+            last -= 1
         removed, added = ("".join(words[first : len(words) - last]) for words in (old, new))
         *lines, before = "".join(old[:first]).split("\n")
         after = "".join(old[len(old) - last :]).partition("\n")[0].partition("  #")[0]
