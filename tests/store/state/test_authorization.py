@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from etcdpb import rpc_pb2
-from rusd.base.steps import ENDLESS
+from rusd.base.steps import ENDLESS, is_steps
 from rusd.store.auth.errors import OldRevisionError, PermissionDeniedError, UserNameMissingError
 from rusd.store.auth.permissions import READ, READWRITE, WRITE
 from rusd.store.auth.tokens import Identity
@@ -239,6 +239,15 @@ def test_a_user_who_could_write_all_keys_of_a_lease_is_checked_again_after_a_rev
         machine.apply(RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=LEASE), ENDLESS, proposed)
     with pytest.raises(PermissionDeniedError):
         put(machine, "u", b"a", LEASE)
+
+
+def test_the_checks_of_a_wide_transaction_do_not_pause_without_need() -> None:
+    machine = make_machine(u=b"k")
+    machine.alarms.activate(1, rpc_pb2.NOSPACE)
+    request = WideTxn(rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k"}}]).SerializeToString())
+    assert not is_steps(
+        machine.apply(RequestKind.TXN, request, ENDLESS, Identity("u", machine.auth.revision))
+    )
 
 
 def test_the_work_for_a_put_does_not_grow_with_the_keys_of_its_lease() -> None:

@@ -389,6 +389,17 @@ def test_keys_and_leases_change_in_one_step_and_a_lease_never_lacks_a_key(
     machine.check()
 
 
+def test_a_large_entry_does_not_pause_while_its_budget_lasts() -> None:
+    machine = with_leases(BEFORE)
+    result = machine.apply(RequestKind.TXN, decoded(puts(MOVES)), TimeBudget(1000, TINY))
+    assert result.revision == 3
+    assert (
+        machine.apply(RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1), TimeBudget(1000, TINY))
+        is None
+    )
+    assert not machine.leases.exists(1)
+
+
 @pytest.mark.parametrize("name", ["txn", "wide txn", "delete", "revocation"])
 def test_no_step_handles_all_keys_of_a_large_entry(name: str) -> None:
     keys = [b"k%03d" % number for number in range(200)]
