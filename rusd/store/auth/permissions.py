@@ -63,7 +63,7 @@ class KeyRanges:
             return True
         if not range_end:
             return key < end
-        return key < end and range_end != OPEN_END and range_end <= end
+        return range_end != OPEN_END and range_end <= end
 
     def equals(self, other: KeyRanges) -> bool:
         """Return whether both were made from the same ranges in the same order, and so answer alike."""

@@ -69,9 +69,7 @@ class Alarms:
         """Raise :class:`AssertionError` unless the counts and flags match the active alarms."""
         types = [alarm for _, alarm in self._active]
         assert dict(self._counts) == dict(Counter(types)), "the alarms are miscounted"
-        assert (self.nospace, self.corrupt) == (NOSPACE in types, CORRUPT in types), (
-            "a flag is wrong"
-        )
+        assert (self.nospace, self.corrupt) == (NOSPACE in types, CORRUPT in types), "a flag is wrong"
         assert self.bytes_in_use == ALARM_BYTES * len(types), "the size of the alarms is wrong"
 
     def _summarise(self) -> None:

@@ -496,8 +496,7 @@ class StateMachine:
         self.members.require(request.id)
         self.members.require_free(request.peer_urls, besides=request.id)
         self.members.set_peer_urls(request.id, request.peer_urls)
-        if (member := self.members.get(request.id)) is not None:
-            self.observer.member_updated(member)
+        self.observer.member_updated(self.members.require(request.id))
         return self.members.all()
 
     # -- access control --------------------------------------------------------------
