@@ -81,8 +81,9 @@ class Authorization:
         if request.lease:
             self.check_lease_writes(request.lease, identity)
             # Once this key is attached, the user can still write all of the lease's keys.  That isn't
-            # guaranteed after a put by root.
-            writer = None if self._auth.is_admin(identity) else identity
+            # guaranteed after a put by root, nor at the later revision that a signed token may claim.
+            is_current = identity is not None and identity.revision == self._auth.revision
+            writer = identity if is_current and not self._auth.is_admin(identity) else None
             self._leases.set_writer(request.lease, writer)
         if request.prev_kv:
             self._auth.check_read(identity, request.key)

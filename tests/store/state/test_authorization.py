@@ -250,6 +250,15 @@ def test_the_checks_of_a_wide_transaction_do_not_pause_without_need() -> None:
     )
 
 
+def test_a_token_with_a_later_revision_does_not_keep_a_revoked_right_to_a_lease() -> None:
+    machine = make_machine(u=b"k")
+    early = Identity("u", machine.auth.revision + 1)  # for example, from before a backup was restored
+    machine.apply(RequestKind.PUT, decoded(rpc_pb2.PutRequest(key=b"k", lease=LEASE)), ENDLESS, early)
+    machine.auth.revoke_permission(rpc_pb2.AuthRoleRevokePermissionRequest(role="u", key=b"k"))
+    with pytest.raises(PermissionDeniedError):
+        machine.apply(RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=LEASE), ENDLESS, early)
+
+
 def test_the_work_for_a_put_does_not_grow_with_the_keys_of_its_lease() -> None:
     machine, calls = make_machine(u=b"a"), []
     grant(machine, WRITE, b"a", b"b")
