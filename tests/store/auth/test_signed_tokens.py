@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from rusd.base import pem
 from rusd.base.logs import make_logger
 from rusd.environment import WorkerThreads
-from rusd.store.auth.signed_tokens import SignedTokens, load_keys
+from rusd.store.auth.signed_tokens import KeyFileError, SignedTokens, load_keys
 from rusd.store.auth.tokens import Identity, Login, TokenOptionsError, Tokens, VerifyOnlyError, make_tokens
 from rusd.testing import InlineThreads, ListSink, ManualClock, make_environment
 
@@ -297,9 +297,30 @@ def test_the_layout_of_a_file_does_not_matter(change) -> None:
 
 def test_a_certificate_may_have_the_serial_number_0() -> None:
     data = next(pem.blocks(FILES["rsa.crt"])).data.replace(b"\2\1\2\2\1\1", b"\2\1\2\2\1\0")
-    text = b"-----BEGIN CERTIFICATE-----\n%b-----END CERTIFICATE-----\n" % base64.encodebytes(data)
 
-    assert load_keys("RS256", b"", text).verifying == RSA.public_key()
+    assert load_keys("RS256", b"", as_certificate(data)).verifying == RSA.public_key()
+
+
+def as_certificate(data: bytes) -> bytes:
+    return b"-----BEGIN CERTIFICATE-----\n%b-----END CERTIFICATE-----\n" % base64.encodebytes(data)
+
+
+def test_a_certificate_of_version_1_has_no_version_field() -> None:
+    data = bytearray(next(pem.blocks(FILES["rsa.crt"])).data)
+    assert data[8:13] == b"\xa0\3\2\1\2"
+    del data[8:13]
+    for at in (2, 6):  # the lengths of the certificate, and of its signed part
+        data[at : at + 2] = (int.from_bytes(data[at : at + 2]) - 5).to_bytes(2)
+
+    assert load_keys("RS256", b"", as_certificate(data)).verifying == RSA.public_key()
+
+
+def test_a_certificate_with_an_unknown_kind_of_key_gets_a_clear_error() -> None:
+    rsa_encryption = bytes.fromhex("2a864886f70d010101")
+    data = next(pem.blocks(FILES["rsa.crt"])).data.replace(rsa_encryption, rsa_encryption[:-1] + b"\x7f")
+
+    with pytest.raises(KeyFileError, match="pub-key must be"):
+        load_keys("RS256", b"", as_certificate(data))
 
 
 # -- options ------------------------------------------------------------------------------

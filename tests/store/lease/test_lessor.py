@@ -46,6 +46,12 @@ def leader() -> Member:
     return member
 
 
+def test_leases_with_the_same_deadline_expire_in_the_order_of_their_grants(leader: Member) -> None:
+    for lease_id in (2, 3, 1):
+        leader.grant(lease_id, 10, 100.0)
+    assert leader.lessor.expired(111.0) == [2, 3, 1]
+
+
 def test_a_lease_expires_at_its_ttl_and_not_before(leader: Member) -> None:
     leader.grant(1, 10, 100.0)
     assert leader.lessor.next_deadline() == 110.0

@@ -260,6 +260,22 @@ def test_the_comparisons_of_a_short_transaction_use_up_the_budget() -> None:
     assert budget.left <= BUDGET - 128
 
 
+@pytest.mark.parametrize(
+    "operation",
+    [{"request_put": {"key": b"a"}}, {"request_delete_range": {"key": b"a"}}],
+    ids=["put", "delete"],
+)
+def test_a_short_transaction_is_charged_for_the_work_of_its_watchers(operation) -> None:
+    class CostlyWatchers(Observer):
+        def revision_published(self, revision, records):
+            return 100
+
+    machine, budget = StateMachine(CostlyWatchers()), TimeBudget(BUDGET)
+    machine.apply(RequestKind.PUT, decoded(rpc_pb2.PutRequest(key=b"a")), TimeBudget())
+    machine.apply(RequestKind.TXN, decoded(rpc_pb2.TxnRequest(success=[operation])), budget)
+    assert budget.left == BUDGET - 100
+
+
 def test_a_cut_of_many_leases_is_a_point_in_time_view() -> None:
     machine = StateMachine()
     for number in range(1, 3 * SIZES.page):
