@@ -30,7 +30,10 @@ func (etcd *Etcd) CallsMatching(method string, options ...Option) (calls []Call)
 //
 // Unless a fault blocks the call, it also waits until the call completes or is queued for a lock. For example, after
 // WaitForCall("Watch/Watch"), the watch exists. See [Etcd.Fail] for the method argument.
-// Options: [Key], [Prefix], [Client], [Skip], [Count], [Timeout].
+//
+// A call at a paused member counts when it is served, or at once if all running members are paused. Other calls that
+// no member has served count only when the time is up.
+// Options: [Key], [Prefix], [Client], [Skip], [Count], [Timeout], [Unserved].
 func (etcd *Etcd) WaitForCall(method string, options ...Option) (call Call) {
 	etcd.t.Helper()
 	etcd.command("wait-for-call", &call, arguments{"method": method}, options...)

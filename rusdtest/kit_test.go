@@ -89,6 +89,7 @@ func callsAreAwaited(t *testing.T, etcd *rusdtest.Etcd) {
 	wantText(t, <-responses, "header")
 
 	want(t, etcd.WaitForCall("write", rusdtest.Count(2)).Client, "worker")
+	want(t, etcd.WaitForCall("write", rusdtest.Count(2), rusdtest.Unserved()).Client, "worker")
 	go func() { responses <- put(etcd.URL, "c", "1") }()
 	want(t, etcd.WaitForCall("write", rusdtest.Key("c"), patiently).Method, "KV/Put")
 	wantItems(t, etcd, map[string]string{"a": "1", "b": "1", "c": "1"})

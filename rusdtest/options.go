@@ -40,6 +40,9 @@ func Applied() Option { return option("applied", true) }
 // For more than one call, a hold needs [Times] or [Always].
 func Count(count int) Option { return option("count", count) }
 
+// Unserved makes [Etcd.WaitForCall] count a call at once even if its member is paused or has refused it.
+func Unserved() Option { return option("unserved", true) }
+
 // Timeout limits how long a method waits. The default is 10 seconds, and 30 for [Etcd.WaitForCrash].
 func Timeout(limit time.Duration) Option { return option("timeout", limit.Seconds()) }
 

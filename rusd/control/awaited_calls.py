@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from operator import attrgetter
+
+from rusd.control.arguments import check_flag
 from rusd.control.calls import CallLog, SeenCall
-from rusd.control.hints import FORGOTTEN_CALLS, TEXTS, Hints
+from rusd.control.hints import FORGOTTEN_CALLS, TEXTS, UNSERVED_CALL, Hints
 from rusd.control.holds import check_wait, describe_activity
 from rusd.control.methods import WATCH
+from rusd.control.pauses import PausedCalls
 from rusd.control.selection import Selection
 from rusd.control.timeline import Timeline
 
@@ -17,60 +22,110 @@ The wait is limited because a call can take much longer when there is no leader.
 
 
 class _Arrivals:
-    """Collects the calls in ``log`` that match ``selection``.
+    """Collects the calls in ``log`` that match ``selection``, and finds the first ``count`` of them.
 
-    Calls with a sequence number up to ``since`` are ignored.  The scan is incremental, so each call is
-    checked only once.
+    Calls with a sequence number up to ``since`` are ignored, unless they are served later.  The scan is
+    incremental, so a call is checked again only while it is pending.
     """
 
-    def __init__(self, log: CallLog, selection: Selection, since: int) -> None:
+    def __init__(self, log: CallLog, selection: Selection, since: int, count: int) -> None:
         self._since = since
         self._log = log
         self._selection = selection
         self._checked_until = 0
-        self._to_skip = selection.skip
-        self.without_watch: list[SeenCall] = []
-        """Watch requests whose watch has not been created."""
-        self.counted: list[SeenCall] = []
+        self._needed = selection.skip + count
+        self._served: list[SeenCall] = []
+        self._refused: list[SeenCall] = []
+        self.pending: dict[int, SeenCall] = {}
+        """The other calls and the requests without a watch.  The key is their number, because a call that
+        was cleared during a pause is listed again.
+        """
 
-    def reach(self, count: int) -> bool:
-        """Return whether ``count`` calls have arrived.  A watch request counts once the watch exists."""
+    def update(self) -> None:
+        """Sort the new and the pending calls.  A watch request counts once the watch exists."""
         new, self._checked_until = self._log.after(self._checked_until), self._log.total
-        new = [call for call in new if call.number > self._since]
-        candidates, self.without_watch = [*self.without_watch, *filter(self._selection.matches, new)], []
-        for call in candidates:
-            if call == WATCH and not call.has_watch:
-                if call.access.reads:  # a create request, not a cancel or progress request
-                    self.without_watch.append(call)
-            elif self._to_skip:
-                self._to_skip -= 1
-            else:
-                self.counted.append(call)
-        return len(self.counted) >= count
+        self.pending |= {call.number: call for call in new if self._is_selected(call)}
+        ready = [
+            call
+            for call in self.pending.values()
+            if (call.has_watch if call == WATCH else call.served_number or call.is_refused)
+        ]
+        for call in sorted(ready, key=attrgetter("served_number")):
+            (self._served if call.served_number else self._refused).append(self.pending.pop(call.number))
+
+    def _is_selected(self, call: SeenCall) -> bool:
+        if 0 < call.served_number <= self._since or not self._selection.matches(call):
+            return False
+        return call != WATCH or bool(call.access.reads)  # a create request, not a cancel or progress request
+
+    @property
+    def unserved(self) -> list[SeenCall]:
+        """The calls that wait at a paused member, were lost there, or were refused by the server itself."""
+        calls = (*self._refused, *self.pending.values())
+        return [call for call in calls if call != WATCH and call.number > self._since]
+
+    def is_enough(self, others: Collection[SeenCall] = ()) -> bool:
+        """Return whether the served calls and the ``others`` reach the count."""
+        return len(self._served) + len(others) >= self._needed
+
+    def counted(self, others: Collection[SeenCall] = ()) -> list[SeenCall]:
+        """Return the first calls to be served, or with ``others``, the first to arrive."""
+        calls = sorted((*self._served, *others), key=attrgetter("number")) if others else self._served
+        return calls[self._selection.skip : self._needed]
 
 
 async def wait_for_call(
-    log: CallLog, timeline: Timeline, hints: Hints, selection: Selection, *, count: int, timeout: float
+    log: CallLog,
+    timeline: Timeline,
+    hints: Hints,
+    selection: Selection,
+    *,
+    count: int,
+    timeout: float,
+    unserved: bool = False,
+    pauses: Collection[PausedCalls] = (),
 ) -> SeenCall:
-    """Wait until ``count`` matching calls have arrived, and return the last one.
+    """Wait until the members have served ``count`` matching calls, and return the last one.
 
-    Raises :class:`TimeoutError` after ``timeout`` seconds.
+    Calls that wait in ``pauses`` count too if no member is left to serve a retry.  All unserved calls count
+    after ``timeout`` seconds, or at once if ``unserved`` is true.  If there are still too few calls, this
+    raises :class:`TimeoutError`.
     """
     check_wait(timeout, count)
-    arrivals = _Arrivals(log, selection, timeline.test_began)
+    check_flag("unserved", unserved)
+    arrivals = _Arrivals(log, selection, timeline.test_began, count)
     if has_forgotten := selection.may_match_forgotten(log, timeline.test_began):
         hints.give(FORGOTTEN_CALLS)
-    if not await timeline.wait_until(lambda: arrivals.reach(count), timeout):
-        arrived = f"only {len(arrivals.counted)} of {count} calls" if arrivals.counted else "no call"
-        unfinished = " (a watch was requested, but not created)" if arrivals.without_watch else ""
+
+    def also_counted() -> list[SeenCall]:
+        if unserved:
+            return arrivals.unserved
+        can_serve = any(each.is_running and not each.is_paused for each in pauses)
+        if can_serve or arrivals.is_enough() or not arrivals.is_enough(arrivals.unserved):
+            return []
+        waiting = {entry.id for each in pauses for entry in each.entries if not entry.is_done}
+        return [call for call in arrivals.unserved if call.number in waiting]
+
+    def is_reached() -> bool:
+        arrivals.update()
+        return arrivals.is_enough(also_counted())
+
+    is_in_time = await timeline.wait_until(is_reached, timeout)
+    counted = arrivals.counted(also_counted() if is_in_time else arrivals.unserved)
+    if len(counted) < count:
+        arrived = f"only {len(counted)} of {count} calls" if counted else "no call"
+        has_request = WATCH in arrivals.pending.values()
+        unfinished = " (a watch was requested, but not created)" if has_request else ""
         raise TimeoutError(
             f"{arrived} matched {selection} within {timeout:g} s{unfinished}{describe_activity(timeline)}"
             + (f"\n{TEXTS[FORGOTTEN_CALLS]}" if has_forgotten else "")
         )
+    if not is_in_time:
+        hints.give(UNSERVED_CALL)
     # The test will check the calls' effects next, so wait for them to complete.
-    calls = {id(call) for call in arrivals.counted[:count]}
+    calls = {id(call) for call in counted}
     running = [entry for entry in timeline if not entry.is_settled and id(entry.call) in calls]
     await timeline.wait_until(
         lambda: all(entry.is_settled or entry.is_hindered for entry in running), SETTLE_SECONDS
     )
-    return arrivals.counted[count - 1]
+    return counted[-1]

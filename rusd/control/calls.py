@@ -83,7 +83,7 @@ class Access:
 class SeenCall(str):
     """A call that a server received.  It is a ``str`` with the method name, so ``call == "KV/Put"`` works."""
 
-    __slots__ = ("_access", "_request", "client", "has_watch", "is_refused", "number")
+    __slots__ = ("_access", "_request", "client", "has_watch", "is_refused", "number", "served_number")
 
     _access: Access | None
     _request: Message | bytes  # bytes in the proxy, which forwards requests without decoding them
@@ -95,6 +95,8 @@ class SeenCall(str):
     """Whether the server refused this call so early that no fault could hit it."""
     number: int
     """The call's sequence number in the timeline, assigned on arrival."""
+    served_number: int
+    """Its number when a member began to serve it, or to inject a fault into it.  Until then, 0."""
 
     def __new__(cls, name: str, request: Message | bytes, client: str = "") -> SeenCall:
         call = super().__new__(cls, name)
@@ -102,7 +104,7 @@ class SeenCall(str):
         call._request = request
         call.client = client
         call.has_watch = call.is_refused = False
-        call.number = 0
+        call.number = call.served_number = 0
         return call
 
     @property
@@ -159,6 +161,8 @@ class CallLog:
         self._bytes = 0
         self.total = 0
         """The total number of calls ever added."""
+        self.last_cleared = 0
+        """The timeline's number at the latest :meth:`clear`."""
         self.forgotten: defaultdict[tuple[str, str, str], ForgottenCalls] = defaultdict(ForgottenCalls)
         """The calls evicted since :meth:`clear`, by method, client and :attr:`Access.kind`."""
 
@@ -190,8 +194,9 @@ class CallLog:
                 access = Access("write", writes=(KeyRange.of_prefix(b""),))
             self.forgotten[str(call), call.client, access.kind].add(call.number, access)
 
-    def clear(self) -> None:
-        """Forget all calls."""
+    def clear(self, last_number: int = 0) -> None:
+        """Forget all calls.  ``last_number`` is the timeline's current number."""
+        self.last_cleared = last_number
         self._calls.clear()
         self._sizes.clear()
         self.forgotten.clear()

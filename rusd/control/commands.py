@@ -28,6 +28,9 @@ _CLIENT = Argument("client", Kind.CLIENT, "Select only this client, as named in 
 _SKIP = Argument("skip", Kind.INTEGER, "Let this many selected calls pass first.", 0)
 _COUNT = Argument("count", Kind.INTEGER, "How many calls or events to wait for.", 1)
 _TIMEOUT = Argument("timeout", Kind.SECONDS, "The maximum time to wait.", WAIT_SECONDS)
+_UNSERVED = Argument(
+    "unserved", Kind.BOOLEAN, "Count a call at once even if its member is paused or has refused it.", False
+)
 _HOLD = Argument("hold", Kind.HOLD, "The result of `hold`, `hold_events` or `lag_events`.")
 _LEASE = Argument("lease", Kind.LEASE_ID, "Select only the lease with this id.", None)
 _WATCH = Argument("watch", Kind.INTEGER, "Select only the watch with this id, from `watches`.", None)
@@ -106,8 +109,16 @@ _CALLS = (
     ),
     Command(
         "wait_for_call",
-        "Wait until clients have made the selected calls, and return the last one. Past calls count too.",
-        [_ANY_METHOD, evolve(_COUNT, about="How many calls to wait for."), _TIMEOUT, *_CALL_FILTERS],
+        "Wait until clients have made the selected calls, and return the last one. Past calls count too. "
+        "A call at a paused member counts when it is served, or at once if all running members are paused. "
+        "Other calls that no member has served count only when the time is up.",
+        [
+            _ANY_METHOD,
+            evolve(_COUNT, about="How many calls to wait for."),
+            _TIMEOUT,
+            *_CALL_FILTERS,
+            _UNSERVED,
+        ],
         Kind.CALL,
         by="faults",
     ),
@@ -322,7 +333,13 @@ _HINTS = (
     Command(
         "ignore_hint",
         "Suppress a hint until `take_hints`, which the helpers call at the end of each test.",
-        [Argument("name", Kind.TEXT, '"no-watch", "missed-nothing", "renewed-lease" or "forgotten-calls".')],
+        [
+            Argument(
+                "name",
+                Kind.TEXT,
+                '"no-watch", "missed-nothing", "renewed-lease", "forgotten-calls" or "unserved-call".',
+            )
+        ],
         by="faults.hints.ignore",
     ),
 )

@@ -108,11 +108,12 @@ class Faults:
         self._plans = PlannedFaults(*parts)
         self._outages: Outages = Outages(*parts, shared._outages if shared else None)
         self._addresses = self._outages.addresses
-        self.paused = PausedCalls(name, self.timeline, self._addresses.own.count_connections)
+        levels = [self] if shared is None else [shared, self]
+        logs = [each._log for each in levels]
+        self.paused = PausedCalls(name, self.timeline, self._addresses.own.count_connections, logs=logs)
         """The calls that wait while this member is paused."""
         self._pauses: list[PausedCalls] = shared._pauses if shared else []
         self._pauses.append(self.paused)
-        levels = [self] if shared is None else [shared, self]
         self._interceptor: Interceptor = Interceptor(
             member=name,
             clock=clock,
@@ -123,7 +124,7 @@ class Faults:
             streams=self._streams,
             outages=self._outages,
             plans=[each._plans for each in levels],
-            logs=[each._log for each in levels],
+            logs=logs,
             max_event_bytes=most_event_bytes,
             is_isolated=is_isolated,
             paused=self.paused,
@@ -182,11 +183,13 @@ class Faults:
         prefix: Text | None = None,
         client: str | None = None,
         skip: int = 0,
+        unserved: bool = False,
     ) -> SeenCall:
-        """Wait until ``count`` matching calls have arrived, including past ones.  Return the last one."""
+        """Wait for ``count`` matching calls, including past ones.  Return the last one."""
         selection = self.select(method, key, prefix, client, skip)
+        parts = self._log, self.timeline, self.hints, selection
         return await wait_for_call(
-            self._log, self.timeline, self.hints, selection, count=count, timeout=timeout
+            *parts, count=count, timeout=timeout, unserved=unserved, pauses=self._pauses
         )
 
     def watches(self, client: str | None = None) -> list[KeyRange]:
@@ -292,7 +295,7 @@ class Faults:
 
     def forget_calls(self) -> None:
         """Empty :attr:`calls`, and the timeline unless it belongs to a cluster."""
-        self._log.clear()
+        self._log.clear(self.timeline.last_number)
         if not self._is_member:
             self.timeline.clear()
 
@@ -511,17 +514,19 @@ class Faults:
         It lasts until :meth:`end_outage`, even if the server restarts.  Only "cut off" accepts an
         ``endpoint``.
         """
-        return self._outages.begin(kind, self.select("*", client=client), endpoint)
+        outage = self._outages.begin(kind, self.select("*", client=client), endpoint)
+        if kind == REFUSED:
+            for paused in [self.paused] if self._is_member else self._pauses:
+                paused.drop_calls(outage.affects)
+        return outage
 
     async def cause_outage(self, kind: str, client: str | None, power: Power | None) -> Outage:
         """Begin an outage of any kind.  For "down", ``power`` kills the server, and later starts it again."""
         selection = self.select("*", client=client)
         await self.identify_clients()
-        return (
-            await self._outages.take_down(selection, power)
-            if kind == DOWN
-            else self._outages.begin(kind, selection)
-        )
+        if kind == DOWN:
+            return await self._outages.take_down(selection, power)
+        return self.begin_outage(kind, client)
 
     @property
     def is_down(self) -> bool:
@@ -597,6 +602,7 @@ class Faults:
     async def extend_listener(self, listener: Listener, url: Url, transport: Transport) -> Listener:
         """Wrap ``listener`` so that it also accepts on the addresses from :meth:`address_for`."""
         self._interceptor.serve_in(None)
+        self.paused.is_running = True
         return await self._addresses.extend(listener, url, transport)
 
     def lease_ended(self, lease: int, revision: int) -> None:
@@ -640,6 +646,11 @@ class ControlHooks(Hooks):
 
     def __init__(self, faults: Faults) -> None:
         self.faults = faults
+
+    async def before_health_check(self) -> None:
+        """Wait for the end of a pause, because a stopped process would start the check only then."""
+        self.faults.paused.defer((resumed := trio.Event()).set)
+        await resumed.wait()
 
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
         """Return the handler for ``method``, wrapped with fault injection."""

@@ -55,7 +55,7 @@ class Injector(Protocol):
         """Record that a call has failed before any fault could hit it."""
 
     def take_faults(self, entry: Entry) -> Effect | None:
-        """Return the faults to inject into a call, if any.  This uses them up."""
+        """Mark a call as served, and return the faults to inject into it, if any.  This uses them up."""
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
         """Inject the delay and the error from ``effect``.
@@ -134,6 +134,7 @@ class Unary:
         is_abandoned = is_late or call.is_abandoned()
         # Such a call to a real etcd uses up no planned fault, because tests of earlier releases rely on that.
         skips_faults = is_abandoned and entry.is_proxied
+        assert entry.call is not None
         try:
             effect = None if skips_faults else self._admit(entry, call)
             if not is_abandoned:
@@ -143,7 +144,9 @@ class Unary:
                 self._begin(entry, effect, call, request)
             elif self._name in QUEUEING or (skips_faults and self._injector.has_outage(entry)):
                 self._timeline.finish(entry)  # a client that has left must not get a lock, or pass an outage
+                entry.call.served_number = 0
             else:
+                entry.call.served_number = entry.number
                 effect = effect and attrs.evolve(effect, unanswered=False)
                 response = self._start(entry, effect, detached(call), request)
                 self._injector.nursery.start_soon(_discard, response, name=f"abandoned {self._name}")

@@ -17,6 +17,7 @@ NO_WATCH = "no-watch"
 MISSED_NOTHING = "missed-nothing"
 RENEWED_LEASE = "renewed-lease"
 FORGOTTEN_CALLS = "forgotten-calls"
+UNSERVED_CALL = "unserved-call"
 
 TEXTS: Mapping[str, str] = {
     NO_WATCH: 'break_watches() found no watch to break. Call wait_for_call("Watch/Watch") first. '
@@ -28,6 +29,9 @@ TEXTS: Mapping[str, str] = {
     FORGOTTEN_CALLS: "The server has forgotten older calls that may match what the test asked for. To keep "
     "more, raise the environment variable RUSD_MAX_CALLS (default: 10000). If the older calls don't matter, "
     "call clear_calls() before the step that you check.",
+    UNSERVED_CALL: "wait_for_call() waited until its time was up, and then counted a call that no member had "
+    "served, because the member was paused or refused it. To count such calls at once, pass the option "
+    '"unserved" (in Python: unserved=True).',
 }
 """The text of each hint, keyed by name."""
 

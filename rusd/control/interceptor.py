@@ -187,11 +187,13 @@ class Interceptor:
         return entry
 
     def take_faults(self, entry: Entry) -> Effect | None:
-        """Return the faults to inject into a call, if any.  This uses them up."""
+        """Mark a call as served, and return the faults to inject into it, if any.  This uses them up."""
+        assert entry.call is not None
+        entry.call.served_number = entry.number
         has_faults = self.outages.any_active
         for plans in self.plans:
             has_faults = has_faults or plans.has_faults
-        if not has_faults or entry.call is None:
+        if not has_faults:
             return None
         hits: dict[Kind, Fault] = {}
         levels = self.outages.by_level(Origin(entry.client, entry.endpoint))

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import trio
 
-from rusd.control.calls import show
+from rusd.control.calls import CallLog, show
 from rusd.control.timeline import Entry, Timeline
 
 _SHOWN_CALLS = 3
+
+_BATCH_CALLS = 64
+"""The maximum number of calls that start together, so that a long queue doesn't block the event loop."""
 
 
 class PausedCalls:
     """The calls that wait at ``member``.  ``count_connections`` returns how many each client has opened.
 
-    With ``max_calls`` calls or ``max_bytes`` of requests, the member must leave the rest in its sockets.
+    ``logs`` are the lists that have the member's calls.  With ``max_calls`` calls or ``max_bytes`` of
+    requests, the member must leave the rest in its sockets.
     """
 
     def __init__(
@@ -25,10 +29,14 @@ class PausedCalls:
         timeline: Timeline,
         count_connections: Callable[[], Counter[str]],
         *,
+        logs: Sequence[CallLog] = (),
         max_calls: int = 5000,
         max_bytes: int = 32 << 20,
     ) -> None:
-        self._is_paused = False
+        self.is_paused = False
+        self.is_running = False
+        """Whether the member has been started, and not been killed since."""
+        self._logs = logs
         self._draining = trio.CancelScope()
         self._member = member
         self._timeline = timeline
@@ -42,21 +50,22 @@ class PausedCalls:
     @property
     def is_active(self) -> bool:
         """Whether a new call must wait, for the end of the pause or for the calls that are ahead of it."""
-        return self._is_paused or bool(self._queue)
+        return self.is_paused or bool(self._queue)
 
     def has_room(self) -> bool:
         """Return whether the member is paused, and can take another call."""
-        return self._is_paused and len(self._queue) < self._max_calls and self._bytes < self._max_bytes
+        return self.is_paused and len(self._queue) < self._max_calls and self._bytes < self._max_bytes
 
     def begin(self) -> None:
         """Make new calls wait."""
-        if not self._is_paused:
-            self._is_paused, self._connections_before = True, self._count_connections()
+        if not self.is_paused:
+            self.is_paused, self._connections_before = True, self._count_connections()
             self._draining.cancel()
+            self._timeline.notify()
 
     def add(self, entry: Entry, resume: Callable[[], None]) -> None:
         """Keep a call until the pause ends, and then call ``resume``, which must not raise."""
-        entry.is_paused = entry.was_paused = entry.is_hindered = self._is_paused
+        entry.is_paused = entry.was_paused = entry.is_hindered = self.is_paused
         self._queue.append((entry, resume))
         self._bytes += entry.size
 
@@ -69,51 +78,72 @@ class PausedCalls:
 
     def end(self, nursery: trio.Nursery) -> None:
         """Start a task that resumes the calls in the order of their arrival."""
-        if self._is_paused:
-            self._is_paused, self._draining = False, trio.CancelScope()
-            for entry in self._entries():
+        if self.is_paused:
+            self.is_paused, self._draining = False, trio.CancelScope()
+            for entry in self.entries:
                 entry.is_paused = entry.is_hindered = False
             nursery.start_soon(self._drain, self._draining, name="resume paused calls")
 
     async def wait_resumed(self) -> None:
         """Wait until the calls from the pause have been resumed, so that a later fault can't hit them."""
-        while not self._is_paused and self._queue and _is_from_pause(self._queue[0][0]):
+        while not self.is_paused and self._queue and _is_from_pause(self._queue[0][0]):
             await trio.lowlevel.checkpoint()
         await _let_tasks_run()
 
     def drop(self) -> None:
         """End the pause and its calls, because the member is killed."""
-        for entry in self._entries():
-            entry.is_paused = False
-            self._timeline.finish(entry)
+        self.drop_calls(lambda _client: True)
         self._queue.clear()
-        self._is_paused, self._bytes = False, 0
+        self.is_paused = self.is_running = False
+        self._timeline.notify()
 
-    def _entries(self) -> list[Entry]:
+    def drop_calls(self, is_cut: Callable[[str], bool]) -> None:
+        """Discard the calls of the clients that ``is_cut`` selects, because their connections are closed."""
+        for entry in self.entries:
+            if is_cut(entry.client):
+                entry.is_paused = False
+                self._bytes -= entry.size
+                self._timeline.finish(entry)
+        self._queue = deque(each for each in self._queue if each[0] is None or not is_cut(each[0].client))
+
+    @property
+    def entries(self) -> list[Entry]:
+        """The calls in the queue, oldest first."""
         return [entry for entry, _ in self._queue if entry is not None]
 
     async def _drain(self, scope: trio.CancelScope) -> None:
         with scope:
             await _let_tasks_run()  # a write would be lost on a peer's connection that has timed out
+            batch = 0
             while self._queue and not scope.cancel_called:
                 entry, resume = self._queue.popleft()
                 if entry is not None:
                     self._bytes -= entry.size
-                    if entry.was_paused and not entry.is_done:
-                        self._timeline.add(entry)
+                    self._list_again(entry)
                 resume()
                 # A put must not overtake a watch request.  Newer calls don't wait, so that the queue ends.
                 if entry is not None and entry.was_paused:
-                    await _let_tasks_run()
+                    batch, following = batch + 1, self._queue[0][0] if self._queue else None
+                    if batch == _BATCH_CALLS or following is None or following.call != entry.call:
+                        batch = 0
+                        await _let_tasks_run()
+
+    def _list_again(self, entry: Entry) -> None:
+        """Move a call to the end of the timeline, and add it to each log that was cleared while it waited."""
+        if entry.call is not None and not entry.is_done:
+            self._timeline.add(entry)
+            for log in self._logs:
+                if entry.call.number <= log.last_cleared:
+                    log.add(entry.call, entry.size)
 
     def describe(self, watches: Iterable[Entry]) -> Iterator[str]:
         """Yield a line for each waiting client.  Its calls or ``watches`` may be older than the pause."""
         from rusd.control.describing import describe_request
 
-        if not self._is_paused:
+        if not self.is_paused:
             return
         where = f"{self._member or 'the server'}, which is paused"
-        calls_in_order = dict.fromkeys((*self._timeline, *self._entries()))  # the timeline forgets old calls
+        calls_in_order = dict.fromkeys((*self._timeline, *self.entries))  # the timeline forgets old calls
         unfinished = [each for each in calls_in_order if not (each.is_done or each.gave_up)]
         by_client: defaultdict[str, list[Entry]] = defaultdict(list)
         for entry in (*unfinished, *watches):
@@ -126,7 +156,7 @@ class PausedCalls:
             yield f"{_name(client)} is waiting for {where}: {'; '.join(calls)}"
         # With TLS or gRPC, a new connection carries no call until the server has responded.
         connected = self._count_connections() - self._connections_before
-        for client in sorted(connected.keys() - {each.client for each in self._entries()}):
+        for client in sorted(connected.keys() - {each.client for each in self.entries}):
             yield f"{_name(client)} has tried to connect to {where}"
 
 

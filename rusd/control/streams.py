@@ -12,6 +12,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import attrs
@@ -75,6 +76,7 @@ class FaultyStream:
         self._unanswered: deque[Entry] = deque()
         self._latest: Entry | None = None
         self._has_noted_error = False
+        self._is_unchecked = False
 
     async def serve(self) -> None:
         """Run the handler until it or :meth:`end` ends the stream."""
@@ -98,7 +100,9 @@ class FaultyStream:
 
     async def _check_refusal(self) -> None:
         """Raise the error with which the server refuses this stream, if it does."""
-        if error := self._injector.refusal(self._call):
+        if self._injector.paused.is_active:
+            self._is_unchecked = True  # until its first request is served, because a leader may come or go
+        elif error := self._injector.refusal(self._call):
             seconds_left = (self._call.deadline or math.inf) - self._injector.clock.monotonic()
             seconds = max(0.0, min(_REQUEST_SECONDS, seconds_left / 4))
             with trio.move_on_after(seconds) as limit, suppress(EndOfRequests, StatusError):
@@ -130,6 +134,11 @@ class FaultyStream:
         return self._error is None and not self._call.cancelled
 
     @property
+    def is_waiting(self) -> bool:
+        """Whether the stream was opened during a pause that still lasts, so that no fault can end it yet."""
+        return self._is_unchecked and self._injector.paused.is_active
+
+    @property
     def requires_leader(self) -> bool:
         """Whether the client wants the stream to end if its member has no leader."""
         return requires_leader(self._call)
@@ -158,13 +167,32 @@ class FaultyStream:
         """Add a client's message to the timeline, and wait while the member is paused."""
         entry = self._latest = self._injector.record(self.name, request, self._call)
         if self._injector.paused.is_active:
-            self._injector.paused.add(entry, (resumed := trio.Event()).set)
+            resumed = trio.Event()
+            self._injector.paused.add(entry, partial(self._resume, entry, request, resumed))
             try:
                 await resumed.wait()
             except trio.Cancelled:
-                self._timeline.finish(entry)
+                if not self._is_abandoned_renewal:
+                    self._timeline.finish(entry)
                 raise
+            self._timeline.notify()  # a test may be waiting until the call is served, or is held
         return entry
+
+    @property
+    def _is_abandoned_renewal(self) -> bool:
+        """Whether this is a JSON renewal whose client has left.  Like a unary call, it outlives a pause."""
+        return self.name == RENEWAL and self._call.is_local and self._call.cancelled
+
+    def _resume(self, entry: Entry, request: Any, resumed: trio.Event) -> None:
+        if entry.is_done or not self._is_abandoned_renewal:
+            resumed.set()
+        elif error := self._injector.refusal(self._call):
+            self._injector.refuse(entry, error)
+        else:
+            effect = self._injector.take_faults(entry) or Effect()
+            self._injector.nursery.start_soon(
+                self._renew_detached, entry, effect, request, name="late renewal"
+            )
 
     async def _admit(self, request: Any) -> tuple[Entry, Effect | None]:
         """Record a client's message, and inject faults into it.
@@ -172,6 +200,11 @@ class FaultyStream:
         After any hold or delay has ended, return the message's timeline entry and its faults.
         """
         entry = await self._record_request(request)
+        if self._is_unchecked:
+            self._is_unchecked = False
+            if error := self._injector.refusal(self._call):
+                self._injector.refuse(entry, error)
+                raise error
         if (effect := self._injector.take_faults(entry)) is None:
             return entry, None
         if effect.held is not None:
@@ -205,22 +238,25 @@ class FaultyStream:
         """Deal with a message that is still held when its stream ends."""
         if self.name == RENEWAL:  # the only stream message that still has an effect after the client left
             self._injector.nursery.start_soon(
-                self._renew_detached, held, planned, request, name="held renewal"
+                self._renew_detached, held.entry, planned, request, name="held renewal"
             )
             held.client_left()
         else:
             held.drop()
 
-    async def _renew_detached(self, held: HeldCall, planned: Effect, request: Any) -> None:
+    async def _renew_detached(self, entry: Entry, planned: Effect, request: Any) -> None:
+        held = planned.held
         try:
-            await self._injector.suffer(await held.wait_resumed(planned), held.entry)
+            await self._injector.suffer(await held.wait_resumed(planned) if held else planned, entry)
             stream = _DetachedStream(request)
             await self._handler(detached(self._call), stream, stream)
-            self._timeline.answer(held.entry, stream.response)
+            self._timeline.answer(entry, stream.response)
         except* Exception:  # noqa: S110 - there is no client to notify, and the server must not crash
             pass
         finally:
-            held.drop()
+            self._timeline.finish(entry)
+            if held is not None:
+                held.drop()
 
     # -- responses
 
@@ -626,7 +662,7 @@ class OpenStreams:
         return [
             stream
             for stream in list(self._streams)
-            if stream.is_open and stream.name in selection.methods
+            if stream.is_open and not stream.is_waiting and stream.name in selection.methods
             if selection.client in (None, stream.client) and endpoint in (None, stream.endpoint)
         ]
 

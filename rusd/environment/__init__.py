@@ -112,6 +112,9 @@ class Hooks:
         Raise an :class:`OSError` to make the sync fail, which stops the server.
         """
 
+    async def before_health_check(self) -> None:
+        """Awaited before the server handles ``/health``, ``/livez`` or ``/readyz``."""
+
     def wrap_handler(self, method: Any) -> Callable[..., Any]:
         """Return the handler for the gRPC method ``method``.  By default, this returns ``method.handler``,
         the server's normal implementation.

@@ -190,7 +190,8 @@ def build(inputs: Inputs) -> Components:
         shrink_disk=replication.snapshotter.shrink,
         snapshots=SnapshotFiles(context, threads=inputs.environment.threads),
     )
-    health = Health(replication.replica, context.machine, context.header.member_id, inputs.log)
+    before_check = inputs.environment.hooks.before_health_check
+    health = Health(replication.replica, context.machine, context.header.member_id, inputs.log, before_check)
     registry = Registry()
     services.register(registry)
     registry.wrap_handlers(inputs.environment.hooks.wrap_handler)

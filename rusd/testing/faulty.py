@@ -235,6 +235,7 @@ class Faulty:
         prefix: Text | None = None,
         client: str | Address | None = None,
         skip: int = 0,
+        unserved: bool = False,
     ) -> SeenCall:
         """Wait until clients have made a matching call.  Use this instead of sleeping.
 
@@ -246,6 +247,12 @@ class Faulty:
         For "Watch/Watch", only the requests for a new watch count, and only once the server has created it.
         For other calls, this also waits up to a second until they complete or are queued for a lock.  That
         extra wait is skipped if they are held or delayed, or arrived during an outage.
+
+        A call that waits at a paused member counts when it is served, or at once if all running members are
+        paused.  So after a failover, this returns the program's retry.  A call that the server itself refuses
+        on arrival doesn't count either, for example after :meth:`Cluster.lose_leader`, or because it is too
+        large.  If there are too few other calls when the time is up, such *unserved* calls do count, and the
+        test gets a hint.  Calls that :meth:`fail` or :meth:`outage` refuses always count at once.
 
         This blocks the thread.  In an event loop, use :meth:`wait_for_call_async`.
 
@@ -259,6 +266,7 @@ class Faulty:
             client: Select only calls from this client.  Pass an address from :meth:`address_for`, or its
                 name.
             skip: The number of matching calls to skip first.
+            unserved: If true, a call counts at once even if its member is paused or has refused it.
 
         Returns:
             The last of the ``count`` calls, with ``request`` and ``client`` attributes.
@@ -275,7 +283,7 @@ class Faulty:
                 assert next(events)["kv"]["value"] == b"new"
                 cancel()
         """
-        which = _selected(key, prefix, client, skip)
+        which = _selected(key, prefix, client, skip) | {"unserved": unserved}
         waiting = partial(self._faults.wait_for_call, method, count=count, timeout=timeout, **which)
         return self._loop.wait(waiting, "etcd.wait_for_call_async")
 
@@ -289,6 +297,7 @@ class Faulty:
         prefix: Text | None = None,
         client: str | Address | None = None,
         skip: int = 0,
+        unserved: bool = False,
     ) -> SeenCall:
         """The async version of :meth:`wait_for_call`, for asyncio or Trio.  A program in the test's event
         loop keeps running during the wait.
@@ -303,6 +312,7 @@ class Faulty:
             client: Select only calls from this client.  Pass an address from :meth:`address_for`, or its
                 name.
             skip: The number of matching calls to skip first.
+            unserved: If true, a call counts at once even if its member is paused or has refused it.
 
         Example:
             import asyncio
@@ -316,7 +326,7 @@ class Faulty:
 
                 asyncio.run(main())
         """
-        which = _selected(key, prefix, client, skip)
+        which = _selected(key, prefix, client, skip) | {"unserved": unserved}
         waiting = partial(self._faults.wait_for_call, method, count=count, timeout=timeout, **which)
         return await self._loop.run_async(waiting)
 
@@ -714,6 +724,8 @@ class Faulty:
         """Empty :attr:`calls` and :attr:`timeline`.  On a cluster, this also clears every member's calls.  A
         cluster member clears only its own calls, because the timeline belongs to the cluster.
 
+        A call that waits at a paused member is removed too.  It is listed again when it is served.
+
         Example:
             def test_only_the_second_step_counts(etcd, client):
                 client.put("jobs/1", "new")
@@ -764,6 +776,8 @@ class Faulty:
         * "forgotten-calls": :attr:`calls`, :meth:`calls_matching` or :meth:`wait_for_call` may have missed
           calls that the server no longer keeps.  The first two also show a Python warning.  Raise
           ``RUSD_MAX_CALLS``, or call :meth:`clear_calls` before the step that you check.
+        * "unserved-call": :meth:`wait_for_call` waited until its time was up, and then counted a call whose
+          member was paused or had refused it.  If you meant that call, pass ``unserved=True``.
 
         To suppress a hint for more than one test, list it under ``etcd_ignore_hints`` in ``pytest.ini``.  The
         summary only includes hints from the fixtures' servers.  For a server of your own, call

@@ -123,7 +123,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addini(
         "etcd_ignore_hints",
-        "hints to omit from the summary: no-watch, missed-nothing, renewed-lease or forgotten-calls",
+        "hints to omit from the summary: no-watch, missed-nothing, renewed-lease, forgotten-calls or "
+        "unserved-call",
         type="args",
     )
     parser.addini("etcd_show_values", "the same as --etcd-show-values", type="bool", default=False)

@@ -309,6 +309,7 @@ class Proxy:
         return await gateway(attrs.evolve(request, target=f"/v3/{rest}"))
 
     async def _relay_http(self, request: HttpRequest) -> HttpResponse:
+        await self._environment.hooks.before_health_check()
         try:
             await self.connected()  # moves a reachable upstream to the front
         except StatusError as error:

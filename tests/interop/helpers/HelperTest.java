@@ -44,7 +44,7 @@ class HelperTest {
         etcd.fail("write", "no leader", client(worker), prefix("jobs/"), always());
         assertTrue(put(etcd.url(), "jobs/1").join().contains("header"));
         assertTrue(put(worker.url(), "jobs/1").join().contains("no leader"));
-        assertEquals(new Etcd.Call("KV/Put", worker.name(), Map.of("key", "am9icy8x")), etcd.waitForCall(client(worker)));
+        assertEquals(new Etcd.Call("KV/Put", worker.name(), Map.of("key", "am9icy8x")), etcd.waitForCall(client(worker), unserved()));
         assertEquals(1, etcd.callsMatching("write", skip(1)).size());
         try (var hold = etcd.hold("KV/Put")) {
             put(etcd.url(), "held");

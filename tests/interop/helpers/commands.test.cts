@@ -15,7 +15,7 @@ test('faults, holds and outages', async (t) => {
   await etcd.fail('write', 'no leader', { client: worker, prefix: 'jobs/', times: null });
   match(await put(etcd.url, 'jobs/1'), /header/);
   match(await put(worker.url, 'jobs/1'), /no leader/);
-  equal((await etcd.waitForCall({ client: 'worker' })).request.key, base64('jobs/1'));
+  equal((await etcd.waitForCall({ client: 'worker', unserved: true })).request.key, base64('jobs/1'));
   deepEqual((await etcd.callsMatching('write', { skip: 1 })).map((call) => call.client), ['worker']);
 
   const hold = await etcd.hold('KV/Put');

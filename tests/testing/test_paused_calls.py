@@ -1,0 +1,344 @@
+"""When the calls at a paused member count, are listed, are served, and are lost.
+
+With ``timeout=0``, only the hint tells whether ``wait_for_call`` has counted a call at once or in the end.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+import grpc
+import pytest
+import trio
+import trio.testing
+
+from etcdpb import rpc_pb2, v3election_pb2
+from rusd.control import SeenCall, Timeline
+from rusd.control.entries import Entry
+from rusd.control.pauses import PausedCalls
+from rusd.testing import TrioClock
+from tests.support.tools import etcd_binary
+from tests.support.waiting import eventually
+from tests.testing.clients import SECONDS, Client
+from tests.testing.test_visible_calls import NEEDS_LEADER, NO_LEADER, working
+
+AT_ONCE, IN_THE_END = [], ["unserved-call"]
+SERVERS = ["rusd", pytest.param("etcd", marks=pytest.mark.full)]
+
+
+@pytest.fixture
+def alone():
+    with working(1) as worker:
+        worker.cluster.clear_calls()
+        yield worker
+
+
+@pytest.fixture(params=SERVERS)
+def worker(request):
+    """A client of a follower."""
+    with working(3, str(etcd_binary()) if request.param == "etcd" else "") as worker:
+        worker.cluster.clear_calls()
+        yield worker
+
+
+def awaited(target, method="write", **options):
+    """Return the key of the call that ``wait_for_call`` finds now, and the hints."""
+    call = target.wait_for_call(method, timeout=0, **options)
+    return call.request.key.decode(), list(target.take_hints())
+
+
+def keys(target):
+    return [call.request.key.decode() for call in target.calls]
+
+
+def watch(worker, **options):
+    request = rpc_pb2.WatchRequest(create_request={"key": b"a"}).SerializeToString()
+    stream = worker.channel.unary_stream("/etcdserverpb.Watch/Watch")(request, timeout=SECONDS, **options)
+    eventually(lambda: "Watch/Watch" in worker.cluster.calls, "the watch request arrives")
+    return stream
+
+
+def http_to(member):
+    return closing(http.client.HTTPConnection(member.host, member.port, timeout=SECONDS))
+
+
+@contextmanager
+def resumed_without_leader(cluster):
+    cluster.lose_leader(3600)
+    with ThreadPoolExecutor() as threads:
+        resuming = threads.submit(cluster.resume, 0)  # which waits for a leader
+        try:
+            yield
+        finally:
+            cluster.lose_leader(0)
+        resuming.result()
+
+
+# -- wait_for_call
+
+
+def test_a_failover_is_awaited_instead_of_the_attempt_that_hangs(worker):
+    cluster = worker.cluster
+    cluster.pause(worker.index)
+    first = worker.put("first")
+    for target in (cluster, cluster[worker.index]):
+        assert awaited(target) == ("first", IN_THE_END)
+        assert awaited(target, unserved=True) == ("first", AT_ONCE)
+    with Client(cluster[cluster.leader].endpoint) as other:
+        other.put(b"retry", b"")
+    assert awaited(cluster) == ("retry", AT_ONCE)
+    assert awaited(cluster, count=2) == ("retry", IN_THE_END)
+    with pytest.raises(TimeoutError, match="only 2 of 3 calls"):
+        awaited(cluster, count=3)
+    cluster.resume(worker.index)
+    first.result()
+    assert awaited(cluster) == ("retry", AT_ONCE)
+    assert awaited(cluster, skip=1) == ("first", AT_ONCE)
+
+
+def test_a_waiting_call_counts_at_once_while_all_running_members_are_paused(worker):
+    cluster, (one, other) = worker.cluster, {0, 1, 2} - {worker.index}
+    cluster.pause(worker.index)
+    worker.put("a")
+    cluster.pause(one)
+    assert awaited(cluster) == ("a", IN_THE_END)
+    cluster.kill(other)
+    assert awaited(cluster) == ("a", AT_ONCE)
+    cluster.restart(other)
+    eventually(lambda: awaited(cluster) == ("a", IN_THE_END), "the member has started")
+    with ThreadPoolExecutor() as threads:
+        waiting = threads.submit(cluster.wait_for_call, timeout=SECONDS)
+        cluster.pause(other)
+        assert waiting.result() == "KV/Put"
+    assert not cluster.take_hints()
+
+
+def test_a_call_that_was_lost_or_refused_does_not_count_at_once_during_a_pause(alone):
+    cluster = alone.cluster
+    cluster.pause(0)
+    alone.put("lost")
+    cluster.restart(0)
+    alone.channel.unary_unary("/etcdserverpb.KV/Put").future(b"\xff", wait_for_ready=True).exception()
+    cluster.pause(0)
+    assert awaited(cluster, "KV/Put") == ("lost", IN_THE_END)
+    assert awaited(cluster, "KV/Put", count=2) == ("", IN_THE_END)
+
+
+def test_a_retry_is_awaited_instead_of_the_attempt_without_a_leader(alone):
+    cluster = alone.cluster
+    cluster.lose_leader(3600)
+    assert alone.put("first", metadata=NEEDS_LEADER).details() == NO_LEADER
+    assert awaited(cluster) == ("first", IN_THE_END)
+    assert awaited(cluster, unserved=True) == ("first", AT_ONCE)
+    cluster.lose_leader(0)
+    alone.put("retry").result()
+    assert awaited(cluster) == ("retry", AT_ONCE)
+
+
+def test_a_call_that_a_fault_refuses_counts_at_once(alone):
+    alone.cluster.fail("write", "no leader")
+    assert alone.put("fail").details() == NO_LEADER
+    with alone.cluster.outage("no leader"):
+        assert alone.put("outage").details() == NO_LEADER
+    assert awaited(alone.cluster, count=2) == ("outage", AT_ONCE)
+
+
+def test_an_abandoned_write_counts_when_it_is_served_but_an_abandoned_campaign_never_is(worker):
+    cluster = worker.cluster
+    cluster.pause(worker.index)
+    worker.give_up(worker.begin("/v3electionpb.Election/Campaign", v3election_pb2.CampaignRequest(name=b"b")))
+    worker.give_up(worker.put("a"))
+    cluster.resume(worker.index)
+    assert awaited(cluster) == ("a", AT_ONCE)
+    cluster.wait_for_call("Election/Campaign", timeout=0)
+    assert list(cluster.take_hints()) == IN_THE_END
+
+
+def test_a_watch_request_at_a_paused_member_counts_only_when_the_watch_exists(alone):
+    alone.cluster.pause(0)
+    stream = watch(alone)
+    with pytest.raises(TimeoutError, match="a watch was requested, but not created"):
+        alone.cluster.wait_for_call("Watch/Watch", timeout=0, unserved=True)
+    alone.cluster.resume(0)
+    alone.cluster.wait_for_call("Watch/Watch", timeout=SECONDS)
+    assert len(alone.cluster.watches()) == 1
+    stream.cancel()
+
+
+def test_a_call_from_the_previous_test_counts_only_if_it_is_served_in_this_one(alone):
+    cluster = alone.cluster
+    cluster.pause(0)
+    alone.put("a")
+    cluster.timeline.test_began = cluster.timeline.last_number
+    with pytest.raises(TimeoutError):
+        awaited(cluster)
+    cluster.resume(0)
+    assert awaited(cluster) == ("a", AT_ONCE)
+
+
+def test_the_option_must_be_a_boolean(alone):
+    with pytest.raises(ValueError, match="unserved"):
+        awaited(alone.cluster, unserved="no")
+
+
+# -- clear_calls
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+def test_a_cleared_call_is_listed_again_once_when_it_is_served(alone, is_member):
+    cluster, member = alone.cluster, alone.cluster[0]
+    target = member if is_member else cluster
+    cluster.pause(0)
+    alone.put("cleared")
+    target.clear_calls()
+    target.clear_calls()
+    with pytest.raises(TimeoutError):
+        awaited(target)
+    alone.put("later")
+    assert (keys(member), keys(cluster)) == (["later"], ["cleared"] * is_member + ["later"])
+    cluster.resume(0)
+    cluster.pause(0)
+    cluster.resume(0)
+    assert sorted(keys(member)) == sorted(keys(cluster)) == ["cleared", "later"]
+    assert awaited(target) == ("cleared", AT_ONCE)
+
+
+def test_a_wait_counts_a_call_once_although_it_was_listed_twice(worker):
+    cluster = worker.cluster
+    cluster.pause(worker.index)
+    first = worker.put("first")
+
+    async def main():
+        async def wait():
+            assert (await cluster.wait_for_call_async(count=2, timeout=SECONDS)).request.key == b"second"
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(wait)
+            await trio.testing.wait_all_tasks_blocked()
+            cluster.clear_calls()
+            cluster.resume(worker.index)
+            first.result()
+            worker.put("second")
+
+    trio.run(main)
+
+
+# -- resuming
+
+
+async def test_consecutive_calls_of_one_method_start_together():
+    paused, started = PausedCalls("", Timeline(TrioClock()), Counter), []
+    paused.begin()
+    iteration = 0
+    for method in ["KV/Put"] * 1000 + ["KV/Range"]:
+        paused.add(Entry("call", call=SeenCall(method, b"")), lambda: started.append(iteration))
+    async with trio.open_nursery() as nursery:
+        paused.end(nursery)
+        while paused.is_active:
+            iteration += 1
+            await trio.lowlevel.checkpoint()
+    assert started[-2] < started[-1] < 200
+    assert max(Counter(started).values()) < 200  # or the member would miss its heartbeats
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_read_sees_the_writes_that_waited_before_it(size):
+    with working(size) as worker:
+        worker.cluster.pause(worker.index)
+        put, get = (worker.channel.unary_unary(f"/etcdserverpb.KV/{each}") for each in ("Put", "Range"))
+        request, calls, runs = rpc_pb2.PutRequest(key=b"a").SerializeToString(), [], (1, 1, 3, 70)
+        for puts in runs:
+            calls += [method.future(request, timeout=SECONDS) for method in [put] * puts + [get]]
+            worker.cluster.wait_for_call(count=1 + len(calls), timeout=SECONDS, unserved=True)
+        order = worker.cluster.calls[1:]
+        worker.cluster.resume(worker.index)
+        reads = [calls[sum(runs[: number + 1]) + number].result() for number in range(len(runs))]
+        before = [order[:index].count("KV/Put") for index, each in enumerate(order) if each == "KV/Range"]
+        for read, puts in zip(reads, before, strict=True):
+            assert sum(each.version for each in rpc_pb2.RangeResponse.FromString(read).kvs) >= puts
+
+
+def test_a_stream_from_a_pause_needs_a_leader_only_when_it_is_served(alone):
+    alone.cluster.pause(0)
+    stream = watch(alone, metadata=NEEDS_LEADER)
+    alone.cluster.outage("no leader").end()
+    alone.cluster.resume(0)
+    assert rpc_pb2.WatchResponse.FromString(next(stream)).created
+    stream.cancel()
+    alone.cluster.clear_calls()
+    alone.cluster.pause(0)
+    stream = watch(alone, metadata=NEEDS_LEADER)
+    with resumed_without_leader(alone.cluster):
+        assert stream.details() == NO_LEADER
+    assert alone.cluster.calls[0].is_refused
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_json_renewal_is_served_although_its_client_has_left(alone, is_held):
+    cluster = alone.cluster
+    with Client(cluster[0].endpoint) as client:
+        lease = client.grant(60)
+    cluster.advance(50)
+    cluster.clear_calls()
+    cluster.pause(0)
+    with http_to(cluster[0]) as connection:
+        connection.request("POST", "/v3/lease/keepalive", json.dumps({"ID": lease}))
+        cluster.wait_for_call("Lease/LeaseKeepAlive", timeout=SECONDS)
+    eventually(lambda: alone.entries[-1].gave_up, "the connection is closed")
+    held = cluster.hold("Lease/LeaseKeepAlive" if is_held else "KV/Put")
+    cluster.resume(0)
+    assert len(held.calls) == is_held
+    held.release()
+    eventually(lambda: alone.entries[-1].is_done, "the renewal is served")
+    cluster.advance(20)
+    assert [each.id for each in cluster.leases()] == [lease]
+
+
+def test_a_health_check_starts_only_after_the_pause(alone):
+    member = alone.cluster[0]
+    alone.cluster.pause(0)
+    with http_to(member) as connection:
+        connection.request("GET", "/health")
+        with http_to(member) as later:  # the member reads new connections in order
+            later.request("POST", "/v3/kv/range", '{"key": "YQ=="}')
+            alone.cluster.wait_for_call("read", timeout=SECONDS)
+        with resumed_without_leader(alone.cluster):
+            assert json.load(connection.getresponse())["reason"] == "RAFT NO LEADER"
+
+
+# -- outages
+
+
+@pytest.mark.parametrize("ends_first", [False, True])
+def test_a_refused_outage_drops_the_waiting_calls_of_its_clients(worker, ends_first):
+    cluster = worker.cluster
+    with Client(cluster[worker.index].endpoint) as other:
+        other.get(b"connect")
+        cluster.pause(worker.index)
+        worker.give_up(worker.put("abandoned"))
+        lost = worker.put("lost")
+        kept = other.begin("KV/Put", rpc_pb2.PutRequest(key=b"kept"), rpc_pb2.PutResponse)
+        cluster.wait_for_call(key="kept", timeout=SECONDS, unserved=True)
+        outage = cluster.outage("refused", client="worker")
+        if ends_first:
+            outage.end()
+        assert lost.code() is grpc.StatusCode.UNAVAILABLE
+        assert [each.is_done for each in worker.entries[-3:]] == [True, True, False]
+        cluster.resume(worker.index)
+        kept.result()
+    assert sorted(cluster.items("")) == [b"connect", b"kept"]
+    assert awaited(cluster) == ("kept", AT_ONCE)
+
+
+def test_a_members_outage_drops_only_its_own_calls(worker):
+    cluster = worker.cluster
+    cluster.pause(worker.index)
+    put = worker.put("a")
+    cluster[cluster.leader].outage("refused").end()
+    assert not worker.entries[-1].is_done
+    cluster[worker.index].outage("refused").end()
+    assert put.exception() and worker.entries[-1].is_done
