@@ -68,11 +68,11 @@ def released_go_files(release: str) -> dict[str, str]:
 
 def released_program(release: str, directory: Path) -> str:
     """Return the path of a program in ``directory`` that runs the commit ``release``."""
-    return _script(directory / f"rusd-{release}", [*_python_of(release), "-m", "rusd"])
+    return _script(directory / f"rusd-{release}", [*python_of(release), "-m", "rusd"])
 
 
 @functools.cache
-def _python_of(release: str) -> tuple[str, ...]:
+def python_of(release: str) -> tuple[str, ...]:
     """Return the command of a Python that imports the commit ``release``.
 
     All tests share its files, because each new copy takes seconds to compile to bytecode, and the members of

@@ -1,0 +1,289 @@
+"""Plays scripts on this code and on a release, and finds the differences that are not intended.
+
+:mod:`.scripts` generates a sequence of the kit's commands and clients' calls, and :mod:`.player` plays it.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import subprocess
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from tests.testing.sequences.scripts import PUT, WATCH, Step
+
+THIS_CODE = ("env", f"PYTHONPATH={Path(__file__).parents[3]}", sys.executable, "-P")
+
+Observations = list[dict[str, Any]]
+
+
+def play(python: Sequence[str], scripts: Sequence[dict[str, Any]]) -> list[Observations]:
+    """Play ``scripts`` in a process of the command ``python``."""
+    command = [*python, str(Path(__file__).with_name("player.py"))]
+    lines = "\n".join(map(json.dumps, scripts))
+    output = subprocess.check_output(command, input=lines, text=True, timeout=100 + 10 * len(scripts))
+    return [json.loads(line) for line in output.splitlines()]
+
+
+class History:
+    """What has happened to each call, according to the script's ``steps`` and the clients' ``outcomes``.
+
+    ``outcomes`` are from the release, and ``new`` from this code.  The kit's lists are not used, because
+    those are being tested.  A call is named after its step.
+    """
+
+    def __init__(
+        self, size: int, steps: list[Step], outcomes: list[dict[str, str]], new: list[dict[str, str]]
+    ) -> None:
+        self.size, self.steps, self.final = size, steps, outcomes[-1]
+        self.paused: list[set[int]] = []
+        """The paused members after each step."""
+        self.all_paused: list[bool] = []
+        self.waiting: list[set[str]] = []
+        """The calls that wait at a paused member after each step."""
+        self.resumed: dict[str, int] = {}
+        """The step at which the member of each waiting call was resumed."""
+        self.unserved: set[str] = {"?"}
+        """The calls that a member may have listed, but never served."""
+        self.cut: set[str] = set()
+        """The calls whose connection a "refused" outage closed while they waited."""
+        self.disconnected: set[str] = set()
+        """The calls whose connection a "refused" outage closed while their member was paused."""
+        self.raced: set[str] = set()
+        """The resumed calls whose outcomes first differed in a way that a change of leader can cause."""
+        self.cleared: defaultdict[int | None, set[str]] = defaultdict(set)
+        """The waiting calls that were cleared from each list."""
+        paused, running, waiting = set(), set(range(size)), set()
+        for number, step in enumerate([*steps, {"do": "finish"}]):
+            member = step.get("member")
+            here = {key for key in waiting if member in (None, self.call(key)["member"])}
+            match step["do"]:
+                case "send":
+                    if member in paused and outcomes[number][str(number)] != "UNAVAILABLE":
+                        waiting.add(str(number))
+                    if step["needs_leader"] and outcomes[-1][str(number)] in ("no leader", "gave up"):
+                        self.unserved.add(str(number))
+                case "pause":
+                    paused.add(member)
+                case "resume":
+                    paused.remove(member)
+                    waiting -= here
+                    self.resumed |= dict.fromkeys(here, number)
+                    self.raced |= {key for key in here if self._has_raced(key, outcomes, new)}
+                case "kill":
+                    paused.discard(member)
+                    running.discard(member)
+                    waiting -= here
+                    self.unserved |= here
+                case "restart":
+                    running.add(member)
+                case "outage" if step["kind"] == "refused":
+                    hit = {
+                        key for key in outcomes[number] if self._is_selected(key, step, "member", "client")
+                    }
+                    self.disconnected |= {key for key in hit if self.call(key)["member"] in paused}
+                    cut = here & hit
+                    waiting -= cut
+                    self.cut |= cut
+                    self.unserved |= cut
+                case "clear_calls":
+                    for each in (None, *range(size)) if member is None else (member,):
+                        self.cleared[each] |= here
+            self.paused.append(set(paused))
+            self.all_paused.append(paused == running)
+            self.waiting.append(set(waiting))
+
+    def call(self, key: str) -> Step:
+        """Return the step that sent a call."""
+        return self.steps[int(key)]
+
+    def _has_raced(self, key: str, old: list[dict[str, str]], new: list[dict[str, str]]) -> bool:
+        possible = {"ok", "watching", "pending", "leader changed"}
+        possible |= {"no leader"} if self.call(key)["needs_leader"] else set()
+        pairs = ({one.get(key), other.get(key)} for one, other in zip(old, new, strict=True))
+        return next((pair <= possible for pair in pairs if len(pair) > 1), False)
+
+    def _is_selected(self, key: str, step: Step, *fields: str) -> bool:
+        return all(step[name] in (None, self.call(key)[name]) for name in fields)
+
+    def selected(self, wait: int, keys: set[str]) -> set[str]:
+        """Return those of ``keys`` that the ``wait_for_call`` of the step ``wait`` selects."""
+        wanted = self.steps[wait]
+        found = {key for key in keys - {"?"} if self._is_selected(key, wanted, "member", "method", "client")}
+        has_malformed = "?" in keys and wanted["method"] == PUT
+        malformed = {str(number) for number, step in enumerate(self.steps) if step.get("is_malformed")}
+        return found | ({"?"} if has_malformed and self.selected(wait, malformed) else set())
+
+
+@attrs.frozen
+class Difference:
+    """A difference in ``what`` a test sees after ``step``.  For a wait, that is the step that began it."""
+
+    step: int
+    what: str
+    old: Any
+    new: Any
+    key: str = ""
+    """The call, for an outcome or a stored key."""
+
+    def __str__(self) -> str:
+        return f"step {self.step}, {self.what} {self.key}: {self.old} in the release, but {self.new} now"
+
+
+def differences(old: Observations, new: Observations) -> Iterator[Difference]:
+    """Yield each difference between two plays of one script."""
+    for step, (before, now) in enumerate(zip(old, new, strict=True)):
+        for what in before:
+            if what == "waits":
+                for wait, result in before[what].items():
+                    if result != now[what][wait]:
+                        yield Difference(int(wait), "wait", result, now[what][wait])
+            elif what == "outcomes":
+                for key, outcome in before[what].items():
+                    if outcome != now[what][key]:
+                        yield Difference(step, "outcome", outcome, now[what][key], key)
+            elif what == "stored":
+                for key in sorted(set(before[what]) ^ set(now[what])):
+                    yield Difference(step, "stored", key in before[what], key in now[what], key)
+            elif before[what] != now[what]:
+                yield Difference(step, what, before[what], now[what])
+
+
+# -- the intended differences
+
+
+def more_calls_are_listed(it: Difference, history: History) -> bool:
+    """Calls are listed when they arrive, also if they wait or are refused, to explain a client's hang."""
+    if not it.what.startswith("calls"):
+        return False
+    extra = (history.waiting[it.step] | history.unserved) - set(it.old)
+    listed = [key for key in it.new if key not in extra]
+    return sorted(listed) == sorted(it.old) and _without(listed, history.resumed) == _without(
+        it.old, history.resumed
+    )
+
+
+def unserved_calls_count_in_the_end(it: Difference, history: History) -> bool:
+    """A wait counts such calls when its time is up or no member can serve, so that tests for 0.10.0 pass."""
+    if it.what != "wait" or it.new["call"] is None:
+        return False
+    waiting = history.selected(it.step, history.waiting[end := it.new["step"]])
+    if it.new["time_is_up"]:
+        return it.old["call"] is None and bool(waiting or history.selected(it.step, history.unserved))
+    return history.all_paused[end] and bool(waiting)
+
+
+def closed_watches_end_during_a_pause(it: Difference, history: History) -> bool:
+    """A paused member sees that a stream has closed, so that a failover doesn't look like a leaked watch."""
+    if it.what != "watches" or not set(it.new) < set(it.old):
+        return False
+    return all(history.call(key)["member"] in history.paused[it.step] for key in set(it.old) - set(it.new))
+
+
+def outages_close_connections_during_a_pause(it: Difference, history: History) -> bool:
+    """A "refused" outage closes a paused member's connections at once, because it simulates the network."""
+    return it.what == "outcome" and it.new == "UNAVAILABLE" and it.key in history.disconnected
+
+
+def waits_are_for_served_calls(it: Difference, history: History) -> bool:
+    """A wait prefers served calls, in the order of service, because the test checks their effects next."""
+    if it.what != "wait" or it.new["call"] is None:
+        return False
+    if it.old["call"] is None or it.new["step"] < it.old["step"]:
+        return bool(history.selected(it.step, history.cleared[history.steps[it.step]["member"]]))
+    end = it.old["step"]
+    waiting = set() if history.all_paused[end] else history.waiting[end]
+    overtaken = set(history.resumed) if it.new["call"] != it.old["call"] else set()
+    return bool(history.selected(it.step, waiting | overtaken | history.unserved))
+
+
+def cleared_calls_are_listed_again(it: Difference, history: History) -> bool:
+    """A waiting call that was cleared is listed again when it is served, as in 0.9.0."""
+    if not it.what.startswith("calls"):
+        return False
+    member = it.what.rpartition(" ")[2]
+    cleared = history.cleared[int(member) if member.isdigit() else None]
+    again = {key for key in cleared if history.resumed.get(key, it.step + 1) <= it.step}
+    return len(_without(it.new, ["?"])) == len(set(it.new) - {"?"}) and _without(it.new, again) == it.old
+
+
+def cut_calls_are_lost(it: Difference, history: History) -> bool:
+    """A "refused" outage drops waiting calls, as on etcd.  So they write nothing, and use up no fault."""
+    if it.what == "stored" and it.key in history.cut:
+        return not it.new
+    methods = {history.call(key)["method"] for key in history.cut}
+    has_fault = any(step["do"] in ("fail", "hold") and step["method"] in methods for step in history.steps)
+    return has_fault and (
+        it.what == "unmet faults" or (bool(it.key) and history.call(it.key)["method"] in methods)
+    )
+
+
+def waiting_streams_outlast_an_outage(it: Difference, history: History) -> bool:
+    """A "no leader" outage hits a stream from a pause only when that is served, as in 0.9.0."""
+    watches = {key for key in history.resumed if history.call(key)["method"] == WATCH}
+    spared = {key for key in watches if history.final[key] == "no leader"}
+    if not any(step.get("kind") in ("no leader", "cut off") for step in history.steps):
+        return False
+    if it.what == "wait":
+        return bool(history.selected(it.step, spared))
+    if it.what == "watches":
+        return set(it.old) ^ set(it.new) <= spared
+    return it.key in spared or (it.what == "unmet faults" and bool(spared) and it.new is None)
+
+
+def resumed_calls_race_with_raft(it: Difference, history: History) -> bool:
+    """As on etcd, a resumed member may serve a call before or after it has learned who the leader is."""
+    if it.what == "wait" and it.old["call"] == it.new["call"]:
+        first, last = sorted((it.old["step"], it.new["step"]))
+        if history.resumed.get(it.new["call"], math.inf) <= first and last - first <= 2:
+            return True  # it also waits up to a second for its call to complete
+    if history.size < 3 and all(step["do"] != "lose_leader" for step in history.steps):
+        return False
+    if it.what == "wait":
+        return bool(history.selected(it.step, history.raced))
+    if it.what == "watches":
+        return set(it.old) ^ set(it.new) <= history.raced
+    is_abandoned = it.key in history.resumed and history.final[it.key] == "gave up"
+    return it.key in history.raced or (it.what == "stored" and is_abandoned)
+
+
+def _without(keys: list[str], unwanted: Any) -> list[str]:
+    return [key for key in keys if key not in unwanted]
+
+
+Reason = Callable[[Difference, History], bool]
+
+INTENDED: dict[str, tuple[Reason, ...]] = {
+    "06f48161": (
+        more_calls_are_listed,
+        unserved_calls_count_in_the_end,
+        closed_watches_end_during_a_pause,
+        outages_close_connections_during_a_pause,
+        resumed_calls_race_with_raft,
+    ),
+    "d2d91e08": (
+        waits_are_for_served_calls,
+        cleared_calls_are_listed_again,
+        cut_calls_are_lost,
+        waiting_streams_outlast_an_outage,
+        resumed_calls_race_with_raft,
+    ),
+}
+"""The intended differences from each release.  Each function's docstring gives the reason."""
+
+
+def compare(
+    release: str, script: dict[str, Any], old: Observations, new: Observations
+) -> Iterator[tuple[Difference, Reason | None]]:
+    """Yield each difference from ``release``, with its reason if it is intended."""
+    history = History(
+        script["size"], script["steps"], *([each["outcomes"] for each in it] for it in (old, new))
+    )
+    for each in differences(old, new):
+        yield each, next((reason for reason in INTENDED.get(release, ()) if reason(each, history)), None)
