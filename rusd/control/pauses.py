@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 import trio
 
 from rusd.control.calls import CallLog, show
+from rusd.control.methods import QUEUEING
 from rusd.control.timeline import Entry, Timeline
 
 _SHOWN_CALLS = 3
@@ -124,7 +125,7 @@ class PausedCalls:
                 # A put must not overtake a watch request.  Newer calls don't wait, so that the queue ends.
                 if entry is not None and entry.was_paused:
                     batch, following = batch + 1, self._queue[0][0] if self._queue else None
-                    if batch == _BATCH_CALLS or following is None or following.call != entry.call:
+                    if batch == _BATCH_CALLS or not _may_start_together(entry, following):
                         batch = 0
                         await _let_tasks_run()
 
@@ -164,6 +165,11 @@ async def _let_tasks_run() -> None:
     """Yield for long enough that a message can pass through a few tasks."""
     for _ in range(8):
         await trio.lowlevel.checkpoint()
+
+
+def _may_start_together(entry: Entry, following: Entry | None) -> bool:
+    """Return whether two calls have the same method.  Locks and campaigns must also queue up in order."""
+    return following is not None and following.call == entry.call and entry.call not in QUEUEING
 
 
 def _is_from_pause(entry: Entry | None) -> bool:

@@ -262,6 +262,23 @@ def test_a_read_sees_the_writes_that_waited_before_it(size):
             assert sum(each.version for each in rpc_pb2.RangeResponse.FromString(read).kvs) >= puts
 
 
+def test_candidates_from_a_pause_queue_up_in_order(alone):
+    cluster, values = alone.cluster, [b"%d" % number for number in range(10)]
+    with Client(cluster[0].endpoint) as client:
+        leases = [client.grant(600) for _ in values]
+    cluster.pause(0)
+    requests = [
+        v3election_pb2.CampaignRequest(name=b"boss", lease=lease, value=value)
+        for lease, value in zip(leases, values, strict=True)
+    ]
+    calls = [alone.begin("/v3electionpb.Election/Campaign", request) for request in requests]
+    cluster.resume(0)
+    eventually(lambda: len(cluster.items("boss")) == len(calls), "all candidates have their keys")
+    request = rpc_pb2.RangeRequest(key=b"boss", range_end=b"c", sort_target="CREATE", sort_order="ASCEND")
+    response = rpc_pb2.RangeResponse.FromString(alone.begin("/etcdserverpb.KV/Range", request).result())
+    assert [each.value for each in response.kvs] == values
+
+
 def test_a_stream_from_a_pause_needs_a_leader_only_when_it_is_served(alone):
     alone.cluster.pause(0)
     stream = watch(alone, metadata=NEEDS_LEADER)

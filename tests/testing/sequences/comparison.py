@@ -49,8 +49,8 @@ class History:
         """The calls that wait at a paused member after each step."""
         self.resumed: dict[str, int] = {}
         """The step at which the member of each waiting call was resumed."""
-        self.unserved: set[str] = {"?"}
-        """The calls that a member may have listed, but never served."""
+        self.unserved: list[set[str]] = []
+        """The calls that a member may have refused or lost, after each step."""
         self.cut: set[str] = set()
         """The calls whose connection a "refused" outage closed while they waited."""
         self.disconnected: set[str] = set()
@@ -59,7 +59,7 @@ class History:
         """The resumed calls whose outcomes first differed in a way that a change of leader can cause."""
         self.cleared: defaultdict[int | None, set[str]] = defaultdict(set)
         """The waiting calls that were cleared from each list."""
-        paused, running, waiting = set(), set(range(size)), set()
+        paused, running, waiting, unserved = set(), set(range(size)), set(), set()
         for number, step in enumerate([*steps, {"do": "finish"}]):
             member = step.get("member")
             here = {key for key in waiting if member in (None, self.call(key)["member"])}
@@ -68,7 +68,9 @@ class History:
                     if member in paused and outcomes[number][str(number)] != "UNAVAILABLE":
                         waiting.add(str(number))
                     if step["needs_leader"] and outcomes[-1][str(number)] in ("no leader", "gave up"):
-                        self.unserved.add(str(number))
+                        unserved.add(str(number))
+                    if step["is_malformed"]:
+                        unserved.add("?")
                 case "pause":
                     paused.add(member)
                 case "resume":
@@ -80,7 +82,7 @@ class History:
                     paused.discard(member)
                     running.discard(member)
                     waiting -= here
-                    self.unserved |= here
+                    unserved |= here
                 case "restart":
                     running.add(member)
                 case "outage" if step["kind"] == "refused":
@@ -91,13 +93,14 @@ class History:
                     cut = here & hit
                     waiting -= cut
                     self.cut |= cut
-                    self.unserved |= cut
+                    unserved |= cut
                 case "clear_calls":
                     for each in (None, *range(size)) if member is None else (member,):
                         self.cleared[each] |= here
             self.paused.append(set(paused))
             self.all_paused.append(paused == running)
             self.waiting.append(set(waiting))
+            self.unserved.append(unserved - waiting)
 
     def call(self, key: str) -> Step:
         """Return the step that sent a call."""
@@ -162,11 +165,10 @@ def more_calls_are_listed(it: Difference, history: History) -> bool:
     """Calls are listed when they arrive, also if they wait or are refused, to explain a client's hang."""
     if not it.what.startswith("calls"):
         return False
-    extra = (history.waiting[it.step] | history.unserved) - set(it.old)
-    listed = [key for key in it.new if key not in extra]
-    return sorted(listed) == sorted(it.old) and _without(listed, history.resumed) == _without(
-        it.old, history.resumed
-    )
+    extra = (history.waiting[it.step] | history.unserved[it.step]) - set(it.old)
+    listed = _without(it.new, extra)
+    is_in_order = _without(listed, history.resumed) == _without(it.old, history.resumed)
+    return is_in_order and sorted(listed) == sorted(it.old)
 
 
 def unserved_calls_count_in_the_end(it: Difference, history: History) -> bool:
@@ -175,7 +177,7 @@ def unserved_calls_count_in_the_end(it: Difference, history: History) -> bool:
         return False
     waiting = history.selected(it.step, history.waiting[end := it.new["step"]])
     if it.new["time_is_up"]:
-        return it.old["call"] is None and bool(waiting or history.selected(it.step, history.unserved))
+        return it.old["call"] is None and bool(waiting or history.selected(it.step, history.unserved[end]))
     return history.all_paused[end] and bool(waiting)
 
 
@@ -199,8 +201,9 @@ def waits_are_for_served_calls(it: Difference, history: History) -> bool:
         return bool(history.selected(it.step, history.cleared[history.steps[it.step]["member"]]))
     end = it.old["step"]
     waiting = set() if history.all_paused[end] else history.waiting[end]
-    overtaken = set(history.resumed) if it.new["call"] != it.old["call"] else set()
-    return bool(history.selected(it.step, waiting | overtaken | history.unserved))
+    resumed = {key for key, step in history.resumed.items() if step <= end}
+    overtaken = resumed if it.new["call"] != it.old["call"] else set()
+    return bool(history.selected(it.step, waiting | overtaken | history.unserved[end]))
 
 
 def cleared_calls_are_listed_again(it: Difference, history: History) -> bool:
@@ -210,7 +213,8 @@ def cleared_calls_are_listed_again(it: Difference, history: History) -> bool:
     member = it.what.rpartition(" ")[2]
     cleared = history.cleared[int(member) if member.isdigit() else None]
     again = {key for key in cleared if history.resumed.get(key, it.step + 1) <= it.step}
-    return len(_without(it.new, ["?"])) == len(set(it.new) - {"?"}) and _without(it.new, again) == it.old
+    added = again - set(it.old)
+    return all(it.new.count(key) <= 1 for key in added) and _without(it.new, added) == it.old
 
 
 def cut_calls_are_lost(it: Difference, history: History) -> bool:
@@ -282,8 +286,7 @@ def compare(
     release: str, script: dict[str, Any], old: Observations, new: Observations
 ) -> Iterator[tuple[Difference, Reason | None]]:
     """Yield each difference from ``release``, with its reason if it is intended."""
-    history = History(
-        script["size"], script["steps"], *([each["outcomes"] for each in it] for it in (old, new))
-    )
+    outcomes = ([each["outcomes"] for each in observations] for observations in (old, new))
+    history = History(script["size"], script["steps"], *outcomes)
     for each in differences(old, new):
         yield each, next((reason for reason in INTENDED.get(release, ()) if reason(each, history)), None)
