@@ -20,6 +20,9 @@ from tests.testing.sequences.scripts import PUT, WATCH, Step
 
 THIS_CODE = ("env", f"PYTHONPATH={Path(__file__).parents[3]}", sys.executable, "-P")
 
+_UNKNOWN = ("gave up", "UNAVAILABLE")
+"""The outcomes that don't tell what the server did with a call."""
+
 Observations = list[dict[str, Any]]
 
 
@@ -56,7 +59,7 @@ class History:
         self.disconnected: set[str] = set()
         """The calls whose connection a "refused" outage closed while their member was paused."""
         self.raced: set[str] = set()
-        """The resumed calls whose outcomes first differed in a way that a change of leader can cause."""
+        """The resumed calls whose outcomes may differ because of a change of leader."""
         self.cleared: defaultdict[int | None, set[str]] = defaultdict(set)
         """The waiting calls that were cleared from each list."""
         paused, running, waiting, unserved = set(), set(range(size)), set(), set()
@@ -67,7 +70,7 @@ class History:
                 case "send":
                     if member in paused and outcomes[number][str(number)] != "UNAVAILABLE":
                         waiting.add(str(number))
-                    if step["needs_leader"] and outcomes[-1][str(number)] in ("no leader", "gave up"):
+                    if step["needs_leader"] and self.final[str(number)] in ("no leader", *_UNKNOWN):
                         unserved.add(str(number))
                     if step["is_malformed"]:
                         unserved.add("?")
@@ -107,8 +110,11 @@ class History:
         return self.steps[int(key)]
 
     def _has_raced(self, key: str, old: list[dict[str, str]], new: list[dict[str, str]]) -> bool:
-        possible = {"ok", "watching", "pending", "leader changed"}
-        possible |= {"no leader"} if self.call(key)["needs_leader"] else set()
+        possible = {"ok", "watching", "pending", "leader changed", "request timed out"}
+        if self.call(key)["needs_leader"]:
+            if self.final[key] == "gave up":
+                return True
+            possible.add("no leader")
         pairs = ({one.get(key), other.get(key)} for one, other in zip(old, new, strict=True))
         return next((pair <= possible for pair in pairs if len(pair) > 1), False)
 
@@ -197,9 +203,10 @@ def waits_are_for_served_calls(it: Difference, history: History) -> bool:
     """A wait prefers served calls, in the order of service, because the test checks their effects next."""
     if it.what != "wait" or it.new["call"] is None:
         return False
-    if it.old["call"] is None or it.new["step"] < it.old["step"]:
-        return bool(history.selected(it.step, history.cleared[history.steps[it.step]["member"]]))
     end = it.old["step"]
+    if it.old["call"] is None or it.new["step"] < end:
+        has_cleared = history.selected(it.step, history.cleared[history.steps[it.step]["member"]])
+        return bool(has_cleared) or it.old["call"] in history.cut
     waiting = set() if history.all_paused[end] else history.waiting[end]
     resumed = {key for key, step in history.resumed.items() if step <= end}
     overtaken = resumed if it.new["call"] != it.old["call"] else set()
@@ -223,9 +230,9 @@ def cut_calls_are_lost(it: Difference, history: History) -> bool:
         return not it.new
     methods = {history.call(key)["method"] for key in history.cut}
     has_fault = any(step["do"] in ("fail", "hold") and step["method"] in methods for step in history.steps)
-    return has_fault and (
-        it.what == "unmet faults" or (bool(it.key) and history.call(it.key)["method"] in methods)
-    )
+    if it.key:
+        return has_fault and history.call(it.key)["method"] in methods
+    return has_fault and (it.what == "unmet faults" or (it.what == "error" and it.old == "TimeoutError"))
 
 
 def waiting_streams_outlast_an_outage(it: Difference, history: History) -> bool:
@@ -250,7 +257,8 @@ def resumed_calls_race_with_raft(it: Difference, history: History) -> bool:
     if history.size < 3 and all(step["do"] != "lose_leader" for step in history.steps):
         return False
     if it.what == "wait":
-        return bool(history.selected(it.step, history.raced))
+        first = min(it.old["step"], it.new["step"])
+        return any(history.resumed[key] <= first for key in history.selected(it.step, history.raced))
     if it.what == "watches":
         return set(it.old) ^ set(it.new) <= history.raced
     is_abandoned = it.key in history.resumed and history.final[it.key] == "gave up"

@@ -180,7 +180,8 @@ class Clients:
 
 def shortened(message):
     """Return one of etcd's errors without its prefix and its guess at the cause."""
-    return message.removeprefix("etcdserver: ").partition(", possibly")[0]
+    text = message.removeprefix("etcdserver: ").partition(", possibly")[0]
+    return "UNAVAILABLE" if text == "server stopped" else text  # a killed member may or may not send this
 
 
 def key_of(call):
