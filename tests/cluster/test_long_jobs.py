@@ -20,8 +20,25 @@ from rusd.store.state import snapshot
 from tests.cluster.test_transfers import forgetful_cluster, installed, leave_behind
 from tests.support.calls import Calls, ConnectedCalls
 from tests.support.cluster import Machine, running_cluster
+from tests.support.task_order import HOST
 
 KEYS = 200
+
+
+@pytest.fixture(autouse=True)
+def no_cut_within_an_entry(monkeypatch):
+    """Fail if a backup or a snapshot begins during a large entry.  It could have a lease without its keys."""
+    cut, within_entries = snapshot.cut, []
+
+    def checked_cut(*arguments, **options):
+        replica = getattr(HOST.get(None), "latest_replica", None)
+        if replica is not None and not replica.core.between_entries:
+            within_entries.append(trio.lowlevel.current_task().name)
+        return cut(*arguments, **options)
+
+    monkeypatch.setattr(snapshot, "cut", checked_cut)
+    yield
+    assert not within_entries
 
 
 def use_small_steps(machine: Machine) -> None:

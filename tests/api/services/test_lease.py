@@ -232,6 +232,18 @@ async def test_many_leases_expire_together_without_waiting_for_more_time() -> No
         assert await leases(etcd) == []
 
 
+async def test_leases_still_expire_after_many_revocations_have_failed() -> None:
+    async with running() as etcd:
+        for number in range(MAX_REVOKES_IN_FLIGHT + 1):
+            await etcd.put(b"k%d" % number, lease=await etcd.grant(60))
+        await etcd.call("Maintenance/Alarm", rpc_pb2.AlarmRequest(action="ACTIVATE", alarm="CORRUPT"))
+        await etcd.pass_time(61)
+        assert len(await leases(etcd)) == MAX_REVOKES_IN_FLIGHT + 1
+        await etcd.call("Maintenance/Alarm", rpc_pb2.AlarmRequest(action="DEACTIVATE", alarm="CORRUPT"))
+        await etcd.pass_time(5)
+        assert (await etcd.get(b"\0", b"\0")).count == 0
+
+
 async def test_a_restart_resets_leases_to_their_full_ttl() -> None:
     disk = MemoryDisk()
     async with running(disk=disk) as etcd:

@@ -6,11 +6,13 @@ A failed check raises :class:`AssertionError`.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, MutableSequence
+import re
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from itertools import zip_longest
 from typing import NamedTuple
 
+import attrs
 from google.protobuf import text_format
 from google.protobuf.message import Message
 
@@ -196,29 +198,42 @@ class Oracle:
 
 
 def require_same(what: str, got: object, expected: object) -> None:
-    assert got == expected, f"{what}: got {got!r:.600}, not {expected!r:.600}"
+    assert got == expected, f"{what}: {first_difference(got, expected)}"
 
 
 def brief(message: Message | str | None) -> str:
     """Return the beginning of a message, on one line."""
     if not isinstance(message, Message):
-        return f"{message!r:.160}"
-    text = text_format.MessageToString(message, as_one_line=True)
+        return f"{message!r:.300}"
+    text = re.sub(
+        r"\.{4,}", "…", text_format.MessageToString(message, as_one_line=True)
+    )  # the values' padding
     return f"{type(message).__name__}({text[:160]}{'…' * (len(text) > 160)})"
 
 
 def first_difference(got: object, expected: object, path: str = "") -> str:
-    """Describe where two unequal messages or lists first differ, such as ``responses[2].kvs[0].lease``."""
-    if isinstance(got, Message) and type(got) is type(expected):
-        for name in got.DESCRIPTOR.fields_by_name:
-            if getattr(got, name) != getattr(expected, name):
-                return first_difference(getattr(got, name), getattr(expected, name), f"{path}.{name}")
-    elif isinstance(got, MutableSequence):
-        for number, (one, right) in enumerate(zip_longest(got, expected)):
-            if one != right:
-                sizes = f" (of {len(got)}, not {len(expected)})" * (len(got) != len(expected))
-                return first_difference(one, right, f"{path}[{number}{sizes}]")
+    """Describe where two unequal values first differ, such as ``responses[2].kvs[0].lease``."""
+    parts, right_parts = _parts_of(got), _parts_of(expected)
+    if parts is not None and right_parts is not None:
+        for name in parts | right_parts:
+            if parts.get(name) != right_parts.get(name):
+                return first_difference(parts.get(name), right_parts.get(name), path + name)
     return f"{path.lstrip('.') or 'the result'} is {brief(got)}, not {brief(expected)}"
+
+
+def _parts_of(value: object) -> dict[str, object] | None:
+    """Return the fields or items of a value that may be too long to print, by their part of a path."""
+    if isinstance(value, Message):
+        return {f".{name}": getattr(value, name) for name in value.DESCRIPTOR.fields_by_name}
+    if attrs.has(type(value)):
+        return {f".{name}": each for name, each in attrs.asdict(value, recurse=False).items()}
+    if isinstance(value, dict):
+        return {f"[{name!r}]": each for name, each in value.items()}
+    if isinstance(value, bytes):
+        return {f"[{at}:]": value[at : at + 40] for at in range(0, len(value), 40)}
+    if isinstance(value, Sequence) and not isinstance(value, str):
+        return {f"[{number}]": each for number, each in enumerate(value)}
+    return None
 
 
 def _require_equal(request: Message, got: Message | str, expected: Message | str) -> None:

@@ -13,6 +13,7 @@ from tests.cluster.seeded.long_jobs.connection import Connection, Writer
 from tests.cluster.seeded.long_jobs.oracle import Oracle, brief
 from tests.cluster.seeded.long_jobs.requests import Requests, key
 from tests.cluster.seeded.world import NO_LOGIN, PASSWORD
+from tests.support.access import READ
 
 KEYS = 48
 LEASES = (2_000_001, 2_000_002, 2_000_003)
@@ -43,12 +44,14 @@ def any_call(chance: random.Random, requests: Requests) -> tuple[str, Message]:
     """Return a method and a request on some of the keys, on one of the leases, or on both."""
     first, lease = chance.randrange(KEYS), chance.choice(LEASES)
     span = range(first, min(KEYS, first + chance.choice((2, 8, KEYS))))
+    puts = requests.puts(span, chance.choice((0, lease, lease, lease)))
     calls = [
         *[("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=3600))] * 3,
         ("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease)),
         *[("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))] * 2,
         *[("KV/Range", rpc_pb2.RangeRequest(**requests.bounds(span)))] * 3,
-        *[("KV/Txn", requests.puts(span, chance.choice((0, lease, lease, lease))))] * 4,
+        *[("KV/Txn", puts)] * 3,
+        ("KV/Txn", rpc_pb2.TxnRequest(success=[{"request_txn": puts}])),
         *[("KV/Put", requests.put(first, chance.choice((0, lease, lease))))] * 2,
         ("KV/Put", rpc_pb2.PutRequest(key=key(first), ignore_lease=True)),
         ("KV/DeleteRange", requests.delete(span)),
@@ -94,3 +97,5 @@ class ReuseJobs:
         elif response:
             oracle.observe_lease(request.ID, response.grantedTTL, start.first)
             oracle.check_leased(start, response)
+            what, needs = f"whether {user} may see {brief(response)}", [(READ, k, b"") for k in response.keys]
+            oracle.observe(what, True, start.first, lambda state: state.access.allows(user, needs))

@@ -106,7 +106,7 @@ class Watches:
         for got, wanted in zip_longest(events, expected):
             assert wanted, f"{name} got the extra event {brief(got)}"
             is_next = got and (got.kv.mod_revision, got.kv.key) == (wanted.kv.mod_revision, wanted.kv.key)
-            assert is_next, f"{name} misses {brief(wanted)}, and got {brief(got)} in its place"
+            assert is_next, f"{name} misses {brief(wanted)}, and has {brief(got) if got else 'nothing'} there"
             # As in etcd, the previous value is looked up when the event is sent.
             if not got.HasField("prev_kv") and got.kv.mod_revision <= model.compacted:
                 wanted.ClearField("prev_kv")
