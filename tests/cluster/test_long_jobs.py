@@ -13,6 +13,7 @@ import trio
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.base.sizes import Sizes
+from rusd.member.replica import transfers
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
 from rusd.rpc.net.client import DEFAULT_LIMITS
@@ -37,6 +38,7 @@ def no_cut_within_an_entry(monkeypatch):
         return cut(*arguments, **options)
 
     monkeypatch.setattr(snapshot, "cut", checked_cut)
+    monkeypatch.setattr(transfers, "cut", checked_cut)
     yield
     assert not within_entries
 
