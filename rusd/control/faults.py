@@ -514,10 +514,13 @@ class Faults:
         It lasts until :meth:`end_outage`, even if the server restarts.  Only "cut off" accepts an
         ``endpoint``.
         """
+        peers = {each.peer for each in self._addresses.connections}  # only those of the first client URL
         outage = self._outages.begin(kind, self.select("*", client=client), endpoint)
         if kind == REFUSED:
             for paused in [self.paused] if self._is_member else self._pauses:
-                paused.drop_calls(outage.affects)
+                paused.drop_calls(
+                    lambda call: outage.affects(call.client) and (call.peer in peers or call.gave_up)
+                )
         return outage
 
     async def cause_outage(self, kind: str, client: str | None, power: Power | None) -> Outage:

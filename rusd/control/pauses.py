@@ -93,19 +93,19 @@ class PausedCalls:
 
     def drop(self) -> None:
         """End the pause and its calls, because the member is killed."""
-        self.drop_calls(lambda _client: True)
+        self.drop_calls(lambda _entry: True)
         self._queue.clear()
         self.is_paused = self.is_running = False
         self._timeline.notify()
 
-    def drop_calls(self, is_cut: Callable[[str], bool]) -> None:
-        """Discard the calls of the clients that ``is_cut`` selects, because their connections are closed."""
-        for entry in self.entries:
-            if is_cut(entry.client):
-                entry.is_paused = False
-                self._bytes -= entry.size
-                self._timeline.finish(entry)
-        self._queue = deque(each for each in self._queue if each[0] is None or not is_cut(each[0].client))
+    def drop_calls(self, is_cut: Callable[[Entry], bool]) -> None:
+        """Discard the calls that ``is_cut`` selects, because their connections are closed."""
+        dropped = dict.fromkeys(filter(is_cut, self.entries))
+        self._queue = deque(each for each in self._queue if each[0] not in dropped)
+        for entry in dropped:
+            entry.is_paused = False
+            self._bytes -= entry.size
+            self._timeline.finish(entry)
 
     @property
     def entries(self) -> list[Entry]:
@@ -168,8 +168,18 @@ async def _let_tasks_run() -> None:
 
 
 def _may_start_together(entry: Entry, following: Entry | None) -> bool:
-    """Return whether two calls have the same method.  Locks and campaigns must also queue up in order."""
-    return following is not None and following.call == entry.call and entry.call not in QUEUEING
+    """Return whether the ``following`` call may start before ``entry`` has had time to reach Raft.
+
+    It must take the same way, or it could overtake ``entry``.  For example, a transaction that only reads is
+    faster than one that writes, and a call without a fault is faster than one with a fault.
+    """
+    call, other = entry.call, following.call if following else None
+    if call is None or other is None or call != other or call in QUEUEING or entry.faults:
+        return False
+    try:
+        return call != "KV/Txn" or call.access.kind == other.access.kind
+    except RecursionError:  # a very deeply nested transaction
+        return False
 
 
 def _is_from_pause(entry: Entry | None) -> bool:

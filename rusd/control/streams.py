@@ -102,6 +102,7 @@ class FaultyStream:
         """Raise the error with which the server refuses this stream, if it does."""
         if self._injector.paused.is_active:
             self._is_unchecked = True  # until its first request is served, because a leader may come or go
+            self._injector.paused.defer(self._check_unless_used)
         elif error := self._injector.refusal(self._call):
             seconds_left = (self._call.deadline or math.inf) - self._injector.clock.monotonic()
             seconds = max(0.0, min(_REQUEST_SECONDS, seconds_left / 4))
@@ -110,6 +111,13 @@ class FaultyStream:
                 limit.deadline = math.inf
                 self._injector.refuse(await self._record_request(request), error)
             raise error
+
+    def _check_unless_used(self) -> None:
+        """At the end of a pause, check a stream that has sent no request."""
+        if self._latest is None:
+            self._is_unchecked = False
+            if error := self._injector.refusal(self._call):
+                self.end(error)
 
     @property
     def entries(self) -> list[Entry]:

@@ -249,10 +249,10 @@ class Faulty:
         extra wait is skipped if they are held or delayed, or arrived during an outage.
 
         A call that waits at a paused member counts when it is served, or at once if all running members are
-        paused.  So after a failover, this returns the program's retry.  A call that the server itself refuses
-        on arrival doesn't count either, for example after :meth:`Cluster.lose_leader`, or because it is too
+        paused.  So after a failover, this returns the program's retry.  A call that rusd itself refuses on
+        arrival doesn't count either, for example after :meth:`Cluster.lose_leader`, or because it is too
         large.  If there are too few other calls when the time is up, such *unserved* calls do count, and the
-        test gets a hint.  Calls that :meth:`fail` or :meth:`outage` refuses always count at once.
+        test gets a hint.  Calls that :meth:`fail`, :meth:`outage` or a real etcd refuses count at once.
 
         This blocks the thread.  In an event loop, use :meth:`wait_for_call_async`.
 
@@ -724,7 +724,7 @@ class Faulty:
         """Empty :attr:`calls` and :attr:`timeline`.  On a cluster, this also clears every member's calls.  A
         cluster member clears only its own calls, because the timeline belongs to the cluster.
 
-        A call that waits at a paused member is removed too.  It is listed again when it is served.
+        A call that waits at a paused member is removed too.  It is listed again when that member resumes.
 
         Example:
             def test_only_the_second_step_counts(etcd, client):

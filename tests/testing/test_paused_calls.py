@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import queue
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -20,7 +21,8 @@ from etcdpb import rpc_pb2, v3election_pb2
 from rusd.control import SeenCall, Timeline
 from rusd.control.entries import Entry
 from rusd.control.pauses import PausedCalls
-from rusd.testing import TrioClock
+from rusd.testing import Cluster, TrioClock
+from rusd.testing.ports import free_port
 from tests.support.tools import etcd_binary
 from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
@@ -262,6 +264,42 @@ def test_a_read_sees_the_writes_that_waited_before_it(size):
             assert sum(each.version for each in rpc_pb2.RangeResponse.FromString(read).kvs) >= puts
 
 
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_transaction_that_reads_sees_the_one_that_wrote_before_it(size):
+    with working(size) as worker:
+        worker.cluster.pause(worker.index)
+        _, read = (
+            worker.begin("/etcdserverpb.KV/Txn", rpc_pb2.TxnRequest(success=[{operation: {"key": b"a"}}]))
+            for operation in ("request_put", "request_range")
+        )
+        worker.cluster.resume(worker.index)
+        assert rpc_pb2.TxnResponse.FromString(read.result()).responses[0].response_range.count == 1
+
+
+def test_a_waiting_call_with_a_fault_is_not_overtaken(alone):
+    alone.cluster.fail("KV/Put", "request timed out", applied=True)
+    alone.cluster.pause(0)
+    first, second = alone.put("a", b"1"), alone.put("a", b"2")
+    alone.cluster.resume(0)
+    assert first.exception() and not second.exception()
+    assert alone.cluster.get("a") == b"2"
+
+
+def test_a_stream_without_a_request_is_checked_after_its_pause(alone):
+    requests = queue.SimpleQueue()
+    alone.cluster.pause(0)
+    renew = alone.channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
+    stream = renew(iter(requests.get, None), timeout=SECONDS)
+    put = alone.put("behind the stream")
+    alone.cluster.resume(0)
+    put.result()
+    alone.cluster.pause(0)
+    assert alone.cluster.break_renewals() == 1
+    alone.cluster.resume(0)
+    assert stream.code() is grpc.StatusCode.UNAVAILABLE
+    requests.put(None)
+
+
 def test_candidates_from_a_pause_queue_up_in_order(alone):
     cluster, values = alone.cluster, [b"%d" % number for number in range(10)]
     with Client(cluster[0].endpoint) as client:
@@ -359,3 +397,19 @@ def test_a_members_outage_drops_only_its_own_calls(worker):
     assert not worker.entries[-1].is_done
     cluster[worker.index].outage("refused").end()
     assert put.exception() and worker.entries[-1].is_done
+
+
+def test_an_outage_keeps_the_calls_at_a_second_client_url_because_it_stays_open():
+    ports = sorted((free_port(), free_port()), key=str)
+    urls = ",".join(f"http://127.0.0.1:{port}" for port in ports)
+    with (
+        Cluster(1, listen_client_urls=urls, etcd_binary="") as cluster,
+        Client(f"127.0.0.1:{ports[1]}") as client,
+    ):
+        client.get(b"connect")
+        cluster.pause(0)
+        put = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"a"), rpc_pb2.PutResponse)
+        cluster.wait_for_call("write", timeout=SECONDS)
+        cluster.outage("refused").end()
+        cluster.resume(0)
+        assert put.result().header.revision == 2
