@@ -37,6 +37,8 @@ class PausedCalls:
         self.is_paused = False
         self.is_running = False
         """Whether the member has been started, and not been killed since."""
+        self.at_end: dict[Callable[[], None], None] = {}
+        """Called after the last waiting call has been resumed.  The owner of each callback removes it."""
         self._logs = logs
         self._draining = trio.CancelScope()
         self._member = member
@@ -128,6 +130,8 @@ class PausedCalls:
                     if batch == _BATCH_CALLS or not _may_start_together(entry, following):
                         batch = 0
                         await _let_tasks_run()
+            for action in () if self.is_active else list(self.at_end):
+                action()
 
     def _list_again(self, entry: Entry) -> None:
         """Move a call to the end of the timeline, and add it to each log that was cleared while it waited."""

@@ -89,6 +89,7 @@ class FaultyStream:
             assert isinstance(first, StatusError)
             self._error = first.again()
         finally:
+            self._injector.paused.at_end.pop(self._check_unless_used, None)
             for entry in self._unanswered:
                 self._timeline.finish(entry, self._error)
             if self._error is not None and not self._call.cancelled:
@@ -102,7 +103,7 @@ class FaultyStream:
         """Raise the error with which the server refuses this stream, if it does."""
         if self._injector.paused.is_active:
             self._is_unchecked = True  # until its first request is served, because a leader may come or go
-            self._injector.paused.defer(self._check_unless_used)
+            self._injector.paused.at_end[self._check_unless_used] = None
         elif error := self._injector.refusal(self._call):
             seconds_left = (self._call.deadline or math.inf) - self._injector.clock.monotonic()
             seconds = max(0.0, min(_REQUEST_SECONDS, seconds_left / 4))
@@ -114,9 +115,11 @@ class FaultyStream:
 
     def _check_unless_used(self) -> None:
         """At the end of a pause, check a stream that has sent no request."""
-        if self._latest is None:
+        del self._injector.paused.at_end[self._check_unless_used]
+        if self._latest is None and self.is_open:
             self._is_unchecked = False
             if error := self._injector.refusal(self._call):
+                self._injector.record_unread(self._call, error)
                 self.end(error)
 
     @property

@@ -285,8 +285,9 @@ def test_a_waiting_call_with_a_fault_is_not_overtaken(alone):
     assert alone.cluster.get("a") == b"2"
 
 
-def test_a_stream_without_a_request_is_checked_after_its_pause(alone):
+def test_a_stream_without_a_request_is_checked_after_its_pause(alone, request):
     requests = queue.SimpleQueue()
+    request.addfinalizer(lambda: requests.put(None))  # ends grpcio's thread
     alone.cluster.pause(0)
     renew = alone.channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
     stream = renew(iter(requests.get, None), timeout=SECONDS)
@@ -297,7 +298,6 @@ def test_a_stream_without_a_request_is_checked_after_its_pause(alone):
     assert alone.cluster.break_renewals() == 1
     alone.cluster.resume(0)
     assert stream.code() is grpc.StatusCode.UNAVAILABLE
-    requests.put(None)
 
 
 def test_candidates_from_a_pause_queue_up_in_order(alone):
