@@ -10,6 +10,9 @@ from typing import Any
 import pytest
 
 from chaos.history import OK
+from etcdpb import rpc_pb2
+from tests.cluster.seeded.long_jobs.access import Access
+from tests.cluster.seeded.long_jobs.oracle import first_difference
 from tests.cluster.seeded.rights import ALL, HAS_ROLE, Change, Settings
 from tests.cluster.seeded.run import play, run_with_administrator, run_with_faults, run_with_operator
 from tests.support.access import READ, READWRITE, WRITE
@@ -102,6 +105,33 @@ def test_the_permission_oracle_allows_both_outcomes_only_during_a_change() -> No
     assert settings.allowed(b"r/a", WRITE, 4, 7) == {True, False}
     assert settings.allowed(b"r/a", WRITE, 7, 99) == {False}
     assert settings.allowed(b"r/a", READ, 98, 99) == {True, False}
+
+
+def txn_response(*values: bytes):
+    kvs = [{"key": b"k", "value": value} for value in values]
+    return rpc_pb2.TxnResponse(responses=[{"response_put": {}}] * 50 + [{"response_range": {"kvs": kvs}}])
+
+
+@pytest.mark.parametrize(
+    ("got", "expected", "text"),
+    [
+        (
+            txn_response(b"a"),
+            txn_response(b"b"),
+            "responses[50].response_range.kvs[0].value is b'a', not b'b'",
+        ),
+        (
+            txn_response(),
+            txn_response(b""),
+            'responses[50].response_range.kvs[0] is None, not KeyValue(key: "k")',
+        ),
+        ([b"." * 400 + b"1"], [b"." * 400 + b"2"], "[0][400:] is b'1', not b'2'"),
+        (Access(users={"u": 1}), Access(users={"u": 2}), "users['u'] is 1, not 2"),
+        ("denied", rpc_pb2.PutResponse(), "the result is 'denied', not PutResponse()"),
+    ],
+)
+def test_a_failure_shows_the_first_difference(got, expected, text) -> None:
+    assert first_difference(got, expected) == text
 
 
 @pytest.mark.long

@@ -205,9 +205,8 @@ def brief(message: Message | str | None) -> str:
     """Return the beginning of a message, on one line."""
     if not isinstance(message, Message):
         return f"{message!r:.300}"
-    text = re.sub(
-        r"\.{4,}", "…", text_format.MessageToString(message, as_one_line=True)
-    )  # the values' padding
+    text = text_format.MessageToString(message, as_one_line=True)
+    text = re.sub(r"\.{4,}", "…", text)  # the values' padding
     return f"{type(message).__name__}({text[:160]}{'…' * (len(text) > 160)})"
 
 
@@ -229,9 +228,9 @@ def _parts_of(value: object) -> dict[str, object] | None:
         return {f".{name}": each for name, each in attrs.asdict(value, recurse=False).items()}
     if isinstance(value, dict):
         return {f"[{name!r}]": each for name, each in value.items()}
-    if isinstance(value, bytes):
+    if isinstance(value, bytes) and len(value) > 40:
         return {f"[{at}:]": value[at : at + 40] for at in range(0, len(value), 40)}
-    if isinstance(value, Sequence) and not isinstance(value, str):
+    if isinstance(value, Sequence) and not isinstance(value, str | bytes):
         return {f"[{number}]": each for number, each in enumerate(value)}
     return None
 
