@@ -38,7 +38,7 @@ class PausedCalls:
         self.is_running = False
         """Whether the member has been started, and not been killed since."""
         self.at_end: dict[Callable[[], None], None] = {}
-        """Called after the last waiting call has been resumed.  The owner of each callback removes it."""
+        """Callbacks for the end of the queue.  They must not raise, and their owners remove them."""
         self._logs = logs
         self._draining = trio.CancelScope()
         self._member = member
@@ -46,7 +46,7 @@ class PausedCalls:
         self._count_connections = count_connections
         self._max_calls = max_calls
         self._max_bytes = max_bytes
-        self._queue: deque[tuple[Entry | None, Callable[[], None]]] = deque()
+        self._queue: deque[tuple[Entry | None, Callable[[], bool | None]]] = deque()
         self._bytes = 0
         self._connections_before: Counter[str] = Counter()
 
@@ -66,8 +66,11 @@ class PausedCalls:
             self._draining.cancel()
             self._timeline.notify()
 
-    def add(self, entry: Entry, resume: Callable[[], None]) -> None:
-        """Keep a call until the pause ends, and then call ``resume``, which must not raise."""
+    def add(self, entry: Entry, resume: Callable[[], bool | None]) -> None:
+        """Keep a call until the pause ends, and then call ``resume``, which must not raise.
+
+        If that returns True, a fault may hit the call later, so the next call doesn't start together with it.
+        """
         entry.is_paused = entry.was_paused = entry.is_hindered = self.is_paused
         self._queue.append((entry, resume))
         self._bytes += entry.size
@@ -123,11 +126,11 @@ class PausedCalls:
                 if entry is not None:
                     self._bytes -= entry.size
                     self._list_again(entry)
-                resume()
+                starts_alone = resume()
                 # A put must not overtake a watch request.  Newer calls don't wait, so that the queue ends.
                 if entry is not None and entry.was_paused:
                     batch, following = batch + 1, self._queue[0][0] if self._queue else None
-                    if batch == _BATCH_CALLS or not _may_start_together(entry, following):
+                    if starts_alone or batch == _BATCH_CALLS or not _may_start_together(entry, following):
                         batch = 0
                         await _let_tasks_run()
             for action in () if self.is_active else list(self.at_end):

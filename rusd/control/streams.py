@@ -194,7 +194,8 @@ class FaultyStream:
         """Whether this is a JSON renewal whose client has left.  Like a unary call, it outlives a pause."""
         return self.name == RENEWAL and self._call.is_local and self._call.cancelled
 
-    def _resume(self, entry: Entry, request: Any, resumed: trio.Event) -> None:
+    def _resume(self, entry: Entry, request: Any, resumed: trio.Event) -> bool:
+        """Let a message continue after a pause, and return whether a fault may hit it."""
         if entry.is_done or not self._is_abandoned_renewal:
             resumed.set()
         elif error := self._injector.refusal(self._call):
@@ -204,6 +205,7 @@ class FaultyStream:
             self._injector.nursery.start_soon(
                 self._renew_detached, entry, effect, request, name="late renewal"
             )
+        return self._injector.affects(self.name, origin_of(self._call))
 
     async def _admit(self, request: Any) -> tuple[Entry, Effect | None]:
         """Record a client's message, and inject faults into it.

@@ -300,6 +300,32 @@ def test_a_stream_without_a_request_is_checked_after_its_pause(alone, request):
     assert stream.code() is grpc.StatusCode.UNAVAILABLE
 
 
+def test_a_stream_without_a_request_is_refused_and_listed_if_there_is_no_leader(alone, request):
+    requests = queue.SimpleQueue()
+    request.addfinalizer(lambda: requests.put(None))
+    alone.cluster.pause(0)
+    open_stream = alone.channel.stream_stream("/etcdserverpb.Watch/Watch")
+    stream = open_stream(iter(requests.get, None), timeout=SECONDS, metadata=NEEDS_LEADER)
+    put = alone.put("behind the stream")
+    with resumed_without_leader(alone.cluster):
+        assert stream.details() == NO_LEADER
+    assert alone.cluster.calls.count("Watch/Watch") == 1
+    put.cancel()
+
+
+def test_a_planned_fault_hits_the_stream_that_has_waited_longest(alone):
+    cluster, request = alone.cluster, rpc_pb2.WatchRequest(create_request={"key": b"a"}).SerializeToString()
+    cluster.fail("Watch/Watch", "no leader")
+    cluster.pause(0)
+    streams = []
+    for count in range(1, 11):
+        streams.append(alone.channel.unary_stream("/etcdserverpb.Watch/Watch")(request, timeout=SECONDS))
+        eventually(lambda count=count: len(cluster.calls) == count, "the watch request arrives")
+    cluster.resume(0)
+    assert all(rpc_pb2.WatchResponse.FromString(next(stream)).created for stream in streams[1:])
+    assert streams[0].details() == NO_LEADER
+
+
 def test_candidates_from_a_pause_queue_up_in_order(alone):
     cluster, values = alone.cluster, [b"%d" % number for number in range(10)]
     with Client(cluster[0].endpoint) as client:
