@@ -342,9 +342,11 @@ class Applier:
         """Raise :class:`AssertionError` unless the applied and the waiting entries match the log."""
         if self.installing is not None:
             return
-        assert self._node.log.term(self.applied_index) == self.applied_term, "applied_term is wrong"
-        is_member = self._member in self._node.configuration_at(self.applied_index).members
-        assert self._is_member == is_member, "the applied configuration is wrong"
+        node = self._node
+        if self.applied_index >= node.log.base_index:  # or Raft has just accepted a snapshot
+            assert node.log.term(self.applied_index) == self.applied_term, "applied_term is wrong"
+            is_member = self._member in node.configuration_at(self.applied_index).members
+            assert self._is_member == is_member, "the applied configuration is wrong"
         next_index = self.applied_index + 1
         if self.long_entry is not None:
             assert self.long_entry.entry.index == next_index, "a long entry was applied out of order"
