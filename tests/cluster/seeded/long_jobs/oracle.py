@@ -46,8 +46,6 @@ class Oracle:
         self._applied_index = applied_index
         self._seen_index = 0
         self.model = Model()
-        self.seen_revision = 1
-        """The highest revision that any response implies.  A later linearizable read must not be older."""
         self._seen_compaction = -1
         follow = self._follow
 
@@ -67,6 +65,11 @@ class Oracle:
             assert model.entries.get(entry.index, entry) == entry, f"two entries {entry.index} are committed"
         return ready
 
+    @property
+    def seen_revision(self) -> int:
+        """The highest revision that any response implies.  A later linearizable read must not be older."""
+        return self.model.positions[self._seen_index].revision
+
     def start(self) -> Start:
         """Call this before sending a request."""
         first = max(self._seen_index, self._applied_index())
@@ -75,7 +78,6 @@ class Oracle:
     def _see(self, index: int) -> None:
         """Note that a client has seen the effect of the entry ``index``."""
         self._seen_index = max(self._seen_index, index)
-        self.seen_revision = max(self.seen_revision, self.model.positions[index].revision)
 
     def observe(self, what: str, got: object, first: int, view: Callable[[Position], object]) -> None:
         """Check that ``got`` is the ``view`` of a state from the entry ``first`` on.
