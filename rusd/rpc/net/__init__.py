@@ -15,6 +15,7 @@ web              ordinary HTTP requests on a client's HTTP/2 connection
 http             requests and responses, for http1 and its handlers
 client           calls to another server
 tls              encrypted connections, and their handshakes
+binding          the C functions of OpenSSL that rusd needs
 openssl          one TLS connection in OpenSSL
 callbacks        OpenSSL's handshake callbacks; handshake_records extracts the certificates for them
 tls_files        builds OpenSSL's context from certificates, keys and CAs

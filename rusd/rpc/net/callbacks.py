@@ -11,14 +11,10 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from cryptography.hazmat.bindings.openssl.binding import Binding
-
+from rusd.rpc.net.binding import ffi, lib
 from rusd.rpc.net.certificates import Certificate, RefusedError
 from rusd.rpc.net.handshake_records import sent_certificates
 from rusd.rpc.x509.chains import ExpiredError, UnknownAuthorityError
-
-lib: Final[Any] = Binding().lib
-ffi: Final[Any] = Binding().ffi
 
 Verifier = Callable[[Sequence[bytes], str], Certificate]
 """A function that verifies a DER certificate chain, optionally for a host.  Raises :class:`RefusedError`."""

@@ -165,7 +165,10 @@ class Credentials:
             return self._context
 
     def _load(self, problems: list[str]) -> Context:
-        from rusd.rpc.net.tls_files import make_context  # lazy, because the import is slow
+        from rusd.rpc.net import binding  # lazy, because these imports are slow
+
+        binding.check()
+        from rusd.rpc.net.tls_files import make_context
 
         return make_context(self._settings, self._server_side, problems, may_trust_none=self._context is None)
 

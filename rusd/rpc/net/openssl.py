@@ -15,14 +15,11 @@ import errno
 import ipaddress
 from typing import Any, Final
 
-from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL
 
+from rusd.rpc.net.binding import ffi, lib
 from rusd.rpc.net.callbacks import Inspection, Verifier, install
 from rusd.rpc.net.certificates import Certificate
-
-lib: Final[Any] = Binding().lib
-ffi: Final[Any] = Binding().ffi
 
 _ssl_read: Final = lib.SSL_read
 _ssl_write: Final = lib.SSL_write

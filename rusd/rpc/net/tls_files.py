@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.serialization import load_der_private_key
 from OpenSSL import SSL, crypto
 
 from rusd.base import pem
+from rusd.rpc.net.binding import lib
 from rusd.rpc.net.certificates import (
     CIPHER_SUITES,
     TLS13_SUITES,
@@ -24,7 +25,7 @@ from rusd.rpc.net.certificates import (
     format_address,
     read_file,
 )
-from rusd.rpc.net.openssl import Context, lib
+from rusd.rpc.net.openssl import Context
 from rusd.rpc.x509 import chains
 from rusd.rpc.x509.certificate import ParsedCertificate, parse
 from rusd.rpc.x509.names import DNS, IP
