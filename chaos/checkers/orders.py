@@ -267,18 +267,18 @@ def _behaviour(call: KeyOperation) -> object:
 
 def _only_reads(call: KeyOperation) -> bool:
     if call.claims is None:
-        return _are_reads(call.success + call.failure)
-    return _are_reads(call.success if call.claims[0] else call.failure)
+        return are_reads(call.success + call.failure)
+    return are_reads(call.success if call.claims[0] else call.failure)
 
 
-def _are_reads(actions: Sequence[Action]) -> bool:
+def are_reads(actions: Sequence[Action]) -> bool:
     return all(isinstance(action, Range) for action in actions)
 
 
 def _required_value(call: KeyOperation) -> str | None:
     """Return the only value that ``call`` can change, if it is a compare-and-set."""
     for compare in call.compares:
-        if (compare.target, compare.relation) == ("value", "=") and _are_reads(call.failure):
+        if (compare.target, compare.relation) == ("value", "=") and are_reads(call.failure):
             return str(compare.operand)
     return None
 

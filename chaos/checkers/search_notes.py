@@ -7,9 +7,10 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 
 from ..history import Operation
-from ..model import KeyRequest, Lock, Range, Unlock, in_range
+from ..model import KeyRequest, Lock, Range, Unlock, as_txn, in_range
 from ..words import counted, listed
 from .linearize import EXCLUDED, UNDECIDED, KeyResult, is_relevant, keys_of
+from .orders import are_reads
 
 SHOWN_KEYS = 5
 IN_WINDOWS = "not searched: whether a key's first value in a window follows from the previous window"
@@ -69,6 +70,9 @@ def _count_requests(
             return results.get(request.key)
         if not is_relevant(one) or not isinstance(request, KeyRequest):
             return None
+        txn = as_txn(request)
+        if one.returned is None and are_reads(txn.success + txn.failure):
+            return None  # a read without a response claims nothing, and changes nothing
         if isinstance(request, Range) and request.end:
             return result_of_range(request.key, request.end)
         return best_result(keys_of(request) or ())

@@ -45,6 +45,23 @@ def test_each_request_is_counted_once_with_its_reason():
     assert "3 of 11 requests" in render(model.history(), verdict)
 
 
+@pytest.mark.parametrize(
+    ("request_", "searched"),
+    [
+        (Range("a"), 1),
+        (Range(WHOLE, WHOLE), 1),
+        (Txn((Compare("a", "value", "=", "1"),), (Range("a"),)), 1),
+        (Txn((Compare("a", "value", "=", "1"),), (Range("a"),), (Delete("a"),)), 2),
+        (Put("a", "2"), 2),
+    ],
+)
+def test_a_request_without_a_response_is_searched_only_if_it_may_have_written(request_, searched):
+    model = ModelServer()
+    model.do(Put("a", "1"))
+    model.do(request_, outcome=UNKNOWN, happens=False)
+    assert judge(model.history()).notes[0].startswith(f"linearizability search: {searched} of 2 requests")
+
+
 def overlapping_pairs(key: str) -> ModelServer:
     model = ModelServer()
     for number in range(20):
