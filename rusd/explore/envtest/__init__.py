@@ -13,7 +13,7 @@ See docs/kubernetes.md for usage, and docs/internals/explorer.md for the method.
 * :mod:`.history` records what each test did, with its name, verdict and message from the :mod:`.output`.
   Writes are matched across runs by their :mod:`.signature`.
 * :mod:`.rules` detect controller bugs by comparing a run with the :mod:`.states` of fault-free runs, unless
-  the controller may be waiting for a real :mod:`.cluster`.  :mod:`.causes` finds the root cause, and
-  :mod:`.flaky` detects races in the tests themselves.
+  the controller may be waiting for a real :mod:`.cluster`.  :mod:`.echoes` recognizes write loops,
+  :mod:`.causes` finds the root cause, and :mod:`.flaky` detects races in the tests themselves.
 * :mod:`.result` holds the result table, and the :mod:`.trace` of each finding.
 """

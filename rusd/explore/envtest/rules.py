@@ -1,14 +1,18 @@
 """The rules that detect controller bugs in one test's history.  Sans-IO.
 
-They compare the history with ``fault_free``, the histories of the same test in fault-free runs.
+A rule doesn't know what the controller should do.  It compares the history with ``fault_free``, the histories
+of the same test in fault-free runs.  What happens there is *usual*.  Each write by the test starts a *phase*
+(see :mod:`.history`), and ``number`` is always the number of a phase.
+
+Start with :func:`judge`.  Each later section has one kind of bug, and can be read alone.
 """
 
 from __future__ import annotations
 
-import itertools
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 import attrs
 
@@ -16,7 +20,8 @@ from rusd.base.printable import printable
 from rusd.control.kubernetes import Object, name_of
 from rusd.explore.envtest.causes import cause_of
 from rusd.explore.envtest.cluster import awaited
-from rusd.explore.envtest.history import LOOP_WRITES, KubeHistory, KubeStep, Path, Writer, leaves, reordered
+from rusd.explore.envtest.echoes import write_loops
+from rusd.explore.envtest.history import KubeHistory, KubeStep, Path, Writer, leaves, reordered
 from rusd.explore.envtest.plan import PAUSE_SECONDS, KubeFault
 from rusd.explore.envtest.signature import Verb, owner_of
 from rusd.explore.envtest.states import UsualStates
@@ -28,19 +33,10 @@ AFTER_ERROR, AFTER_LAG = " [error]", " [lag]"
 They keep the two cases apart, because the same symptom may need a different fix in each.
 """
 
-_ECHOES, _ROUNDS = 4, 6  # a loop needs _ECHOES echoes in its last _ROUNDS iterations
-_ECHO_SHARE = 1 / 8
-"""The threshold for treating a write as an *echo*, which is a reaction to a delayed watch event.
-
-The time from the event to the write must be within this fraction of the time since the previous write.
-Timer-driven writes rarely follow an event so closely.
-"""
-
-_SLOW_ECHO_SHARE = 1 / 3  # if the loop gets faster without the lag, which no timer does
-_FAST_ROUND_SECONDS = 0.5
-_IDLE_SECONDS = 0.1
+_MIN_IDLE_SECONDS = 0.1  # a controller that wrote more recently than this is still at work
 _REORDERINGS = 3  # reordering can be legitimate, but rarely this often for the same input
-_IDENTIFIER = re.compile(r"(?!.*TIME)(?=.*\d)(?=.*[A-Za-z])\S+")
+_ID = re.compile(r"(?!.*TIME)(?=.*\d)(?=.*[A-Za-z])\S+")
+"""One word with a letter and a digit, such as "vol-0a1b".  ``leaves`` turns timestamps into "TIME"."""
 
 
 @attrs.frozen
@@ -64,198 +60,258 @@ def judge(history: KubeHistory, fault_free: Sequence[KubeHistory], fault: KubeFa
     The order matters, because later rules often detect mere consequences of what earlier rules detect.
     """
     if fault is KubeFault.ECHO:
-        loops = [*random_orders(history), *endless_writes(history), *replaced_ids(history, fault_free)]
-        return min(loops, key=lambda each: each.failure.is_warning, default=None)
+        found = [*random_orders(history), *endless_writes(history), *replaced_ids(history, fault_free)]
+        return min(found, key=lambda each: each.failure.is_warning, default=None)  # bugs before warnings
     if fault.can_fail_correct_tests or not any(step.fault for step in history.steps):
         return None
     rules = (panics, surplus, wrong_deletes, stale_writes, unfinished_work, replaced_ids)
-    return next((found for rule in rules for found in rule(history, fault_free)), None)
-
-
-def endless_writes(history: KubeHistory) -> Iterator[KubeFailure]:
-    """Detect write loops, in which each delayed event triggers a useless write, and so another event."""
-    for number, whole in enumerate(history.phases):
-        phase = list(itertools.takewhile(lambda step: step.verb is not Verb.TOUCH, whole))
-        writes = [step for step in phase if step.is_write]
-        for each in (rounds[-_ROUNDS:] for rounds in _rounds_of_loops(phase, writes)):
-            limit = (
-                _SLOW_ECHO_SHARE if _speeds_up(writes, each[0][1], each[-1][1], len(each)) else _ECHO_SHARE
-            )
-            echoes = [step for share, step in each if share < limit]
-            if len(echoes) >= _ECHOES:
-                last = echoes[-1]
-                field = min((path for step in echoes[1:] for path in step.fields), default="")
-                what = f"causes a write to {field}" if field else "makes the controller delete or create it"
-                location = f"{last.kind} {field.partition('[')[0]}"
-                failure = Failure("endless-writes", f"each event for {last.name} {what}", location=location)
-                yield KubeFailure(failure, number, last)
-
-
-def random_orders(history: KubeHistory) -> Iterator[KubeFailure]:
-    """Detect a list that is written in varying order for the same input, as when built from a Go map.
-
-    Such a loop stops whenever an order happens to repeat, and restarts on any event.  Reordering a list in a
-    Deployment restarts its Pods.  In a status it may only cost a write, so that is a warning.
-    """
-    for number, phase in enumerate(history.phases):
-        seen: Counter[tuple[str, str]] = Counter()
-        for step in (step for step in phase if step.writer is Writer.CONTROLLER):
-            field = printable(reordered(step.old, step.new))
-            if (is_status := field.startswith("status")) and not step.is_idle:
-                continue  # the write was due anyway
-            seen[step.key, field] += 1
-            if field and seen[step.key, field] == _REORDERINGS:
-                failure = Failure(
-                    "endless-writes",
-                    f"reconciles keep changing the order of {field} in {step.name}",
-                    location=f"{step.kind} {field.partition('[')[0]}",
-                    is_warning=is_status,
-                    advice=Advice.SORT,
-                )
-                yield KubeFailure(failure, number, step)
-
-
-def _rounds_of_loops(phase: list[KubeStep], writes: list[KubeStep]) -> Iterable[list[tuple[float, KubeStep]]]:
-    """Return, for each object, the writes that may be iterations of a write loop.
-
-    These are the writes since the last progress that each followed a delayed event.  Each is paired with the
-    time since that event, as a fraction of the time since the previous write.  See :data:`_ECHO_SHARE`.
-    """
-    idle = Counter((step.key, step.signature) for step in writes if step.is_idle)
-    total = Counter((step.key, step.signature) for step in writes)
-    delivered: dict[str, float] = {}
-    tried: dict[str, float] = {}
-    rounds: defaultdict[str, list[tuple[float, KubeStep]]] = defaultdict(list)
-    for step in phase:
-        group = step.key, step.signature
-        if step.verb is Verb.DELETE and step.writer is Writer.UNKNOWN:
-            break  # the test cleans up, which a busy loop makes hard to recognize
-        if step.verb is Verb.DELIVER:
-            delivered[step.resource] = step.time
-        elif step.is_write and not (step.is_idle or idle[group] > 1 or total[group] >= LOOP_WRITES):
-            rounds.clear()  # this is progress
-        elif step.is_write and tried.get(step.key, step.time) < delivered.get(step.resource, 0):
-            share = (step.time - delivered[step.resource]) / (step.time - tried[step.key])
-            rounds[step.key].append((share if step.writer is Writer.CONTROLLER else 1, step))
-        if step.is_write or not 0 <= step.time - delivered.get(step.resource, 0) < _IDLE_SECONDS:
-            tried[step.key] = step.time  # but not for the loser of a race after an event
-    return rounds.values()
+    return next((each for rule in rules for each in rule(history, fault_free)), None)
 
 
 def panics(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a controller that panics under a fault, but not in the fault-free runs."""
-    if (why := history.report.panic) and not any(each.report.panic for each in fault_free):
+    if (why := history.report.panic) and not any(run.report.panic for run in fault_free):
         failure = Failure("bad-error-path", f"the controller panics: {why}", location=why, actor="controller")
         yield KubeFailure(failure, len(history.inputs))
 
 
-def surplus(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
-    """Detect a controller that creates more objects than in fault-free runs, both overall and per owner."""
-    usual_names = {step.name for each in fault_free for step in each.writes()}
-    sizes = dict(_sibling_counts(history.writes()))
+# -- writes that never end ------------------------------------------------------------
+
+
+def endless_writes(history: KubeHistory) -> Iterator[KubeFailure]:
+    """Detect write loops, in which each event triggers a useless write, and so another event.
+
+    Example: each reconcile pass puts the current time into the status.
+    """
     for number, phase in enumerate(history.phases):
-        made = [step for step in phase if step.verb is Verb.CREATE and step.writer is not Writer.TEST]
+        for echoes in write_loops(phase):
+            last = echoes[-1]
+            field = min((path for step in echoes[1:] for path in step.fields), default="")
+            what = f"causes a write to {field}" if field else "makes the controller delete or create it"
+            text = f"each event for {last.name} {what}"
+            yield KubeFailure(Failure("endless-writes", text, location=_location(last, field)), number, last)
+
+
+def random_orders(history: KubeHistory) -> Iterator[KubeFailure]:
+    """Detect a list that is written in varying order for the same input.
+
+    Example: a controller builds a Deployment's ``env`` from a Go map, so each new order restarts the Pods.
+    Such a loop stops whenever an order happens to repeat, and restarts on any event.  In a status, a new
+    order may only cost a write, so that is a warning.
+    """
+    for number, phase in enumerate(history.phases):
+        reorderings: Counter[tuple[str, str]] = Counter()
+        for step in (step for step in phase if step.writer is Writer.CONTROLLER):
+            field = printable(reordered(step.old, step.new))
+            if (is_status := field.startswith("status")) and not step.is_idle:
+                continue  # the status had other changes, so the write was due anyway
+            reorderings[step.key, field] += 1
+            if field and reorderings[step.key, field] == _REORDERINGS:
+                text = f"reconciles keep changing the order of {field} in {step.name}"
+                where = _location(step, field)
+                failure = Failure(
+                    "endless-writes", text, location=where, is_warning=is_status, advice=Advice.SORT
+                )
+                yield KubeFailure(failure, number, step)
+
+
+def _location(step: KubeStep, field: str) -> str:
+    """Return a location without list positions, such as "App status.conditions"."""
+    return f"{step.kind} {field.partition('[')[0]}"
+
+
+# -- too many objects -----------------------------------------------------------------
+
+
+class _Siblings(NamedTuple):
+    """Identifies the objects of one kind that have the same owner, such as the Pods of one App."""
+
+    kinds: str
+    """The objects' kind and their owner's, such as "Pod App".  Unlike the UID, it is the same in each run."""
+    owner_uid: str
+
+
+def surplus(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+    """Detect a controller that creates more objects than usual, both overall and for one owner.
+
+    Example: an App needs three Pods.  The controller counts them in a cache that doesn't have them yet, and
+    creates three more.
+    """
+    usual_names = {step.name for run in fault_free for step in run.writes()}
+    size_after = _group_sizes(history.writes())
+    for number, phase in enumerate(history.phases):
+        created = [step for step in phase if step.verb is Verb.CREATE and step.writer is not Writer.TEST]
         # An object that also exists without a fault was just created earlier.
-        extra = [step for step in made if step.name not in usual_names]
-        for step in sorted(extra, key=lambda each: -sizes[each]):
-            # If the test continued undetected, it may have asked for more objects, so compare with its whole
-            # run.
+        extra = [step for step in created if step.name not in usual_names]
+        for step in sorted(extra, key=size_after.__getitem__, reverse=True):
+            # If the runs can't be compared, the test may have asked for more objects, so take a whole run.
             usual = [
-                list(run.writes(number if _is_in_step(history, run, number) else None)) for run in fault_free
+                list(run.writes(number if _are_comparable(history, run, number) else None))
+                for run in fault_free
             ]
-            limit = _max_siblings(usual, step)
+            limit = _max_group_size(usual, _siblings(step).kinds)
             # The same total with a higher peak only means that objects were replaced in a different order.
-            creations = _count(history.writes(number), Verb.CREATE, step)
-            has_made_more = all(creations > _count(run, Verb.CREATE, step) for run in usual)
-            if not (has_made_more and 0 < limit < sizes[step]):
+            total = _count(history.writes(number), Verb.CREATE, step.resource)
+            has_made_more = all(total > _count(writes, Verb.CREATE, step.resource) for writes in usual)
+            if not (has_made_more and 0 < limit < size_after[step]):
                 continue
             # Counting objects in a stale cache is always a bug.  After an error, though, even a ReplicaSet
             # creates one Pod too many, so that is a bug only if the extra object remains.
-            at_end = [
-                sizes[each]
+            sizes = [
+                size_after[each]
                 for each in phase
-                if each in sizes and _sibling_group(each) == _sibling_group(step)
-            ][-1]
+                if each in size_after and _siblings(each) == _siblings(step)
+            ]
             is_after_error = number > 0 and any(each.fault for each in phase)
-            if step.is_stale or (is_after_error and at_end > limit):
+            if step.is_stale or (is_after_error and sizes[-1] > limit):
                 needs_pause = not step.is_stale and not _had_time(history, number)
-                yield KubeFailure(_surplus_failure(step, sizes[step], limit), number, step, needs_pause)
+                yield KubeFailure(_surplus_failure(step, size_after[step], limit), number, step, needs_pause)
+
+
+def _siblings(step: KubeStep) -> _Siblings:
+    owner = owner_of(step.content)
+    return _Siblings(f"{step.kind} {owner.get('kind', '')}".strip(), owner.get("uid", ""))
+
+
+def _group_sizes(writes: Iterable[KubeStep]) -> dict[KubeStep, int]:
+    """Map each create and delete to the size that the object's group of siblings has afterwards.
+
+    Only the objects that ``writes`` created are counted.
+    """
+    group_of: dict[str, _Siblings] = {}
+    sizes: Counter[_Siblings] = Counter()
+    size_after = {}
+    for step in writes:
+        if step.verb is Verb.CREATE:
+            group = group_of[step.key] = _siblings(step)
+            sizes[group] += 1
+            size_after[step] = sizes[group]
+        elif step.verb is Verb.DELETE and step.key in group_of:
+            group = group_of.pop(step.key)
+            sizes[group] -= 1
+            size_after[step] = sizes[group]
+    return size_after
+
+
+def _max_group_size(runs: Iterable[Sequence[KubeStep]], kinds: str) -> int:
+    """Return the largest size that a group of siblings with these ``kinds`` had in any of ``runs``."""
+    changes = (change for writes in runs for change in _group_sizes(writes).items())
+    return max((size for step, size in changes if _siblings(step).kinds == kinds), default=0)
+
+
+def _surplus_failure(creation: KubeStep, size: int, limit: int) -> Failure:
+    owner = owner_of(creation.content)
+    metadata = creation.content["metadata"] | {"name": owner.get("name")}
+    who = f"{name_of({'kind': owner['kind'], 'metadata': metadata})} owns" if owner else "there are"
+    text = f"{who} {size} {plural(creation.kind)}, but never more than {limit} without a fault"
+    return Failure("surplus", text, location=_siblings(creation).kinds)
+
+
+# -- too few objects ------------------------------------------------------------------
 
 
 def wrong_deletes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
-    """Detect a controller that deletes objects it should have kept.
+    """Detect a controller that deletes more objects of some kind than usual, and is left with fewer.
 
-    It must delete more objects of some kind than in the fault-free runs, and end up with fewer of them.
+    Example: it deletes a Secret as an orphan, because the Secret's App is not in the cache yet.
     """
     so_far: list[KubeStep] = []
     for number, phase in enumerate(history.phases):
-        usual = [list(each.writes(number)) for each in fault_free if _is_in_step(history, each, number)]
+        usual = [list(run.writes(number)) for run in fault_free if _are_comparable(history, run, number)]
         for index, step in enumerate(phase):
             so_far.append(step)
-            if step.verb is not Verb.DELETE or not usual or not _is_by_controller(step, history, fault_free):
+            if step.verb is not Verb.DELETE or not _is_by_controller(step, history, fault_free):
                 continue
-            # After an error, a controller may delete an object that it just created, or one of its replicas.
-            is_new = any(each.verb is Verb.CREATE and each.key == step.key for each in phase[1:index])
-            may_go = is_new or "generateName" in step.content["metadata"]
-            if not step.is_stale and (may_go or not any(each.fault for each in phase[:index])):
-                continue
-            made, deleted = _count(so_far, Verb.CREATE, step), _count(so_far, Verb.DELETE, step)
-            counts = [(_count(run, Verb.CREATE, step), _count(run, Verb.DELETE, step)) for run in usual]
-            if all(deleted > gone and made - deleted < created - gone for created, gone in counts):
+            is_suspect = step.is_stale or _is_unexplained_after_error(step, earlier=phase[:index])
+            if is_suspect and usual and all(_has_lost_more(so_far, run, step.resource) for run in usual):
                 kinds = plural(step.kind)
                 text = f"the controller deletes {step.name}, but deletes fewer {kinds} without a fault"
                 yield KubeFailure(Failure("wrong-delete", text, location=step.kind), number, step)
 
 
+def _is_by_controller(deletion: KubeStep, history: KubeHistory, fault_free: Sequence[KubeHistory]) -> bool:
+    """Return whether a deletion can safely be attributed to the controller.
+
+    The writer is unknown if the test was not blocked at the time.  The test is then suspected if such
+    deletions are usual, and either are not always the controller's, or the test has failed.  A failed test
+    may clean up more than usual.
+    """
+    if deletion.writer is not Writer.UNKNOWN:
+        return deletion.writer is Writer.CONTROLLER
+    usual = [step for run in fault_free for step in run.writes() if step.signature == deletion.signature]
+    return not any(history.report.has_failed or step.writer is not Writer.CONTROLLER for step in usual)
+
+
+def _is_unexplained_after_error(deletion: KubeStep, earlier: Sequence[KubeStep]) -> bool:
+    """Return whether ``deletion`` follows a fault, and is not a normal part of recovering from it.
+
+    After an error, a controller may delete an object that it has just created, or one of its replicas.
+    ``earlier`` has the previous steps of the phase.  The first one is the test's write.
+    """
+    is_new = any(step.verb is Verb.CREATE and step.key == deletion.key for step in earlier[1:])
+    is_replica = "generateName" in deletion.content["metadata"]
+    return any(step.fault for step in earlier) and not (is_new or is_replica)
+
+
+def _has_lost_more(steps: Sequence[KubeStep], usual: Sequence[KubeStep], resource: str) -> bool:
+    """Return whether ``steps`` delete more objects than ``usual``, and don't replace them all."""
+    more_deleted = _count(steps, Verb.DELETE, resource) - _count(usual, Verb.DELETE, resource)
+    more_created = _count(steps, Verb.CREATE, resource) - _count(usual, Verb.CREATE, resource)
+    return more_deleted > max(0, more_created)
+
+
+# -- updates that are based on a stale copy -------------------------------------------
+
+
 def stale_writes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a controller that erases a change to an object, because it updates a stale cached copy.
 
-    This counts only if the change survives in the fault-free runs.
+    Example: a ConfigMap lists all Apps.  The controller adds App a.  It then adds App b to its cached copy,
+    which lacks a, and patches the whole list.  This counts only if a usually stays in the list.
     """
-    for number, step, unseen in _blind_updates(history):
+    for number, step, unseen in _stale_updates(history):
         if step.writer is not Writer.CONTROLLER:
             continue
         added = _words(unseen[-1].new) - _words(unseen[-1].old)
-        lost = added - _words(step.new) - _last_words(history, number, step)  # a later write may fix it
-        for each in fault_free:
-            lost &= _last_words(each, number, step) if _is_in_step(history, each, number) else set()
+        lost = added - _words(step.new) - _final_words(history, number, step)  # a later write may restore it
+        for run in fault_free:
+            lost &= _final_words(run, number, step) if _are_comparable(history, run, number) else set()
         if lost:
-            field = printable(min(lost)[0])
+            field = printable(min(field for field, _ in lost))
             text = f"the controller erases a change to {field} of {step.name}, which is not in its cache yet"
             failure = Failure("stale-write", text, location=f"{step.kind} {field}")
-            yield KubeFailure(failure, number, step, not _had_time(history, number))
+            yield KubeFailure(failure, number, step, needs_pause=not _had_time(history, number))
 
 
 def replaced_ids(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
-    """Detect a controller that overwrites an id it just set, because the id is not in its cache yet.
+    """Detect a controller that overwrites an id that it has just set, because its cache lacks the id.
 
-    It has probably provisioned something twice, such as a cloud volume.  The explorer can't observe that, so
-    this is only a warning.  A field that also changes without a fault, such as a hash, is not treated as an
-    id.
+    Example: ``status.volume`` becomes "vol-1", and then "vol-2".  The controller has probably provisioned two
+    cloud volumes.  The explorer can't observe that, so this is only a warning.  A field that also changes
+    without a fault, such as a hash, is not treated as an id.
     """
-    usual = [step for each in fault_free for step in each.writes() if step.writer is not Writer.TEST]
+    usual = [step for run in fault_free for step in run.writes() if step.writer is not Writer.TEST]
     set_once = {(step.kind, path) for step in usual for path in _new_ids(step)}
-    set_once -= {(step.kind, path) for step in usual for path in _replaced_ids(step)}
-    for number, step, unseen in _blind_updates(history):
+    set_once -= {(step.kind, path) for step in usual for path in _changed_ids(step)}
+    for number, step, unseen in _stale_updates(history):
         own = [each for each in unseen if each.writer is not Writer.TEST]
-        for path in _replaced_ids(step):
+        for path in _changed_ids(step):
             if (step.kind, path) in set_once and any(path in _new_ids(each) for each in own):
                 field = printable(".".join(path))
                 text = (
                     f"the controller replaces its own {field} of {step.name}, which is not in its cache yet"
                 )
-                location, advice = f"{step.kind} {field}", Advice.ORDER_ONCE
-                yield KubeFailure(
-                    Failure("stale-write", text, location=location, is_warning=True, advice=advice),
-                    number,
-                    step,
+                where = f"{step.kind} {field}"
+                failure = Failure(
+                    "stale-write", text, location=where, is_warning=True, advice=Advice.ORDER_ONCE
                 )
+                yield KubeFailure(failure, number, step)
 
 
-def _blind_updates(history: KubeHistory) -> Iterator[tuple[int, KubeStep, list[KubeStep]]]:
-    """Yield (phase, update, missed updates) for each update of an object whose cached copy was stale.
+def _stale_updates(history: KubeHistory) -> Iterator[tuple[int, KubeStep, list[KubeStep]]]:
+    """Yield each update that overwrites updates which the caches haven't seen, unless the test made it.
 
-    The test's own updates are skipped.
+    The items are the phase's number, the update, and the unseen updates.
     """
     for number, step, undelivered in history.with_late_writes():
         unseen = [each for each in undelivered if each.key == step.key and each.verb is Verb.UPDATE]
@@ -263,109 +319,8 @@ def _blind_updates(history: KubeHistory) -> Iterator[tuple[int, KubeStep, list[K
             yield number, step, unseen
 
 
-def _ids(content: Object | None) -> dict[Path, str]:
-    """Return the fields that look like ids: words with digits, outside lists."""
-    fields = ((path, text) for path, text in leaves(content) if not any(part[:1] == "[" for part in path))
-    return {path: text for path, text in fields if _IDENTIFIER.fullmatch(text)}
-
-
-def _new_ids(write: KubeStep) -> set[Path]:
-    return _ids(write.new).keys() - dict(leaves(write.old)).keys()
-
-
-def _replaced_ids(write: KubeStep) -> list[Path]:
-    old = _ids(write.old)
-    return [path for path, text in _ids(write.new).items() if old.get(path, text) != text]
-
-
-def unfinished_work(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
-    """Detect a failed test whose controller went idle with objects that differ from the fault-free runs."""
-    if not history.report.has_failed or history.report.has_mock_failure:
-        return
-    differences = UsualStates(fault_free).differences(history)
-    # The test most likely failed in the phase where it waited longest, or else just before its clean-up.
-    last = last_phase(history, fault_free[0])
-    for harm in sorted(
-        differences, key=lambda each: (-int(history.stalled_seconds(each.phase)), abs(each.phase - last))
-    ):
-        seconds = history.stalled_seconds(harm.phase)
-        if seconds < _IDLE_SECONDS or awaited(history, fault_free[0], harm.phase):
-            continue
-        cause, fault = (
-            cause_of(harm, history, fault_free[0]),
-            AFTER_ERROR if history.has_failed_write else AFTER_LAG,
-        )
-        text = f"{cause.text}, so {harm.text}" if cause.text else harm.text
-        headline = f"{text}, even after {seconds:.0f} s"
-        yield KubeFailure(
-            Failure("unfinished", headline, location=harm.location + fault, advice=cause.advice),
-            harm.phase,
-            needs_pause=not _had_time(history, harm.phase),
-            cause=cause.marks,
-            legacy_location=harm.legacy_location + fault,
-        )
-
-
-def last_phase(history: KubeHistory, fault_free: KubeHistory) -> int:
-    """Return the last phase of a failed test that certainly comes before its clean-up."""
-    phases = enumerate(history.phases[1:], 1)
-    usual = [
-        n
-        for n, steps in phases
-        if steps[0].verb in (Verb.CREATE, Verb.UPDATE) and history.follows(fault_free, n)
-    ]
-    return max(usual, default=0)
-
-
-def plural(kind: str) -> str:
-    """Return the plural of a kind, such as "Pods", "Ingresses" or "NetworkPolicies"."""
-    if re.search("(ss|us|is|x|ch|sh)$", kind):
-        return f"{kind}es"
-    return re.sub("(?<![aeiou])y$", "ie", kind).removesuffix("s") + "s"
-
-
-def _speeds_up(writes: Sequence[KubeStep], first: KubeStep, last: KubeStep, rounds: int) -> bool:
-    """Return whether a loop wrote once per delayed event, and then sped up when the lag ended.
-
-    Only the loop's last ``rounds`` iterations during the lag are checked.  ``first`` and ``last`` are the
-    first and the last write of those iterations.
-    """
-    times = [step.time for step in writes if step.key == first.key and step.time >= first.time]
-    later = [time for time in times if 0 < time - last.time < _ECHOES * _FAST_ROUND_SECONDS]
-    return times[rounds - 1] == last.time and len(later) >= _ECHOES
-
-
-def _is_in_step(history: KubeHistory, fault_free: KubeHistory, phase: int) -> bool:
-    """Return whether two runs can be compared up to ``phase``.
-
-    They can't if the test made different writes, or if one of its writes was mistaken for the controller's.
-    """
-    own = {*fault_free.inputs} - {
-        step.signature for step in fault_free.writes() if step.writer is not Writer.TEST
-    }
-    return history.follows(fault_free, phase) and not any(
-        step.signature in own and step.writer is not Writer.TEST and step.verb is not Verb.DELETE
-        for step in history.writes(phase)
-    )
-
-
-def _had_time(history: KubeHistory, phase: int) -> bool:
-    return history.stalled_seconds(phase) >= PAUSE_SECONDS * 2 / 3
-
-
-def _is_by_controller(deletion: KubeStep, history: KubeHistory, fault_free: Sequence[KubeHistory]) -> bool:
-    """Return whether a deletion can safely be attributed to the controller.
-
-    Outside a window, the test may have made it.  A failed test may also clean up more than usual.
-    """
-    if deletion.writer is not Writer.UNKNOWN:
-        return deletion.writer is Writer.CONTROLLER
-    usual = [step for each in fault_free for step in each.writes() if step.signature == deletion.signature]
-    return not any(history.report.has_failed or step.writer is not Writer.CONTROLLER for step in usual)
-
-
 def _words(content: Object | None) -> set[tuple[str, str]]:
-    """Split an object's field values into words, and return a ``(field, word)`` pair for each.
+    """Return a ``(field, word)`` pair for each word in an object, such as ``("data.apps", "shop")``.
 
     The status is skipped, because every reconcile pass rewrites it.
     """
@@ -375,59 +330,106 @@ def _words(content: Object | None) -> set[tuple[str, str]]:
     return {(field, word) for field, text in fields for word in text.split()}
 
 
-def _last_words(history: KubeHistory, phase: int, like: KubeStep) -> set[tuple[str, str]]:
-    """Return the :func:`_words` of an object as it was at the end of ``phase``.
+def _final_words(run: KubeHistory, number: int, write: KubeStep) -> set[tuple[str, str]]:
+    """Return the :func:`_words` that the object of ``write`` has in ``run``, at the end of a phase.
 
-    The object is the one with the same kind and name as in the step ``like``.  The namespace is ignored,
-    because its name may be random.
+    The object is found by its kind and name, because its namespace may be different in each run.
     """
-    last = {(step.kind, step.content["metadata"]["name"]): step.new for step in history.writes(phase)}
-    return _words(last.get((like.kind, like.content["metadata"]["name"])))
+    objects = {(step.kind, step.content["metadata"]["name"]): step.new for step in run.writes(number)}
+    return _words(objects.get((write.kind, write.content["metadata"]["name"])))
 
 
-def _count(steps: Iterable[KubeStep], verb: Verb, like: KubeStep) -> int:
-    return sum(step.verb is verb and step.resource == like.resource for step in steps)
+def _ids(content: Object | None) -> dict[Path, str]:
+    """Return the fields that look like ids, and are not inside a list."""
+    fields = ((path, text) for path, text in leaves(content) if not any(part[:1] == "[" for part in path))
+    return {path: text for path, text in fields if _ID.fullmatch(text)}
 
 
-def _sibling_group(step: KubeStep) -> tuple[str, str, str]:
-    """Return the key that groups sibling objects: their kind, and their owner's kind and UID."""
-    owner = owner_of(step.content)
-    return step.kind, owner.get("kind", ""), owner.get("uid", "")
+def _new_ids(write: KubeStep) -> set[Path]:
+    return _ids(write.new).keys() - dict(leaves(write.old)).keys()
 
 
-def _max_siblings(runs: Iterable[Sequence[KubeStep]], like: KubeStep) -> int:
-    """Return the largest number of objects that a single owner had at once in any of ``runs``.
+def _changed_ids(write: KubeStep) -> list[Path]:
+    old = _ids(write.old)
+    return [path for path, text in _ids(write.new).items() if path in old and old[path] != text]
 
-    An object is counted only if its kind and its owner's kind both match those in the step ``like``.  Owners
-    can't be matched by UID, because UIDs are random.
+
+# -- work that is never finished ------------------------------------------------------
+
+
+def unfinished_work(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
+    """Detect a failed test whose controller is idle, although the objects are not as usual.
+
+    Example: creating a Deployment times out.  The controller only logs the error, and never tries again.
     """
-    kinds = _sibling_group(like)[:2]
-    return max(
-        (n for run in runs for step, n in _sibling_counts(run) if _sibling_group(step)[:2] == kinds),
-        default=0,
+    if not history.report.has_failed or history.report.has_mock_failure:
+        return
+    usual = fault_free[0]
+    last = last_phase(history, usual)
+    suffix = AFTER_ERROR if history.has_failed_write else AFTER_LAG
+    # The test most likely failed in the phase where it waited longest, or else just before its clean-up.
+    differences = sorted(
+        UsualStates(fault_free).differences(history),
+        key=lambda each: (-int(history.stalled_seconds(each.phase)), abs(each.phase - last)),
     )
+    for harm in differences:
+        seconds = history.stalled_seconds(harm.phase)
+        if seconds < _MIN_IDLE_SECONDS or awaited(history, usual, harm.phase):
+            continue  # the controller is busy, or waits for something that envtest lacks, such as a kubelet
+        cause = cause_of(harm, history, usual)
+        text = f"{cause.text}, so {harm.text}" if cause.text else harm.text
+        headline = f"{text}, even after {seconds:.0f} s"
+        yield KubeFailure(
+            Failure("unfinished", headline, location=harm.location + suffix, advice=cause.advice),
+            harm.phase,
+            needs_pause=not _had_time(history, harm.phase),
+            cause=cause.marks,
+            legacy_location=harm.legacy_location + suffix,
+        )
 
 
-def _surplus_failure(creation: KubeStep, size: int, limit: int) -> Failure:
-    owner = owner_of(creation.content)
-    metadata = creation.content["metadata"] | {"name": owner.get("name")}
-    who = f"{name_of({'kind': owner['kind'], 'metadata': metadata})} owns" if owner else "there are"
-    text = f"{who} {size} {plural(creation.kind)}, but never more than {limit} without a fault"
-    return Failure("surplus", text, location=" ".join(_sibling_group(creation)[:2]).strip())
+def last_phase(history: KubeHistory, fault_free: KubeHistory) -> int:
+    """Return the last phase of a failed test that certainly comes before its clean-up.
 
-
-def _sibling_counts(writes: Iterable[KubeStep]) -> Iterator[tuple[KubeStep, int]]:
-    """Yield each step that creates or deletes an object, along with the size of its sibling group afterwards.
-
-    Siblings have the same kind and the same owner.  Only objects created by ``writes`` are counted.
+    That is the last one in which the test creates or updates an object, as it does without a fault.
     """
-    groups: dict[str, tuple[str, str, str]] = {}
-    sizes: Counter[tuple[str, str, str]] = Counter()
-    for step in writes:
-        if step.verb is Verb.CREATE:
-            group = groups[step.key] = _sibling_group(step)
-            sizes[group] += 1
-            yield step, sizes[group]
-        elif step.verb is Verb.DELETE and step.key in groups:
-            sizes[group := groups.pop(step.key)] -= 1
-            yield step, sizes[group]
+    usual = [
+        number
+        for number, (write, *_) in enumerate(history.phases[1:], 1)
+        if write.verb in (Verb.CREATE, Verb.UPDATE) and history.follows(fault_free, number)
+    ]
+    return max(usual, default=0)
+
+
+# -- shared by several rules ----------------------------------------------------------
+
+
+def _are_comparable(history: KubeHistory, fault_free: KubeHistory, number: int) -> bool:
+    """Return whether a phase means the same part of the test in both runs.
+
+    It doesn't if the test made different writes, or if one of its writes was mistaken for the controller's.
+    Example: only the test ever updates an App's spec, but ``history`` says that the controller did.
+    """
+    by_others = {step.signature for step in fault_free.writes() if step.writer is not Writer.TEST}
+    only_by_test = set(fault_free.inputs) - by_others
+    has_mistaken_writer = any(
+        step.signature in only_by_test and step.writer is not Writer.TEST and step.verb is not Verb.DELETE
+        for step in history.writes(number)
+    )
+    return history.follows(fault_free, number) and not has_mistaken_writer
+
+
+def _had_time(history: KubeHistory, number: int) -> bool:
+    """Return whether the controller has been idle for most of the time that a paused test gives it."""
+    return history.stalled_seconds(number) >= PAUSE_SECONDS * 2 / 3
+
+
+def _count(steps: Iterable[KubeStep], verb: Verb, resource: str) -> int:
+    return sum(step.verb is verb and step.resource == resource for step in steps)
+
+
+def plural(kind: str) -> str:
+    """Return the plural of a kind, such as "Pods", "Ingresses" or "NetworkPolicies"."""
+    if re.search("(ss|us|is|x|ch|sh)$", kind):
+        return f"{kind}es"
+    return re.sub("(?<![aeiou])y$", "ie", kind).removesuffix("s") + "s"

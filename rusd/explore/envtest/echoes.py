@@ -1,0 +1,107 @@
+"""Tells a write loop from a timer, by the timing of a controller's writes.  Sans-IO.
+
+Example: a controller puts the current time into its status whenever it reconciles.  Each write causes a watch
+event, which causes the next write.  A correct controller with a heartbeat makes the same writes, but on a
+timer.  The fault ``lag.echo`` delays each event, and then the two look different::
+
+    events     ........E........E........E........E
+    loop       W........W........W........W........W
+    heartbeat  W......W......W......W......W......W
+
+An *echo* is a write that closely follows a delayed event.  A heartbeat makes one only by chance.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+
+import attrs
+
+from rusd.explore.envtest.history import LOOP_WRITES, KubeStep, Writer
+from rusd.explore.envtest.signature import Verb
+
+_LAST_ITERATIONS, _MIN_ECHOES = 6, 4  # a loop needs four echoes among its last six iterations
+
+_MAX_ECHO_DELAY = 1 / 8
+"""If an object is written every 1.6 s, for example, an echo comes within 0.2 s of the event."""
+
+_MAX_SLOW_ECHO_DELAY = 1 / 3
+"""The limit for a controller that reacts slowly.  It applies only if the writes speed up after the lag."""
+
+_SPEED_UP_SECONDS = 2.0  # a loop without a lag makes at least _MIN_ECHOES writes in this time
+_REACTION_SECONDS = 0.1  # a request this soon after an event is a reaction to that event
+
+
+@attrs.frozen
+class _Iteration:
+    """A write without progress.  An event arrived between the previous attempt to write and this one."""
+
+    write: KubeStep
+    delay: float
+    """The time since the event, as a fraction of the time since the previous attempt."""
+
+
+def write_loops(phase: Iterable[KubeStep]) -> Iterator[list[KubeStep]]:
+    """Yield the echoes of each object that the controller writes in a loop during ``phase``."""
+    # After a TOUCH, the events come from another client's writes, so a reaction to them is not a loop.
+    steps = list(itertools.takewhile(lambda step: step.verb is not Verb.TOUCH, phase))
+    writes = [step for step in steps if step.is_write]
+    for iterations in _iterations_by_object(steps, _without_progress(writes)):
+        last = iterations[-_LAST_ITERATIONS:]
+        limit = _MAX_SLOW_ECHO_DELAY if _speeds_up_after(last, writes) else _MAX_ECHO_DELAY
+        echoes = [it.write for it in last if it.write.writer is Writer.CONTROLLER and it.delay < limit]
+        if len(echoes) >= _MIN_ECHOES:
+            yield echoes
+
+
+def _without_progress(writes: Sequence[KubeStep]) -> set[KubeStep]:
+    """Return the writes that only repeat earlier work.
+
+    Example: a new timestamp is no progress (``is_idle``).  Nor is any write of a part that has had several
+    such writes.  A counter has a new value each time, so it takes ``LOOP_WRITES`` writes to give it away.
+    """
+    alike = defaultdict(list)
+    for write in writes:
+        alike[write.key, write.signature].append(write)
+    repeated = {write for write in writes if write.is_idle}
+    for group in alike.values():
+        if sum(write.is_idle for write in group) > 1 or len(group) >= LOOP_WRITES:
+            repeated.update(group)
+    return repeated
+
+
+def _iterations_by_object(steps: Iterable[KubeStep], repeated: set[KubeStep]) -> Iterable[list[_Iteration]]:
+    """Return each object's iterations since the last write that made progress."""
+    event_at: dict[str, float] = {}  # by resource: when the caches last got a delayed event
+    attempt_at: dict[str, float] = {}  # by key: when the last write was applied or refused
+    iterations: defaultdict[str, list[_Iteration]] = defaultdict(list)
+    for step in steps:
+        if step.verb is Verb.DELETE and step.writer is Writer.UNKNOWN:
+            break  # the test cleans up, which a busy loop makes hard to recognize
+        if step.verb is Verb.DELIVER:
+            event_at[step.resource] = step.time
+        since_event = step.time - event_at.get(step.resource, 0)
+        since_attempt = step.time - attempt_at.get(step.key, step.time)
+        if step.is_write and step not in repeated:
+            iterations.clear()
+        elif step.is_write and since_event < since_attempt:
+            iterations[step.key].append(_Iteration(step, since_event / since_attempt))
+        # A heartbeat from a stale cache is refused, but still shows that a timer runs.  A refusal right after
+        # an event doesn't: two controllers reacted to the event, and this one lost.
+        if step.is_write or not 0 <= since_event < _REACTION_SECONDS:
+            attempt_at[step.key] = step.time
+    return iterations.values()
+
+
+def _speeds_up_after(iterations: Sequence[_Iteration], writes: Sequence[KubeStep]) -> bool:
+    """Return whether the object was written once for each delayed event, and faster when the lag had ended.
+
+    Example: one write every 1.6 s during the lag, and then one every 0.4 s.  No timer does that.
+    """
+    first, last = iterations[0].write, iterations[-1].write
+    times = [write.time for write in writes if write.key == first.key and write.time >= first.time]
+    has_no_other_writes = times[len(iterations) - 1] == last.time
+    soon_after = [time for time in times if 0 < time - last.time < _SPEED_UP_SECONDS]
+    return has_no_other_writes and len(soon_after) >= _MIN_ECHOES
