@@ -7,7 +7,7 @@ import re
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import KubeFault
-from rusd.explore.envtest.rules import KubeFailure
+from rusd.explore.envtest.rules import KubeFailure, plural
 from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.rules.failure import Advice, Failure
 
@@ -63,9 +63,8 @@ def _failed_on_stale_cache(history: KubeHistory, fault_free: KubeHistory) -> Kub
     if _GAVE_UP.search(message) or not _is_first_check(history, fault_free, phase):
         return None
     for write in undelivered:
-        is_named = f'"{write.content["metadata"]["name"]}"' in message
         is_missed = write.verb is Verb.CREATE and "not found" in message
-        if is_named and (is_missed or _CONFLICT in message):
+        if _names_object(message, write) and (is_missed or _CONFLICT in message):
             text = f'it reads {write.name} from the cache, which is missing {_whose(write)} "{write.verb}"'
             return _unconfirmed(history, phase, text, Advice.READ_DIRECTLY)
     if breaks_consistently(history):
@@ -75,6 +74,17 @@ def _failed_on_stale_cache(history: KubeHistory, fault_free: KubeHistory) -> Kub
         f'it checks only once, while the cache is still missing {_whose(write)} "{write.verb} {write.name}"'
     )
     return _unconfirmed(history, phase, text, None)
+
+
+def _names_object(message: str, write: KubeStep) -> bool:
+    """Return whether an error message names the object of ``write``, and not one of another kind.
+
+    A cache says ``App.example.com "shop"``, and the API server says ``apps.example.com "shop"``.
+    """
+    name = re.escape(write.content["metadata"]["name"])
+    kinds = write.kind, plural(write.kind), write.resource.rpartition("/")[2]
+    named = re.findall(rf'(\w+)[\w.-]* "{name}"', message)
+    return any(word.lower() == kind.lower() for word in named for kind in kinds)
 
 
 def _is_first_check(history: KubeHistory, fault_free: KubeHistory, phase: int) -> bool:

@@ -77,7 +77,8 @@ class Cluster:
         request = rpc_pb2.TxnRequest(compare=[compare], success=[operation])
         if not (response := await self._etcd.call("KV/Txn", request)).succeeded:
             self._refused(path, "Conflict" if "revision" in old else "AlreadyExists")
-            raise ConflictError(f'"{path.partition("/")[2]}": the object has been modified')
+            resource, name = path.split("/")
+            raise ConflictError(f'{resource} "{name}": the object has been modified')
         return response.header.revision
 
     async def inform(self, resource):

@@ -98,6 +98,26 @@ async def test_a_flaky_test_is_named_in_a_warning(test, capsys, autojump_clock):
 
 
 @pytest.mark.parametrize(
+    ("error", "headline"),
+    [
+        ('App.example.com "shop" not found', "it reads App shop"),
+        ('cannot be fulfilled on apps.example.com "shop": the object has been modified', "it reads App shop"),
+        ('configmaps "shop" not found', "it checks only once"),
+        ('deployments.apps "shop" not found', "it checks only once"),
+        ('App "shop-2" not found, but Secret "shop" was', "it checks only once"),
+    ],
+)
+async def test_the_cache_is_blamed_only_for_the_object_that_the_error_names(error, headline, autojump_clock):
+    async def test(cluster):
+        await creates(cluster)
+        await trio.sleep(0.1)
+        assert APP in cluster.cache, error
+
+    [warning] = (await search(ready, {"TestRace": test}, faults=["lag"])).warnings
+    assert warning.headline.startswith(headline)
+
+
+@pytest.mark.parametrize(
     ("test", "fault"), [(reads_cache, "lag"), (updates, "conflict"), (updates_first_copy, "conflict")]
 )
 async def test_the_replay_command_for_a_flaky_test_fails(test, fault, autojump_clock):
