@@ -3,7 +3,8 @@
 Each page gets an empty folder that looks like the repository, and its own network, where all the usual
 ports are free.  When the shell exits, the system kills all servers that it started.
 
-The README and the opening of the chaos guide are pasted by a new user, who really installs rusd.
+The README, the installation and the opening of the chaos guide are pasted by a new user, who really installs
+rusd.
 """
 
 from __future__ import annotations
@@ -170,17 +171,18 @@ def test_a_new_user_gets_from_the_readme_to_a_chaos_test_that_passes() -> None:
     program("/usr/bin/pipx")
     program("curl")
     readme = blocks((ROOT / "README.md").read_text())
+    pipx = blocks((ROOT / "docs" / "start.md").read_text())[0]
     with new_user() as user:
         script, expected = [READY_ON_THE_DEFAULT_PORT, '[ "$(id -u)" != 0 ]'], []
-        for block in readme + blocks(CHAOS_OPENING):
+        for block in [*readme, pipx, *blocks(CHAOS_OPENING)]:
             if "…" in block:
                 expected.append(block)
             elif SERVER.match(block):
                 script += [pasted(block), "stop"]
             elif not block.startswith(NOT_FOR_A_NEW_USER):
                 script.append(block)
-            if block.startswith("pipx install"):  # only the wheel that pipx has built remains
-                script.append(f"cd; rm -r {user.clone}")
+            if block == pipx:  # a new terminal, in which only the wheel that pipx has built remains
+                script.append(f"cd; . ~/.bashrc; rm -r {user.clone}")
         check_output(script, [*expected, "\nPASS "], cwd=user.clone, env=user.variables, **user.account)
     assert readme[:2] == ["scripts/serve", "scripts/test"]
 
