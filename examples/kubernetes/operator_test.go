@@ -62,6 +62,18 @@ func TestTheOperatorWorksWithCachesThatLag(t *testing.T) {
 	awaitRollout(t, widget, "green", 2)
 }
 
+func TestARetryFromAStaleCacheCountsOnce(t *testing.T) {
+	etcd := use(t)
+	startOperator(t)
+	// The update of the status is applied, but the operator retries before its cache shows that.
+	etcd.LagEvents(200*time.Millisecond, rusdtest.Prefix(widgets))
+	etcd.Fail("write", "request timed out", rusdtest.Key(widgets+"a"), rusdtest.Skip(1), rusdtest.Applied())
+	widget := create(t, "a", "red")
+	awaitRollout(t, widget, "red", 1)
+	must(t, paint(t, widget, "green"))
+	awaitRollout(t, widget, "green", 2)
+}
+
 func TestTheOperatorCatchesUpAfter410Gone(t *testing.T) {
 	etcd := use(t)
 	startOperator(t)
