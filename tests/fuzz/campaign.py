@@ -1,5 +1,6 @@
 """Run a coverage-guided fuzzing campaign, and report the results.
 
+    python -m venv fuzzenv && . fuzzenv/bin/activate && pip install -e '.[test]' atheris coverage
     python -m tests.fuzz.campaign --cpu-minutes 20 --jobs 2 --output /tmp/rusd-fuzz
     python -m tests.fuzz.campaign --keep /tmp/rusd-fuzz     # the inputs worth keeping → tests/fuzz/corpus
 
@@ -11,6 +12,12 @@ kind of failure (exception and location), the smallest input is saved.  An input
 :data:`HANG_SECONDS` of CPU time counts as a hang.  Afterwards, the whole corpus runs again under coverage.py,
 without atheris, to count the branches reached.  Only the files that :mod:`tests.fuzz.targets` lists for the
 target count.  Some branches run only if rusd has a bug, so no input should reach them.
+
+To resume a campaign, pass the same ``--output``.  For each target, ``report.json`` lists the branches that
+were not reached.  ``failure-N.hex`` is the smallest input for one kind of failure, and ``failure-N.txt`` is
+its traceback.  To repeat it::
+
+    python -c 'from tests.fuzz.targets import TARGETS; TARGETS["frames"].run(bytes.fromhex("…"))'
 """
 
 from __future__ import annotations
