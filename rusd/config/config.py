@@ -106,8 +106,8 @@ class Config:
         "take a snapshot once more than this many Raft log entries, such as writes and lease grants, have "
         "been applied since the last snapshot; the log on disk is then truncated; with 10000 or more, rusd "
         "counts each put or delete of a transaction, and also waits until the log has grown by 16 MiB and by "
-        "half the size of the data, because each snapshot writes all data; with any count, rusd takes a "
-        "snapshot once the log has grown by 64 MiB and by twice the size of the data",
+        "half the size of the data, not counting large values that the snapshot would write again; with any "
+        "count, rusd takes a snapshot once the log has grown by 64 MiB and by twice the size of the data",
         zero_is_default=True,
     )
     heartbeat_interval: int = flag(

@@ -1,4 +1,4 @@
-"""All of the explorer's timeouts and delays.  Sans-IO.
+"""The explorer's timeouts and delays, apart from those of ``--envtest``.  Sans-IO.
 
 A name that ends in ``_SECONDS`` is a fixed duration.  The other values are multiples of the user's
 ``patience`` option.  Each section says what goes wrong if one of its values is too small.
