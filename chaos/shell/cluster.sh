@@ -56,6 +56,7 @@ exec_member() {
     exec 3>&1 >>"$dir/n$1/log" 2>&1 <"$dir/n$1/$marker"
     token=$(read_file .token)
     peers=$(each named_peer_url | paste -sd, -)
+    set -f # the star in --cors * is not a pattern for file names
     # shellcheck disable=SC2086  # $CHAOS_FLAGS can contain several words
     run_server detach \
         --name="n$1" \
@@ -524,14 +525,20 @@ find_rusd() {
 }
 
 # run_server command|detach FLAGS.  $server is a path, which may contain spaces, or several words.
+# Only the first word may be a pattern for file names, such as ./etcd-v3*/etcd.
+# shellcheck disable=SC2086
 run_server() {
     runner=$1
     shift
     if [ -f "$server" ]; then
         "$runner" "$server" "$@"
     else
-        # shellcheck disable=SC2086
-        "$runner" $server "$@"
+        set -f
+        set -- $server "$@"
+        set +f
+        program=$1
+        shift
+        "$runner" $program "$@"
     fi
 }
 
