@@ -212,6 +212,7 @@ command_resume() {
 
 command_status() {
     require_cluster 0
+    each warn_if_orphaned
     each show_member
     show_roles
 }
@@ -224,6 +225,7 @@ command_endpoints() {
 command_down() {
     require_cluster 0
     each kill_if_up
+    each warn_if_orphaned
 }
 
 command_reset() {
@@ -234,6 +236,7 @@ command_reset() {
     members=${members:-$(folders_where is_leftover)}
     owners=$(where owns_data) # while the members still have their files open
     each kill_if_up
+    each warn_if_orphaned
     ignore_signals # otherwise the remaining files might not be recognised
     if has_cluster_files; then # ask first, because the answer can depend on the members' files
         each reset_member
@@ -928,6 +931,15 @@ is_gone() {
     [ -z "$(pid_of "$1")" ] || ! list_processes | grep -qw "$(pid_of "$1")"
 }
 
+# processes_with TEXT prints the id of each process that has the text in an argument.
+processes_with() {
+    if [ -d /proc/self ]; then
+        grep -lF -e "$1" /proc/[0-9]*/cmdline | cut -d/ -f3
+    else
+        ps -A -ww -o pid= -o args= | awk -v text="$1" 'index($0, text) { print $1 }'
+    fi 2>/dev/null
+}
+
 # Print the id of a process that has one of a member's data files open.
 process_using_data() {
     if has_no_data "$1"; then
@@ -1000,6 +1012,20 @@ is_paused() {
 
 is_active() {
     is_up "$1" && ! is_paused "$1"
+}
+
+# After `rm -rf n1`, that member keeps running with its deleted files open.  It gets no signal, because its
+# identity is gone.
+warn_if_orphaned() {
+    if is_up "$1"; then
+        return 0
+    fi
+    for orphan in $(processes_with "--initial-cluster-token=$(read_file .token)"); do
+        if [ "$(folder_of "$orphan")" = "$(CDPATH='' cd "$dir" && pwd -P)/n$1" ]; then
+            warn "warning: n$1 still runs as process $orphan, but $dir/n$1 has no record of it;" \
+                "end it with 'kill -9 $orphan'"
+        fi
+    done
 }
 
 # -- Files

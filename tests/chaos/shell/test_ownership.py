@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
@@ -18,6 +20,7 @@ from tests.chaos.shell.harness import (
     on_both_systems,
     write_program,
 )
+from tests.support.processes import started
 from tests.support.release import released_source
 from tests.support.waiting import eventually
 
@@ -148,6 +151,42 @@ def test_a_copy_of_a_member_under_another_name_is_down(shell: Shell, has_log: bo
     assert "not running" in shell.run("cluster.sh", "kill", "1", status=2)
     shell.run("cluster.sh", "reset", CHAOS_DIR="other")
     assert shell.up() == ["n0"]
+
+
+@on_both_systems
+def test_a_member_whose_folder_was_deleted_is_reported_but_not_signalled(shell: Shell) -> None:
+    if (shell.home / "bin/ps").exists():
+        shell.install("lsof")
+    shell.install("perl")
+    write_program(shell.home / "server", """exec perl -e '$| = 1; print "\\n"; sleep 300' -- "$@" """)
+    shell.run("cluster.sh", "start", "2")
+    shell.command_of("n1")
+    pid_file = Path(shutil.copy(shell.folder / "n1/pid", shell.home))
+    pid = int(pid_file.read_text())
+    # In a copy, a process with the same token and port is not the missing member.
+    shutil.copytree(shell.folder, shell.home / "copy", ignore=shutil.ignore_patterns("n1"))
+    assert shell.run("cluster.sh", "reset", CHAOS_DIR="copy") == ""
+    try:
+        shutil.rmtree(shell.folder / "n1")
+        for command in ("status", "down", "reset"):
+            output = shell.run("cluster.sh", command)
+            assert re.findall(r"(n\d) still runs.*'kill -9 (\d+)'", output) == [("n1", str(pid))]
+        assert is_alive(pid_file)
+    finally:
+        os.kill(pid, signal.SIGKILL)
+
+
+def test_another_program_is_not_reported_as_a_member_whose_folder_was_deleted(shell: Shell) -> None:
+    shell.run("cluster.sh", "start", "1")
+    shell.run("cluster.sh", "down")
+    with (
+        socket.create_server(("127.0.0.1", shell.port)),
+        (shell.folder / "n0/log").open() as log,
+        started(["cat"], stdin=subprocess.PIPE, stderr=log),
+    ):
+        shutil.rmtree(shell.folder / "n0")
+        outputs = [shell.run("cluster.sh", command) for command in ("status", "down", "reset")]
+    assert outputs == ["n0 down\n", "", ""]
 
 
 def test_a_backup_of_a_member_survives_repeated_resets(shell: Shell) -> None:
