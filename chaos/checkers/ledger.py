@@ -1,6 +1,11 @@
 """Find lost writes by comparing each key with its last known state.
 
-This does not need a complete log, so it also works across a gap.  A key has lost a write if it is found
+For example, a put of ``a`` is acknowledged with revision 20.  The cluster is then restored from an older
+backup with ``--bump-revision``, so that no revision is reused.  A read at revision 1000 finds that ``a`` last
+changed at revision 12, which proves that the put was lost.
+
+This does not need a complete log, so it also works across a gap, which is a range of revisions that no
+watcher received.  A key has lost a write if it is found
 
 * with an older change than one that was acknowledged or delivered,
 * with a version that is too low for the number of puts, as after a write to a restored key, or
@@ -23,29 +28,17 @@ from collections.abc import Iterable, Iterator
 import attrs
 
 from ..history import UNKNOWN, History, Operation
-from ..model import (
-    PUT,
-    Delete,
-    KeyRequest,
-    KeyValue,
-    Put,
-    Range,
-    Request,
-    as_txn,
-    in_range,
-    puts,
-    shortened,
-)
+from ..model import PUT, Delete, KeyRequest, KeyValue, Put, Range, Request, as_txn, in_range, puts, shortened
 from ..words import describe_results
 from .log import ALL_KEYS, Cursor, Log
 
 
 @attrs.frozen
-class Loss:
-    """A change that the cluster confirmed and later lost.
+class KeyLoss:
+    """A change to a key that the cluster confirmed and later lost.
 
     ``since`` is when the change was confirmed.  ``at`` is when it was found to be missing, and ``revision``
-    is the revision that it was missing from.
+    is the revision that it was missing from.  ``operations`` are the ids of the requests that show this.
     """
 
     text: str
@@ -56,57 +49,72 @@ class Loss:
 
 
 @attrs.frozen
-class _Source:
-    """A response or watch event for ``revision`` that arrived at the time ``at``.
-
-    ``operation`` is the request's id, or 0 if unknown.
-    """
+class _Evidence:
+    """A response or watch event for ``revision`` that arrived at the time ``at``."""
 
     revision: int
     at: float
     operation: int = 0
-
-
-@attrs.frozen
-class _Entry:
-    """The known state of a key at the revision ``mod``.  ``value`` is None if the key did not exist.
-
-    Responses to writes include neither the version nor the create revision, so only bounds are known: the key
-    was created between the revisions ``earliest`` and ``latest``, and its version is at least ``version``.
-    ``latest`` and ``version`` hold only if there was no unobserved deletion.  ``basis`` is the read or event
-    from which the puts were counted.  ``has_had_lease`` is whether the key had a lease at that point or after
-    any of those puts.
-    """
-
-    source: _Source
-    basis: _Source
-    mod: int
-    value: str | None = None
-    earliest: int = 0
-    latest: int = 0
-    version: int = 0
-    has_had_lease: bool = False
+    """The request's id, or 0 if unknown."""
+    is_event: bool = False
 
     @classmethod
-    def of(cls, found: KeyValue | None, source: _Source) -> _Entry:
-        if found is None:
-            return cls(source, source, source.revision, earliest=source.revision)
-        create, is_leased = found.create, bool(found.lease)
-        return cls(source, source, found.mod, found.value, create, create, found.version, is_leased)
+    def from_response(cls, one: Operation) -> _Evidence:
+        return cls(_revision_of(one), one.returned or one.invoked, one.id)
 
-    def after_put(self, put: Put, source: _Source) -> _Entry:
+
+@attrs.frozen(kw_only=True)
+class _KeyState:
+    """What is known about a key after its change at the revision ``mod``.
+
+    A read or an event shows the whole state.  The response to a put includes neither the version nor the
+    create revision, so after a put, only bounds are known for those.  ``max_create`` and ``min_version`` hold
+    only if there was no unobserved deletion.
+    """
+
+    last_seen: _Evidence
+    """The latest evidence that showed the whole state.  The puts are counted from there."""
+    latest: _Evidence
+    """The response to the latest put since then, or else the same as ``last_seen``."""
+    mod: int = 0
+    value: str | None = None
+    """None if the key does not exist."""
+    min_create: int = 0
+    max_create: int = 0
+    min_version: int = 0
+    has_had_lease: bool = False
+    """Whether the key had a lease when it was last seen, or after any put since then."""
+
+    @classmethod
+    def seen(cls, found: KeyValue | None, evidence: _Evidence) -> _KeyState:
+        """Return the state that ``evidence`` shows.  ``found`` is None if the key does not exist."""
+        if found is None:
+            revision = evidence.revision
+            return cls(last_seen=evidence, latest=evidence, mod=revision, min_create=revision)
+        return cls(
+            last_seen=evidence,
+            latest=evidence,
+            mod=found.mod,
+            value=found.value,
+            min_create=found.create,
+            max_create=found.create,
+            min_version=found.version,
+            has_had_lease=bool(found.lease),
+        )
+
+    def after_put(self, put: Put, response: _Evidence) -> _KeyState:
         return attrs.evolve(
             self,
-            source=source,
-            mod=source.revision,
+            latest=response,
+            mod=response.revision,
             value=put.value,
-            latest=source.revision if self.value is None else self.latest,
-            version=self.version + 1,
+            max_create=response.revision if self.value is None else self.max_create,
+            min_version=self.min_version + 1,
             has_had_lease=self.has_had_lease or bool(put.lease),
         )
 
 
-def find_losses(history: History, log: Log) -> list[Loss]:
+def find_losses(history: History, log: Log) -> list[KeyLoss]:
     """Return one loss for each time that keys reverted to an older state."""
     return _Ledger(history, log).run() if applies_to(history) else []
 
@@ -120,14 +128,29 @@ def applies_to(history: History) -> bool:
     return history.has_unknown_compactions and not history.has_application
 
 
+def known_changes(one: Operation) -> Iterator[Put | Delete]:
+    """Yield the puts and deletes in the operation ``one`` that are known to have changed keys."""
+    if one.answer is not None and isinstance(one.request, KeyRequest):
+        txn = as_txn(one.request)
+        actions = txn.success if one.answer.succeeded else txn.failure
+        for action, result in zip(actions, one.answer.results, strict=False):
+            if isinstance(action, Put) or (isinstance(action, Delete) and result):
+                yield action
+
+
+# -- what a long run must remember when it drops old requests ------------------------------------
+
+
 def latest_writes(operations: Iterable[Operation]) -> list[Operation]:
-    """Return the latest acknowledged writes to each key, which are enough to detect a later loss."""
-    latest: dict[tuple[str, Put | Delete], Operation] = {}
-    answered = sorted((one for one in operations if one.answer), key=_revision_of)
-    for one in answered:
-        for action in _changes(one):
-            kind = "deletion" if _possible_deletions(action) else "put"
-            latest[kind, action if isinstance(action, Delete) else Put(action.key, "")] = one
+    """Return the latest acknowledged writes to each key, which are enough to detect a later loss.
+
+    These are the key's latest put with a lease, its latest put without one, and its latest deletion.
+    """
+    latest: dict[Delete | tuple[str, bool], Operation] = {}
+    for one in sorted((one for one in operations if one.answer), key=_revision_of):
+        for action in known_changes(one):
+            kind = action if isinstance(action, Delete) else (action.key, bool(action.lease))
+            latest[kind] = one
     return list({one.id: one for one in latest.values()}.values())
 
 
@@ -143,6 +166,9 @@ def possible_puts(requests: Iterable[Request]) -> set[tuple[str, str]]:
     return {(put.key, shortened(put.value)) for one in writes for put in puts(one)}
 
 
+# -- the check -----------------------------------------------------------------------------------
+
+
 def _possible_deletions(request: Request) -> list[Delete]:
     """Return the deletions that ``request`` can cause, either directly or by attaching a key to a lease."""
     if not isinstance(request, KeyRequest):
@@ -154,12 +180,15 @@ def _possible_deletions(request: Request) -> list[Delete]:
 
 
 class _Deletions:
-    """The requests that could have deleted a key without a watcher seeing it."""
+    """The requests that could have deleted a key without a watcher seeing it.
+
+    An acknowledged deletion has a known revision.  An unanswered one may take effect at any revision.
+    """
 
     def __init__(self, history: History) -> None:
         self._revisions: defaultdict[Delete, list[int]] = defaultdict(list)
         for one in history.operations:
-            for action in _changes(one):
+            for action in known_changes(one):
                 if isinstance(action, Delete):
                     self._revisions[action].append(_revision_of(one))
         unknown = (one.request for one in history.operations if one.outcome == UNKNOWN)
@@ -186,36 +215,35 @@ class _Ledger:
         self._log = log
         self._deletions = _Deletions(history)
         self._is_external = history.is_external
-        self._puts = possible_puts(
-            [*(one.request for one in history.operations), *history.under_way.values()]
-        )
-        self._entries: dict[str, _Entry] = {}
-        self._losses: list[Loss] = []
+        requests = [*(one.request for one in history.operations), *history.under_way.values()]
+        self._own_puts = possible_puts(requests)
+        self._states: dict[str, _KeyState] = {}
+        self._losses: list[KeyLoss] = []
 
-    def run(self) -> list[Loss]:
+    def run(self) -> list[KeyLoss]:
         log = self._log
-        writes = {_revision_of(one): one for one in self._history.operations if any(_changes(one))}
+        writes = {_revision_of(one): one for one in self._history.operations if any(known_changes(one))}
         reads: defaultdict[int, list[Operation]] = defaultdict(list)
-        for one in self._reads():
+        for one in self._reads_to_check():
             reads[_revision_of(one)].append(one)
-        earlier: defaultdict[int, list[KeyValue]] = defaultdict(list)
+        initial_keys: defaultdict[int, list[KeyValue]] = defaultdict(list)  # of a window in a long history
         for kv in log.keys:
-            earlier[kv.mod].append(kv)
-        for revision in sorted({*writes, *log.changes, *earlier, *reads}):
+            initial_keys[kv.mod].append(kv)
+
+        for revision in sorted({*writes, *log.changes, *initial_keys, *reads}):
             write = writes.get(revision)
-            if revision in log.changes:
-                source = _Source(revision, log.seen[revision], write.id if write else 0)
-                for event in log.changes[revision]:
-                    self._see(event.kv.key, event.kv if event.kind == PUT else None, source, is_read=False)
+            if revision in log.changes:  # events show more than the response to the write
+                self._take_events(revision, write)
             elif write is not None:
                 self._take_write(write)
-            for kv in earlier[revision]:
-                self._entries[kv.key] = _Entry.of(kv, _source_of(write) if write else _Source(revision, 0.0))
+            for kv in initial_keys[revision]:
+                evidence = _Evidence.from_response(write) if write else _Evidence(revision, at=0.0)
+                self._states[kv.key] = _KeyState.seen(kv, evidence)
             for read in reads[revision]:
                 self._take_read(read)
         return self._losses
 
-    def _reads(self) -> Iterator[Operation]:
+    def _reads_to_check(self) -> Iterator[Operation]:
         """Yield the reads of the whole keyspace, and any other reads that the replay can't check."""
         cursor, last = Cursor(self._log), self._log.last
         reads = (one for one in self._history.operations if one.answer and isinstance(one.request, Range))
@@ -226,94 +254,106 @@ class _Ledger:
             if one.request == ALL_KEYS or not is_known:
                 yield one
 
+    def _take_events(self, revision: int, write: Operation | None) -> None:
+        evidence = _Evidence(revision, self._log.seen[revision], write.id if write else 0, is_event=True)
+        for event in self._log.changes[revision]:
+            found = event.kv if event.kind == PUT else None
+            if (
+                found is not None or self._is_external
+            ):  # on the tool's own cluster, the replay checks deletions
+                self._check(event.kv.key, found, evidence)
+            self._states[event.kv.key] = _KeyState.seen(found, evidence)
+
     def _take_write(self, write: Operation) -> None:
-        source = _source_of(write)
-        for action in _changes(write):
+        response = _Evidence.from_response(write)
+        for action in known_changes(write):
             if isinstance(action, Put):
-                before = self._entries.get(action.key, _Entry(source, source, 0))
-                self._entries[action.key] = before.after_put(action, source)
+                before = self._states.get(action.key) or _KeyState(last_seen=response, latest=response)
+                self._states[action.key] = before.after_put(action, response)
             else:
                 for key in self._keys_in(action):
-                    self._entries[key] = _Entry.of(None, source)
+                    self._states[key] = _KeyState.seen(None, response)
 
     def _take_read(self, read: Operation) -> None:
         assert read.answer is not None
         assert isinstance(read.request, Range)
+        response = _Evidence.from_response(read)
         found = {kv.key: kv for keys in read.answer.results if isinstance(keys, tuple) for kv in keys}
         for key in sorted({*found, *self._keys_in(read.request)}):
-            self._see(key, found.get(key), _source_of(read), is_read=True)
+            self._check(key, found.get(key), response)
+            is_still_deleted = key not in found and key in self._states and self._states[key].value is None
+            if not is_still_deleted:  # otherwise keep the deletion, so that a later loss can cite it
+                self._states[key] = _KeyState.seen(found.get(key), response)
 
     def _keys_in(self, action: Range | Delete) -> list[str]:
         if not action.end:
             return [action.key]
-        return [key for key in self._entries if in_range(key, action.key, action.end)]
+        return [key for key in self._states if in_range(key, action.key, action.end)]
 
-    def _see(self, key: str, found: KeyValue | None, source: _Source, *, is_read: bool) -> None:
-        """Check an observed state of ``key`` against its ledger entry, and then update the entry."""
-        entry = self._entries.get(key)
-        is_deletion = found is None and not is_read
-        is_recent = source.revision > self._log.base  # most older requests are forgotten
-        is_judged = is_recent and (self._is_external or not is_deletion)
-        if entry is not None and is_judged and self._has_lost(key, entry, found, source.revision):
-            self._add(key, entry, found, source, is_read=is_read)
-        elif is_read and entry is not None and entry.value is None and found is None:
-            return  # keep the deletion's entry, so that a later loss can cite it
-        self._entries[key] = _Entry.of(found, source)
+    def _check(self, key: str, found: KeyValue | None, evidence: _Evidence) -> None:
+        """Record a loss if ``found`` contradicts the known state of ``key``.  None means that it is gone."""
+        known = self._states.get(key)
+        if known is None or evidence.revision <= self._log.base:  # most older requests are forgotten
+            return
+        if self._losses and known.last_seen.revision < self._losses[-1].revision:
+            return  # the key has not been seen since the previous loss, which would explain any difference
+        if self._has_lost_write(key, known, found, evidence.revision):
+            self._losses.append(self._describe_loss(key, known, found, evidence))
 
-    def _has_lost(self, key: str, entry: _Entry, found: KeyValue | None, revision: int) -> bool:
-        if found is not None and (found.mod < entry.mod or found.create < entry.earliest):
+    def _has_lost_write(self, key: str, known: _KeyState, found: KeyValue | None, revision: int) -> bool:
+        """Return whether only a lost write explains how ``known`` became ``found`` by ``revision``."""
+        if found is None:
+            return known.value is not None and not self._may_have_been_deleted(key, known, revision)
+        if found.mod < known.mod:  # put at revision 20, but the last change is now at 12
             return True
-        if entry.value is None:
+        if found.create < known.min_create:  # deleted at revision 20, but it has now existed since 12
+            return True
+        if known.value is None:  # it has been created since, so there was no write to lose
             return False
-        if found is not None and found.mod > entry.mod and self._is_foreign(found):
+        has_changed = found.mod > known.mod
+        if has_changed and self._is_from_another_client(found):
             return True
-        if found is None or found.create > entry.latest:
-            return not (entry.has_had_lease or self._deletions.are_possible(key, entry.latest, revision))
-        return found.version < entry.version + (found.mod > entry.mod)
+        if found.create > known.max_create:  # recreated, so it must have been deleted
+            return not self._may_have_been_deleted(key, known, revision)
+        # Each put raises the version.  After two puts and one more change, for example, it is at least 3.
+        min_version = known.min_version + 1 if has_changed else known.min_version
+        return found.version < min_version
 
-    def _is_foreign(self, found: KeyValue) -> bool:
+    def _may_have_been_deleted(self, key: str, known: _KeyState, until: int) -> bool:
+        """Return whether a lease or one of this run's requests could have deleted ``key``."""
+        return known.has_had_lease or self._deletions.are_possible(key, known.max_create, until)
+
+    def _is_from_another_client(self, found: KeyValue) -> bool:
         """Return whether this is the user's cluster and the value came from none of this run's requests."""
         is_lock = found.lease and not found.value  # the server writes these keys itself
         if not self._is_external or is_lock or found.mod <= self._log.base:
             return False
         put = found.key, found.value
-        return put not in self._puts and put not in self._history.forgotten.unanswered_puts
+        return put not in self._own_puts and put not in self._history.forgotten.unanswered_puts
 
-    def _add(
-        self, key: str, entry: _Entry, found: KeyValue | None, source: _Source, *, is_read: bool
-    ) -> None:
-        if self._losses and entry.basis.revision < self._losses[-1].revision:
-            return  # the previous loss explains this, as the key has not been seen since
-        is_foreign = self._is_foreign(found) if found else not is_read
-        if found is None or found.mod < entry.mod or is_foreign:
-            shown = f" (see operation {entry.source.operation})" if entry.source.operation else ""
-            what = f"was {'gone' if entry.value is None else 'written'} at revision {entry.mod}{shown}, but"
-            state, since = describe_results([(found,) if found else ()]), entry.source
-        else:
-            what = f"is missing some of its changes up to revision {entry.mod}, because"
-            state, since = f"version {found.version}, created at revision {found.create}", entry.basis
-        cause = "a key was changed, but not by this run" if is_foreign else "the cluster rolled back"
-        witness = f"operation {source.operation}" if is_read else "a watcher"
-        text = f"{cause}: {key} {what} at revision {source.revision} {witness} found {state}"
-        operations = tuple(dict.fromkeys(filter(None, (since.operation, source.operation))))
-        at = max(source.at, entry.source.at)
-        self._losses.append(Loss(text, min(since.at, source.at), at, source.revision, operations))
-
-
-def _changes(one: Operation) -> Iterator[Put | Delete]:
-    """Yield the puts and deletes in the operation ``one`` that are known to have changed keys."""
-    if one.answer is not None and isinstance(one.request, KeyRequest):
-        txn = as_txn(one.request)
-        actions = txn.success if one.answer.succeeded else txn.failure
-        for action, result in zip(actions, one.answer.results, strict=False):
-            if isinstance(action, Put) or (isinstance(action, Delete) and result):
-                yield action
+    def _describe_loss(self, key: str, known: _KeyState, found: KeyValue | None, proof: _Evidence) -> KeyLoss:
+        # A rollback sends no events, so a deletion that a watcher saw must come from another client.
+        is_other_client = proof.is_event if found is None else self._is_from_another_client(found)
+        if found is None or found.mod < known.mod or is_other_client:  # the latest change is lost
+            confirmed = known.latest
+            shown = f" (see operation {confirmed.operation})" if confirmed.operation else ""
+            what = f"was {'gone' if known.value is None else 'written'} at revision {known.mod}{shown}, but"
+            state = describe_results([(found,) if found else ()])
+        else:  # any change since the key was last seen may be the lost one
+            confirmed = known.last_seen
+            what = f"is missing some of its changes up to revision {known.mod}, because"
+            state = f"version {found.version}, created at revision {found.create}"
+        cause = "a key was changed, but not by this run" if is_other_client else "the cluster rolled back"
+        witness = "a watcher" if proof.is_event else f"operation {proof.operation}"
+        return KeyLoss(
+            text=f"{cause}: {key} {what} at revision {proof.revision} {witness} found {state}",
+            since=min(confirmed.at, proof.at),
+            at=max(proof.at, known.latest.at),
+            revision=proof.revision,
+            operations=tuple(dict.fromkeys(one.operation for one in (confirmed, proof) if one.operation)),
+        )
 
 
 def _revision_of(one: Operation) -> int:
     assert one.answer is not None
     return one.answer.revision
-
-
-def _source_of(one: Operation) -> _Source:
-    return _Source(_revision_of(one), one.returned or one.invoked, one.id)
