@@ -10,8 +10,12 @@ revision 7 saw the state after that write.  Three things remain to be checked:
   to changes.
 * **Time.**  If one request was answered before another was sent, it must not come after it in the order.
 
-After a gap in the log, the model executes only the requests whose keys it knows.
-:mod:`chaos.checkers.ledger` checks the other reads.
+The log of changes comes from the watchers, and is not always complete:
+
+* Compactions can leave gaps in it.  After a gap, the model executes only the requests whose keys it knows.
+  :mod:`chaos.checkers.ledger` checks the other reads.
+* On the user's cluster, it lacks the revisions in which other clients wrote their own keys.
+* In a window of a long history, it starts after the revision ``log.base``.
 
 :mod:`chaos.checkers.linearize` has another check, which does not rely on revisions.
 """
@@ -21,7 +25,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 import attrs
 
@@ -30,20 +34,20 @@ from ..model import (
     DELETE,
     PUT,
     Answer,
-    Delete,
     Event,
     KeyRequest,
     Lock,
     Put,
     Range,
-    Result,
     Revoke,
+    Step,
     Unlock,
     as_txn,
     deletes,
     puts,
 )
 from ..words import describe_results
+from .ledger import known_changes
 from .log import Cursor, Log
 from .matching import match
 from .verdict import Violation, settled
@@ -68,26 +72,63 @@ def replay(history: History, log: Log) -> Replayed:
 
 
 @attrs.frozen
-class _Ended:
+class _LeaseEnd:
     """The end of a lease, as a possible cause of a change."""
 
     lease: int
 
 
 @attrs.frozen
-class _Part:
-    """One change made by a call to the Lock service, which can both create and delete a key."""
+class _LockStep:
+    """One step of a call to the Lock service, as a possible cause of a change.
+
+    The matching uses each cause only once, but one Lock call can create its key, rewrite it and delete it.
+    ``kind`` and ``is_rewrite`` exist only to make these three different causes.
+    """
 
     operation: Operation
     kind: str
-    is_rewrite: bool = False
+    is_rewrite: bool
     """Whether the call rewrites a key that another call with the same lease created.
 
     rusd does this to keep the key from being deleted.
     """
 
 
-_Cause = Operation | _Ended | _Part
+_Cause = Operation | _LeaseEnd | _LockStep
+
+
+@attrs.frozen
+class _SeenRevision:
+    """A revision that a client saw at the time ``at``, in the response to ``operation`` or in a watch."""
+
+    at: float
+    revision: int
+    operation: Operation | None = None
+    is_read: bool = False
+
+
+class _HighWaterMark:
+    """The highest revision that any client had seen, at each time.  Watchers count as clients."""
+
+    def __init__(self, answered: list[Operation], log: Log) -> None:
+        seen = [
+            _SeenRevision(one.returned, _answer(one).revision, one, is_read=not _is_write(one))
+            for one in answered
+            if one.returned is not None
+        ]
+        seen += [_SeenRevision(at, revision) for revision, at in log.seen.items()]
+        self._marks = [_SeenRevision(-math.inf, revision=0)]
+        for new in sorted(seen, key=lambda one: one.at):
+            mark = self._marks[-1]
+            # A read comes after the write that created its revision.
+            if (new.revision, new.is_read) > (mark.revision, mark.is_read):
+                self._marks.append(new)
+        self._times = [mark.at for mark in self._marks]
+
+    def before(self, one: Operation) -> _SeenRevision:
+        """Return the highest revision that had been seen before the request ``one`` was sent."""
+        return self._marks[bisect_left(self._times, one.invoked) - 1]
 
 
 class _Replay:
@@ -95,90 +136,137 @@ class _Replay:
 
     def __init__(self, history: History, log: Log) -> None:
         self._log = log
-        self._has_other_keys = history.is_external
-        self._found = Replayed()
-        self._store = Cursor(log)
-        # A read after a gap may come later than the last event that the run has waited for.
-        self._last_judged = log.last if history.has_unknown_compactions else math.inf
-        operations = [one for one in history.operations if isinstance(one.request, KeyRequest)]
-        self._answered = [one for one in operations if one.outcome == OK and one.answer is not None]
-        self._unknown = [
-            one for one in operations if one.outcome == UNKNOWN and one.note != FORBIDDEN and _may_write(one)
-        ]
-        self._floors = _Floors(self._answered, log)
-        self._by_put: defaultdict[tuple[str, str], list[Operation]] = defaultdict(list)
-        for one in self._unknown:
-            for put in puts(_key_request(one)):
-                self._by_put[put.key, put.value].append(one)
-        self._deleting = [one for one in self._unknown if deletes(_key_request(one))]
-        self._lockers = _lockers(history)
         self._operations = history.operations
-        self._causes: dict[int, list[_Cause]] = {}
+        self._has_other_clients = history.is_external
+        # A read after a gap may come later than the last event that the run has waited for.
+        self._last_expected_revision = log.last if history.has_unknown_compactions else math.inf
+        on_keys = [one for one in self._operations if isinstance(one.request, KeyRequest)]
+        self._answered = [one for one in on_keys if one.outcome == OK and one.answer is not None]
+        self._high_water_mark = _HighWaterMark(self._answered, log)
+
+        # The requests that can explain a change for which no client has a response.
+        unanswered = [one for one in on_keys if one.outcome == UNKNOWN and one.note != FORBIDDEN]
+        self._unanswered_deletes = [one for one in unanswered if deletes(_key_request(one))]
+        self._unanswered_puts: defaultdict[tuple[str, str], list[Operation]] = defaultdict(list)
+        for one in unanswered:
+            for put in puts(_key_request(one)):
+                self._unanswered_puts[put.key, put.value].append(one)
+        self._lock_calls = _lock_calls(history)
+
+        # The replay fills these in.  Both dicts are indexed by revision.
+        self._store = Cursor(log)
         self._writers: dict[int, Operation] = {}
+        self._causes: dict[int, list[_Cause]] = {}
+        self._result = Replayed()
 
     def run(self) -> Replayed:
-        at: defaultdict[int, list[Operation]] = defaultdict(list)
-        for one in self._answered:
-            at[_answer(one).revision].append(one)
-        base = self._log.base
-        # In a window, the write that created the initial state can't be replayed.
-        self._check_reads(base, [one for one in at.pop(base, []) if base == 1 or not _changed(one)])
-        known = sorted(revision for revision in {*self._log.changes, *at} if revision > base)
-        for revision in known if self._has_other_keys else range(base + 1, max(known, default=base) + 1):
-            if not self._step(revision, at.get(revision, [])):
-                break
-        self._explain()
+        self._check_content()
+        self._check_causes()
         self._check_times()
-        return self._found
+        return self._result
 
-    # -- what ------------------------------------------------------------------------
+    # -- content ----------------------------------------------------------------------------------
 
-    def _step(self, revision: int, here: list[Operation]) -> bool:
-        """Execute one revision, and check all responses that are based on it.
+    def _check_content(self) -> None:
+        """Replay the revisions in order.  Collect the possible causes of those without a known writer."""
+        by_revision: defaultdict[int, list[Operation]] = defaultdict(list)
+        for one in self._answered:
+            by_revision[_answer(one).revision].append(one)
+        base = self._log.base
+        is_window = base != 1  # then the write that created the initial state can't be replayed
+        self._check_reads(base, [one for one in by_revision[base] if not (is_window and _is_write(one))])
 
-        Returns False if the check cannot continue.
-        """
-        writers = [one for one in here if _changed(one)]
-        events = self._log.changes.get(revision)
-        self._store.move_to(revision - 1)
-        if writers:
-            self._writers[revision] = writers[0]
-        if events is not None:
-            self._check_change(revision, events, writers)
-        elif not self._log.hides(revision):
-            if writers:
-                self._make_up_for(revision, writers[0])
-            elif revision > self._last_judged:
-                return True
-            elif not self._has_other_keys:
+        for revision in self._revisions_to_replay(by_revision):
+            operations = by_revision.get(revision, [])
+            writers = [one for one in operations if _is_write(one)]
+            is_missing = not (writers or revision in self._log.changes or self._log.hides(revision))
+            if is_missing and revision > self._last_expected_revision:
+                continue
+            if is_missing and not self._has_other_clients:
                 text = f"revision {revision} is missing: no watcher or request saw it, so the replay stops"
-                self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))
-                return False
-        for other in writers[1:]:
-            self._add(
-                "linearizability",
-                f"{_name(writers[0])} and {_name(other)} both created revision {revision}",
-                [writers[0], other],
+                self._add(text, at=settled(self._operations, self._log.known(revision)), rule="completeness")
+                return
+            self._store.move_to(revision - 1)
+            self._check_change(revision, writers)
+            self._store.move_to(revision)
+            self._check_reads(revision, [one for one in operations if one not in writers])
+
+    def _revisions_to_replay(self, in_responses: Collection[int]) -> Sequence[int]:
+        """Return all revisions after the initial state, except those that may belong to other clients."""
+        base = self._log.base
+        seen = sorted(revision for revision in {*self._log.changes, *in_responses} if revision > base)
+        return seen if self._has_other_clients else range(base + 1, max(seen, default=base) + 1)
+
+    def _check_change(self, revision: int, writers: list[Operation]) -> None:
+        """Check the change that created ``revision``.  ``writers`` are the requests that claim to have."""
+        events = self._log.changes.get(revision)
+        if not writers:
+            # While the model doesn't know all keys, any lease may explain a deletion.
+            if events and (self._store.knows_all or any(event.kind == PUT for event in events)):
+                self._causes[revision] = self._possible_causes(revision, events)
+            return
+        writer, *others = writers
+        self._writers[revision] = writer
+        if events is not None:
+            self._check_write(revision, writer, events)
+        elif not self._log.hides(revision):
+            self._check_undelivered_write(revision, writer)
+        for other in others:
+            self._add(f"{_name(writer)} and {_name(other)} both created revision {revision}", [writer, other])
+
+    def _check_write(self, revision: int, writer: Operation, events: tuple[Event, ...]) -> None:
+        self._result.explained[revision] = writer
+        if not self._can_execute(writer):
+            return
+        step = self._dry_run(writer, revision)
+        if _without_previous(step.events) != events:
+            wanted, real = _show(step.events), _show(events)
+            differ = "have a different version, revision or lease" if real == wanted else f"are {real}"
+            text = (
+                f"{_name(writer)} should have made the changes {wanted} at revision {revision}, but the"
+                f" actual changes {differ}"
             )
-        self._store.move_to(revision)
-        self._check_reads(revision, [one for one in here if one not in writers])
-        return True
+            self._add(text, [writer], self._log.known(revision))
+        self._check_response(writer, step)
 
-    def _check_change(self, revision: int, events: tuple[Event, ...], writers: list[Operation]) -> None:
-        """Check the cause of ``events``.  If the keys are not known, any lease may explain a deletion."""
-        if writers:
-            self._check_writer(revision, events, writers[0])
-        elif self._store.knows_all or any(event.kind == PUT for event in events):
-            self._causes[revision] = self._possible_causes(revision, events)
-
-    def _make_up_for(self, revision: int, writer: Operation) -> None:
+    def _check_undelivered_write(self, revision: int, writer: Operation) -> None:
         """Report that ``writer``'s events are missing, and continue with those the model predicts."""
         text = f"{_name(writer)} created revision {revision}, but no watcher received it"
-        self._add("completeness", text, [writer], self._log.known(revision))
+        self._add(text, [writer], self._log.known(revision), rule="completeness")
         if self._can_execute(writer):
-            step = self._store.run(as_txn(_key_request(writer)), revision)
-            self._found.explained[revision] = writer
-            self._check_answer(writer, step.succeeded, step.results)
+            self._result.explained[revision] = writer
+            self._check_response(writer, self._store.run(as_txn(_key_request(writer)), revision))
+
+    def _check_reads(self, revision: int, readers: Iterable[Operation]) -> None:
+        """Check the requests that changed nothing, according to their responses."""
+        for one in readers:
+            if self._log.gaps:
+                self._check_values_from_gaps(one)
+            if not self._can_execute(one):
+                continue
+            step = self._dry_run(one, revision)
+            if step.events:
+                text = (
+                    f"{_name(one)} changed nothing at revision {revision}, but should have made the changes"
+                    f" {_show(step.events)}"
+                )
+                self._add(text, [one], self._log.known(revision))
+            self._check_response(one, step)
+
+    def _check_response(self, one: Operation, expected: Step) -> None:
+        answer = _answer(one)
+        if answer.succeeded != expected.succeeded:
+            text = (
+                f"{_name(one)} {'succeeded' if answer.succeeded else 'did not succeed'} at revision"
+                f" {answer.revision}, where its conditions {'held' if expected.succeeded else 'did not hold'}"
+            )
+            self._add(text, [one], self._log.known(answer.revision))
+        elif answer.results != expected.results:
+            text = (
+                f"{_name(one)} returned {describe_results(answer.results)} at revision {answer.revision},"
+                f" but the correct result is {describe_results(expected.results)}"
+            )
+            self._add(text, [one], self._log.known(answer.revision))
 
     def _can_execute(self, one: Operation) -> bool:
         """Return whether the model knows the state of every key that the operation uses."""
@@ -189,101 +277,49 @@ class _Replay:
         ranges += [(compare.key, "") for compare in txn.compares]
         return all(self._store.knows(key, end) for key, end in ranges)
 
-    def _check_writer(self, revision: int, events: tuple[Event, ...], writer: Operation) -> None:
-        self._found.explained[revision] = writer
-        if not self._can_execute(writer):
-            return
-        step = self._store.run(as_txn(_key_request(writer)), revision)
+    def _dry_run(self, one: Operation, revision: int) -> Step:
+        """Return what the request would do at ``revision``, and leave the model as it was."""
+        step = self._store.run(as_txn(_key_request(one)), revision)
         self._store.undo(step.events)
-        if _bare(step.events) != events:
-            wanted, real = _show(step.events), _show(events)
-            differ = "have a different version, revision or lease" if real == wanted else f"are {real}"
-            self._add(
-                "linearizability",
-                f"{_name(writer)} should have made the changes {wanted} at revision {revision}, but the"
-                f" actual changes {differ}",
-                [writer],
-                self._log.known(revision),
-            )
-        self._check_answer(writer, step.succeeded, step.results)
+        return step
 
-    def _check_reads(self, revision: int, readers: Iterable[Operation]) -> None:
-        for one in readers:
-            if self._log.gaps:
-                self._check_origins(one)
-            if not self._can_execute(one):
-                continue
-            step = self._store.run(as_txn(_key_request(one)), revision)
-            self._store.undo(step.events)
-            if step.events:
-                self._add(
-                    "linearizability",
-                    f"{_name(one)} changed nothing at revision {revision}, but should have made the changes"
-                    f" {_show(step.events)}",
-                    [one],
-                    self._log.known(revision),
-                )
-            self._check_answer(one, step.succeeded, step.results)
+    # -- cause ------------------------------------------------------------------------------------
 
-    def _check_answer(self, one: Operation, succeeded: bool, results: tuple[Result, ...]) -> None:
-        answer = _answer(one)
-        if answer.succeeded != succeeded:
-            self._add(
-                "linearizability",
-                f"{_name(one)} {'succeeded' if answer.succeeded else 'did not succeed'} at revision"
-                f" {answer.revision}, where its conditions {'held' if succeeded else 'did not hold'}",
-                [one],
-                self._log.known(answer.revision),
-            )
-        elif answer.results != results:
-            self._add(
-                "linearizability",
-                f"{_name(one)} returned {describe_results(answer.results)} at revision {answer.revision},"
-                f" but the correct result is {describe_results(results)}",
-                [one],
-                self._log.known(answer.revision),
-            )
-
-    # -- who -----------------------------------------------------------------------------
-
-    def _check_origins(self, read: Operation) -> None:
+    def _check_values_from_gaps(self, read: Operation) -> None:
         """Check that each value in ``read`` that dates from a gap was written by some request."""
         found = (kv for result in _answer(read).results if isinstance(result, tuple) for kv in result)
-        for kv in (kv for kv in found if self._log.hides(kv.mod) and (PUT, kv.key) not in self._lockers):
+        for kv in found:
+            if not self._log.hides(kv.mod) or (PUT, kv.key) in self._lock_calls:
+                continue
             writer = self._writers.get(kv.mod)
-            suspects = self._by_put[kv.key, kv.value] if writer is None else [writer]
-            if not any(_may_cause(one, Event(PUT, kv)) for one in suspects):
-                text = (
-                    f"{_name(read)} found {describe_results([(kv,)])}, which no request wrote at that"
-                    " revision"
-                )
-                self._add("linearizability", text, [read], settled(self._operations, read.returned or 0.0))
+            candidates = self._unanswered_puts[kv.key, kv.value] if writer is None else [writer]
+            if not any(_may_cause(one, Event(PUT, kv)) for one in candidates):
+                shown = describe_results([(kv,)])
+                text = f"{_name(read)} found {shown}, which no request wrote at that revision"
+                self._add(text, [read], settled(self._operations, read.returned or 0.0))
 
     def _possible_causes(self, revision: int, events: tuple[Event, ...]) -> list[_Cause]:
         """Return everything that could have caused ``events``, given the model's current state."""
-        causes: list[_Cause] = []
-        put = next((event for event in events if event.kind == PUT), None)
-        suspects = self._deleting if put is None else self._by_put[put.kv.key, put.kv.value]
-        for one in suspects:
-            if self._floors.of(one) >= 2 * revision:
-                continue
-            if not self._can_execute(one):
-                causes.append(one)
-                continue
-            step = self._store.run(as_txn(_key_request(one)), revision)
-            self._store.undo(step.events)
-            if _bare(step.events) == events:
-                causes.append(one)
+        put = next((event.kv for event in events if event.kind == PUT), None)
+        candidates = self._unanswered_deletes if put is None else self._unanswered_puts[put.key, put.value]
+        sent = self._sent_before(revision, candidates)
+        causes: list[_Cause] = [one for one in sent if self._would_cause(one, revision, events)]
         if len(events) == 1:
-            lockers = self._lockers.get((events[0].kind, events[0].kv.key), [])
-            causes += [
-                _Part(one, events[0].kind, len(lockers) > 1 and events[0].kv.version > 1)
-                for one in lockers
-                if self._floors.of(one) < 2 * revision
-            ]
+            (event,) = events
+            calls = self._lock_calls.get((event.kind, event.kv.key), [])
+            is_rewrite = len(calls) > 1 and event.kv.version > 1
+            causes += [_LockStep(one, event.kind, is_rewrite) for one in self._sent_before(revision, calls)]
         if put is None and (lease := self._ended_lease(events)):
-            causes.append(_Ended(lease))
+            causes.append(_LeaseEnd(lease))
         return causes
+
+    def _sent_before(self, revision: int, operations: list[Operation]) -> list[Operation]:
+        """Return the ``operations`` that were sent before any client had seen ``revision``."""
+        return [one for one in operations if self._high_water_mark.before(one).revision < revision]
+
+    def _would_cause(self, one: Operation, revision: int, events: tuple[Event, ...]) -> bool:
+        """Return whether ``one`` would cause exactly ``events``.  Assume so if the model can't tell."""
+        return not self._can_execute(one) or _without_previous(self._dry_run(one, revision).events) == events
 
     def _ended_lease(self, events: tuple[Event, ...]) -> int:
         """Return the lease whose keys are exactly those that ``events`` delete, or 0."""
@@ -293,21 +329,18 @@ class _Replay:
         gone = [event.kv.key for event in events if event.kind == DELETE]
         return first.lease if gone == self._store.attached(first.lease) else 0
 
-    def _explain(self) -> None:
-        found = match(self._causes)
-        for revision, cause in sorted(found.items()):
-            if isinstance(cause, _Ended):
-                if len(self._causes[revision]) == 1:
-                    self._found.lease_ends[cause.lease] = revision
-            elif isinstance(cause, Operation):
-                self._found.explained[revision] = cause
-        for revision in sorted(self._causes.keys() - found.keys()):
-            self._add(
-                "linearizability",
-                f"no request explains revision {revision} ({_show(self._log.changes[revision])}),"
-                " or one request was executed twice",
-                at=self._unexplained_since(revision),
-            )
+    def _check_causes(self) -> None:
+        """Give each revision without a known writer a cause of its own, and report those that get none."""
+        matched = match(self._causes)
+        for revision, cause in sorted(matched.items()):
+            if isinstance(cause, Operation):
+                self._result.explained[revision] = cause
+            elif isinstance(cause, _LeaseEnd) and len(self._causes[revision]) == 1:
+                self._result.lease_ends[cause.lease] = revision
+        for revision in sorted(self._causes.keys() - matched.keys()):
+            changes = _show(self._log.changes[revision])
+            text = f"no request explains revision {revision} ({changes}), or one request was executed twice"
+            self._add(text, at=self._unexplained_since(revision))
 
     def _unexplained_since(self, revision: int) -> float:
         """Return the time when it became certain that no cause is left to explain ``revision``.
@@ -315,88 +348,62 @@ class _Replay:
         All revisions that compete for the same causes must be known, and all requests that might have
         made the change must have returned.
         """
-        causes, rivals = set(self._causes[revision]), {revision}
-        while causes and (
-            more := {other for other, its in self._causes.items() if not causes.isdisjoint(its)} - rivals
-        ):
-            rivals |= more
-            causes.update(cause for other in more for cause in self._causes[other])
-        at, event = self._log.known(max(rivals)), self._log.changes[revision][0]
-        under_way = (one for one in self._operations if one.invoked <= at < (one.returned or 0.0))
-        return settled((one for one in under_way if _may_cause(one, event)), at)
+        at, event = self._log.known(max(self._rivals(revision))), self._log.changes[revision][0]
+        in_flight = (one for one in self._operations if one.invoked <= at < (one.returned or 0.0))
+        return settled((one for one in in_flight if _may_cause(one, event)), at)
 
-    # -- when -----------------------------------------------------------------------------
+    def _rivals(self, revision: int) -> set[int]:
+        """Return ``revision`` and all revisions that share a possible cause with it, also indirectly."""
+        rivals, causes = {revision}, set(self._causes[revision])
+        while causes:
+            new = {other for other, its in self._causes.items() if not causes.isdisjoint(its)} - rivals
+            rivals |= new
+            causes = {cause for other in new for cause in self._causes[other]}
+        return rivals
+
+    # -- time -------------------------------------------------------------------------------------
 
     def _check_times(self) -> None:
+        """Check that no response is older than what the clients knew when its request was sent.
+
+        For example, once any client has seen revision 7, a new read must return revision 7 or later, and a
+        new write must create revision 8 or later.
+        """
         for one in self._answered:
             if isinstance(one.request, Range) and one.request.serializable:
                 continue  # a serializable read may return any old state
-            position = _position(one)
-            floor = self._floors.of(one)
-            if floor > position or (floor == position and _changed(one)):
-                witness = self._floors.witness(one)
-                # If a watcher saw the revision first, cite the request that created it.
-                other = witness or self._found.explained.get(floor // 2)
-                text = (
-                    f"the response to {_name(one)} is from revision {_answer(one).revision}, but"
-                    f" {'a watcher' if witness is None else _name(witness)} had seen revision {floor // 2}"
-                    " before it was sent"
-                )
-                if other is None or other is one:
-                    self._add("linearizability", text, [one])
-                else:
-                    origin = "" if witness else f"; that revision is from operation {other.id}"
-                    self._add("linearizability", text + origin, [one, other])
+            revision, seen = _answer(one).revision, self._high_water_mark.before(one)
+            if revision < seen.revision or (revision == seen.revision and _is_write(one)):
+                self._report_stale(one, seen)
 
-    def _add(self, rule: str, text: str, operations: Iterable[Operation] = (), at: float = 0.0) -> None:
+    def _report_stale(self, one: Operation, seen: _SeenRevision) -> None:
+        witness = _name(seen.operation) if seen.operation else "a watcher"
+        text = (
+            f"the response to {_name(one)} is from revision {_answer(one).revision}, but {witness} had seen"
+            f" revision {seen.revision} before it was sent"
+        )
+        # If a watcher saw the revision first, cite the request that created it.
+        other = seen.operation or self._result.explained.get(seen.revision)
+        if other is None or other is one:
+            self._add(text, [one])
+        elif seen.operation:
+            self._add(text, [one, other])
+        else:
+            self._add(f"{text}; that revision is from operation {other.id}", [one, other])
+
+    def _add(
+        self, text: str, operations: Sequence[Operation] = (), at: float = 0.0, rule: str = "linearizability"
+    ) -> None:
         """Record a violation.
 
         Its time is ``at`` or the time of the last response to ``operations``, whichever is later.
         """
-        involved = tuple(operations)
-        at = max([at, *(one.returned or one.invoked for one in involved)])
-        self._found.violations.append(Violation(rule, text, at, tuple(one.id for one in involved)))
+        at = max([at, *(one.returned or one.invoked for one in operations)])
+        self._result.violations.append(Violation(rule, text, at, tuple(one.id for one in operations)))
 
 
-class _Floors:
-    """For each request, the latest state that any client had seen before the request was sent.
-
-    States are numbers: ``2 * r`` is the change that creates revision r, and ``2 * r + 1``
-    the state after it.  Watchers count as clients.
-    """
-
-    def __init__(self, answered: list[Operation], log: Log) -> None:
-        seen: list[tuple[float, int, Operation | None]] = [
-            (one.returned, _position(one), one) for one in answered if one.returned is not None
-        ]
-        seen += [(at, 2 * revision, None) for revision, at in log.seen.items()]
-        seen.sort(key=lambda entry: entry[0])
-        self._times: list[float] = []
-        self._best: list[tuple[int, Operation | None]] = []
-        best = 0
-        for at, position, witness in seen:
-            if position > best:
-                best = position
-                self._times.append(at)
-                self._best.append((position, witness))
-
-    def of(self, one: Operation) -> int:
-        return self._entry(one)[0]
-
-    def witness(self, one: Operation) -> Operation | None:
-        """Return the request that first saw the latest state known when ``one`` was sent.
-
-        Returns None if a watcher saw it first.
-        """
-        return self._entry(one)[1]
-
-    def _entry(self, one: Operation) -> tuple[int, Operation | None]:
-        index = bisect_left(self._times, one.invoked)
-        return self._best[index - 1] if index else (0, None)
-
-
-def _lockers(history: History) -> dict[tuple[str, str], list[Operation]]:
-    """Return the calls to the Lock service, grouped by the changes they can cause.
+def _lock_calls(history: History) -> dict[tuple[str, str], list[Operation]]:
+    """Return the calls to the Lock service, by the kind and the key of each event that they can cause.
 
     A lock's key is its name followed by the lease id in hexadecimal.  A Lock call that gives up deletes its
     key.
@@ -424,35 +431,22 @@ def _answer(one: Operation) -> Answer:
     return one.answer
 
 
-def _may_write(one: Operation) -> bool:
-    txn = as_txn(_key_request(one))
-    return any(not isinstance(action, Range) for action in txn.success + txn.failure)
-
-
 def _may_cause(one: Operation, event: Event) -> bool:
-    if not isinstance(one.request, KeyRequest):
+    """Return whether the request ``one`` could cause ``event``, judging by the request alone."""
+    if not isinstance(one.request, KeyRequest):  # these calls delete keys, or put a lock's empty key
         return isinstance(one.request, Lock | Unlock | Revoke) and (event.kind != PUT or not event.kv.value)
     if event.kind == PUT:
         return any((put.key, put.value) == (event.kv.key, event.kv.value) for put in puts(one.request))
     return bool(deletes(one.request))
 
 
-def _changed(one: Operation) -> bool:
+def _is_write(one: Operation) -> bool:
     """Return whether the operation created the revision in its response, rather than just reading it."""
-    answer = _answer(one)
-    txn = as_txn(_key_request(one))
-    actions = txn.success if answer.succeeded else txn.failure
-    return any(
-        isinstance(action, Put) or (isinstance(action, Delete) and bool(result))
-        for action, result in zip(actions, answer.results, strict=False)
-    )
+    return any(known_changes(one))
 
 
-def _position(one: Operation) -> int:
-    return 2 * _answer(one).revision + (not _changed(one))
-
-
-def _bare(events: tuple[Event, ...]) -> tuple[Event, ...]:
+def _without_previous(events: tuple[Event, ...]) -> tuple[Event, ...]:
+    """Return the model's ``events`` in the form that the log has: without each key's previous state."""
     return tuple(Event(event.kind, event.kv) for event in events)
 
 
