@@ -20,10 +20,14 @@ Start reading with ``judge``, which runs all of them:
     Whether a run without violations has tested enough to pass.
 ``windows``
     Applies the checks to a long history, a few minutes at a time.
+``unfinished``
+    Prevents false alarms when the tool itself was killed, or was starved of CPU time.
 ``limits``
     The properties that a run can't check, for example on the user's own cluster.
 ``totals``
     Counters, lists and accounts.
 ``hashes``, ``election``
     Whether all members have the same data, and whether each term has one leader.
+``verdict``, ``run_verdict``
+    The results: one violation, and the verdict on a whole run.
 """
