@@ -7,8 +7,10 @@ pass.  Both require positive evidence, not just the absence of errors.
     The phases of the run: workloads, faults, the final check, and cleanup.
 ``fault_runner``
     Injects the faults, one at a time.
-``health``, ``outages``, ``latency``, ``metrics``, ``space``
-    Which members respond and how fast, which one is the leader, and how much space is left.
+``membership``, ``health``, ``outages``, ``latency``
+    Which members are behind the addresses, which of them respond, and how fast.
+``status``, ``metrics``, ``space``
+    What the members report: the leader, their connections to each other, and how much space is left.
 ``remote``
     Creates all clients, each confined to the run's key prefix, and runs the preflight checks.
 ``scripts``, ``script_runner``

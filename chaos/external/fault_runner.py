@@ -69,7 +69,7 @@ class FaultRunner:
         """The number of times that the cluster was seen to recover."""
         self.is_broken = False
         """True from the start of a fault until the tool has finished waiting for the members to recover."""
-        self.latencies = Latencies(remote.size if health.is_direct and settings.faults else 0)
+        self.latencies = Latencies(remote.size if health.members.is_direct and settings.faults else 0)
         self._settings = settings
         self._remote = remote
         self._health = health
@@ -102,7 +102,9 @@ class FaultRunner:
         In a run without faults, only the members at the given addresses count.
         """
         health = self._health
-        expects_no_others = health.is_direct or not health.voters_at_start or len(health.answered(0.0)) == 1
+        expects_no_others = (
+            health.members.is_direct or not health.members.voters_at_start or len(health.answered(0.0)) == 1
+        )
         if not self._settings.faults and expects_no_others:
             return True
         observation, reason = await self._wait(why_not_healthy, REACH_SECONDS)
@@ -135,7 +137,7 @@ class FaultRunner:
             if not played.happened:  # its effect may be delayed and overlap the next fault
                 hint = (
                     ""
-                    if self._health.is_direct
+                    if self._health.members.is_direct
                     else "; with an address for each member, the tool could see more"
                 )
                 self._note(f"left out: further faults, because this one had no visible effect{hint}")
@@ -160,12 +162,12 @@ class FaultRunner:
     def _order(self) -> Iterator[tuple[int | None, ExternalFault]]:
         """Yield each fault with the index of its member, or with None for the leader."""
         settings, health, begun = self._settings, self._health, self._now()
-        positions: list[int | None] = list(range(health.voters_at_start))
-        if health.is_direct and self._remote.size > 1:
+        positions: list[int | None] = list(range(health.members.voters_at_start))
+        if health.members.is_direct and self._remote.size > 1:
             positions.append(None)
         one_round = list(itertools.product(positions, settings.faults))
         for number, invocation in enumerate(itertools.cycle(one_round) if settings.duration else one_round):
-            if number and health.hides_members:
+            if number and health.members.hides_members:
                 self._note(
                     "left out: a second fault, because the address does not show whether all members have"
                     " caught up"
@@ -321,7 +323,11 @@ class FaultRunner:
 
         The wait is extended if a proxy hides some members, because checking on those takes longer.
         """
-        extra = proof_seconds(self._health.voters_at_start - 1) if self._health.hides_members else 0.0
+        extra = (
+            proof_seconds(self._health.members.voters_at_start - 1)
+            if self._health.members.hides_members
+            else 0.0
+        )
         return self._now() + seconds + extra
 
     async def _probe(self, observation: Observation, seconds: float) -> Observation:
@@ -331,7 +337,7 @@ class FaultRunner:
             return attrs.evolve(observation, write_error=self._marks.error)
         if not await self._marks.read_all(seconds, position):
             return attrs.evolve(observation, read_error=self._marks.error)
-        return attrs.evolve(observation, cuts=await self._health.find_cuts())
+        return attrs.evolve(observation, cuts=await self._health.status.find_cuts())
 
     async def _require(self, wait: _Wait, why_not: _WhyNot) -> Observation | None:
         """Wait until ``why_not`` reports no problem or a violation is found, and return that observation.
@@ -355,7 +361,7 @@ class FaultRunner:
         """Return advice for the user about members that were not seen at any of the addresses."""
         if not observation.unproven or observation.silent or observation.refusal:
             return ""
-        voters = self._health.voters
+        voters = self._health.members.voters
         urls = [
             url
             for member in observation.unproven

@@ -182,13 +182,13 @@ class _Running:
 
     async def _play(self) -> None:
         health = self._health
-        if not health.is_direct:
+        if not health.members.is_direct:
             self._note(
                 "left out: faults for the leader and checks of individual members, because the members"
                 " don't have their own addresses"
             )
-        if health.space.warning:
-            self._note(health.space.warning)
+        if health.status.space.warning:
+            self._note(health.status.space.warning)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_before_quota, nursery.cancel_scope)
             watchers = [await nursery.start(self._watch, position) for position in range(self._remote.size)]
@@ -200,9 +200,9 @@ class _Running:
             nursery.cancel_scope.cancel()
 
     async def _stop_before_quota(self, scope: trio.CancelScope) -> None:
-        while not self._health.space.shortage:
+        while not self._health.status.space.shortage:
             await trio.sleep(PULSE_SECONDS)
-        self._problems.append(self._health.space.shortage)
+        self._problems.append(self._health.status.space.shortage)
         scope.cancel()
 
     async def _wait_for_members(self, seconds: float) -> str:

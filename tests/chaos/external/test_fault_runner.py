@@ -23,8 +23,8 @@ async def problems_before_a_fault(*, write_seconds: float, is_read: bool) -> lis
         await trio.sleep(write_seconds)
         return 5
 
-    health = Mock(hides_members=False, is_direct=False, voters_at_start=3, voters={}, poll=poll)
-    health.find_cuts = AsyncMock(return_value=[])
+    health = Mock(members=Mock(hides_members=False, is_direct=False, voters_at_start=3, voters={}), poll=poll)
+    health.status.find_cuts = AsyncMock(return_value=[])
     health.outages.has_one_ended = lambda since: since < 30
     marks = SimpleNamespace(write=write, read_all=AsyncMock(return_value=is_read), error="no response")
     settings = SimpleNamespace(faults=[Mock(needs=())], duration=0, hold=1, recovery=60)
