@@ -1,8 +1,15 @@
 """Make a member crash or sleep at a named crash point (see :mod:`rusd.control.crash_points`).
 
-The fault enables a crash point (a failpoint) through gofail's HTTP API.  It then triggers the work that
-reaches the point: writes, a compaction, a snapshot, or a member falling so far behind that the leader sends
-it a snapshot.
+A kill at a random time rarely hits a short step, such as the rename of a snapshot's file.  A crash point (a
+failpoint) hits it exactly.  Each fault has one kind of *work*, and tries the points that this work reaches,
+one after another, until its time is up.  For example, with the work ``SNAPSHOT``, one attempt goes like this:
+
+1. Set the point ``snapshotBeforeRename`` of n1 to ``panic``, through gofail's HTTP API.
+2. Write and defragment, so that n1 takes a snapshot, and crashes there.
+3. Drop some of its unsynced data, as a power cut would, and start it again.
+
+The work ``TRANSFER`` needs a step before these: a follower must fall so far behind that the leader sends it a
+snapshot.
 """
 
 from __future__ import annotations
@@ -27,7 +34,9 @@ from .storage import FREQUENT_SNAPSHOTS, SURVIVALS, described
 from .upkeep import defragment
 
 KEY = "crash-point"
+"""The prefix of the keys that this fault writes."""
 KEPT_ENTRIES = 100
+"""How many log entries the leader keeps for an absent follower."""
 WRITERS = 8
 POLL_SECONDS = 0.05
 PATIENCE_SECONDS = 2.0
@@ -36,9 +45,13 @@ TRANSFER_SECONDS = 5.0
 """The minimum fault duration that leaves time for a snapshot transfer."""
 ABSENCE_SECONDS = 2.0
 """The leader keeps all entries for a member that has answered within this time."""
+_SLEEPS_MS = (None, None, None, None, 200, 1500)
+"""An attempt picks one of these.  None means that the member crashes instead of sleeping."""
+_SURVIVALS = (*SURVIVALS, None, None)
+"""An attempt picks one of these for the power cut after a crash.  None means that there is no power cut."""
 
 WRITE, SNAPSHOT, COMPACTION, TRANSFER = "write", "snapshot", "compaction", "transfer"
-_FILE = (
+_SNAPSHOT_FILE_POINTS = (
     "snapshotAfterChunk",
     "snapshotBeforeSync",
     "snapshotBeforeRename",
@@ -61,7 +74,7 @@ POINTS = {
         "beforeAnswer",
         "afterAnswer",
     ),
-    SNAPSHOT: ("snapshotBeforeWrite", *_FILE, "snapshotBeforeRelease"),
+    SNAPSHOT: ("snapshotBeforeWrite", *_SNAPSHOT_FILE_POINTS, "snapshotBeforeRelease"),
     COMPACTION: (
         "compactBeforeCommitScheduledCompact",
         "compactAfterCommitScheduledCompact",
@@ -72,7 +85,7 @@ POINTS = {
     TRANSFER: (
         "snapshotBeforeSend",
         "snapshotAfterSend",
-        *_FILE,
+        *_SNAPSHOT_FILE_POINTS,
         "raftAfterSaveSnap",
         "applyBeforeOpenSnapshot",
         "applyAfterOpenSnapshot",
@@ -93,123 +106,143 @@ class CrashPoint:
     traits = Trait.USES_CRASH_POINTS | Trait.DROPS_UNSYNCED_DATA
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
+        """Return a plan whose ``shape`` is the work, and whose ``amount`` is the seed for the attempts."""
+        # Few faults last long enough for a transfer.  Of those that do, two in three get it.
         can_transfer = nodes >= 3 and seconds >= TRANSFER_SECONDS
-        (work,) = rng.choices((WRITE, SNAPSHOT, COMPACTION, TRANSFER), (4, 2, 1, 14 * can_transfer))
+        weights = {WRITE: 4, SNAPSHOT: 2, COMPACTION: 1, TRANSFER: 14 if can_transfer else 0}
+        (work,) = rng.choices(list(weights), list(weights.values()))
         members, leader = tuple(rng.sample(range(nodes), nodes)), rng.random() < 0.5
-        return Plan(at, seconds, self.name, members, leader, work, rng.randrange(1_000_000))
+        return Plan(at, seconds, self.name, members, leader, shape=work, amount=rng.randrange(1_000_000))
 
     async def play(self, stage: Stage, plan: Plan) -> str:
         if not stage.cluster.members[0].gofail_port:
             return impossible()
         rng = random.Random(plan.amount)
         points = [point for point in POINTS[plan.shape] if stage.cluster.size > 1 or "Follower" not in point]
-        events: list[str] = []
-        upkeep: Counter[str] = Counter()
+        effects = _Effects()
         with trio.move_on_after(plan.seconds):
             while True:
-                await _Attempt(stage, plan, rng.choice(points), rng, upkeep).play(events)
+                await _CrashAttempt(stage, plan, rng.choice(points), rng, effects).play()
                 await trio.sleep(POLL_SECONDS)
-        if events:
-            return "; ".join(events)
+        if effects.events:
+            return "; ".join(effects.events)
         text = f"no member reached its {plan.shape} crash point in time"
-        done = [f", after {counted(count, noun)}" for noun, count in upkeep.items() if count]
+        done = [f", after {counted(count, noun)}" for noun, count in effects.upkeep.items() if count]
         return missed_unless(len(done), text + "".join(done))
 
 
-class _Attempt:
-    """An attempt to drive one member to one crash point.
+@attrs.frozen
+class _Effects:
+    """What the attempts of one fault have done to the cluster."""
 
-    ``upkeep`` counts the compactions and defragmentations along the way, which are faults in their own right.
+    events: list[str] = attrs.Factory(list)
+    """A description of each crash, sleep and kill."""
+    upkeep: Counter[str] = attrs.Factory(Counter)
+    """The numbers of compactions and defragmentations along the way, which are faults in their own right."""
+
+
+class _CrashAttempt:
+    """An attempt to drive one member, the *target*, to one crash point.
+
+    It adds what it does to ``effects`` instead of returning it, because the fault's end may cancel it.
     """
 
-    def __init__(
-        self, stage: Stage, plan: Plan, point: str, rng: random.Random, upkeep: Counter[str]
-    ) -> None:
-        self._upkeep = upkeep
+    def __init__(self, stage: Stage, plan: Plan, point: str, rng: random.Random, effects: _Effects) -> None:
+        self._effects = effects
         self._stage = stage
         self._work = plan.shape
         self._point = point
-        self._sleep_ms = rng.choice((0, 0, 0, 0, 200, 1500))
-        self._survival = rng.choice((*SURVIVALS, None, None))
+        self._sleep_ms = rng.choice(_SLEEPS_MS)
+        self._action = "panic" if self._sleep_ms is None else f"1*sleep({self._sleep_ms})"
+        self._survival = rng.choice(_SURVIVALS)
         self._rng = random.Random(rng.random())
         self._leader = leader = stage.leader() or 0
         self._follower = next((member for member in plan.members if member != leader), leader)
+        # Some points are reached only by the leader, or only by a follower.
         if "Leader" in point or point in ("snapshotBeforeSend", "snapshotAfterSend"):
-            self._index = leader
+            self._target = stage.cluster.members[leader]
         elif "Follower" in point or self._work == TRANSFER:
-            self._index = self._follower
+            self._target = stage.cluster.members[self._follower]
         else:
-            self._index = stage.aim(plan)[0]
-        self._member = stage.cluster.members[self._index]
+            self._target = stage.cluster.members[stage.aim(plan)[0]]
 
-    async def play(self, events: list[str]) -> None:
-        """Drive the member to the crash point, and append what happened to ``events``."""
-        terms = f"1*sleep({self._sleep_ms})" if self._sleep_ms else "panic"
-        if self._work == TRANSFER:
-            await self._leave_behind(terms, events)
-        else:
+    async def play(self) -> None:
+        """Prepare the work, and drive the target to the point.  A transfer may take all the fault's time."""
+        if self._work != TRANSFER:
             await self._wait_until_serving()
-        process = self._member.process
-        try:
-            self._member.may_panic = True
-            is_set = self._work == TRANSFER and self._index == self._follower
-            if is_set or await self._ask("PUT", body=terms) == "":
-                with trio.move_on_after(math.inf if self._work == TRANSFER else PATIENCE_SECONDS):
-                    await self._lead_to_point()
-        finally:
-            with trio.CancelScope(shield=True):
-                event = await self._end(process)
-            self._member.may_panic = False
-            if event:
-                events.append(event)
-
-    async def _leave_behind(self, terms: str, events: list[str]) -> None:
-        """Stop the follower, and write until the leader has dropped the entries that it needs."""
-        cluster, own = self._stage.cluster, self._index == self._follower
-        listed = ""
-        if cluster.members[self._follower].running:
-            events.append(f"n{self._follower} was killed, so that it needs a snapshot")
-        try:
-            await cluster.kill(self._follower)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(trio.sleep, ABSENCE_SECONDS)
-                for _ in range(WRITERS):
-                    nursery.start_soon(self._write, self._leader, 2 * KEPT_ENTRIES // WRITERS)
-            await self._write(self._leader, 2)
-            listed = f"{self._point}={terms}" if own else ""
-        finally:
-            cluster.launch(self._follower, crash_points=listed)
+            await self._drive(PATIENCE_SECONDS)
+        elif self._target.index == self._follower:
+            # The follower may get the snapshot as soon as it runs, so it starts with the point enabled.
+            await self._leave_follower_behind(crash_points=f"{self._point}={self._action}")
+            await self._drive(math.inf, is_enabled=True)
+        else:
+            await self._leave_follower_behind()
+            await self._drive(math.inf)
 
     async def _wait_until_serving(self) -> None:
-        """Wait until the member serves requests.
+        """Wait until the target serves requests.
 
         Otherwise it might hit the crash point during startup, rather than during the intended work.
         """
-        async with self._stage.client(self._index) as client:
+        async with self._stage.client(self._target.index) as client:
             while True:
                 with contextlib.suppress(CallError):
                     await client.send(Range("ready"))
                     return
                 await trio.sleep(POLL_SECONDS)
 
-    async def _lead_to_point(self) -> None:
+    async def _leave_follower_behind(self, crash_points: str = "") -> None:
+        """Kill the follower, write until it needs a snapshot, and restart it with ``crash_points``."""
+        cluster = self._stage.cluster
+        if cluster.members[self._follower].running:
+            self._effects.events.append(f"n{self._follower} was killed, so that it needs a snapshot")
+        is_behind = False
+        try:
+            await cluster.kill(self._follower)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(trio.sleep, ABSENCE_SECONDS)
+                for _ in range(WRITERS):
+                    nursery.start_soon(self._write, self._leader, 2 * KEPT_ENTRIES // WRITERS)
+            # The follower now counts as absent, so further writes make the leader drop its entries.
+            await self._write(self._leader, 2)
+            is_behind = True
+        finally:  # after a cancellation, nothing would disable the point again
+            cluster.launch(self._follower, crash_points=crash_points if is_behind else "")
+
+    async def _drive(self, seconds: float, *, is_enabled: bool = False) -> None:
+        """Enable the point unless it ``is_enabled``, cause the work for at most ``seconds``, and clean up."""
+        process = self._target.process
+        try:
+            self._target.may_panic = True
+            if is_enabled or await self._enable():
+                with trio.move_on_after(seconds):
+                    await self._work_until_reached()
+        finally:
+            with trio.CancelScope(shield=True):
+                event = await self._clean_up(process)
+            self._target.may_panic = False
+            if event:
+                self._effects.events.append(event)
+
+    async def _work_until_reached(self) -> None:
+        """Cause the work until the target has crashed, or has finished its sleep."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cause_work)
-            while self._member.running and not await self._has_slept():
+            while self._target.running and not await self._has_begun_to_sleep():
                 await trio.sleep(POLL_SECONDS)
             nursery.cancel_scope.cancel()
-        if self._member.running:
-            await trio.sleep(self._sleep_ms / 1000)
+        if self._target.running:
+            await trio.sleep((self._sleep_ms or 0) / 1000)
 
     async def _cause_work(self) -> None:
         while True:
-            await self._write(self._leader if self._work == TRANSFER else self._index, 1)
+            await self._write(self._leader if self._work == TRANSFER else self._target.index, 1)
             if self._work == COMPACTION:
-                self._upkeep["compaction"] += await self._stage.compact(0)
-            elif self._work == SNAPSHOT:
+                self._effects.upkeep["compaction"] += await self._stage.compact(0)
+            elif self._work == SNAPSHOT:  # rusd defragments by taking a snapshot
                 with contextlib.suppress(CallError):
-                    async with self._stage.client(self._index) as client:
-                        self._upkeep["defragmentation"] += await defragment(client)
+                    async with self._stage.client(self._target.index) as client:
+                        self._effects.upkeep["defragmentation"] += await defragment(client)
             await trio.sleep(POLL_SECONDS)
 
     async def _write(self, member: int, count: int) -> None:
@@ -217,44 +250,57 @@ class _Attempt:
             for _ in range(count):
                 await session.do(Put(f"{KEY}/{session.process % WRITERS}", session.unique()))
 
-    async def _has_slept(self) -> bool:
-        return bool(self._sleep_ms) and await self._ask("GET", "/count") == "1"
+    async def _clean_up(self, process: subprocess.Popen[bytes] | None) -> str:
+        """Disable the point, and restart the target if needed.  Return what happened, or an empty string.
 
-    async def _end(self, process: subprocess.Popen[bytes] | None) -> str:
-        """Disable the crash point, and restart the member if it crashed there.  Describe what happened."""
-        cluster, index = self._stage.cluster, self._index
-        event = f"n{index} slept {self._sleep_ms} ms at {self._point}" if await self._has_slept() else ""
-        is_removed = await self._ask("DELETE") is not None
+        ``process`` is the target's process in which the point was enabled.
+        """
+        cluster, index = self._stage.cluster, self._target.index
+        has_slept = await self._has_begun_to_sleep()
+        is_disabled = await self._gofail("DELETE") is not None
         await trio.sleep(POLL_SECONDS)
-        if self._sleep_ms or process is None:
-            return event
-        has_died = process.poll() == PANIC_STATUS
-        event = f"n{index} died at {self._point}" if has_died else ""
-        if self._member.process is not process:  # another fault restarted it
-            return event
-        if has_died and self._survival is not None and cluster.can_lose_power(index):
-            event += f", and lost {described(cluster.cut_power([index], self._rng, self._survival))}"
-            cluster.launch(index)
-        elif has_died:
-            await cluster.ends(index, 0)
-            cluster.launch(index)
-        elif self._member.running and not is_removed:  # It is paused or starting, and must not die later.
-            event = f"n{index} was killed, because it did not answer the request to disable {self._point}"
+        if self._sleep_ms is not None or process is None:
+            return f"n{index} slept {self._sleep_ms} ms at {self._point}" if has_slept else ""
+        is_current = self._target.process is process  # otherwise another fault has restarted the target
+        if process.poll() == PANIC_STATUS:
+            loss = await self._restart_after_crash() if is_current else ""
+            return f"n{index} died at {self._point}{loss}"
+        if is_current and self._target.running and not is_disabled:
+            # It is paused or starting, and must not crash later, when no fault expects that.
             await cluster.kill(index)
             cluster.launch(index)
-        return event
+            return f"n{index} was killed, because it did not answer the request to disable {self._point}"
+        return ""
 
-    async def _ask(self, method: str, more: str = "", body: str = "") -> str | None:
-        """Send a gofail request for this crash point.  Return the response body, or None on failure."""
+    async def _restart_after_crash(self) -> str:
+        """Restart the target, perhaps after a power cut.  Return a phrase about the lost data, if any."""
+        cluster, index, loss = self._stage.cluster, self._target.index, ""
+        if self._survival is not None and cluster.can_lose_power(index):
+            loss = f", and lost {described(cluster.cut_power([index], self._rng, self._survival))}"
+        else:
+            await cluster.ends(index, seconds=0)  # this records the exit
+        cluster.launch(index)
+        return loss
 
-        def ask() -> str | None:
-            connection = http.client.HTTPConnection("127.0.0.1", self._member.gofail_port, timeout=1.0)
+    async def _enable(self) -> bool:
+        """Enable the point, and return whether that succeeded.  A response with a body is an error."""
+        return await self._gofail("PUT", body=self._action) == ""
+
+    async def _has_begun_to_sleep(self) -> bool:
+        """Return whether the action is a sleep, and gofail has counted its one hit."""
+        return self._sleep_ms is not None and await self._gofail("GET", "/count") == "1"
+
+    async def _gofail(self, method: str, subpath: str = "", body: str = "") -> str | None:
+        """Send a request about the point to the target.  Return the response's body, or None on failure."""
+
+        def send() -> str | None:
+            connection = http.client.HTTPConnection("127.0.0.1", self._target.gofail_port, timeout=1.0)
             with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
-                connection.request(method, f"/{self._point}{more}", body)
+                connection.request(method, f"/{self._point}{subpath}", body)
                 return connection.getresponse().read().decode()
             return None
 
-        return await trio.to_thread.run_sync(ask)
+        return await trio.to_thread.run_sync(send)
 
 
 FAULTS: tuple[Fault, ...] = (CrashPoint(),)
