@@ -1,4 +1,20 @@
-"""A cluster as a scenario sees it: requests, faults, and conditions to wait for."""
+""":class:`Scene`, the API that scenarios are written in.
+
+A scenario gets this one object, so all its methods are in one class.  Each is a short step on top of the
+cluster, a client from :mod:`.client_pool`, or the links in :mod:`.wires`::
+
+    leader, follower, _ = scene.members
+    scene.pause(follower)           # a fault, which lasts until it is ended
+    await scene.write(leader, 3)    # requests, which go into the history
+    scene.resume(follower)
+    await scene.read(follower)      # the checks later decide whether its response was right
+    scene.reached()                 # the situation was set up, so the run may pass
+
+A step that can't be done raises :class:`NotReached`, which ends the scenario without failing it.
+
+The methods are in these sections: the result, waiting, requests, leaders, processes, membership and disks.
+After them come a few methods for the run itself, which :mod:`chaos.runs.one_scenario` and the recovery call.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +24,6 @@ import itertools
 import math
 import random
 import re
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
@@ -19,7 +34,6 @@ from google.protobuf.message import Message
 from etcdpb import rpc_pb2
 
 from ..clients.client import CALL_SECONDS, CallError, Client
-from ..clients.session import Session
 from ..clients.watching import Watcher
 from ..disks.syscalls import SyncInterceptor
 from ..faults import FAULTS, Plan, Stage
@@ -32,6 +46,7 @@ from ..members.cluster import Member
 from ..members.server import is_rusd
 from ..model import Answer, Compact, Grant, OldRange, Put, Range, Request, prefix_end
 from ..words import counted
+from .client_pool import ClientPool
 from .limits import PATIENT_FLAGS, LeftOut, NotReached, require_flags
 from .wires import Wires
 
@@ -48,6 +63,8 @@ ASK_SECONDS = 0.08
 """The pause between repeated requests, which are more expensive than checking a condition."""
 
 Response = TypeVar("Response", bound=Message)
+_Undo = Callable[[int], None]
+"""A method of :class:`Scene` that ends a member's fault, such as ``resume``."""
 
 
 class Scene:
@@ -87,7 +104,9 @@ class Scene:
         self.has_tls = stage.cluster.security.certificates is not None
         self.network = Wires(stage.cluster.proxy, stage.recorder, members)
         self.watchers: list[Watcher] = []
+        """The watchers from :meth:`watch`."""
         self.maybe_removed: set[int] = set()
+        """The members that :meth:`remove` was called for, whether or not the request succeeded."""
         self.half_replaced: set[int] = set()
         """Members that need not respond at the end, because a fault such as ``replace`` was interrupted."""
         self.hits: dict[str, int] = {}
@@ -101,11 +120,12 @@ class Scene:
         self._nursery = nursery
         self._lasting = lasting
         self._user_flags = user_flags
-        self._idle: defaultdict[int, list[tuple[Session, Client]]] = defaultdict(list)
-        self._tokens: dict[int, str] = {}
-        self._numbers = itertools.count(1)
-        self._faults: dict[tuple[str, int], Fault] = {}
-        """The active faults, keyed by the action that ends them and by member."""
+        self._clients = ClientPool(stage, lasting, members)
+        self._numbers = itertools.count(1)  # for unique values and lease ids
+        self._active_faults: dict[tuple[_Undo, int], Fault] = {}
+        """The faults that have not ended yet, keyed by the method that ends them and by member."""
+
+    # -- the result -------------------------------------------------------------------------
 
     def reached(self, count: int = 1, noun: str = "time") -> None:
         """Record that the scenario reached the situation that it is meant to test.  The scenario continues.
@@ -160,7 +180,8 @@ class Scene:
         if found != right:
             recorder, text = self._stage.recorder, f"{subject}: found {found!r}, expected {right!r}"
             recorder.add(Trouble(recorder.now(), text, True, rule, etcd_bug=etcd_bug))
-            self.require(etcd_bug and not self.is_rusd, "a rule was violated")
+            if self.is_rusd or not etcd_bug:
+                raise NotReached("a rule was violated")
 
     def others(self, *members: int) -> list[int]:
         """Return the members other than the given ones, in the order of :attr:`members`."""
@@ -290,8 +311,8 @@ class Scene:
                 scene.expect("the second transaction succeeded", answer.succeeded, False)
                 scene.reached()
         """
-        with self._session(member) as (session, _):
-            return await session.do(request, timeout=timeout)
+        with self._clients.borrow(member) as pooled:
+            return await pooled.session.do(request, timeout=timeout)
 
     async def once(self, member: int, request: Request) -> None:
         """Send a request once to ``member``, and end the scenario unless it succeeds.
@@ -317,9 +338,9 @@ class Scene:
 
         async def send(request: Request) -> None:
             nonlocal sent
-            with self._session(member) as (session, _):
-                await session.do(request, timeout=timeout)
-                sent += session.has_sent
+            with self._clients.borrow(member) as pooled:
+                await pooled.session.do(request, timeout=timeout)
+                sent += pooled.session.has_sent
 
         async with trio.open_nursery() as nursery:
             for request in requests:
@@ -428,7 +449,8 @@ class Scene:
                 scene.reached()
         """
         # Each etcd member raises a TTL to 1.5 times its own election timeout, so they would disagree.
-        if any(PATIENT_FLAGS[0] in one.own_flags for one in self._cluster.members):
+        long_election_timeout, _ = PATIENT_FLAGS
+        if any(long_election_timeout in one.own_flags for one in self._cluster.members):
             ttl = max(ttl, 60)
         lease = 0
 
@@ -462,7 +484,7 @@ class Scene:
         Raises:
             NotReached: The request failed, or got no response within 3 seconds.
         """
-        with self._session(member) as (_, client):
+        with self.client(member) as client:
             self.require(await defragment(client), f"n{member} did not defragment")
 
     def watch(self, member: int, start: int, key: str = PREFIX, **options: Any) -> Watcher:
@@ -488,7 +510,7 @@ class Scene:
         """
         if not isinstance(start, int):
             raise TypeError(f"start must be a revision, not {start!r}")
-        name, client = f"#{len(self.watchers) + 1}", self._client(member)
+        name, client = f"#{len(self.watchers) + 1}", self._clients.new_client(member)
         watcher = Watcher(name, self._stage.recorder, client, key, prefix_end(key), next=start, **options)
         self.watchers.append(watcher)
         self._lasting.start_soon(watcher.run, name=name)
@@ -515,7 +537,7 @@ class Scene:
         Returns:
             The response, or None after an error or a timeout.
         """
-        with self._session(member) as (_, client), contextlib.suppress(CallError):
+        with self.client(member) as client, contextlib.suppress(CallError):
             result: Response = await client.call(f"/etcdserverpb.{method}", request, answer, timeout)
             return result
         return None
@@ -526,33 +548,12 @@ class Scene:
 
         Its calls are not recorded, so they must not change any key, unless the scenario has no history.
         """
-        with self._session(member) as (_, client):
-            yield client
+        with self._clients.borrow(member) as pooled:
+            yield pooled.client
 
     def use_token(self, member: int, token: str) -> None:
         """Send the auth ``token`` with all further calls to ``member``, which must be in ``members``."""
-        self._tokens[member] = self._stage.full_watchers[member].client.token = token
-
-    def _client(self, member: int) -> Client:
-        cluster = self._cluster
-        if member not in range(len(cluster.members)):
-            raise ValueError(f"there is no member {member!r}; the members are {list(self.members)}")
-        credentials = cluster.security.credentials()
-        return Client(cluster.addresses, member, self._stage.environment, self._lasting, credentials)
-
-    @contextlib.contextmanager
-    def _session(self, member: int) -> Iterator[tuple[Session, Client]]:
-        """Borrow a client for ``member``.  Clients are reused, because each gets a row in the report."""
-        if idle := self._idle[member]:
-            session, client = idle.pop()
-        else:
-            client, process = self._client(member), next(self._stage.processes)
-            session = Session(process, "scenario", client, self._stage.recorder, lambda: 0.0, stays=True)
-        client.token = self._tokens.get(member, "")
-        try:
-            yield session, client
-        finally:
-            idle.append((session, client))
+        self._clients.tokens[member] = self._stage.full_watchers[member].client.token = token
 
     # -- leaders --------------------------------------------------------------------------------
 
@@ -563,7 +564,7 @@ class Scene:
             An object with the attributes ``leader``, ``term`` and ``revision``.  ``leader`` is the number of
             a member, or -1 if none is known.  The result is None after a timeout of one second.
         """
-        with self._session(member) as (_, client), contextlib.suppress(CallError):
+        with self.client(member) as client, contextlib.suppress(CallError):
             return await self._stage.status(client, member, timeout=1.0)
         return None
 
@@ -629,7 +630,7 @@ class Scene:
     async def kill(self, *members: int) -> None:
         """Kill members with SIGKILL.  They keep their data, and stay down until :meth:`start`."""
         for member in members:
-            self._begin("start", member, "kill", f"kill -9 n{member}")
+            self._begin_fault("kill", member, f"kill -9 n{member}", ended_by=self.start)
             await self._cluster.kill(member)
 
     def start(self, *members: int, patient: bool = False, flags: Sequence[str] = ()) -> None:
@@ -648,9 +649,8 @@ class Scene:
             if not self._cluster.members[member].running:
                 self._cluster.members[member].own_flags = own
                 self._cluster.launch(member)
-                for _, client in self._idle[member]:
-                    client.disconnect()
-            self._end("start", member)
+                self._clients.disconnect(member)
+            self._end_fault(member, ended_by=self.start)
 
     async def listening(self, member: int) -> None:
         """Wait until a newly started member accepts peer connections."""
@@ -658,18 +658,20 @@ class Scene:
             while True:
                 with contextlib.suppress(OSError):
                     port = self._cluster.members[member].peer_port
-                    return (await self._stage.environment.transport.connect("127.0.0.1", port)).close()
+                    connection = await self._stage.environment.transport.connect("127.0.0.1", port)
+                    connection.close()
+                    return
                 await trio.sleep(POLL_SECONDS)
 
     def pause(self, member: int) -> None:
         """Freeze a member with SIGSTOP, until :meth:`resume`."""
-        self._begin("resume", member, "pause", f"paused n{member}")
+        self._begin_fault("pause", member, f"paused n{member}", ended_by=self.resume)
         self._cluster.pause(member)
 
     def resume(self, member: int) -> None:
         """Resume a paused member."""
         self._cluster.resume(member)
-        self._end("resume", member)
+        self._end_fault(member, ended_by=self.resume)
 
     async def play(self, fault: str, members: Sequence[int], seconds: float, **plan: Any) -> str:
         """Run one of the ``--faults`` to completion.  Return its description, or "" if it had no effect.
@@ -684,6 +686,7 @@ class Scene:
             raise NotReached(f"{fault} failed with {error}") from error
         finally:
             effect = effect_of(detail)
+            # An interrupted `replace`, for example, may have removed its member without adding the new one.
             if effect is Effect.CUT_OFF and FAULTS[fault].alone and len(self.members) >= 3:
                 self.half_replaced.add(members[0])
             recorder.add(record := Fault(fault, begun, recorder.now(), detail, effect=effect))
@@ -718,7 +721,7 @@ class Scene:
         process = self.process(member)
         process.client_port = self._cluster.free_port()
         process.peer_port = process.proxy_port = self._cluster.free_port()
-        self._idle.pop(member, None)
+        self._clients.forget(member)
         return process.peer_url
 
     async def discard(self, member: int) -> None:
@@ -758,8 +761,8 @@ class Scene:
         loss = self._cluster.cut_power(members, self.rng, survival)
         text = f"{named(members)} lost power, and with it {described(loss)}"
         for member in members:
-            self._end("free", member)
-            self._begin("start", member, "power-loss", text)
+            self._end_fault(member, ended_by=self.free_disk)  # a power cut also ends a disk fault
+            self._begin_fault("power-loss", member, text, ended_by=self.start)
 
     def hang_disk(self, member: int) -> None:
         """Make ``member``'s disk syncs hang, until :meth:`free_disk` or the member's next start.
@@ -770,7 +773,7 @@ class Scene:
             ValueError: The scenario has no disk fault in ``needs``.
         """
         self._interceptor(member).is_stuck = True
-        self._begin("free", member, "slow-disk", f"n{member}'s disk hung")
+        self._begin_fault("slow-disk", member, f"n{member}'s disk hung", ended_by=self.free_disk)
 
     def break_disk(self, member: int) -> None:
         """Make ``member``'s disk syncs fail with EIO, until :meth:`free_disk` or the member's next start.
@@ -783,7 +786,7 @@ class Scene:
         """
         self._interceptor(member).error = errno.EIO
         self._cluster.allow_exit(member)
-        self._begin("free", member, "bad-disk", f"n{member}'s syncs failed with EIO")
+        self._begin_fault("bad-disk", member, f"n{member}'s syncs failed with EIO", ended_by=self.free_disk)
 
     def free_disk(self, member: int) -> None:
         """Make ``member``'s disk work again after :meth:`hang_disk` or :meth:`break_disk`.
@@ -795,7 +798,7 @@ class Scene:
         """
         self._interceptor(member).error = 0
         self._interceptor(member).release()
-        self._end("free", member)
+        self._end_fault(member, ended_by=self.free_disk)
 
     def syncs_hit(self, member: int) -> int:
         """Return how many of ``member``'s syncs have hung or failed since it last started.
@@ -812,23 +815,23 @@ class Scene:
 
     # -- the record of faults -----------------------------------------------------------------------
 
-    def _begin(self, ending: str, member: int, name: str, detail: str) -> None:
-        self._faults.setdefault((ending, member), Fault(name, self._stage.recorder.now(), math.inf, detail))
+    def _begin_fault(self, name: str, member: int, detail: str, *, ended_by: _Undo) -> None:
+        """Note the start of a fault, unless ``member`` already has one that the same method ends."""
+        fault = Fault(name, self._stage.recorder.now(), math.inf, detail)
+        self._active_faults.setdefault((ended_by, member), fault)
 
-    def _end(self, ending: str, member: int) -> None:
-        if fault := self._faults.pop((ending, member), None):
+    def _end_fault(self, member: int, *, ended_by: _Undo) -> None:
+        """Add the fault to the history, now that its end is known.  Do nothing if there is no such fault."""
+        if fault := self._active_faults.pop((ended_by, member), None):
             self._stage.recorder.add(attrs.evolve(fault, ended=self._stage.recorder.now()))
+
+    # -- what the run calls after the scenario ------------------------------------------------------
 
     def end_faults(self) -> None:
         """Heal the network, restore the disks, and resume or restart all members."""
         self.network.heal()
-        endings: dict[str, Callable[[int], None]] = {
-            "free": self.free_disk,
-            "resume": self.resume,
-            "start": self.start,
-        }
-        for ending, member in list(self._faults):
-            endings[ending](member)
+        for undo, member in list(self._active_faults):
+            undo(member)
 
     async def clean_up(self) -> None:
         """Call each of ``cleanups`` until it succeeds."""
