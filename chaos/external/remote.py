@@ -24,7 +24,8 @@ from ..faults.base import FIRST_PROCESS
 from ..history import Recorder
 from ..model import WHOLE, Delete, Put, Range, Revoke
 from ..runs.observe import READER
-from ..runs.run import RETRY_SECONDS, NotStartedError
+from ..runs.recovery import RETRY_SECONDS
+from ..runs.run import NotStartedError
 from .metrics import Metrics
 
 REACH_SECONDS = 5.0

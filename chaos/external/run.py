@@ -35,7 +35,8 @@ from ..model import WHOLE, Put, Range
 from ..runs.observe import READER, forget_old, watch_all_keys, watch_self
 from ..runs.probes import TIMEOUT_SECONDS, ask_every_member
 from ..runs.progress import Progress
-from ..runs.run import DRAIN_SECONDS, HISTORY, NotStartedError
+from ..runs.recovery import DRAIN_SECONDS
+from ..runs.run import HISTORY, NotStartedError
 from ..words import counted, listed
 from ..workloads import Workload
 from .fault_runner import QUIET_SECONDS, FaultRunner, until

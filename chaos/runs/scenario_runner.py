@@ -21,14 +21,15 @@ from ..members.server import is_rusd
 from ..scenarios.base import PATIENT_FLAGS, LeftOut, Scenario, ScenarioError, require_flags
 from ..words import counted
 from .progress import Progress, Silent
-from .run import ExitedError, NotStartedError, Settings, interrupted_history, run
+from .run import ExitedError, NotStartedError, interrupted_history, run
+from .settings import RunSettings
 
 SCENARIOS = "scenarios"
 """The subfolder that contains one folder per scenario."""
 RETRY_SECONDS = 100.0
 """A scenario that misses its target situation is retried once, unless the run has lasted this long."""
 
-Keep = Callable[[History, Verdict, Settings], str]
+Keep = Callable[[History, Verdict, RunSettings], str]
 """A callback that writes a scenario's HTML pages, and returns the report's file name."""
 
 
@@ -42,7 +43,7 @@ def at_once(*, tls: bool) -> int:
     return min(3, cores) if tls else min(8, 2 * cores + 1)
 
 
-def settings_for(scenario: Scenario, settings: Settings) -> Settings:
+def settings_for(scenario: Scenario, settings: RunSettings) -> RunSettings:
     """Return the settings for running ``scenario`` instead of workloads and random faults."""
     return attrs.evolve(
         settings,
@@ -68,7 +69,7 @@ class ScenarioRunner:
 
     def __init__(
         self,
-        settings: Settings,
+        settings: RunSettings,
         command_of: Callable[[Scenario], str],
         keep: Keep,
         on_result: Callable[[Played], None],
@@ -155,7 +156,7 @@ class ScenarioRunner:
             raise LeftOut(reason)
         require_flags([*scenario.flags, *(PATIENT_FLAGS if scenario.patient else ())], settings.flags)
 
-    async def _try(self, scenario: Scenario, settings: Settings, *, is_last: bool) -> Played | None:
+    async def _try(self, scenario: Scenario, settings: RunSettings, *, is_last: bool) -> Played | None:
         """Return the result of one run, or None if it is worth trying to start the cluster again."""
         name, title = scenario.name, scenario.title
         try:
@@ -177,14 +178,16 @@ class ScenarioRunner:
         self._started_sizes.add(scenario.members)
         return self._result(scenario, settings, happened, judge(happened))
 
-    def _report_cancelled(self, scenario: Scenario, number: int, settings: Settings) -> None:
+    def _report_cancelled(self, scenario: Scenario, number: int, settings: RunSettings) -> None:
         """Check and report a cancelled scenario.  After another scenario's error, only a violation counts."""
         happened = interrupted_history(settings.folder)
         if (verdict := judge(happened)).violations or self._error is None:
             self._results[number] = self._result(scenario, settings, happened, verdict)
             self._on_result(self._results[number])
 
-    def _result(self, scenario: Scenario, settings: Settings, happened: History, verdict: Verdict) -> Played:
+    def _result(
+        self, scenario: Scenario, settings: RunSettings, happened: History, verdict: Verdict
+    ) -> Played:
         report = (settings.folder / self._keep(happened, verdict, settings)).relative_to(
             self._settings.folder
         )

@@ -23,8 +23,9 @@ from chaos.disks.power import PowerCutLoss
 from chaos.history import History, Life, Recorder
 from chaos.members.cluster import Cluster, Member
 from chaos.members.security import Security
-from chaos.runs.run import Running, Settings, head
+from chaos.runs.run import Running, head
 from chaos.runs.scenario_runner import settings_for
+from chaos.runs.settings import RunSettings
 from chaos.scenarios import SCENARIOS, Scenario
 from chaos.scenarios.base import PATIENT_FLAGS
 from rusd.config.parsing import parse
@@ -49,13 +50,13 @@ CLIENT_PORT, PEER_PORT = 2000, 3000
 
 def play(scenario: Scenario, seed: int, folder: Path) -> History:
     """Run a scenario, and return its history.  The members' logs go to ``folder``."""
-    settings = settings_for(scenario, Settings(this_rusd(), scenario.members, seed, 0.0, (), (), folder))
+    settings = settings_for(scenario, RunSettings(this_rusd(), scenario.members, seed, 0.0, (), (), folder))
     with pytest.MonkeyPatch.context() as monkeypatch:
         seed_task_order(seed, monkeypatch)
         return trio.run(_play, settings, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-async def _play(settings: Settings) -> History:
+async def _play(settings: RunSettings) -> History:
     recorder = Recorder(trio.current_time)
     recorder.add(head(settings))
     async with trio.open_nursery() as nursery:
@@ -76,7 +77,7 @@ async def _play(settings: Settings) -> History:
 class _World:
     """The state that the members share."""
 
-    def __init__(self, settings: Settings, nursery: trio.Nursery) -> None:
+    def __init__(self, settings: RunSettings, nursery: trio.Nursery) -> None:
         self.settings = settings
         self.nursery = nursery
         self.rng = random.Random(settings.seed)

@@ -70,7 +70,7 @@ async def test_a_member_that_is_slow_to_exit_after_a_failed_sync_is_still_restar
 
 async def test_a_member_that_exits_by_itself_is_restarted_and_reported(tmp_path: Path) -> None:
     server = IDLE
-    settings = run.Settings(
+    settings = run.RunSettings(
         server, 1, seed=1, duration=1.0, faults=(), workloads=(), folder=tmp_path, revival_seconds=0.01
     )
     with trio.fail_after(PATIENCE):
@@ -87,7 +87,7 @@ async def test_a_member_that_exits_by_itself_is_restarted_and_reported(tmp_path:
             cluster.allow_exit(0)
             os.kill(cluster.pids()[0], signal.SIGKILL)
             await until(lambda: not cluster.pids(), every=0.01)
-            playing._launch_dead()  # this exit was expected, so the member stays down
+            playing._restart_exited()  # this exit was expected, so the member stays down
             assert not cluster.pids()
             nursery.cancel_scope.cancel()
 

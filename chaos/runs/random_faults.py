@@ -1,0 +1,170 @@
+"""The middle of a run without a scenario: clients send requests, while the schedule's faults hit the cluster.
+
+The clients are either the tool's workloads or the user's application.  They decide when this phase ends:
+after ``duration``, or when the user's command exits.  No further fault starts then, and those in progress get
+time to finish.
+"""
+
+from __future__ import annotations
+
+import random
+import shlex
+from contextlib import closing
+
+import trio
+
+from rusd.testing.variables import with_addresses
+
+from ..clients.client import CallError, opened
+from ..clients.session import Session, pacing
+from ..faults import FAULTS, Plan, Stage
+from ..faults.base import CUT_OFF, effect_of, missed
+from ..history import COMMAND, Fault, Load, Trouble
+from ..programs.application import Transcript, play_application
+from ..programs.calls import Taps
+from ..workloads import Workload
+from .probes import ask_every_member
+from .progress import Progress
+from .recovery import RETRY_SECONDS
+from .settings import RunSettings
+
+FAULT_PATIENCE_SECONDS = 60.0
+"""How long the faults that are in progress may take to finish after the clients have stopped."""
+OUTPUT = "output.log"
+"""The file that holds the full output of the user's command."""
+APPLICATION_USER = "application"
+"""The user that the application logs in as, with ``--auth``."""
+
+
+class RandomFaults:
+    """Runs the clients and the schedule of faults concurrently."""
+
+    def __init__(self, settings: RunSettings, stage: Stage, progress: Progress) -> None:
+        self._settings = settings
+        self._stage = stage
+        self._cluster = stage.cluster
+        self._recorder = stage.recorder
+        self._progress = progress
+        self._clients_stopped = trio.Event()
+
+    async def play(self) -> None:
+        """Return when the clients have stopped, and the faults have ended."""
+        begun, command = self._recorder.now(), self._settings.application
+        self._progress.begin("running", 0.0 if command else self._settings.duration)
+        async with trio.open_nursery() as nursery:
+            faults_scope = await nursery.start(self._play_schedule)
+            try:
+                await self._play_clients()
+            finally:
+                self._recorder.add(Load(begun, self._recorder.now(), command, len(self._settings.plans)))
+            self._progress.begin("recovering")
+            self._clients_stopped.set()
+            faults_scope.deadline = trio.current_time() + FAULT_PATIENCE_SECONDS
+
+    # -- the clients ------------------------------------------------------------------------
+
+    async def _play_clients(self) -> None:
+        async with trio.open_nursery() as clients:
+            process = 0  # a client's number in the history
+            for workload in self._settings.workloads:
+                for _ in range(workload.clients):
+                    process += 1
+                    clients.start_soon(self._play_client, workload, process, name=f"client {process}")
+            if self._settings.workloads:
+                clients.start_soon(ask_every_member, self._stage, self._settings.rate, name="probes")
+            if self._settings.serve_clients:
+                await self._serve_application()
+            else:
+                with trio.move_on_after(self._settings.duration):
+                    while not self._settings.until(self._recorder.history):
+                        await trio.sleep(RETRY_SECONDS)
+            clients.cancel_scope.cancel()
+
+    async def _play_client(self, workload: Workload, process: int) -> None:
+        rng = random.Random(f"client {self._settings.seed} {workload.name} {process}")
+        clients = sum(one.clients for one in self._settings.workloads)
+        interval = pacing(rng, clients / self._settings.rate)
+        # With TLS and access control, half of the clients authenticate by certificate alone.
+        credentials = self._cluster.security.credentials(workload.name, by_certificate=process % 2 == 0)
+        async with (
+            opened(self._cluster.addresses, process, self._stage.environment, credentials) as client,
+            self._stage.client(process % self._cluster.size) as root_client,  # connects only if it is used
+        ):
+            root = Session(process, workload.name, root_client, self._recorder, interval)
+            session = Session(process, workload.name, client, self._recorder, interval, root=root)
+            await workload.play(session, rng)
+
+    async def _serve_application(self) -> None:
+        """Run the user's command, or print how to connect to the cluster and wait."""
+        etcdctl = {
+            "ETCDCTL_ENDPOINTS": ",".join(self._cluster.application_urls),
+            **self._cluster.security.variables(APPLICATION_USER),
+        }
+        variables = with_addresses(etcdctl, self._settings.own_variables)
+        self._cluster.proxy.observe(Taps(self._recorder).open)  # record the application's calls
+        try:
+            if self._settings.application:
+                await self._play_command(variables)
+            else:
+                exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
+                heading = f"The cluster runs for {self._settings.duration:g} s.  To use it:"
+                self._progress.say("\n".join([heading, "", *exports, ""]))
+                await trio.sleep(self._settings.duration)
+        finally:
+            self._cluster.proxy.close_taps()
+
+    async def _play_command(self, variables: dict[str, str]) -> None:
+        command, transcript = self._settings.application, Transcript(self._recorder)
+        with (self._settings.folder / OUTPUT).open("w", encoding="utf-8") as file, closing(transcript):
+
+            def on_line(line: str, is_error: bool) -> None:
+                file.write(line + "\n")
+                transcript.add(line)
+                if self._settings.echo:
+                    self._progress.say(line, is_error=is_error)
+
+            problem = await play_application(command, variables, self._settings.duration, on_line)
+        await trio.lowlevel.checkpoint()  # a signal that interrupts the run may have hit the command too
+        if problem:
+            text = f"'{command}' {problem}"
+            self._recorder.add(Trouble(self._recorder.now(), text, fatal=True, rule=COMMAND))
+
+    # -- the faults -------------------------------------------------------------------------
+
+    async def _play_schedule(self, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
+        """Start each fault at its time.  ``task_status`` gets the scope that cancels all of them."""
+        began = trio.current_time()
+        with trio.CancelScope() as scope:
+            task_status.started(scope)
+            async with trio.open_nursery() as nursery:
+                # If a fault that runs alone takes longer than planned, all later ones are delayed.
+                late = 0.0
+                for number, plan in self._settings.plans.items():
+                    if plan.at + late + plan.seconds > self._settings.duration:
+                        break
+                    if await self._clients_stop_before(began + late + plan.at):
+                        break
+                    if FAULTS[plan.fault].alone:
+                        await self._play_fault(number, plan)
+                        late = max(late, trio.current_time() - began - plan.at - plan.seconds)
+                    else:
+                        nursery.start_soon(self._play_fault, number, plan, name=f"fault {plan.fault}")
+
+    async def _clients_stop_before(self, deadline: float) -> bool:
+        """Wait until ``deadline``, and return False.  If the clients stop first, return True at once."""
+        with trio.move_on_at(deadline) as scope:
+            await self._clients_stopped.wait()
+        return not scope.cancelled_caught
+
+    async def _play_fault(self, number: int, plan: Plan) -> None:
+        """Play one fault, and record it, even if it is cancelled."""
+        begun, detail = self._recorder.now(), CUT_OFF
+        try:
+            with self._progress.fault(plan.fault):
+                detail = await FAULTS[plan.fault].play(self._stage, plan)
+        except CallError as error:
+            detail = missed(f"it failed with {error}")
+        finally:
+            ended, effect = self._recorder.now(), effect_of(detail)
+            self._recorder.add(Fault(plan.fault, begun, ended, detail, number, effect=effect))
+            self._stage.fault_ended.unpark_all()
