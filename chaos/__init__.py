@@ -6,7 +6,7 @@ because it uses only processes, ports and etcd's API.
 Start reading with ``runs/run``.  Each layer imports only from the layers below it:
 
 ``command/``
-    Command-line flags and signal handling.
+    Command-line flags and signal handling.  ``local`` and ``endpoints`` run and report a whole test.
 ``reports/``, ``external/``
     The HTML report, the animated recording, and JUnit XML.  Runs on the user's own cluster.
 ``runs/``

@@ -1,1 +1,1 @@
-"""Command-line support: flags and signal handling."""
+"""The command line: its flags, the two kinds of test that it runs, and signal handling."""

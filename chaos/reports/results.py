@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import textwrap
+import traceback
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import attrs
 
+from rusd.base.groups import leaves
 from rusd.base.quoting import shell_line
 from rusd.teaching import viewer
 
@@ -17,8 +20,9 @@ from ..checkers.judge import Verdict
 from ..checkers.repeats import find_unanswered_writes
 from ..history import HELD, LEFT_OUT, MARKS, Played
 from ..runs.progress import Progress
-from ..runs.run import HISTORY, mark_interrupted
+from ..runs.run import HISTORY, NotStartedError, mark_interrupted
 from ..runs.shrink import describe
+from ..scenarios.base import ScenarioError
 from ..words import alike, counted
 from . import recording, report
 
@@ -107,6 +111,19 @@ def how_to_check(folder: Path) -> str:
     if not (file.exists() and file.stat().st_size):  # each scenario has its own history
         return f"the files of this run are in {folder}"
     return f"to check what was recorded: {shell_line(['rusd', 'chaos', 'check', str(file)])}"
+
+
+def explain(error: BaseException, progress: Progress) -> str:
+    """Return why ``error`` ended the run.  Print the traceback if it is a bug in this tool."""
+    if any(isinstance(one, KeyboardInterrupt) for one in leaves(error)):
+        return "interrupted"
+    for one in leaves(error):
+        if isinstance(one, OSError) and one.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            advice = "set --report to a folder with more free space"
+            return f"the results can't be written: {one.strerror}; {advice}"
+    if not isinstance(error, NotStartedError | ScenarioError):
+        progress.say("".join(traceback.format_exception(error)).rstrip(), is_error=True)
+    return str(error)
 
 
 def print_played(played: Played, folder: Path, progress: Progress) -> None:

@@ -66,7 +66,7 @@ def test_an_interrupted_run_with_random_faults_is_checked(
         (tmp_path / "history.jsonl").write_text("".join(map(to_line, cut_off(is_wrong=is_wrong).records)))
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("chaos.__main__.run", run)
+    monkeypatch.setattr("chaos.command.local.run", run)
     assert main(["--faults=none", f"--report={tmp_path}"]) == status
     header = (tmp_path / "report.html").read_text().partition("</header>")[0]
     assert header.lower().count("the run was interrupted") == 1
@@ -81,8 +81,8 @@ def test_a_signal_and_its_copy_do_not_cut_the_checks_short(tmp_path: Path, monke
         signal.raise_signal(signal.SIGTERM)
         return judge(history)
 
-    monkeypatch.setattr("chaos.__main__.run", run)
-    monkeypatch.setattr("chaos.__main__.judge", interrupted_judge)
+    monkeypatch.setattr("chaos.command.local.run", run)
+    monkeypatch.setattr("chaos.command.local.judge", interrupted_judge)
     monkeypatch.setattr("chaos.command.signals.time", Mock(monotonic=float))
     assert main(["--faults=none", f"--report={tmp_path}"]) == NOTHING
     assert "The run was interrupted" in (tmp_path / "report.html").read_text()
@@ -94,7 +94,7 @@ def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monke
             on_result(Played("a", "a", VIOLATED, "it was lost", "durability"))
             raise KeyboardInterrupt
 
-    monkeypatch.setattr("chaos.__main__.ScenarioRunner", Interrupted)
+    monkeypatch.setattr("chaos.command.local.ScenarioRunner", Interrupted)
     assert main(["--scenarios=all", f"--report={tmp_path}"]) == BROKEN
     said = capsys.readouterr()
     assert said.out.splitlines()[-1].startswith("FAIL")
@@ -169,7 +169,7 @@ def test_a_late_signal_prevents_a_pass(flag, step, tmp_path: Path, monkeypatch, 
         signal.raise_signal(signal.SIGTERM)
         return original(*arguments)
 
-    for module in ("__main__", "command.endpoints"):
+    for module in ("command.local", "command.endpoints"):
         monkeypatch.setattr(f"chaos.{module}.run", AsyncMock(return_value=ModelServer().history()))
     monkeypatch.setattr(f"chaos.{step}", interrupted)
     monkeypatch.setattr("chaos.command.endpoints.LongHistory", History)  # a short run keeps its verdict

@@ -49,7 +49,9 @@ def played(
     if until is None:
         status = main([f"--report={folder}", *arguments])
     else:
-        with patch("chaos.__main__.run", lambda given, *more: run(attrs.evolve(given, until=until), *more)):
+        with patch(
+            "chaos.command.local.run", lambda given, *more: run(attrs.evolve(given, until=until), *more)
+        ):
             status = main([f"--report={folder}", f"--duration={PATIENCE}", *arguments])
     with (folder / "history.jsonl").open() as lines:
         return status, history.read(lines)

@@ -44,8 +44,8 @@ def test_options_for_one_part_leave_out_the_other(
         played.append("faults")
         raise NotStartedError("enough")
 
-    monkeypatch.setattr("chaos.__main__.ScenarioRunner.play", scenarios)
-    monkeypatch.setattr("chaos.__main__.run", faults)
+    monkeypatch.setattr("chaos.command.local.ScenarioRunner.play", scenarios)
+    monkeypatch.setattr("chaos.command.local.run", faults)
     main([f"--report={tmp_path}", *arguments])
     assert played == parts
 
@@ -58,7 +58,7 @@ def test_a_default_run_says_that_it_leaves_out_the_large_scenario(arguments, tmp
         names.extend(one.name for one in scenarios)
         raise NotStartedError("enough")
 
-    monkeypatch.setattr("chaos.__main__.ScenarioRunner.play", play)
+    monkeypatch.setattr("chaos.command.local.ScenarioRunner.play", play)
     main([f"--report={tmp_path}", *arguments])
     assert set(SCENARIOS) - set(names) == (set() if arguments else {"large-data"})
     assert ("large-data is left out" in capsys.readouterr().out) == (not arguments)
