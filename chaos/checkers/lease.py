@@ -34,7 +34,7 @@ _TOO_LATE = "A lease did not end in time"
 
 
 @attrs.define
-class _Lease:
+class _LeaseRequests:
     """All requests for one lease."""
 
     renewals: list[Operation] = attrs.Factory(list)
@@ -47,7 +47,7 @@ class _Lease:
 
 def check(history: History, log: Log, ends: Mapping[int, int]) -> list[Violation]:
     """Check all leases.  ``ends`` maps leases to the revisions at which they are known to have ended."""
-    leases: defaultdict[int, _Lease] = defaultdict(_Lease)
+    leases: defaultdict[int, _LeaseRequests] = defaultdict(_LeaseRequests)
     for one in history.operations:
         match one.request:
             case Grant(lease=lease) | KeepAlive(lease=lease):
@@ -82,7 +82,7 @@ def overdue_after(ttl: int) -> float:
     return 2 * ttl + LATE_SECONDS
 
 
-def _check_overdue(history: History, leases: Mapping[int, _Lease]) -> list[Violation]:
+def _check_overdue(history: History, leases: Mapping[int, _LeaseRequests]) -> list[Violation]:
     """Check that no read finds a lease's keys long after the last renewal, fault or election."""
     disturbances = [(fault.begun, fault.ended) for fault in history.of(Fault)]
     seen: dict[int, tuple[int, int]] = {}
@@ -135,7 +135,7 @@ def _earliest_end(renewal: Operation, at: float, skews: Sequence[Skew]) -> float
 
 
 def _check_end(
-    lease: int, requests: _Lease, revision: int, at: float, skews: Sequence[Skew]
+    lease: int, requests: _LeaseRequests, revision: int, at: float, skews: Sequence[Skew]
 ) -> list[Violation]:
     """Check a lease that ended at ``revision``, which a watcher received at the time ``at``."""
     violations = [
@@ -170,7 +170,7 @@ def _check_end(
 
 def _check_late(
     lease: int,
-    requests: _Lease,
+    requests: _LeaseRequests,
     at: float,
     *,
     faults: Sequence[Fault],
@@ -203,7 +203,7 @@ def _disturbed(faults: Sequence[Fault], statuses: Sequence[Status], begin: float
     return len({status.term for status in statuses if begin <= status.at <= end}) > 1
 
 
-def _check_revoked(leases: Mapping[int, _Lease], log: Log) -> list[Violation]:
+def _check_revoked(leases: Mapping[int, _LeaseRequests], log: Log) -> list[Violation]:
     """Check that none of a lease's keys exist after it is revoked."""
     cursor = Cursor(log)
     revoked = {

@@ -79,7 +79,7 @@ def first_unexplained(
     answered = sorted((call for call in calls if call.returned is not None), key=_deadline)
     pending = [call for call in calls if call.returned is None and not _only_reads(call)]
     values = _Values([*answered, *pending])
-    search = _Search(
+    search = _OrderSearch(
         [*map(values.simplify, answered)], _PendingCalls([*map(values.simplify, pending)]), steps
     )
     explained = search.run([None] if starts_empty else values.distinct())
@@ -170,7 +170,7 @@ class _PendingCalls:
                     yield number, self._calls[number]
 
 
-class _Search:
+class _OrderSearch:
     """A best-first search.  ``answered`` is in the order in which the calls returned."""
 
     def __init__(self, answered: Sequence[KeyOperation], pending: _PendingCalls, steps: int) -> None:

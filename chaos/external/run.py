@@ -80,7 +80,7 @@ async def run(settings: Settings, folder: Path, progress: Progress, playing: tri
             nursery.start_soon(progress.follow, lambda: counted(recorder.operations, "request"))
             health = Health(remote, survey)
             await nursery.start(health.observe, name="health")
-            await _Running(settings, remote, health, progress).play(playing)
+            await _ExternalRun(settings, remote, health, progress).play(playing)
             nursery.cancel_scope.cancel()
     progress.begin("checking")
     return load(folder / HISTORY)
@@ -134,7 +134,7 @@ class _CountingFromOne(Recorder):
         super().add(record)
 
 
-class _Running:
+class _ExternalRun:
     """The state of a run."""
 
     def __init__(self, settings: Settings, remote: Remote, health: Health, progress: Progress) -> None:

@@ -70,7 +70,7 @@ class CallTap:
         self._sent = self._received = 0
         self._early = [b"", b""]  # client and server data, buffered until the protocol is known
         self._reader: Http1Reader | Http2Reader | None = None
-        self._open: dict[_Exchange, None] = {}
+        self._open: dict[_OpenCall, None] = {}
         self._calls = 0
         self._hidden = ""
         self._is_reading = True
@@ -88,8 +88,8 @@ class CallTap:
 
     def client_left(self) -> None:
         """End all open calls, because the application has closed the connection."""
-        for exchange in list(self._open):
-            exchange.abort(by_client=True)
+        for call in list(self._open):
+            call.abort(by_client=True)
 
     def close(self, *, refused: bool) -> None:
         """End all open calls, and record the connection."""
@@ -136,12 +136,12 @@ class CallTap:
 
     def _stop_reading(self, outcome: str, answer: str) -> None:
         self._is_reading = False
-        for exchange in list(self._open):
-            exchange.end(outcome, answer)
+        for call in list(self._open):
+            call.end(outcome, answer)
 
-    def _begin(self, headers: Headers) -> _Exchange:
+    def _begin(self, headers: Headers) -> _OpenCall:
         self._calls += 1
-        return _Exchange(self._recorder, self._member, headers, self._open)
+        return _OpenCall(self._recorder, self._member, headers, self._open)
 
 
 class _Body:
@@ -156,11 +156,11 @@ class _Body:
         self.size += len(data)
 
 
-class _Exchange:
+class _OpenCall:
     """A call in flight.  It stays in ``open_calls`` until it is recorded."""
 
     def __init__(
-        self, recorder: Recorder, member: int, headers: Headers, open_calls: dict[_Exchange, None]
+        self, recorder: Recorder, member: int, headers: Headers, open_calls: dict[_OpenCall, None]
     ) -> None:
         self._recorder = recorder
         self._member = member

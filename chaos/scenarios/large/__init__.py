@@ -23,7 +23,7 @@ from ...members.restoring import find_tool, restore
 from ..base import NotReached, scenario
 from ..scene import Scene
 from .jobs import Backup, Jobs
-from .load import COMPACTION, Job, Load
+from .load import COMPACTION, ConcurrentJobs, Job
 from .model import BLOCKS, Model
 from .writer import WAIT_SECONDS, Writer
 
@@ -75,7 +75,7 @@ class _Steps:
             "a hash": jobs.compare_hashes,
             "a backup": jobs.save_backup,
         }
-        await Load(scene, self._writer, {**self._reads, **upkeep}).play(self._start)
+        await ConcurrentJobs(scene, self._writer, {**self._reads, **upkeep}).play(self._start)
         await self._writer.touch()  # a revision that is compacted has no hash
         await self._restart_and_read("after the load and a restart")
         await self._insist(jobs.compare_hashes, scene.members[0])

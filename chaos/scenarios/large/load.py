@@ -22,7 +22,7 @@ LOAD_SECONDS = 20.0
 COMPACTION = "a compaction"
 
 
-class Load:
+class ConcurrentJobs:
     """Repeats ``jobs``, whose keys are descriptions such as "a backup", while ``writer`` changes blocks."""
 
     def __init__(self, scene: Scene, writer: Writer, jobs: Mapping[str, Job]) -> None:

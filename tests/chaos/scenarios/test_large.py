@@ -15,7 +15,7 @@ from chaos.__main__ import BROKEN, NOTHING, PASSED, main
 from chaos.clients.client import Unclear
 from chaos.members.restoring import find_tool
 from chaos.scenarios import NotReached
-from chaos.scenarios.large.load import COMPACTION, LOAD_SECONDS, Load
+from chaos.scenarios.large.load import COMPACTION, LOAD_SECONDS, ConcurrentJobs
 from chaos.scenarios.large.model import BLOCK_KEYS, Model, describe_difference
 from rusd.testing.process import Program
 from tests.support.release import released_program
@@ -74,14 +74,14 @@ async def test_only_a_job_that_waits_for_the_writes_to_stop_gets_a_warning(autoj
         "a hash": AsyncMock(side_effect=[Unclear("killed")] * 6 + [None] * 100),
         COMPACTION: (compact := AsyncMock()),
     }
-    await Load(scene, SimpleNamespace(change=change), jobs).play(Mock())
+    await ConcurrentJobs(scene, SimpleNamespace(change=change), jobs).play(Mock())
     assert written[-1] > LOAD_SECONDS > 2 * compact.call_count
     ((warning,),) = (call.args for call in scene.note.call_args_list)
     assert warning.startswith("warning: a backup did not finish during")
 
     jobs["a hash"] = AsyncMock(side_effect=Unclear("required revision has been compacted"))
     with pytest.raises(NotReached, match=r"a hash did not end .*has been compacted"):
-        await Load(scene, SimpleNamespace(change=change), jobs).play(Mock())
+        await ConcurrentJobs(scene, SimpleNamespace(change=change), jobs).play(Mock())
 
 
 def test_a_missing_tool_is_named(tmp_path) -> None:
