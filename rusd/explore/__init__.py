@@ -18,8 +18,8 @@ docs/internals/explorer.md.
 The docstrings of :mod:`.schedules`, :mod:`.runs` and :mod:`.rules.recovery` each have a theory of operation.
 To understand why a service is or is not reported, read the following in order:
 
-1. ``runs/faults.py``, the fault's ``applies``: which calls it can hit, and whether it can hit an idle
-   service.
+1. ``runs/faults.py`` or ``runs/outage_faults.py``, the fault's ``applies``: which calls it can hit, and
+   whether it can hit an idle service.
 2. ``runs/waiting.py``, ``decide``: when a service counts as idle, which is once it sleeps without making a
    call or only repeats its calls.
 3. ``runs/wait_conditions.py``, ``review_idle_services`` and ``keeps_watching``: why the run continues after

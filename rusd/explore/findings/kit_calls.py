@@ -16,7 +16,7 @@ from rusd.control.methods import RENEWAL, WATCH
 from rusd.control.selection import select
 from rusd.control.snippets import Invocation, Statement
 from rusd.explore.history import Call, End, Event, FaultBegan, History, Incident, Record
-from rusd.explore.runs import faults
+from rusd.explore.runs import faults, outage_faults
 from rusd.explore.schedules.keys import pattern
 
 START = "Start your program here."
@@ -174,7 +174,7 @@ class _Test:
                 statements = unrelated
             case faults.Rewrite() | faults.Delete():
                 statements = _changes(after)
-            case faults.Outage() | faults.ProlongedOutage():
+            case outage_faults.Outage() | outage_faults.ProlongedOutage():
                 statements = _outage(fault, after, client)
             case _:
                 raise _InexpressibleError
@@ -206,7 +206,7 @@ def _outage(fault: FaultBegan, after: Sequence[Record], client: str | None) -> l
     begin_and_end = [each.at for each in after if isinstance(each, Incident) and not each.actor][:2]
     end = max(begin_and_end, default=fault.at)
     seconds = max(1, round(end - fault.at))
-    if not isinstance(injector, faults.Outage):
+    if not isinstance(injector, outage_faults.Outage):
         return [_do("outage"), seconds, _do("end_outage")]
     # The kit applies a held call after the outage, whereas the explorer has failed it.
     is_harmless = injector.kind == outages.REFUSED and fault.call and not fault.call.access.writes
@@ -215,5 +215,5 @@ def _outage(fault: FaultBegan, after: Sequence[Record], client: str | None) -> l
     has_failed_calls = any(isinstance(each, Call) and each.obstacle and each.at <= end for each in after)
     if injector.kind == outages.CUT_OFF and has_failed_calls:  # the explorer doesn't wait for etcd's timeout
         seconds += math.ceil(leaderless.TIMEOUT_SECONDS)
-    expiry = [_do("expire_leases", client=client)] if isinstance(injector, faults.LongOutage) else []
+    expiry = [_do("expire_leases", client=client)] if isinstance(injector, outage_faults.LongOutage) else []
     return [_do("outage", kind=injector.kind), *expiry, seconds, _do("end_outage")]

@@ -25,6 +25,7 @@ from rusd.explore.runs.arrivals import Arrivals
 from rusd.explore.runs.client import Client, Offer
 from rusd.explore.runs.collector import EventCollector
 from rusd.explore.runs.facts import Facts, MoveCounts, PlanFacts
+from rusd.explore.runs.fault_base import Site
 from rusd.explore.runs.injection_points import InjectionPointTracker
 from rusd.explore.runs.judge import Judge
 from rusd.explore.runs.late_writes import LateWrites
@@ -411,13 +412,13 @@ class RunLoop:
 
     def _faults_for(self, client: Client, offer: Offer | None, kind: Kind) -> tuple[str, ...]:
         if offer is not None:
-            site = faults.Site.of_call(client, offer, self._steps)
+            site = Site.of_call(client, offer, self._steps)
         elif kind is Kind.IDLE:
-            site = faults.Site.of_idle_service(
+            site = Site.of_idle_service(
                 client, self._steps, is_first=not self._made_idle_move, has_check=self._judge.has_check
             )
         else:
-            site = faults.Site.of_client(client, kind, self._steps)
+            site = Site.of_client(client, kind, self._steps)
         return faults.faults_for(site, self._script.faults)
 
     async def _make(self, move: Move, fault: str) -> None:
