@@ -1,9 +1,21 @@
-"""The server's view of one actor: its held calls and events, and the moves they make possible."""
+"""The server's view of one actor: its held calls and events, and the moves they make possible.
+
+The server holds each call of an actor until its :class:`Client` releases it.  Example, for a ``put``:
+
+1. :meth:`Client.take_calls` finds the call, and adds an :class:`Offer` for it to ``offers``.
+2. Once the actor is quiet, :meth:`Client.moves` gives the offer a name, such as ``a.put.3f2.1``.
+3. If the scheduler chooses that move, :meth:`Client.begin` records the choice, and :mod:`.steps` passes the
+   call to :meth:`Client.release`.  The call is now in ``unanswered``.
+4. :meth:`Client.take_answered` returns the call when the server has finished it.
+
+Some calls skip the scheduler, and are released or failed at once: those outside the ``prefix`` option, most
+lease renewals, and those that an ongoing fault hits.  Each of them gets an :class:`UnheldCall`.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable, Iterable
 from typing import NamedTuple
 
 import attrs
@@ -35,6 +47,7 @@ from rusd.rpc.grpc.status import deadline_exceeded
 OBSERVE = "Election/Observe"
 
 _EXPLORED_SERVICES = ("KV/", "Lease/", "Lock/", "Election/")
+"""A call that names no keys, such as a lease grant, is a move if it goes to one of these gRPC services."""
 
 _EXPLORED_RENEWALS = 3
 """The maximum number of lease renewals scheduled as moves.
@@ -52,22 +65,27 @@ class Offer:
 
     held: HeldCall
     since: float
+    """The Trio time at which the call arrived."""
     pause: float = 0.0
     """How long the actor paused before this call, in seconds."""
     name: MoveName | None = None
     text: str = ""
+    """A description of the call, such as ``get jobs/*``."""
     kind: Kind = Kind.CALL
     is_first: bool = False
     """Whether this is the actor's first call with this method and similar keys in the fault window.
 
-    The first such call in a service's work loop counts too.
+    The first such call in a service's work loop counts too.  Slow faults are tried only on these calls.
     """
     is_first_of_kind: bool = False
     """Whether this is the actor's first call of its category in the fault window.
 
-    The categories are reads, writes, and all other calls.
+    The categories are reads, writes, and all other calls.  Example: in ``get x, get y, get x``, the first two
+    calls have :attr:`is_first`, but only the first has this flag.  Errors other than the timeout are tried
+    only on these calls.
     """
     is_in_loop: bool = False
+    """Whether the call comes from a service's work loop, and not from its startup code."""
     kept_working: bool | None = None
     """Whether the actor was awake in every sample while this call was held.  None before the first sample."""
     deadline: float = math.inf
@@ -123,7 +141,10 @@ class CallFilter:
 
 
 class Client:
-    """Holds the calls and events of ``actor``.  All methods must be called in the server's event loop."""
+    """Holds the calls and events of ``actor``.  All methods must be called in the server's event loop.
+
+    The other parts of a run also keep here what they know about the actor, such as its ``incarnation``.
+    """
 
     def __init__(
         self, actor: Actor, address: Address, faults: Faults, options: Options, *, is_service: bool
@@ -132,30 +153,39 @@ class Client:
         self.actor = actor
         self.address = address
         self.is_service = is_service
-        self.incarnation = Incarnation()
-        self.reaction = Reaction()
-        self.lasting = LastingFaults(faults)
-        self.usage = Usage(has_endpoints="," in address.env["ETCDCTL_ENDPOINTS"])
-        self.repetitions = Repetitions()
-        self.phases = Phases()
-        self.loop_calls: set[Label] = set()
-        """The calls from the service's work loop that have been served."""
+        self._faults = faults
+        self._filter = CallFilter(options, is_service=is_service)
+
+        # The actor's calls and events.
+        self.events = faults.hold_events(prefix=self._filter.prefix, client=self.name)
+        self._hold = faults.hold("*", times=None, client=self.name)
         self.offers: list[Offer] = []
+        """The held calls that the scheduler can choose."""
         self.late: list[Offer] = []
+        """The held writes for which the actor has already received an error."""
         self.unanswered: list[Entry] = []
         """Calls that were released but have not completed."""
         self.background: dict[Entry, UnheldCall] = {}
         """The calls in :attr:`unanswered` that were not moves."""
-        self._filter = CallFilter(options, is_service=is_service)
-        self.events = faults.hold_events(prefix=self._filter.prefix, client=self.name)
-        self._hold = faults.hold("*", times=None, client=self.name)
-        self._faults = faults
-        self._observed: list[KeyRange] = []
-        self._names = MoveNames(self.name)
-        self._kinds_of_access: set[str] = set()  # seen in this fault window
-        self._kinds_of_calls: set[tuple[bytes, bool]] = set()
+        self._observed: list[KeyRange] = []  # the elections for which it has an Observe stream
 
-    # -- what the actor does
+        # What is known about the actor.
+        self.incarnation = Incarnation()  # whether it runs, and which leases it has left behind
+        self.reaction = Reaction()  # what it last received, and so whether to expect another call
+        self.usage = Usage(has_endpoints="," in address.env["ETCDCTL_ENDPOINTS"])  # which faults can hit it
+        self.lasting = LastingFaults(faults)  # the faults that still affect its calls
+        self.repetitions = Repetitions()  # tells new calls from polls
+        self.phases = Phases()  # tells a service's startup from its work loop
+        self.loop_calls: set[Label] = set()
+        """The calls from the service's work loop that have been served."""
+
+        # The moves that have been named in this fault window.
+        self._names = MoveNames(self.name)
+        self._named_at_startup: set[bytes] = set()  # descriptions of calls, such as b"get jobs/*"
+        self._named_in_loop: set[bytes] = set()
+        self._named_categories: set[str] = set()  # such as "read" and "write"
+
+    # -- questions about the actor
 
     @property
     def has_connected(self) -> bool:
@@ -170,11 +200,9 @@ class Client:
     @property
     def awaited(self) -> list[KeyRange]:
         """The key ranges that the actor watches, and the lock and election queues that it is waiting in."""
-        return (
-            [*self._faults.watches(self.name), *self._observed, *self.queues]
-            if self.incarnation.is_live
-            else []
-        )
+        if not self.incarnation.is_live:
+            return []
+        return [*self._faults.watches(self.name), *self._observed, *self.queues]
 
     @property
     def queues(self) -> list[KeyRange]:
@@ -225,113 +253,51 @@ class Client:
     @property
     def held_requests(self) -> list[Entry]:
         """The actor's held calls that have no deadline, excluding streams and calls that wait for a lock."""
-        late = {offer.held for offer in self.late}
-        return [held.entry for held in self._hold.calls if held not in late and _may_wait_forever(held)]
+        return [held.entry for held in self._held_except(self.late) if _may_wait_forever(held)]
 
     def is_in_sleep(self) -> bool:
         """Return whether the actor is blocked in ``sleep``."""
         return self.actor.timed_sleep() is not None
 
+    def _held_except(self, offers: Iterable[Offer]) -> list[HeldCall]:
+        """Return the held calls that don't belong to any of ``offers``, oldest first."""
+        excluded = {offer.held for offer in offers}
+        return [held for held in self._hold.calls if held not in excluded]
+
+    # -- calls arrive and leave
+
     def take_calls(self) -> tuple[list[Offer], list[SeenCall]]:
         """Process newly arrived calls.  Return the ones held as moves and the ones let through."""
-        known = {offer.held for offer in (*self.offers, *self.late)}
-        new, passed = [], []
-        had_waited, self.reaction.awaits_timeout = self.reaction.awaits_timeout, False
-        # An abandoned stream has already left the hold.
-        for held in dict.fromkeys((*self.lasting.abandoned, *self._hold.calls)):
-            if held in known:
-                continue
+        new, passed, awaits_timeout = [], [], False
+        # A stream that its client has abandoned has already left the hold, but must still be recorded.
+        for held in dict.fromkeys(self.lasting.abandoned + self._held_except(self.offers + self.late)):
             self.usage.note(held)
             if self.lasting.keeps_waiting(held):
-                self.reaction.awaits_timeout = True
+                awaits_timeout = True
             elif refusal := self.lasting.take_refusal(held):
                 self.refuse(held, refusal)
             elif self._filter.is_explored(held.call):
-                now = trio.current_time()
-                new.append(
-                    Offer(held, now, self.reaction.pause(now), deadline=now + self._seconds_left(held))
-                )
+                new.append(self._offer_for(held))
             else:
                 passed.append(held.call)
-                self.background[held.entry] = UnheldCall()
-                self.release(held)
-        if had_waited and not self.reaction.awaits_timeout:
+                self._let_through(held, UnheldCall())
+        if self.reaction.awaits_timeout and not awaits_timeout:
+            # The request has timed out.  This cause stands for any fault that withholds a response.
             self.react_to(Obstacle.LEADERLESS_MEMBER, expects_retry=True)
+        self.reaction.awaits_timeout = awaits_timeout
+        # A pause before the first call or before a retry doesn't show that a service is in its work loop.
         if new and self.reaction.cause is not None and not self.reaction.expects_retry:
             self.phases.note_pause(new[0].pause)
         self.offers += new
         self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
 
-    def _seconds_left(self, held: HeldCall) -> float:
-        deadline = held.entry.source and held.entry.source.deadline
-        return deadline - self._faults.clock.monotonic() if deadline else math.inf
-
-    def apply_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
-        """Apply an outage to the actor's held calls, by failing or serving each one.
-
-        ``error_of`` returns the error for each call, or None if the call should be served normally.  Late
-        writes are skipped.
-        """
-        late = {offer.held for offer in self.late}
-        self.offers.clear()
-        for held in self._hold.calls:
-            if held in late:
-                continue
-            self.usage.note(held)
-            if (error := error_of(held)) is not None:
-                self.refuse(held, Refusal(error, Obstacle.OUTAGE))
-            else:
-                self.background[held.entry] = UnheldCall(is_explored=self._filter.is_explored(held.call))
-                self.release(held)
-
-    def fail_unconnected_calls(
-        self, earlier: list[HeldCall], waits: Callable[[Entry], bool]
-    ) -> list[HeldCall]:
-        """Fail the held calls, except those whose client still ``waits`` for a connection.  Return those.
-
-        ``earlier`` is the previous result.  It is needed because an abandoned stream leaves the hold.
-        """
-        waiting = []
-        for held in dict.fromkeys((*(each for each in earlier if each.entry.gave_up), *self._hold.calls)):
-            if held.entry.gave_up:
-                self.refuse(held, Refusal(deadline_exceeded(), Obstacle.OUTAGE))
-            elif waits(held.entry):
-                waiting.append(held)
-            else:
-                self.refuse(held, Refusal(errors.STOPPED(), Obstacle.OUTAGE))
-        return waiting
-
-    def hold_calls(self) -> None:
-        """Keep holding all calls, except those whose client has stopped waiting."""
-        for held in self._hold.calls:
-            if held.entry.gave_up and not any(held is offer.held for offer in (*self.offers, *self.late)):
-                self.refuse(held, Refusal(errors.TIMEOUT(), Obstacle.OUTAGE))
-
-    def refuse(self, held: HeldCall, refusal: Refusal) -> None:
-        """Fail a held call because of an ongoing fault."""
-        self.release(held, refusal.error)
-        self.background[held.entry] = UnheldCall(
-            refusal.obstacle, refusal.fault, is_explored=refusal.obstacle is Obstacle.NO_RESPONSE
-        )
-
-    def stop_observing(self) -> None:
-        """Record that the actor's ``Election/Observe`` streams have ended."""
-        self._observed.clear()
-
-    def take_withdrawn(self) -> list[Offer]:
-        """Drop the calls whose client has given up, and return them."""
-        still_held = set(self._hold.calls)
-        withdrawn = [each for each in self.offers if each.held.entry.gave_up or each.held not in still_held]
-        for offer in withdrawn:
-            self.drop(offer)
-        return withdrawn
-
-    def take_answered(self) -> list[Entry]:
-        """Remove and return the released calls that have completed."""
-        done = [entry for entry in self.unanswered if entry.is_done]
-        self.unanswered = [entry for entry in self.unanswered if not entry.is_done]
-        return done
+    def _offer_for(self, held: HeldCall) -> Offer:
+        now, source = trio.current_time(), held.entry.source
+        offer = Offer(held, now, self.reaction.pause(now))
+        if source is not None and source.deadline:  # which is on the server's clock
+            offer.deadline = now + (source.deadline - self._faults.clock.monotonic())
+        return offer
 
     def pass_background_renewals(self, expected: Collection[MoveName] | None) -> None:
         """Release the held lease renewals that the scheduler doesn't need to order.
@@ -341,8 +307,7 @@ class Client:
         for offer in list(self.offers):
             if offer.held.call == RENEWAL and offer.name is None and not self._is_move(offer, expected):
                 self.offers.remove(offer)
-                self.background[offer.held.entry] = UnheldCall(pause=offer.pause)
-                self.release(offer.held)
+                self._let_through(offer.held, UnheldCall(pause=offer.pause))
 
     def _is_move(self, renewal: Offer, expected: Collection[MoveName] | None) -> bool:
         """Return whether a lease renewal should be scheduled as a move.
@@ -356,96 +321,6 @@ class Client:
         if trio.current_time() - renewal.since >= HELD_RENEWAL_SECONDS:
             return False
         return self.incarnation.is_live and len(self.offers) == 1 and not self.awaited
-
-    # -- moves
-
-    def moves(self, faults_for: Callable[[Client, Offer | None, Kind], tuple[str, ...]]) -> list[Move]:
-        """Return the moves that are possible for the actor's held calls and events."""
-        unnamed = [offer for offer in self.offers if offer.name is None]
-        for offer in sorted(unnamed, key=lambda offer: repr(offer.signature)):
-            self._name(offer)
-        moves = [each.move(faults_for(self, each, each.kind)) for each in self.offers]
-        moves += [each.move() for each in self.late]
-        if self.has_event:
-            faults = faults_for(self, None, Kind.EVENT)
-            moves.append(Move(self._names.next(EVENT_LABEL), Kind.EVENT, faults, "an event"))
-        return moves
-
-    def idle(self, faults: tuple[str, ...]) -> Move:
-        """Return a placeholder move for injecting ``faults`` into an idle service."""
-        return Move(self._names.next(IDLE_LABEL), Kind.IDLE, faults, "idle")
-
-    def leases_end(self) -> Move:
-        """Return the move that expires the actor's orphaned leases."""
-        return Move(self._names.next(LEASES_LABEL), Kind.LEASES_END)
-
-    def begin_window(self, number: int) -> None:
-        """Restart move numbering for a new fault window, so that names don't depend on earlier windows."""
-        self._names.begin_window(number)
-        self._kinds_of_access.clear()
-        self._kinds_of_calls.clear()
-        self.repetitions.begin_window()
-        self.phases.end_startup()
-        for offer in self.offers:
-            offer.name, offer.kind = None, Kind.CALL
-
-    def begin(self, move: Move, fault: str) -> Offer | None:
-        """Record that ``move`` is being made, and return its held call, if it has one."""
-        offer = next((each for each in (*self.offers, *self.late) if each.name == move.name), None)
-        if offer is None:
-            self._begin_without_call(move, fault)
-        else:
-            self._begin_call(move, fault, offer)
-        return offer
-
-    def _begin_call(self, move: Move, fault: str, offer: Offer) -> None:
-        self.usage.has_steps |= offer.held.call != LOGIN
-        self.reaction.has_repeated = not fault and self.repetitions.is_usual(offer.signature)
-        if fault:
-            self.note_progress()
-        if traits_of(fault).call_effect is CallEffect.HELD:
-            offer.kind = Kind.CALL  # a paused renewal waits like any other call
-            return
-        self.repetitions.note_move(offer.signature)
-        if not fault:
-            self.phases.note_call(keys.generalize(offer.text))
-        if offer.is_in_loop:
-            self.loop_calls.add(move.name.label)
-        if move.kind is not Kind.LATE:  # the actor gets no response to a late write
-            self._react_to_move(move, fault)
-
-    def _begin_without_call(self, move: Move, fault: str) -> None:
-        self.usage.has_steps, self.reaction.has_repeated = True, False
-        if fault or move.kind is Kind.EVENT:
-            self.note_progress()
-        if traits_of(fault).call_effect is CallEffect.HELD:  # the actor notices nothing
-            return
-        if move.kind is Kind.EVENT:
-            self.phases.note_rest()
-        if move.kind is not Kind.IDLE:
-            self._names.take(move.name.label)
-        if fault or move.kind is Kind.EVENT:
-            self._react_to_move(move, fault)
-
-    def _react_to_move(self, move: Move, fault: str) -> None:
-        cause = move.name.label, move.name.number, fault  # the same in every fault window
-        self.react_to(cause, expects_retry=traits_of(fault).call_effect is not CallEffect.USUAL)
-
-    def react_to(self, cause: Hashable, *, expects_retry: bool = False) -> None:
-        """Record that the actor has something new to react to.  ``cause`` is None when the actor starts."""
-        self.wake()
-        self.reaction.cause, self.reaction.expects_retry = cause, expects_retry
-
-    def wake(self) -> None:
-        """Mark the actor as no longer blocked."""
-        self.reaction.is_blocked, self.reaction.woken_at = False, trio.current_time()
-
-    def note_progress(self) -> None:
-        """Reset the counts of repeated calls, so that the actor's next calls aren't mistaken for polling.
-
-        Call this when the actor has a good reason to make the same calls again.
-        """
-        self.repetitions.note_progress()
 
     def release(
         self,
@@ -463,10 +338,29 @@ class Client:
         if held.call == OBSERVE and error is None:
             self._observed += held.call.access.reads
 
+    def _let_through(self, held: HeldCall, record: UnheldCall) -> None:
+        """Serve a call without making it a move."""
+        self.background[held.entry] = record
+        self.release(held)
+
     def drop(self, offer: Offer) -> None:
         """Discard a held call without executing it."""
         self.offers.remove(offer)
         offer.held.release(error=errors.STOPPED())
+
+    def take_withdrawn(self) -> list[Offer]:
+        """Drop the calls whose client has given up, and return them."""
+        still_held = set(self._hold.calls)
+        withdrawn = [each for each in self.offers if each.held.entry.gave_up or each.held not in still_held]
+        for offer in withdrawn:
+            self.drop(offer)
+        return withdrawn
+
+    def take_answered(self) -> list[Entry]:
+        """Remove and return the released calls that have completed."""
+        done = [entry for entry in self.unanswered if entry.is_done]
+        self.unanswered = [entry for entry in self.unanswered if not entry.is_done]
+        return done
 
     def release_all(self) -> None:
         """Release all held calls and events, and stop holding new ones."""
@@ -474,21 +368,169 @@ class Client:
         self._hold.release()
         self.events.release()
 
+    # -- what an ongoing fault does to the calls
+
+    def refuse(self, held: HeldCall, refusal: Refusal) -> None:
+        """Fail a held call because of an ongoing fault."""
+        self.release(held, refusal.error)
+        self.background[held.entry] = UnheldCall(
+            refusal.obstacle, refusal.fault, is_explored=refusal.obstacle is Obstacle.NO_RESPONSE
+        )
+
+    def apply_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
+        """Apply an outage to the actor's held calls, by failing or serving each one.
+
+        ``error_of`` returns the error for each call, or None if the call should be served normally.  Late
+        writes are skipped.
+        """
+        self.offers.clear()
+        for held in self._held_except(self.late):
+            self.usage.note(held)
+            if (error := error_of(held)) is not None:
+                self.refuse(held, Refusal(error, Obstacle.OUTAGE))
+            else:
+                self._let_through(held, UnheldCall(is_explored=self._filter.is_explored(held.call)))
+
+    def hold_calls(self) -> None:
+        """Apply a silent outage: keep holding all calls, except those whose client has stopped waiting."""
+        for held in self._held_except(self.offers + self.late):
+            if held.entry.gave_up:
+                self.refuse(held, Refusal(errors.TIMEOUT(), Obstacle.OUTAGE))
+
+    def fail_unconnected_calls(
+        self, earlier: list[HeldCall], waits: Callable[[Entry], bool]
+    ) -> list[HeldCall]:
+        """Fail the held calls, except those whose client still ``waits`` for a connection.  Return those.
+
+        ``earlier`` is the previous result.  It is needed because an abandoned stream leaves the hold.
+        """
+        waiting, abandoned = [], [held for held in earlier if held.entry.gave_up]
+        for held in dict.fromkeys(abandoned + self._hold.calls):
+            if held.entry.gave_up:
+                self.refuse(held, Refusal(deadline_exceeded(), Obstacle.OUTAGE))
+            elif waits(held.entry):
+                waiting.append(held)
+            else:
+                self.refuse(held, Refusal(errors.STOPPED(), Obstacle.OUTAGE))
+        return waiting
+
+    def stop_observing(self) -> None:
+        """Record that the actor's ``Election/Observe`` streams have ended."""
+        self._observed.clear()
+
+    # -- the possible moves
+
+    def moves(self, faults_for: Callable[[Client, Offer | None, Kind], tuple[str, ...]]) -> list[Move]:
+        """Name the new offers, and return the moves that are possible for the held calls and events."""
+        unnamed = [offer for offer in self.offers if offer.name is None]
+        # Concurrent calls arrive in any order, but must get the same names in every run.
+        for offer in sorted(unnamed, key=lambda offer: repr(offer.signature)):
+            self._name(offer)
+        moves = [each.move(faults_for(self, each, each.kind)) for each in self.offers]
+        moves += [each.move() for each in self.late]
+        if self.has_event:
+            faults = faults_for(self, None, Kind.EVENT)
+            moves.append(Move(self._names.next(EVENT_LABEL), Kind.EVENT, faults, "an event"))
+        return moves
+
     def _name(self, offer: Offer) -> None:
+        """Give an offer its name, and fill in the fields that compare it with the actor's earlier calls."""
         call = offer.held.call
         offer.name, offer.text = self._names.take(keys.label(call)), keys.describe_kind(call)
-        general = keys.generalize(offer.text)
+        description = keys.generalize(offer.text)
         # Renewals and logins come from the same code of the client library at any time.
-        offer.is_in_loop = (
-            self.is_service and call not in (RENEWAL, LOGIN) and self.phases.is_in_loop(general)
-        )
-        offer.is_first = offer.name.number == 1 or (general, offer.is_in_loop) not in self._kinds_of_calls
-        self._kinds_of_calls.add((general, offer.is_in_loop))
-        if call not in (WATCH, RENEWAL, LOGIN):
-            offer.is_first_of_kind = call.access.kind not in self._kinds_of_access
-            self._kinds_of_access.add(call.access.kind)
-        kind = self.repetitions.count(offer.signature)
-        offer.kind = Kind.RENEWAL if call in (RENEWAL, LOGIN) else kind
+        is_from_library = call in (RENEWAL, LOGIN)
+        offer.is_in_loop = self.is_service and not is_from_library and self.phases.is_in_loop(description)
+        named = self._named_in_loop if offer.is_in_loop else self._named_at_startup
+        offer.is_first = offer.name.number == 1 or description not in named
+        named.add(description)
+        if not is_from_library and call != WATCH:
+            offer.is_first_of_kind = call.access.kind not in self._named_categories
+            self._named_categories.add(call.access.kind)
+        call_or_poll = self.repetitions.count(offer.signature)
+        offer.kind = Kind.RENEWAL if is_from_library else call_or_poll
+
+    def idle(self, faults: tuple[str, ...]) -> Move:
+        """Return a placeholder move for injecting ``faults`` into an idle service."""
+        return Move(self._names.next(IDLE_LABEL), Kind.IDLE, faults, "idle")
+
+    def leases_end(self) -> Move:
+        """Return the move that expires the actor's orphaned leases."""
+        return Move(self._names.next(LEASES_LABEL), Kind.LEASES_END)
+
+    def begin_window(self, number: int) -> None:
+        """Restart move numbering for a new fault window, so that names don't depend on earlier windows."""
+        self._names.begin_window(number)
+        for named in (self._named_at_startup, self._named_in_loop, self._named_categories):
+            named.clear()
+        self.repetitions.begin_window()
+        self.phases.end_startup()
+        for offer in self.offers:
+            offer.name, offer.kind = None, Kind.CALL
+
+    # -- a move is made, and the actor reacts to it
+
+    def begin(self, move: Move, fault: str) -> Offer | None:
+        """Record that ``move`` is being made, and return its held call, if it has one."""
+        if fault or move.kind is Kind.EVENT:
+            self.note_progress()
+        offer = next((each for each in self.offers + self.late if each.name == move.name), None)
+        if offer is None:
+            self._begin_without_call(move, fault)
+        else:
+            self._begin_call(move, fault, offer)
+        return offer
+
+    def _begin_call(self, move: Move, fault: str, offer: Offer) -> None:
+        """Record that a call is served or failed, unless the fault keeps it held, as ``expire`` does."""
+        self.usage.has_steps |= offer.held.call != LOGIN
+        self.reaction.has_repeated = not fault and self.repetitions.is_usual(offer.signature)
+        if traits_of(fault).call_effect is CallEffect.HELD:
+            offer.kind = Kind.CALL  # a paused renewal waits like any other call
+            return
+        self.repetitions.note_move(offer.signature)
+        if not fault:
+            self.phases.note_call(keys.generalize(offer.text))
+        if offer.is_in_loop:
+            self.loop_calls.add(move.name.label)
+        if move.kind is not Kind.LATE:  # the actor gets no response to a late write
+            self._react_to_move(move, fault)
+
+    def _begin_without_call(self, move: Move, fault: str) -> None:
+        """Record the delivery of an event, the end of orphaned leases, or an idle service's move."""
+        self.usage.has_steps, self.reaction.has_repeated = True, False
+        if traits_of(fault).call_effect is CallEffect.HELD:  # the actor notices nothing
+            return
+        if move.kind is Kind.EVENT:  # the calls that it repeats from now on belong to its work loop
+            self.phases.note_rest()
+        if move.kind is not Kind.IDLE:  # there is only one idle move in each fault window
+            self._names.take(move.name.label)
+        if fault or move.kind is Kind.EVENT:
+            self._react_to_move(move, fault)
+
+    def _react_to_move(self, move: Move, fault: str) -> None:
+        cause = move.name.label, move.name.number, fault  # the same in every fault window
+        self.react_to(cause, expects_retry=traits_of(fault).call_effect is not CallEffect.USUAL)
+
+    def react_to(self, cause: Hashable, *, expects_retry: bool = False) -> None:
+        """Record that the actor has something new to react to.
+
+        ``cause`` is None when the actor starts.  Otherwise it can be any value that identifies the situation
+        across runs: if the actor makes no call after it, later runs don't wait for one.
+        """
+        self.wake()
+        self.reaction.cause, self.reaction.expects_retry = cause, expects_retry
+
+    def wake(self) -> None:
+        """Mark the actor as no longer blocked."""
+        self.reaction.is_blocked, self.reaction.woken_at = False, trio.current_time()
+
+    def note_progress(self) -> None:
+        """Reset the counts of repeated calls, so that the actor's next calls aren't mistaken for polling.
+
+        Call this when the actor has a good reason to make the same calls again.
+        """
+        self.repetitions.note_progress()
 
 
 def _may_wait_forever(held: HeldCall) -> bool:
