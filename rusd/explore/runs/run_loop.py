@@ -1,6 +1,13 @@
 """The main loop of a run: wait until the actors are quiet, let the scheduler choose a move, make it, repeat.
 
-:mod:`rusd.explore.runs` has the theory of operation.  The run loop only connects the parts:
+:mod:`rusd.explore.runs` has the theory of operation.  Example of one pass, after a ``get`` by ``a``:
+
+1. ``_settle`` samples the programs until ``a`` has sent its next call, a ``put``.
+2. ``_moves_now`` lists the possible moves, which are that ``put`` and a ``get`` by ``b``.  If there were
+   none, it would decide whether to wait longer or to end the run.
+3. The scheduler chooses one of them and perhaps a fault, and ``_make`` begins that step.
+
+The run loop only connects the parts:
 
 * :mod:`.collector` and :mod:`.quiet` observe the programs, and :mod:`.lifecycle` starts them.
 * :mod:`.settling` decides when they have finished reacting to a move, and :mod:`.waiting` what happens next.
@@ -13,7 +20,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import attrs
 import trio
 
 from rusd.explore.fault_kinds import FORMS
@@ -44,9 +50,10 @@ from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, LISTENING_SECONDS, 
 
 Moves = tuple[Move, ...]
 
-_WAIT = None
-"""Returned instead of moves when the run must sample its programs again."""
-_END: Moves = ()
+_WAIT: Moves = ()
+"""No move is possible yet, so the run samples its programs again."""
+_END = None
+"""Returned instead of moves when the run is over."""
 
 
 class RunLoop:
@@ -70,27 +77,26 @@ class RunLoop:
             steps, judge, script, self.seen, self._lifecycle, arrivals, self._quiet, self.injection_points
         )
         self._counts = MoveCounts()
-        self._plan_facts = PlanFacts(
-            periodic=script.periodic,
-            timers=dict(script.plan.timers),
-            applies_late_writes_early=script.plan.applies_late_writes_early,
-        )
         self._expected = script.plan.expected
+        """For each step, the moves that were possible in the earlier run that this one repeats."""
+        self._shortens_waits = self._has_deviations_left = False  # see _note_next_deviation
         self._is_settling = True
-        self._is_watching = False  # whether a rule or the plan is waiting on idle services
-        self._first: Moves = ()
-        self._made: list[Step] = []
-        self._step: CurrentStep | None = None
-        self._lasting: list[CurrentStep] = []  # the faults in this fault window
+        """Whether the run still expects reactions to the last move.  A call that comes afterwards is late."""
+        self._samples_lazily = False
+        """Whether the run only waits for a deadline or for a service's call, so that few samples suffice."""
+        self._first_moves: Moves = ()
+        self._finished_steps: list[Step] = []
+        self._step: CurrentStep | None = None  # the step in progress
+        self._window_faults: list[CurrentStep] = []  # the steps with a fault in this fault window
         self._made_idle_move: set[str] = set()  # the services that made their idle move in this fault window
 
     @property
     def execution(self) -> Execution:
         """The run so far, in the form that the search uses."""
-        steps = list(self._made)
+        steps = list(self._finished_steps)
         if self._step is not None:  # time ran out in the middle of a step
             steps.append(Step(self._step.move, self._step.fault, frozenset(), frozenset(), ()))
-        return Execution(tuple(self._clients), self._first, tuple(steps))
+        return Execution(tuple(self._clients), self._first_moves, tuple(steps))
 
     @property
     def has_deviated(self) -> bool:
@@ -104,8 +110,11 @@ class RunLoop:
             self._lifecycle.start(service)
         if self._lifecycle.services and actors:
             await self._give_head_start()
-        for group in [[name] for name in self._script.serial_order] or [actors]:
-            await self._run_actors(group)
+        if self._script.serial_order:
+            for name in self._script.serial_order:
+                await self._run_actors([name])
+        else:
+            await self._run_actors(actors)
         self._steps.flush()
         self._judge.review(trio.current_time(), is_idle=False)
 
@@ -123,11 +132,15 @@ class RunLoop:
         """Wait for a service's first call before starting the actors.
 
         Otherwise the actors' calls could time out while the services are still starting.
+
+        Some services never call first.  Example: a web server calls etcd only when an actor sends it a
+        request.  The first run learns that when the services have slept through the whole head start.  Later
+        runs only wait until the services' processes have slept briefly, and so are listening.
         """
         services, timings = self._lifecycle.services, self._script.timings
-        # A service that waits for requests must be listening before the actors send any.
-        listens = LISTENING_SECONDS if any(client.actor.can_crash for client in services) else 0.0
-        while not timings.connects_late or self._quiet.slept < listens:
+        has_processes = any(client.actor.can_crash for client in services)
+        min_sleep = LISTENING_SECONDS if has_processes else 0.0
+        while not timings.connects_late or self._quiet.slept < min_sleep:
             await self._sample()
             if any(each.has_connected for each in services):
                 return
@@ -139,6 +152,7 @@ class RunLoop:
     # -- sampling the programs
 
     async def _sample(self, *, is_lazy: bool = False) -> None:
+        """Wait briefly, collect what each program has done, and check whether all threads are asleep."""
         await self._quiet.wait_for_next_sample(is_lazy=is_lazy)
         self._steps.age_leases(
             self.late_writes.held_leases, follow_clock=not self._script.limits.expires_orphans_early
@@ -147,18 +161,25 @@ class RunLoop:
         for client in self._clients.values():
             is_busy |= self._collector.take(client, self._step, is_settling=self._is_settling)
         self._quiet.sample(is_served=not is_busy)
-        # An overloaded machine can also cause a busy streak, but its threads are still seen asleep at times.
+        # A gap between two calls counts as a pause only if the program has slept, or if one of its threads
+        # never does.  An overloaded machine also makes waits end with a thread awake (a busy streak), but its
+        # threads are still seen asleep at times.
         never_sleeps = self._script.timings.busy_streak and self._quiet.seconds_since_asleep >= BUSY_SECONDS
         if self._quiet.is_quiescent or never_sleeps:
             for client in self._clients.values():
                 client.reaction.has_slept = True
 
     def _facts(self, moves: Moves = ()) -> Facts:
+        """Return the snapshot of the run on which :mod:`.settling` and :mod:`.waiting` decide."""
         clients = [client.facts() for client in self._clients.values()]
         has_actors = any(each.is_live and not each.is_service for each in clients)
         is_fault_due = not has_actors and self.injection_points.is_due(self._scheduler.left)
-        plan = attrs.evolve(
-            self._plan_facts,
+        plan = PlanFacts(
+            periodic=self._script.periodic,
+            timers=dict(self._script.plan.timers),
+            applies_late_writes_early=self._script.plan.applies_late_writes_early,
+            shortens_waits=self._shortens_waits,
+            has_deviations_left=self._has_deviations_left,
             is_move_missing=self._is_move_missing(moves),
             is_fault_due=is_fault_due,
             has_call_after_fault=is_fault_due and any(map(self.injection_points.counts, moves)),
@@ -182,10 +203,11 @@ class RunLoop:
     async def _settle(self) -> None:
         """Wait until every actor has made a call, exited or started waiting."""
         self._quiet.restart()
-        self._is_settling, all_called_after = True, 0.0
+        self._is_settling = True
+        all_called_after = 0.0  # the seconds from the move until the last program's call
         while True:
             await self._sample()
-            if self._quiet.elapsed > TIMER_SECONDS:
+            if self._quiet.elapsed > TIMER_SECONDS:  # a long wait must not hold up the renewals
                 self._pass_renewals()
             facts = self._facts()
             if facts.reacting:
@@ -202,7 +224,10 @@ class RunLoop:
             client.reaction.is_blocked = True
 
     def _learn_from_wait(self, facts: Facts) -> None:
-        """Remember which waits were wasted, so that later runs can skip them."""
+        """Remember which waits were wasted, so that later ones can be shorter.
+
+        A wait was wasted if a thread was still awake at its end, or if a program slept without a call.
+        """
         timings = self._script.timings
         timings.busy_streak = 0 if facts.threads.is_quiescent else timings.busy_streak + 1
         if facts.threads.silence >= LINGER_SECONDS:
@@ -226,22 +251,27 @@ class RunLoop:
         """Wait until moves are possible and return them.  Return an empty tuple at the end of the run."""
         await self._settle()
         if self._step is not None:
-            await self._steps.finish(self._step)
-            if self._step.has_changed_keys:
-                self._quiet.note_progress()
-            is_work = self._step.has_changed_keys or self._step.move.kind is Kind.EVENT
-            if is_work and not self._step.client.is_service:  # a service's heartbeats never end
-                self.limit.note_progress()
-        while (moves := await self._moves_now()) is None:
-            await self._sample(is_lazy=self._is_watching and self._quiet.is_served)
+            await self._record_effects(self._step)
+        while (moves := await self._moves_now()) == _WAIT:
+            await self._sample(is_lazy=self._samples_lazily and self._quiet.is_served)
             self._pass_renewals()
             if not all(client.reaction.is_blocked for client in self._clients.values()):
                 await self._settle()
-        moves = self._with_early_arrivals(moves)
+        moves = () if moves is _END else self._with_early_arrivals(moves)
         self._close_step(moves)
         return moves
 
+    async def _record_effects(self, step: CurrentStep) -> None:
+        """Add a step's call to the history, and postpone the timeouts if the step was progress."""
+        await self._steps.finish(step)
+        if step.has_changed_keys:
+            self._quiet.note_progress()
+        is_work = step.has_changed_keys or step.move.kind is Kind.EVENT
+        if is_work and not step.client.is_service:  # a service's heartbeats never end
+            self.limit.note_progress()
+
     def _with_early_arrivals(self, moves: Moves) -> Moves:
+        """Add the late writes that are being held back, but that a deviation may apply before ``moves``."""
         if not self.late_writes.is_waiting:
             return moves
         present = {move.name for move in moves if move.kind.can_go_first}
@@ -251,14 +281,14 @@ class RunLoop:
 
     def _close_step(self, moves: Moves) -> None:
         """Append the current step to the execution, along with the ``moves`` that are possible after it."""
-        if self._expected_now not in (None, {move.name for move in moves}):
+        if self._expected_now is not None and self._expected_now != {move.name for move in moves}:
             self._expected = ()  # the program diverged, so don't wait for the later moves either
         step, self._step = self._step, None
         if step is None:
-            self._first = moves
+            self._first_moves = moves
         else:
             reads = frozenset(step.reads | set(map(span, step.client.awaited)))
-            self._made.append(Step(step.move, step.fault, reads, frozenset(step.writes), moves))
+            self._finished_steps.append(Step(step.move, step.fault, reads, frozenset(step.writes), moves))
 
     async def _moves_now(self) -> Moves | None:
         """Act on the state of the run.  Return the possible moves, ``_END`` or ``_WAIT``."""
@@ -267,25 +297,21 @@ class RunLoop:
             return _WAIT
         self._steps.note_holdings()
         moves = self._possible_moves()
-        self._is_settling = self._is_watching = False
+        self._is_settling = self._samples_lazily = False
         self._note_next_deviation()
         self._wait_conditions.review_activity()
         if self._wait_conditions.is_over:
             return _END
         facts = self._facts(moves)
-        if facts.is_excused:
+        if facts.is_excused:  # the calls that are served during a deliberate wait must not exhaust the limit
             self._counts.steps = 0
         return await self._act_on(waiting.decide(facts), facts)
 
     def _possible_moves(self) -> Moves:
         clients = self._clients.values()
-        return self.late_writes.arrange(
-            [move for client in clients for move in client.moves(self._faults_for)],
-            trio.current_time(),
-            running=[
-                each.name for each in clients if each.incarnation.is_live or self._lifecycle.is_down(each)
-            ],
-        )
+        moves = [move for client in clients for move in client.moves(self._faults_for)]
+        running = [each.name for each in clients if each.incarnation.is_live or self._lifecycle.is_down(each)]
+        return self.late_writes.arrange(moves, trio.current_time(), running)
 
     async def _act_on(self, state: State, facts: Facts) -> Moves | None:
         moves, limits = tuple(facts.moves), self._script.limits
@@ -293,8 +319,8 @@ class RunLoop:
         match state:
             case State.EXPECTING:
                 return _WAIT
-            case State.READY | State.BLOCKED:
-                return moves or _WAIT
+            case State.READY | State.BLOCKED:  # if there are no moves, the run waits
+                return moves
             case State.ORPHANED:
                 ends = tuple(self._clients[client.name].leases_end() for client in waiting.orphaned(facts))
                 return ends if waiting.is_in_steady_state(facts) else moves + ends
@@ -317,32 +343,32 @@ class RunLoop:
         call.
         """
         self._wait_conditions.review_starts()
-        if self._wait_conditions.awaits_first_call:
+        if self._wait_conditions.awaits_first_call:  # the others' calls must not exhaust the limit meanwhile
             self._counts.steps = 0
-        self._is_watching = not facts.actors
-        return _END if self._wait_conditions.is_over else tuple(facts.moves) or _WAIT
+        self._samples_lazily = not facts.actors
+        return _END if self._wait_conditions.is_over else tuple(facts.moves)
 
     def _moves_when_idle(self, moves: Moves) -> Moves | None:
         """Return the next moves when only idle services are left.
 
         Their calls are still served while a rule or the plan needs more time.  After that, each running
-        service except the senders gets one placeholder move at which a fault can be injected, and then the
-        run ends.  It ends without these moves if it is a serial run, or if the services have changed roles.
+        service gets one placeholder move at which a fault can be injected, and then the run ends.  A
+        *sender*, which only sends requests to another service, gets none.  The run ends without these moves
+        if it is a serial run, or if the services have changed roles.
         """
         self._wait_conditions.review_idle_services()
         if self._wait_conditions.is_over:
             return _END
         if self._wait_conditions.keeps_watching(self._scheduler.left):
-            self._is_watching, self._counts.steps = True, 0
+            self._samples_lazily = True
+            self._counts.steps = 0  # this wait is deliberate, so neither limit applies to it
             self._quiet.extend()
-            return moves or _WAIT
+            return moves
         if self._judge.has_new_roles or self._script.serial_order:
             return _END
         for service in self._lifecycle.services:
-            has_had_turn = (
-                service.name in self._made_idle_move or service.name in self._script.timings.senders
-            )
-            if service.incarnation.is_live and not has_had_turn:
+            is_sender = service.name in self._script.timings.senders
+            if service.incarnation.is_live and not is_sender and service.name not in self._made_idle_move:
                 return (service.idle(self._faults_for(service, None, Kind.IDLE)),)
         return _END
 
@@ -354,16 +380,14 @@ class RunLoop:
         """
         all_poll = all(actor.offers for actor in actors)
         if not all_poll and self._quiet.has_woken():  # an actor may have just returned from sleep()
-            return moves or _WAIT
+            return moves
         is_planned = actors[0].leases_end().name in (self._expected_now or ())
         has_waited_long = self._script.limits.is_patient or is_planned
         if leases := await stuck.blocking_leases(self._steps, actors, has_waited_long=has_waited_long):
-            actors[0].incarnation.orphans = leases
+            actors[0].incarnation.orphans = leases  # these are the leases that its next move expires
             return (*moves, actors[0].leases_end())
         for actor in actors:
-            await stuck.record_wait(
-                self._steps, actor, actor.actor.line() if self._script.has_sources else ""
-            )
+            await stuck.record_wait(self._steps, actor, self._source_line(actor))
         self._judge.note_hang(self._script.limits.patience)
         return _END
 
@@ -387,30 +411,34 @@ class RunLoop:
         """
         left = self._scheduler.left
         needs_call = bool(left) and not left[0].hits_idle_service
-        shortens_waits = self._script.limits.may_shorten_waits and not needs_call
-        self._plan_facts = attrs.evolve(
-            self._plan_facts, shortens_waits=shortens_waits, has_deviations_left=bool(left)
-        )
+        self._shortens_waits = self._script.limits.may_shorten_waits and not needs_call
+        self._has_deviations_left = bool(left)
 
     @property
     def _expected_now(self) -> frozenset[MoveName] | None:
-        step = len(self._scheduler.offered)
+        """The moves that the earlier run had at this step, or None if this run is no longer repeating it."""
+        step = len(self._scheduler.offered)  # the number of moves chosen so far
         return self._expected[step] if step < len(self._expected) else None
 
     def _is_move_missing(self, moves: Moves) -> bool:
-        """Return whether a move that the plan expects is missing from ``moves``."""
-        present = {move.name for move in self._with_early_arrivals(moves)}
-        if (expected := self._expected_now) is not None:
-            if present - expected and not any(each.usage.has_called for each in self._clients.values()):
-                return False  # a service retries its login, which could time out again if it were held
-            # The run loop adds these two kinds later.
-            return any(name.label not in (LEASES_LABEL, IDLE_LABEL) for name in expected - present)
-        wanted = self._scheduler.wanted(moves) if moves else None
-        return wanted is not None and wanted not in present
+        """Return whether a move that the plan expects is missing from ``moves``.
+
+        Example: the plan lets b's ``get`` go before a's ``put``, but b is slow, and has not sent it yet.
+        """
+        present, expected = {move.name for move in self._with_early_arrivals(moves)}, self._expected_now
+        if expected is None:  # then only a deviation can ask for a particular move
+            wanted = self._scheduler.wanted(moves) if moves else None
+            return wanted is not None and wanted not in present
+        has_only_logins = not any(each.usage.has_called for each in self._clients.values())
+        if has_only_logins and present - expected:
+            return False  # a service retries its login, which could time out again if it were held
+        # The run loop adds these two kinds of moves later.
+        return any(name.label not in (LEASES_LABEL, IDLE_LABEL) for name in expected - present)
 
     # -- making moves
 
     def _faults_for(self, client: Client, offer: Offer | None, kind: Kind) -> tuple[str, ...]:
+        """Return the faults that can be injected into a move."""
         if offer is not None:
             site = Site.of_call(client, offer, self._steps)
         elif kind is Kind.IDLE:
@@ -422,8 +450,9 @@ class RunLoop:
         return faults.faults_for(site, self._script.faults)
 
     async def _make(self, move: Move, fault: str) -> None:
+        """Begin a step.  It stays in progress until the next moves are known."""
         assert self._step is None  # at most one step is in progress
-        assert len(self._scheduler.offered) == len(self._made) + 1  # every choice becomes exactly one step
+        assert len(self._scheduler.offered) == len(self._finished_steps) + 1  # each choice is one step
         assert self._judge.failure is None  # a failure ends the run
         client, now = self._clients[move.actor], trio.current_time()
         self.injection_points.note_move(move, fault, now)
@@ -432,12 +461,13 @@ class RunLoop:
             self._quiet.note_progress()
         if move.kind.can_go_first:  # the search tries other moves in place of these
             self._collector.note_absent_actors(client)
-        source = self._source_of(client, move)
-        step = self._step = CurrentStep(
-            move, fault, client, client.begin(move, fault), now, fault, source=source
-        )
+        # With concurrent calls, or a call that already failed, the actor may be on a different line.
+        is_at_call = len(client.offers) == 1 and move.kind is not Kind.LATE
+        source = self._source_line(client) if is_at_call else ""
+        offer = client.begin(move, fault)
+        step = self._step = CurrentStep(move, fault, client, offer, at=now, label=fault, source=source)
         step.reads |= set(map(span, client.awaited))
-        self.late_writes.note_move(move, fault, step.offer.held.call if step.offer else None, now)
+        self.late_writes.note_move(move, fault, offer.held.call if offer else None, now)
         if move.kind is Kind.IDLE:
             self._made_idle_move.add(client.name)
         if fault:
@@ -445,16 +475,14 @@ class RunLoop:
         else:
             await self._steps.make(step)
 
-    def _source_of(self, client: Client, move: Move) -> str:
-        """Return the source line that made this move's call, if the trace needs it."""
-        # With concurrent calls, or a call that already failed, the actor may be on a different line.
-        is_at_call = len(client.offers) == 1 and move.kind is not Kind.LATE
-        return client.actor.line() if self._script.has_sources and is_at_call else ""
+    def _source_line(self, client: Client) -> str:
+        """Return the source line at which a program is now, if the trace needs it."""
+        return client.actor.line() if self._script.has_sources else ""
 
     async def _begin_fault(self, step: CurrentStep) -> None:
         if is_idle := step.move.kind is Kind.IDLE:
             self._begin_window()
-        self._lasting.append(step)
+        self._window_faults.append(step)
         victims = tuple(self._clients) if FORMS[step.fault].hits_all else (step.client.name,)
         call = step.offer.held.call if step.offer else None
         self._steps.history.add(FaultBegan(step.client.name, step.at, step.fault, victims, is_idle, call))
@@ -462,9 +490,10 @@ class RunLoop:
         self._quiet.note_progress()
 
     def _begin_window(self) -> None:
-        for step in self._lasting:
+        """End the earlier faults and judge their fault window, because the services are idle again."""
+        for step in self._window_faults:
             faults.CLASSES[step.fault].end(step.client)
-        self._lasting.clear()
+        self._window_faults.clear()
         self._made_idle_move.clear()
         self._judge.close_window()
         for client in self._clients.values():
