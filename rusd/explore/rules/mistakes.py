@@ -1,7 +1,23 @@
 """Detects classic mistakes in handling keys, when a run's calls and changes prove that they occurred.
 
-A single pass over the history finds all of them, and the trace points them out.  Whether they did harm is
-decided here for ``missed-events``, and in :mod:`.harm` for ``applied-twice`` and ``lost-update``.
+:class:`MistakeReader` goes through the history once.  For each actor, it tracks the revision at which the
+actor last saw each key, and passes the actor's records to two checkers.  In these examples, ``a`` makes the
+mistake.  :class:`_WatchChecker` finds:
+
+* ``missed-events``: a reads a key, b changes it, and then a watches it "from now".
+* ``events-twice``: a resumes a watch at the revision of its last event, instead of the next one.
+
+:class:`_WriteChecker` finds:
+
+* ``lost-update``: a reads a key, b changes it, and then a overwrites it.
+* ``applied-twice``: a's write is applied but times out, and a repeats it.
+* ``late-write``: a's write of "running" times out, a writes "done", and then the first write arrives.
+* ``unfenced-write``: a's lock expires with its lease, and a continues to write.
+
+The trace points out every mistake, but a mistake alone doesn't fail a run.  Whether it did harm is decided
+here for ``missed-events``, and in :mod:`.harm` for ``lost-update`` and ``applied-twice``.  ``events-twice``
+and ``unfenced-write`` are warnings.  ``late-write`` is only a hint in the trace, so it has no row in
+``RULES``.
 """
 
 from __future__ import annotations
@@ -9,6 +25,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import attrs
@@ -18,18 +36,22 @@ from etcdpb import rpc_pb2
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import RANGE_STREAM, WATCH
 from rusd.explore.fault_kinds import CallEffect, Leases, traits_of
-from rusd.explore.history import Call, Change, End, Event, History, Incident, Rewind, Start
+from rusd.explore.history import Call, Change, End, Event, History, Incident, Record, Rewind, Start
 from rusd.explore.rules.failure import Advice, Claim, Failure, UnconfirmedFailure
 from rusd.explore.rules.races import single_write_check, value_check
 from rusd.explore.rules.steady_states import SteadyState, name_of
 from rusd.explore.schedules.keys import pattern, without_ids
 
-_MAX_AHEAD = 100
+_MAX_OPEN_GAPS = 100
+"""How many earlier gaps stay open when another one opens.  Each later change is compared with all of them."""
 
 _UNPROVEN = {
     "unfenced-write": "writes {} after its lease has expired",
     "events-twice": "receives an event for {} twice",
 }
+"""The text of the warning for each rule whose harm only the user's check could prove."""
+
+_INDEX, _REVISION = attrgetter("index"), attrgetter("revision")
 
 
 @attrs.frozen
@@ -99,8 +121,125 @@ def unproven_mistakes(mistakes: Sequence[Mistake]) -> Iterator[Failure]:
             yield Failure.of(rule, mistake.actor, brief.format(mistake.location), is_warning=True)
 
 
+class MistakeReader:
+    """Finds mistakes incrementally in a growing ``history``, reading each record only once."""
+
+    def __init__(self, history: History, steady_states: Mapping[str, SteadyState] = {}) -> None:
+        self._history = history
+        self._records_read = 0
+        self._log = _ChangeLog()
+        self._actors = defaultdict[str, _Checkers](partial(_Checkers, history, self._log, steady_states))
+        self._mistakes: list[Mistake] = []  # all except missed-events, which come from the gaps
+        self._gaps: list[_Gap] = []  # one for each watch
+        self._open_gaps: list[_Gap] = []  # those of watches that start at a future revision
+
+    def find(self, since: int = 0) -> list[Mistake]:
+        """Return the mistakes at or after history index ``since``, in order."""
+        for index, record in enumerate(self._history.records[self._records_read :], self._records_read):
+            self._read(index, record)
+        self._records_read = len(self._history.records)
+        mistakes = self._mistakes[bisect_left(self._mistakes, since, key=_INDEX) :]
+        gaps = self._gaps[bisect_left(self._gaps, since, key=_INDEX) :]
+        # Gaps are judged again each time, because the actor may have read the missed keys by now.
+        mistakes += [gap.checker.missed_events(gap) for gap in gaps if gap.missed]
+        return sorted(mistakes, key=_INDEX)
+
+    def _read(self, index: int, record: Record) -> None:
+        actor = self._actors[record.actor]
+        match record:
+            case Call():
+                self._read_call(index, record, actor)
+            case Event():
+                self._mistakes += actor.watches.read_event(index, record)
+            case Incident():
+                self._note_changes(record.changes)
+                if traits_of(record.fault).leases is Leases.EXPIRED:
+                    actor.writes.lost_keys |= {change.key for change in record.changes}
+            case Rewind():
+                self._log.clear()
+                for each in self._actors.values():
+                    each.known.rewind(record.revision)
+                    each.watches.rewind(record.revision)
+            case Start():  # the new process knows nothing
+                actor.watches.has_stopped = True
+                del self._actors[record.actor]
+            case End(how="failed" | "killed" | "asserted"):
+                actor.watches.has_stopped = True
+
+    def _read_call(self, index: int, record: Call, actor: _Checkers) -> None:
+        call = record.call
+        if traits_of(record.fault).call_effect is CallEffect.LATE:
+            actor.writes.failed_at[id(call)] = index
+        if not record.entry.applied:
+            return
+        if call == WATCH:
+            if call.access.reads and not record.entry.response.canceled:
+                self._gaps.append(gap := actor.watches.read_watch(index, record))
+                if gap.start > record.revision + 1:
+                    self._open_gaps = [*self._open_gaps[-_MAX_OPEN_GAPS:], gap]
+            return
+        if record.changes and record.is_kv_call:  # this needs the log as it was before the write
+            self._mistakes += actor.writes.read_write(index, record)
+        self._note_changes(record.changes)
+        if call == "Lease/LeaseGrant":
+            actor.writes.lost_keys.clear()
+        if _has_seen_response(record):
+            actor.note_response(record)
+
+    def _note_changes(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            self._log.add(change)
+            for gap in self._open_gaps:
+                if gap.checker.misses(gap, change):
+                    gap.missed.append(change)
+
+
+def _has_seen_response(record: Call) -> bool:
+    """Return whether the actor saw a response.  It may abandon a streamed range once it has found its key."""
+    is_streamed = record.call == RANGE_STREAM and record.entry.applied and record.entry.error is None
+    return record.is_answered or is_streamed
+
+
+# -- what has happened to the keys, and what an actor knows of it
+
+
+class _ChangeLog:
+    """The changes to all keys since the run began, or since etcd was last restored."""
+
+    def __init__(self) -> None:
+        self.changes: list[Change] = []
+        self.latest: SortedDict[bytes, Change] = SortedDict()
+        self.new_value_at: dict[bytes, int] = {}
+        """The last revision at which each key got a different value."""
+
+    def add(self, change: Change) -> None:
+        self.changes.append(change)
+        self.latest[change.key] = change
+        if not change.is_same_value:
+            self.new_value_at[change.key] = change.revision
+
+    def clear(self) -> None:
+        for table in (self.changes, self.latest, self.new_value_at):
+            table.clear()
+
+    def between(self, start: int, end: int) -> list[Change]:
+        """Return the changes from revision ``start`` up to, but excluding, revision ``end``."""
+        first = bisect_left(self.changes, start, key=_REVISION)
+        return self.changes[first : bisect_left(self.changes, end, key=_REVISION)]
+
+    def latest_in(self, keys: KeyRange) -> list[Change]:
+        """Return the latest change of each key in a range, including the key at its end, oldest first."""
+        if not keys.end:
+            return [self.latest[keys.key]] if keys.key in self.latest else []
+        found = self.latest.irange(keys.key, None if keys.end == b"\0" else keys.end)
+        return sorted((self.latest[key] for key in found), key=_REVISION)
+
+
 class _Knowledge:
-    """The latest revision at which an actor has seen each key."""
+    """The latest revision at which an actor has seen each key.
+
+    Single keys and prefixes have their own tables, so that a lookup needn't go through all earlier reads.
+    """
 
     def __init__(self) -> None:
         self._keys: dict[bytes, int] = {}
@@ -108,15 +247,12 @@ class _Knowledge:
         self._ranges: dict[KeyRange, int] = {}
 
     def add(self, keys: KeyRange, revision: int) -> None:
-        table: dict[Any, int]
         if not keys.end:
-            table, name = self._keys, keys.key
+            self._keys[keys.key] = max(self._keys.get(keys.key, 0), revision)
         elif keys.end != b"\0" and keys == KeyRange.of_prefix(keys.key):
-            table, name = self._prefixes, keys.key
+            self._prefixes[keys.key] = max(self._prefixes.get(keys.key, 0), revision)
         else:
             self._ranges[keys] = max(self._ranges.get(keys, 0), revision)
-            return
-        table[name] = max(table.get(name, 0), revision)
 
     def of(self, key: bytes) -> int:
         """Return the latest revision at which the actor saw ``key``, or 0 if it never asked for it."""
@@ -129,355 +265,292 @@ class _Knowledge:
         )
 
     def rewind(self, revision: int) -> None:
+        """Forget everything after ``revision``, to which etcd has been restored."""
         tables: list[dict[Any, int]] = [self._keys, self._prefixes, self._ranges]
         for table in tables:
             table.update({name: min(known, revision) for name, known in table.items()})
 
 
-class _Write(NamedTuple):
-    record: Call
-    position: int  # its index in the history
+class _Checkers:
+    """The two checkers for one incarnation of an actor, and the knowledge that they share."""
 
+    def __init__(self, history: History, log: _ChangeLog, steady_states: Mapping[str, SteadyState]) -> None:
+        self.known = _Knowledge()
+        self.watches = _WatchChecker(history, log, self.known)
+        self.writes = _WriteChecker(log, self.known, steady_states)
 
-@attrs.define
-class _Actor:
-    """What one incarnation of an actor has read and written so far."""
-
-    known: _Knowledge = attrs.Factory(_Knowledge)
-    followed: _Knowledge = attrs.Factory(_Knowledge)  # up to the starts of its watches
-    starts: dict[KeyRange, int] = attrs.Factory(dict)  # the start revision of its last watch per range
-    events: dict[KeyRange, int] = attrs.Factory(dict)  # the revision of its last event for each watched range
-    resumed: dict[int, int] = attrs.Factory(dict)  # that revision when each watch began, by its call's id
-    writes: dict[Hashable, _Write] = attrs.Factory(dict)  # its last write per set of key patterns
-    failed_at: dict[int, int] = attrs.Factory(dict)  # the history index where each late call failed, by id
-    lost_keys: set[bytes] = attrs.Factory(set)  # keys of its expired leases, until its next grant
-    compacted: set[KeyRange] = attrs.Factory(set)  # watches ended by compaction and not yet reread
-    absent: set[bytes] = attrs.Factory(set)  # the keys that were missing when it last read them
-    last_read: int = 0  # the revision
-    has_given_up: bool = False
-
-    def note_read(self, record: Call) -> None:
-        """Record what the actor learned from a response."""
+    def note_response(self, record: Call) -> None:
+        """Record what the actor has learned from the response to a call."""
         call, revision = record.call, record.revision
         if call.is_range:
             found = record.entry.found
             if record.entry.cut_bytes or found.count or found.kvs:
-                self.absent.discard(call.request.key)
+                self.writes.absent.discard(call.request.key)
             else:
-                self.absent.add(call.request.key)
+                self.writes.absent.add(call.request.key)
             if call.request.count_only:
                 return
             revision = call.request.revision or revision
         for keys in call.access.reads:
-            self.events.pop(keys, None)  # it starts over, so it expects old events
-            self.last_read = revision
             self.known.add(keys, revision)
-            self.compacted = {each for each in self.compacted if not each.overlaps(keys)}
+            self.watches.note_read(keys, revision)
+
+
+# -- mistakes with watches
 
 
 @attrs.define
 class _Gap:
-    """The changes that a watch skipped, because it started at the later revision ``start``."""
+    """The changes that a ``watch`` skips, because it only starts at the revision ``start``.
 
-    incarnation: _Actor
+    ``index`` is the watch's position in the history.  The gap is *open* if ``start`` is in the future, as
+    after a restore, because the watch then also skips changes that have yet to happen.
+    """
+
+    checker: _WatchChecker
     index: int
-    record: Call
+    watch: Call
     start: int
-    changes: list[Change]
     advice: Advice | None
+    missed: list[Change] = attrs.Factory(list)
 
 
-class MistakeReader:
-    """Finds mistakes incrementally in a growing ``history``, reading each record only once."""
+@attrs.define
+class _WatchChecker:
+    """Finds the events that one incarnation of an actor misses, or receives twice."""
 
-    def __init__(self, history: History, steady_states: Mapping[str, SteadyState] = {}) -> None:
-        self._steady_states = steady_states
-        self._history = history
-        self._read = 0  # the number of records processed
-        self._actors: defaultdict[str, _Actor] = defaultdict(_Actor)
-        self._mistakes: list[Mistake] = []
-        self._changes: list[Change] = []
-        self._last: SortedDict[bytes, Change] = SortedDict()
-        self._altered_at: dict[bytes, int] = {}  # the last revision at which each key's value changed
-        self._gaps: list[_Gap] = []
-        self._ahead: list[_Gap] = []  # watches that start at a future revision, after a restore
+    _history: History
+    _log: _ChangeLog
+    _known: _Knowledge
+    has_stopped: bool = False
+    """Whether the incarnation has failed or been replaced, so that it can't act on outdated data any more."""
+    _checked: _Knowledge = attrs.Factory(_Knowledge)
+    """The revision before each watch's start.  Earlier changes don't count again for a later watch."""
+    _last_start: dict[KeyRange, int] = attrs.Factory(dict)
+    """For each watched range, the revision at which its latest watch started."""
+    _last_event: dict[KeyRange, int] = attrs.Factory(dict)
+    """For each watched range, the revision of its latest event."""
+    _resumed_after: dict[int, int] = attrs.Factory(dict)
+    """For each watch without an event so far, by ``id(call)``: the revision of the previous watch's last."""
+    _compacted: set[KeyRange] = attrs.Factory(set)
+    """The ranges whose watch was ended by a compaction, and that the actor has not read again."""
+    _last_read: int = 0
+    """The revision of the actor's latest read."""
 
-    def find(self, since: int = 0) -> list[Mistake]:
-        """Return the mistakes at or after history index ``since``, in order."""
-        for index, record in enumerate(self._history.records[self._read :], self._read):
-            match record:
-                case Call():
-                    self._read_call(index, record)
-                case Event():
-                    self._read_event(index, record)
-                case Incident():
-                    self._read_incident(record)
-                case Rewind():
-                    self._rewind(record.revision)
-                case Start():
-                    self._actors[record.actor] = _Actor()
-                case End(how="failed" | "killed" | "asserted"):
-                    self._actors[record.actor].has_given_up = True
-        self._read = len(self._history.records)
-        gaps = self._gaps[bisect_left(self._gaps, since, key=_index) :]
-        writes = self._mistakes[bisect_left(self._mistakes, since, key=_index) :]
-        return sorted([*writes, *(self._missed(gap) for gap in gaps if gap.changes)], key=_index)
+    def note_read(self, keys: KeyRange, revision: int) -> None:
+        self._last_event.pop(keys, None)  # it starts over, so it expects old events
+        self._last_read = revision
+        self._compacted = {each for each in self._compacted if not each.overlaps(keys)}
 
-    def _read_call(self, index: int, record: Call) -> None:
-        incarnation, call = self._actors[record.actor], record.call
-        if traits_of(record.fault).call_effect is CallEffect.LATE:
-            incarnation.failed_at[id(call)] = index
-        if not record.entry.applied:
+    def rewind(self, revision: int) -> None:
+        self._checked.rewind(revision)
+        self._last_start.clear()
+        self._last_event.clear()
+
+    def read_event(self, index: int, record: Event) -> Iterator[Mistake]:
+        """Record a watch response, and yield a mistake if the previous watch already delivered its event."""
+        call = record.entry.call
+        if call is None:
             return
-        if call == WATCH:
-            if call.access.reads and not record.entry.response.canceled:
-                self._read_watch(index, record, incarnation)
-            return
-        if record.changes and record.is_kv_call:
-            self._read_write(index, record, incarnation)
-        self._note(record.changes)
-        if call == "Lease/LeaseGrant":
-            incarnation.lost_keys.clear()
-        if _has_read(record):
-            incarnation.note_read(record)
-
-    def _read_event(self, index: int, record: Event) -> None:
-        incarnation, call = self._actors[record.actor], record.entry.call
-        if call is not None and record.entry.response.compact_revision:
-            incarnation.compacted.update(call.access.reads)
-        if call is None or not (events := record.entry.response.events):
+        if record.entry.response.compact_revision:
+            self._compacted.update(call.access.reads)
+        if not (events := record.entry.response.events):
             return
         for event in events:
-            incarnation.known.add(KeyRange(event.kv.key), event.kv.mod_revision)
-        if (first := events[0].kv).mod_revision <= incarnation.resumed.pop(id(call), 0):
-            text = f"{record.actor} already received the event for revision {first.mod_revision}"
-            self._mistakes.append(Mistake("events-twice", record.actor, text, (first.key,), index, record.at))
+            self._known.add(KeyRange(event.kv.key), event.kv.mod_revision)
         for watched in call.access.reads:
-            incarnation.events[watched] = events[-1].kv.mod_revision
+            self._last_event[watched] = events[-1].kv.mod_revision
+        if (first := events[0].kv).mod_revision <= self._resumed_after.pop(id(call), 0):
+            text = f"{record.actor} already received the event for revision {first.mod_revision}"
+            yield Mistake("events-twice", record.actor, text, (first.key,), index, record.at)
 
-    def _read_incident(self, record: Incident) -> None:
-        self._note(record.changes)
-        if traits_of(record.fault).leases is Leases.EXPIRED:
-            self._actors[record.actor].lost_keys |= {change.key for change in record.changes}
+    def read_watch(self, index: int, watch: Call) -> _Gap:
+        """Record a new watch, and return its gap, which is empty if the actor made no mistake."""
+        (watched,), next_revision = watch.call.access.reads, watch.revision + 1
+        start = watch.call.request.create_request.start_revision or next_revision
+        gap = _Gap(self, index, watch, start, self._advice_for(watch))
+        if watched in self._last_start:
+            candidates = self._log.between(self._last_start[watched], start)
+        else:
+            candidates = self._log.latest_in(watched)
+        gap.missed = [change for change in candidates if self.misses(gap, change)]
+        # The following is for judging the next watch, which resumes this one.
+        self._resumed_after[id(watch.call)] = self._last_event.get(watched, 0)
+        self._last_start[watched] = min(start, next_revision)
+        self._checked.add(watched, self._last_start[watched] - 1)
+        return gap
 
-    def _rewind(self, revision: int) -> None:
-        self._last.clear()
-        self._altered_at.clear()
-        self._changes.clear()
-        for incarnation in self._actors.values():
-            incarnation.known.rewind(revision)
-            incarnation.followed.rewind(revision)
-            incarnation.starts.clear()
-            incarnation.events.clear()
-
-    def _missed(self, gap: _Gap) -> Mistake:
-        name, first = gap.record.actor, gap.changes[0]
-        verb = "deletion" if first.is_deletion else "put"
-        more = f" and {len(gap.changes) - 1} more" if gap.changes[1:] else ""
-        text = (
-            f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
-            "between what it last saw and this watch"
-        )
-        is_over = gap.incarnation.has_given_up or gap.incarnation is not self._actors[name]
-        unseen = tuple(
-            change
-            for change in gap.changes
-            if not is_over and gap.incarnation.known.of(change.key) < change.revision
-            if self._last.get(change.key, change).actor != name
-        )
-        watched = (gap.record.call.access.reads[0].key,)
-        return Mistake(
-            "missed-events", name, text, watched, gap.index, gap.record.at, unseen, advice=gap.advice
-        )
-
-    def _note(self, changes: Iterable[Change]) -> None:
-        for change in changes:
-            self._changes.append(change)
-            self._last[change.key] = change
-            if not change.is_same_value:
-                self._altered_at[change.key] = change.revision
-            for gap in self._ahead:
-                gap.changes += [change] if self._is_missed(gap, change) else []
-
-    def _read_watch(self, index: int, record: Call, incarnation: _Actor) -> None:
-        (watched,) = record.call.access.reads
-        start = record.call.request.create_request.start_revision or record.revision + 1
-        gap = _Gap(incarnation, index, record, start, [], self._advice_for_gap(record, incarnation))
-        incarnation.resumed[id(record.call)] = incarnation.events.get(watched, 0)
-        gap.changes = [each for each in self._changes_before(watched, gap) if self._is_missed(gap, each)]
-        self._gaps.append(gap)
-        if start > record.revision + 1:
-            self._ahead = [*self._ahead[-_MAX_AHEAD:], gap]
-        incarnation.starts[watched] = start = min(start, record.revision + 1)
-        incarnation.followed.add(watched, start - 1)
-
-    def _changes_before(self, watched: KeyRange, gap: _Gap) -> list[Change]:
-        """Return the changes that a new watch may have skipped.
-
-        If the actor watched these keys before, return the changes between the starts of the two watches.
-        Otherwise return each key's latest change.
-        """
-        if watched in gap.incarnation.starts:
-            first = bisect_left(self._changes, gap.incarnation.starts[watched], key=_revision)
-            return self._changes[first : bisect_left(self._changes, gap.start, key=_revision)]
-        if not watched.end:
-            return [self._last[watched.key]] if watched.key in self._last else []
-        keys = self._last.irange(watched.key, None if watched.end == b"\0" else watched.end)
-        return sorted((self._last[key] for key in keys), key=_revision)
-
-    def _advice_for_gap(self, watch: Call, incarnation: _Actor) -> Advice | None:
-        """Return specific advice for a watch that skipped changes, or None if the usual advice applies.
-
-        The usual advice is to start the watch right after the last read or event.
-        """
-        (watched,), start = watch.call.access.reads, watch.call.request.create_request.start_revision
-        if watched in incarnation.compacted:
-            return Advice.COMPACTED
-        if start > watch.revision + 1 and any(self._history.of(Rewind)):
-            return Advice.RESTORED
-        return (
-            Advice.PAGES
-            if 0 < start <= incarnation.last_read + 1 and watched not in incarnation.starts
-            else None
-        )
-
-    def _is_missed(self, gap: _Gap, change: Change) -> bool:
+    def misses(self, gap: _Gap, change: Change) -> bool:
         """Return whether a change happened after the actor last saw its key, but before the watch's start."""
-        watch, filters = gap.record, rpc_pb2.WatchCreateRequest
+        watch, filters = gap.watch, rpc_pb2.WatchCreateRequest
         if change.actor == watch.actor or not watch.call.access.reads[0].contains(change.key):
             return False
         unwanted = filters.NODELETE if change.is_deletion else filters.NOPUT
         if unwanted in watch.call.request.create_request.filters:
             return False
-        known = max(gap.incarnation.known.of(change.key), gap.incarnation.followed.of(change.key))
+        known = max(self._known.of(change.key), self._checked.of(change.key))
         return 0 < known < change.revision < gap.start
 
-    def _read_write(self, index: int, record: Call, incarnation: _Actor) -> None:
+    def missed_events(self, gap: _Gap) -> Mistake:
+        """Return the mistake for a gap that has changes."""
+        name, first = gap.watch.actor, gap.missed[0]
+        verb = "deletion" if first.is_deletion else "put"
+        more = f" and {len(gap.missed) - 1} more" if len(gap.missed) > 1 else ""
+        text = (
+            f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
+            "between what it last saw and this watch"
+        )
+        unseen = tuple(change for change in gap.missed if self._is_still_unseen(change, name))
+        keys = (gap.watch.call.access.reads[0].key,)
+        return Mistake("missed-events", name, text, keys, gap.index, gap.watch.at, unseen, advice=gap.advice)
+
+    def _is_still_unseen(self, change: Change, actor: str) -> bool:
+        """Return whether the actor runs on without having read or overwritten the key of a missed change."""
+        has_overwritten = self._log.latest.get(change.key, change).actor == actor
+        return not self.has_stopped and not has_overwritten and self._known.of(change.key) < change.revision
+
+    def _advice_for(self, watch: Call) -> Advice | None:
+        """Return specific advice in case a watch skips changes, or None if the usual advice applies.
+
+        The usual advice is to start the watch right after the last read or event.  If a first watch does
+        that, it can only skip a change that came between two reads, as with the pages of a list.
+        """
+        (watched,), start = watch.call.access.reads, watch.call.request.create_request.start_revision
+        if watched in self._compacted:
+            return Advice.COMPACTED
+        if start > watch.revision + 1 and any(self._history.of(Rewind)):
+            return Advice.RESTORED
+        follows_last_read = 0 < start <= self._last_read + 1
+        return Advice.PAGES if follows_last_read and watched not in self._last_start else None
+
+
+# -- mistakes with writes
+
+
+class _EarlierWrite(NamedTuple):
+    record: Call
+    position: int  # its index in the history
+
+
+@attrs.define
+class _WriteChecker:
+    """Finds the mistakes in the writes of one incarnation of an actor."""
+
+    _log: _ChangeLog
+    _known: _Knowledge
+    _steady_states: Mapping[str, SteadyState]
+    failed_at: dict[int, int] = attrs.Factory(dict)
+    """For each late write, by ``id(call)``: the history index at which the actor got its error."""
+    lost_keys: set[bytes] = attrs.Factory(set)
+    """The keys of the actor's expired leases, until it is granted a new lease."""
+    absent: set[bytes] = attrs.Factory(set)
+    """The keys that were missing when the actor last read them."""
+    _last_write: dict[frozenset[bytes], _EarlierWrite] = attrs.Factory(dict)
+    """The actor's latest write to each set of keys, with the ids in these keys masked."""
+
+    def read_write(self, index: int, record: Call) -> Iterator[Mistake]:
+        """Record a write that has changed keys, and yield its mistakes."""
         name, keys = record.actor, tuple(change.key for change in record.changes)
-
-        def note(rule: str, text: str, keys: tuple[bytes, ...] = keys, **more: Any) -> None:
-            self._mistakes.append(Mistake(rule, name, text, keys, index, record.at, **more))
-
-        if _is_unfenced(record, incarnation):
-            note("unfenced-write", f"{name} writes after its lease has expired")
-        target = frozenset(map(pattern, keys))
-        last = incarnation.writes.get(target)
-        incarnation.writes[target] = _Write(record, index)
-        if last is not None and _overtakes(record, last, incarnation):
-            note("late-write", f"{name} was told that this write failed, but it overwrites a later one")
-        elif last is not None and self._is_retry_of_applied(last.record, record, incarnation):
-            is_idempotent = _have_same_keys(last.record, record) and _values(last.record) == _values(record)
-            note("applied-twice", f"{name} repeats a write that was applied", is_idempotent=is_idempotent)
-        elif lost := self._lost_update(record, incarnation):
+        mistake = partial(Mistake, actor=name, keys=keys, index=index, at=record.at)
+        patterns = frozenset(map(pattern, keys))
+        last, self._last_write[patterns] = self._last_write.get(patterns), _EarlierWrite(record, index)
+        if self._is_unfenced(record):
+            yield mistake("unfenced-write", text=f"{name} writes after its lease has expired")
+        if last is not None and self._overwrites_newer(record, last):
+            text = f"{name} was told that this write failed, but it overwrites a later one"
+            yield mistake("late-write", text=text)
+        elif last is not None and self._repeats_applied(record, last.record):
+            text = f"{name} repeats a write that was applied"
+            is_idempotent = _keys(last.record) == _keys(record) and _values(last.record) == _values(record)
+            yield mistake("applied-twice", text=text, is_idempotent=is_idempotent)
+        elif lost := self._lost_update(record):
             text = f"{name} overwrites {lost.actor}'s update of {show(lost.key)}, which it has not read"
             is_same = any(each.key == lost.key and each.is_same_value for each in record.changes)
-            check = _check_for(lost.key, record, incarnation)
-            note("lost-update", text, (lost.key,), victim=lost.actor, writes_same_value=is_same, check=check)
+            found = mistake("lost-update", text=text, keys=(lost.key,), victim=lost.actor)
+            yield attrs.evolve(found, writes_same_value=is_same, check=self._check_for(lost.key, record))
 
-    def _lost_update(self, record: Call, incarnation: _Actor) -> Change | None:
+    def _is_unfenced(self, record: Call) -> bool:
+        """Return whether the actor writes after its lease expired, without checking that it has its keys.
+
+        A safe write is a transaction that compares one of that lease's keys, which is known as fencing.
+        """
+        if not self.lost_keys or any(_compares(record, key) for key in self.lost_keys):
+            return False
+        # Cleaning up is fine.  But if a lost key has a lease again, it now belongs to another client.
+        takes_from_other = any(change.lease and change.key in self.lost_keys for change in record.changes)
+        return takes_from_other or not all(change.is_deletion for change in record.changes)
+
+    def _overwrites_newer(self, record: Call, last: _EarlierWrite) -> bool:
+        """Return whether a late write lands on top of a newer write that the actor sent after the error."""
+        if not record.is_late or id(record.call) not in self.failed_at:
+            return False
+        return last.position > self.failed_at[id(record.call)] and _keys(last.record) == _keys(record)
+
+    def _repeats_applied(self, record: Call, last: Call) -> bool:
+        """Return whether ``record`` is a retry of ``last``, a write that was applied but reported as failed.
+
+        A retry may have another value.  Example: the actor reads a counter again, and adds one again.  But
+        without such a read, another value is just the next step, such as "failed" after "starting".
+        """
+        was_applied = last.is_late or traits_of(last.fault).call_effect is CallEffect.APPLIED
+        if record.is_late or not was_applied or _shape(last) != _shape(record):
+            return False
+        if _keys(last) == _keys(record):
+            has_reread = any(self._known.of(key) >= last.revision for key in _keys(record))
+            is_same_work = has_reread or last.call.request == record.call.request
+        else:  # such as a job that is queued again with a new id
+            have_ids = all(without_ids(show(key)) != show(key) for key in _keys(record))
+            is_leased = any(change.lease for change in record.changes)
+            is_same_work = have_ids and not is_leased and _values(last) == _values(record)
+        return is_same_work and not self._is_new_work(record, last)
+
+    def _is_new_work(self, record: Call, last: Call) -> bool:
+        """Return whether a write acquires a lock again, or is the next of a service's periodic writes.
+
+        Example: a service writes a heartbeat every 2 s.  The same write after 0.1 s is a retry.  After a
+        quarter of the usual pause, it counts as the next heartbeat.
+        """
+        if any(each.lease and self._log.latest.get(each.key, each).is_deletion for each in last.changes):
+            return True
+        steady_state = self._steady_states.get(record.actor, SteadyState())
+        periodic = {each.name: each for each in steady_state.of("write")}
+        usual = [periodic.get(name_of("write", KeyRange(change.key))) for change in record.changes]
+        return all(each and not each.has_new_keys and record.at - last.at >= each.pause / 4 for each in usual)
+
+    def _lost_update(self, record: Call) -> Change | None:
         """Return another actor's change that this write overwrites, if it came after the writer's read."""
         for change in record.changes:
-            key, known = change.key, incarnation.known.of(change.key)
-            other = self._last.get(key)
+            key, known = change.key, self._known.of(change.key)
+            other = self._log.latest.get(key)
             if other is None or other.actor in (record.actor, "") or not 0 < known < other.revision:
                 continue
-            have_all_kept_value = change.is_same_value and self._altered_at.get(key, 0) <= known
+            have_all_kept_value = change.is_same_value and self._log.new_value_at.get(key, 0) <= known
             if not have_all_kept_value and not _compares(record, key):
                 return other
         return None
 
-    def _is_retry_of_applied(self, last: Call, record: Call, incarnation: _Actor) -> bool:
-        return (
-            not record.is_late
-            and _is_repetition(last, record, incarnation)
-            and not self._is_new_work(last, record)
-        )
+    def _check_for(self, key: bytes, record: Call) -> str:
+        """Return a check command that would show whether a lost update did harm.
 
-    def _is_new_work(self, last: Call, record: Call) -> bool:
-        """Return whether a write is new work, and not a retry of the earlier write ``last``.
-
-        That is the case if it acquires a lock again, or if it is one of the service's periodic writes.
+        If the actor saw the key as absent, it was probably claiming it, so the key must be written only once.
+        Otherwise, or if it wrote a number and so may have started a counter, the final value matters.
         """
-        if any(each.lease and self._last.get(each.key, each).is_deletion for each in last.changes):
-            return True
-        writes = {
-            each.name: each for each in self._steady_states.get(record.actor, SteadyState()).of("write")
-        }
-        usual = [writes.get(name_of("write", KeyRange(change.key))) for change in record.changes]
-        return all(each and not each.has_new_keys and record.at - last.at >= each.pause / 4 for each in usual)
+        is_claim = key in self.absent and not any(value.isdigit() for value in _values(record))
+        return single_write_check(key) if is_claim else value_check(key)
 
 
-def _index(found: Mistake | _Gap) -> int:
-    return found.index
+def _keys(record: Call) -> set[bytes]:
+    return {change.key for change in record.changes}
 
 
-def _revision(change: Change) -> int:
-    return change.revision
+def _values(record: Call) -> list[bytes]:
+    return [request.value for name, request in _operations(record) if name == "KV/Put"]
 
 
 def _compares(record: Call, key: bytes) -> bool:
     """Return whether a call is a transaction that depends on ``key``."""
     comparisons = getattr(record.call.request, "compare", ())
     return any(KeyRange(each.key, each.range_end).contains(key) for each in comparisons)
-
-
-def _is_unfenced(record: Call, incarnation: _Actor) -> bool:
-    """Return whether an actor writes after its lease expired, without checking that it still holds its keys.
-
-    A safe write is a transaction that compares one of that lease's keys, which is known as fencing.
-    """
-    if not incarnation.lost_keys or any(_compares(record, key) for key in incarnation.lost_keys):
-        return False
-    # Cleaning up is fine.  But if a lost key has a lease again, it now belongs to another client.
-    takes_from_other = any(change.lease and change.key in incarnation.lost_keys for change in record.changes)
-    return takes_from_other or not all(change.is_deletion for change in record.changes)
-
-
-def _overtakes(record: Call, last: _Write, incarnation: _Actor) -> bool:
-    """Return whether a late write lands on top of a newer write that the actor sent after the error."""
-    if not record.is_late or id(record.call) not in incarnation.failed_at:
-        return False
-    return last.position > incarnation.failed_at[id(record.call)] and _have_same_keys(last.record, record)
-
-
-def _have_same_keys(one: Call, other: Call) -> bool:
-    return {change.key for change in one.changes} == {change.key for change in other.changes}
-
-
-def _check_for(key: bytes, record: Call, incarnation: _Actor) -> str:
-    """Return a check command that would show whether a lost update did harm.
-
-    If the actor was claiming a key that it saw as absent, the command checks that the key was written only
-    once.  Otherwise it checks the key's final value.
-    """
-    is_claim = key in incarnation.absent and not any(value.isdigit() for value in _values(record))
-    return single_write_check(key) if is_claim else value_check(key)
-
-
-def _is_repetition(last: Call, record: Call, incarnation: _Actor) -> bool:
-    """Return whether ``record`` repeats ``last``, a write that was applied but reported as failed."""
-    was_applied = last.is_late or traits_of(last.fault).call_effect is CallEffect.APPLIED
-    if not was_applied or _shape(last) != _shape(record):
-        return False
-    keys = {change.key for change in record.changes}
-    if not _have_same_keys(last, record):  # such as a job that is queued again with a new id
-        is_leased = any(change.lease for change in record.changes)
-        return (
-            not is_leased
-            and _values(last) == _values(record)
-            and all(without_ids(show(key)) != show(key) for key in keys)
-        )
-    has_reread = any(incarnation.known.of(key) >= last.revision for key in keys)
-    return has_reread or bool(last.call.request == record.call.request)
-
-
-def _has_read(record: Call) -> bool:
-    """Return whether the actor saw a response.
-
-    It may abandon a streamed range once it has the key it wants.
-    """
-    is_streamed = record.call == RANGE_STREAM and record.entry.applied and record.entry.error is None
-    return record.is_answered or is_streamed
 
 
 def _operations(record: Call) -> list[tuple[str, Any]]:
@@ -489,13 +562,9 @@ def _operations(record: Call) -> list[tuple[str, Any]]:
 
 
 def _shape(record: Call) -> Hashable:
-    """Return a call's structure, without the values and revisions that may differ in a retry."""
-    compared = [
-        (each.target, each.result, pattern(each.key)) for each in getattr(record.call.request, "compare", ())
-    ]
-    done = [(name, pattern(getattr(request, "key", b""))) for name, request in _operations(record)]
-    return str(record.call), record.call != "KV/Txn" or record.entry.response.succeeded, *compared, *done
-
-
-def _values(record: Call) -> list[bytes]:
-    return [request.value for name, request in _operations(record) if name == "KV/Put"]
+    """Return a value that is equal for a call and its retry, which may have other values and revisions."""
+    comparisons = getattr(record.call.request, "compare", ())
+    compared = tuple((each.target, each.result, pattern(each.key)) for each in comparisons)
+    executed = tuple((name, pattern(getattr(request, "key", b""))) for name, request in _operations(record))
+    took_else_branch = record.call == "KV/Txn" and not record.entry.response.succeeded
+    return str(record.call), compared, took_else_branch, executed
