@@ -155,13 +155,13 @@ def steady_states_of(history: History, now: float = 0.0, patience: float = 0.0) 
         holding = last_holding(history, name)
         uses_etcd = holding.awaits or holding.keys or any(isinstance(each, Call) for each in own)
         if starts_and_ends and isinstance(own[starts_and_ends[-1]], Start) and uses_etcd:
-            steady_states[name] = _Incarnation(
+            steady_states[name] = _SteadyStateBuilder(
                 own[starts_and_ends[-1] :], max(now, own[-1].at), patience
             ).steady_state()
     return steady_states
 
 
-class _Incarnation:
+class _SteadyStateBuilder:
     """Derives a steady state from a service's ``records`` between its start and ``now``."""
 
     def __init__(self, records: Sequence[Record], now: float, patience: float) -> None:
