@@ -337,7 +337,6 @@ class Elections(Reads):
 
     def _objection_to(self, request: Message) -> Refusal | None:
         """Return why this replica refuses a vote request or a PreVote request, or None if it agrees."""
-        last_index, last_term = request.index, request.log_term  # of the candidate's log
         if request.type is MessageType.REQUEST_PRE_VOTE:
             # The request must ask about a future term, in which this replica has not voted yet.
             if request.term <= self.term:
@@ -346,7 +345,7 @@ class Elections(Reads):
             if self.vote in (NOBODY, request.from_):
                 return Refusal(Reason.HAS_LEADER, self.leader_id)
             return Refusal(Reason.HAS_VOTED, self.vote)
-        if not self.is_up_to_date(last_term, last_index):
+        if not self.is_up_to_date(request.last_log_term, request.last_log_index):
             return Refusal(Reason.OUTDATED_LOG)
         return None
 

@@ -238,7 +238,10 @@ class Message:
 
     ``term`` is the sender's term.  There are two exceptions: a PreVote request contains the
     next term, which the sender wants to enter, and a response that grants this request
-    contains the term of the request.  The meaning of the other fields depends on ``type``:
+    contains the term of the request.
+
+    The meaning of the other fields depends on ``type``.  ``index`` and ``log_term`` have a read-only name for
+    each meaning, such as :attr:`prev_log_index`.  These names don't check the type.
 
     REQUEST_VOTE, REQUEST_PRE_VOTE
         ``index`` and ``log_term`` describe the last entry of the candidate's log (figure 2:
@@ -313,8 +316,8 @@ class Message:
         self.from_ = from_  # candidateId, leaderId
         self.to = to
         self.term = term
-        self.index = index  # lastLogIndex, prevLogIndex
-        self.log_term = log_term  # lastLogTerm, prevLogTerm
+        self.index = index
+        self.log_term = log_term
         self.entries = entries
         self.commit = commit  # leaderCommit
         self.reject = reject  # the opposite of voteGranted and of success
@@ -322,6 +325,46 @@ class Message:
         self.context = context
         self.snapshot = snapshot
         self.refusal = refusal
+
+    @property
+    def last_log_index(self) -> int:  # lastLogIndex
+        """``index`` in a vote request: the index of the candidate's last entry."""
+        return self.index
+
+    @property
+    def last_log_term(self) -> int:  # lastLogTerm
+        """``log_term`` in a vote request: the term of the candidate's last entry."""
+        return self.log_term
+
+    @property
+    def prev_log_index(self) -> int:  # prevLogIndex
+        """``index`` in an append or its rejection: the index before the new entries."""
+        return self.index
+
+    @property
+    def prev_log_term(self) -> int:  # prevLogTerm
+        """``log_term`` in an append: the term of the entry at ``prev_log_index``."""
+        return self.log_term
+
+    @property
+    def match_index(self) -> int:  # matchIndex
+        """``index`` in a response that accepts an append: the logs match up to here."""
+        return self.index
+
+    @property
+    def reject_hint_term(self) -> int:
+        """``log_term`` in a response that rejects an append: the follower's term at ``reject_hint``."""
+        return self.log_term
+
+    @property
+    def read_round(self) -> int:
+        """``index`` in a heartbeat or its response: the number of the leader's latest round of reads."""
+        return self.index
+
+    @property
+    def read_index(self) -> int:
+        """``index`` in a READ_INDEX_RESPONSE: the last entry that the read must wait for (thesis 6.4)."""
+        return self.index
 
     def replace(self, **changes: Any) -> Message:
         """Return a copy in which the named fields have other values."""

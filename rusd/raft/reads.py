@@ -156,9 +156,8 @@ class Reads(Replication):
             self._confirm_reads()  # the new configuration may need fewer answers
 
     def on_heartbeat_response(self, message: Message) -> None:
-        read_round = message.index
         super().on_heartbeat_response(message)
-        if not self._confirming or read_round != self._read_round:
+        if not self._confirming or message.read_round != self._read_round:
             return
         self._round_acks.add(message.from_)
         if self.is_confirmed_leader():
@@ -173,8 +172,7 @@ class Reads(Replication):
 
     def on_read_index_response(self, message: Message) -> None:
         """Handle the leader's confirmation of a read.  The read appears in the next ``Ready``."""
-        read_index = message.index
-        self._reads.append(ReadState(read_index, message.context))
+        self._reads.append(ReadState(message.read_index, message.context))
 
     def _confirm_reads(self) -> None:
         assert self._read_index <= self.commit_index, "a read index is committed"

@@ -192,12 +192,11 @@ class Replication(Membership):
             return
         progress.active = True
         if message.reject:
-            rejected_prev_index = message.index
             # The last index at which the logs can match, judging by the terms of their entries.
-            agreed = self.log.last_at_or_below_term(message.reject_hint, message.log_term)
-            progress.rejected(rejected_prev_index, agreed)
+            agreed = self.log.last_at_or_below_term(message.reject_hint, message.reject_hint_term)
+            progress.rejected(message.prev_log_index, agreed)
             return
-        match_index = message.index
+        match_index = message.match_index
         if match_index > self.log.last_index:
             raise InvariantViolation(
                 f"{message.from_:x} acknowledged entry {match_index}, which was never sent"
@@ -290,13 +289,12 @@ class Replication(Membership):
         the same as in the leader's log.  The reason is that each of them has passed the same
         check when it was appended.  The paper calls this the log matching property.
         """
-        prev_index, prev_term = message.index, message.log_term
-        return self.log.holds(prev_index, prev_term)
+        return self.log.holds(message.prev_log_index, message.prev_log_term)
 
     def on_append_entries(self, message: Message) -> None:
         """Handle an append from the leader (figure 2, AppendEntries, rules 2 to 5)."""
         assert self.leader_id == message.from_, "entries are taken only from the leader"
-        prev_index = message.index
+        prev_index = message.prev_log_index
         if prev_index < self.commit_index:
             # Committed entries are the same in all logs, so the check is not needed.  It might not even
             # be possible, because the entry at prev_index may have been dropped from memory.
@@ -340,7 +338,6 @@ class Replication(Membership):
 
     def on_heartbeat(self, message: Message) -> None:
         """Handle a heartbeat from the leader: commit up to ``message.commit``, and answer."""
-        read_round = message.index
         self.commit_to(message.commit)
         self.send(
             Message(
@@ -348,7 +345,7 @@ class Replication(Membership):
                 from_=self.id,
                 to=message.from_,
                 term=self.term,
-                index=read_round,
+                index=message.read_round,
             )
         )
 
@@ -390,7 +387,7 @@ class Replication(Membership):
         )
 
     def _reject(self, message: Message) -> None:
-        prev_index, prev_term = message.index, message.log_term
+        prev_index, prev_term = message.prev_log_index, message.prev_log_term
         hint = self.log.last_at_or_below_term(prev_index, prev_term)
         has_entry = self.log.base_index < prev_index <= self.log.last_index
         found = self.log.slice(prev_index, prev_index)[0] if has_entry else None

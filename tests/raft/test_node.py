@@ -349,3 +349,18 @@ def test_a_message_can_be_hashed_and_prints_only_the_fields_that_are_set() -> No
     assert len({one, one.replace(), one.replace(commit=1)}) == 2
     assert one != "heartbeat"
     assert repr(one) == f"Message(from_=2, term=3, to=1, type={MessageType.HEARTBEAT!r})"
+
+
+@pytest.mark.parametrize(
+    ("field", "names"),
+    [
+        ("index", ["last_log_index", "prev_log_index", "match_index", "read_round", "read_index"]),
+        ("log_term", ["last_log_term", "prev_log_term", "reject_hint_term"]),
+    ],
+)
+def test_each_meaning_of_a_field_has_a_read_only_name(field: str, names: list[str]) -> None:
+    example = Message(type=MessageType.HEARTBEAT, from_=1, to=2, term=9, index=7, log_term=5)
+    for name in names:
+        assert getattr(example, name) == getattr(example, field)
+        with pytest.raises(AttributeError):
+            setattr(example, name, 1)

@@ -40,14 +40,14 @@ class SkipsTheConsistencyCheck(Node):
     """Breaks §5.3: a follower accepts new entries only if it has the entry just before them."""
 
     def passes_consistency_check(self, message: Message) -> bool:
-        return message.index <= self.log.last_index
+        return message.prev_log_index <= self.log.last_index
 
 
 class TruncatesWithoutConflict(Node):
     """Breaks §5.3: a follower deletes an entry only if the leader has a different one."""
 
     def take_entries(self, message: Message) -> None:
-        first = max(message.index, self.commit_index) + 1
+        first = max(message.prev_log_index, self.commit_index) + 1
         if first <= self.log.last_index:
             self.delete_from(first)
         super().take_entries(message)
