@@ -22,7 +22,7 @@ The package does no I/O.  It has no clock, socket, file or thread.  These belong
 *caller*, which in the server is :mod:`rusd.member.replica`.  The caller passes in received
 messages and clock ticks, and reports when a write to disk is complete.  It gets back a
 :class:`Ready` object, which says what to send, write and apply.  A test can therefore run
-a whole cluster in one thread.
+a whole cluster in one thread.  Nodes, messages and all other values can be pickled and copied.
 
 These words have the same meaning in all modules:
 
@@ -60,6 +60,7 @@ Look up the other modules as needed: ``messages`` (the data types), ``quorum`` (
 
 from __future__ import annotations
 
+from rusd.base.compiling import pickle_like_python
 from rusd.raft.errors import (
     ChangeRefused,
     ContractError,
@@ -137,3 +138,5 @@ __all__ = [
     "encode_configuration",
     "has_majority",
 ]
+
+pickle_like_python(Entry, Log, Message, Node, Progress, Ready)

@@ -15,6 +15,11 @@ from __future__ import annotations
 class RaftError(Exception):
     """The base class of all exceptions in this package."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Copy or pickle without calling ``__init__``, because some subclasses don't take their ``args``."""
+        attributes = getattr(self, "__dict__", None)  # a compiled exception has none until one is set
+        return type(self).__new__, (type(self), *self.args), attributes
+
 
 class ProposalDropped(RaftError):  # noqa: N818 - an answer, not an error
     """The request was refused.  It did not change the log, and it will not do so later.

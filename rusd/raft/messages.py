@@ -33,7 +33,7 @@ class EntryType(IntEnum):
     CONFIGURATION = 1
 
 
-@mypyc_attr(acyclic=True)
+@mypyc_attr(allow_interpreted_subclasses=True, acyclic=True)
 class Entry:
     """One entry of the replicated log.
 
@@ -233,6 +233,7 @@ _MESSAGE_FIELDS: Final = (
 )
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Message:
     """One message from the replica ``from_`` to the replica ``to``.
 
@@ -418,6 +419,7 @@ _READY_FIELDS: Final = (
 )
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Ready:
     """The work that :meth:`Node.ready` hands to the caller: what to write to disk, which messages to send,
     and which entries to apply.

@@ -26,6 +26,7 @@ from collections import deque
 from collections.abc import Sequence
 from enum import Enum
 
+from rusd.base.compiling import mypyc_attr
 from rusd.raft.errors import InvariantViolation
 from rusd.raft.messages import Entry
 
@@ -48,6 +49,7 @@ class Flow(Enum):
     SNAPSHOT = "snapshot"
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Progress:
     """A leader's knowledge about one peer.
 
