@@ -167,7 +167,7 @@ def test_the_commands_for_what_if_run() -> None:
         player = Player(Node, Painter(colours=False))
         for line in [*state, "timeout a"]:
             player.run(line)
-        assert player.run(command) or player.cluster.disconnected or player.cluster.cut_links, command
+        assert player.run(command) or player.cluster.unreachable, command
 
 
 def test_the_walks_show_what_the_nodes_do_now() -> None:

@@ -217,9 +217,19 @@ def _cut(cluster: Cluster, name: str, others: str) -> None:
         cluster.cut(name, others.split())
 
 
+def _cut_one_way(cluster: Cluster, sender: str, receivers: str) -> None:
+    if {"from", "to"} <= cluster.servers.keys():  # then this is a list of servers
+        cluster.disconnect(["from", sender, "to", *receivers.split()])
+    else:
+        cluster.cut_one_way(sender, receivers.split())
+
+
 def _disconnect(cluster: Cluster, names: str) -> None:
-    if "from" in names.split() and "from" not in cluster.servers:
-        raise StepError("name one server before `from`, and the others after it: `disconnect a from b c`")
+    if {"from", "to"}.intersection(names.split()) - cluster.servers.keys():
+        raise StepError(
+            "name one server before `from`, and the others after it: `disconnect a from b c`."
+            " To cut only one direction, name one sender: `disconnect from a to b c`"
+        )
     cluster.disconnect(names.split())
 
 
@@ -277,10 +287,15 @@ COMMANDS: tuple[Phrase[None], ...] = (
     Phrase("restart SERVER", "it restarts from its disk", Cluster.restart),
     Phrase("slow SERVER", "its disk stops completing writes", Cluster.slow_down),
     Phrase("sync SERVER", "its disk completes pending and future writes", Cluster.sync),
+    Phrase(
+        "disconnect from SENDER to SERVERS",
+        "its links to these servers are cut in only this direction",
+        _cut_one_way,
+    ),
     Phrase("disconnect NAME from SERVERS", "only its links to these servers are cut", _cut),
     Phrase(
         "disconnect SERVERS",
-        "they are cut off from the other servers",
+        "they are cut off from the other servers, instead of the group that was cut off before",
         _disconnect,
     ),
     Phrase("reconnect", "all servers can reach each other again", Cluster.reconnect),

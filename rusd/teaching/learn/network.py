@@ -39,13 +39,13 @@ L = TypeVar("L", bound=Addressed)
 class Network(Generic[L]):
     """The messages between servers.  The ``disconnected`` servers can only reach each other.
 
-    ``cut_links`` has the pairs of servers that can't reach each other, whatever ``disconnected`` says.
+    ``cut_links`` has the pairs (sender, receiver) whose messages are lost, whatever ``disconnected`` says.
     """
 
     def __init__(self) -> None:
         self.in_flight: list[L] = []
         self.disconnected: frozenset[object] = frozenset()
-        self.cut_links: frozenset[frozenset[object]] = frozenset()
+        self.cut_links: frozenset[tuple[object, object]] = frozenset()
 
     def take(self, wanted: Callable[[L], bool] | None = None) -> list[L]:
         """Remove and return the messages in flight that match ``wanted`` (by default all), oldest first."""
@@ -57,9 +57,13 @@ class Network(Generic[L]):
 
     def carries(self, message: L) -> bool:
         """Return whether the sender of a message can reach its receiver."""
-        if self.cut_links and frozenset((message.sender, message.receiver)) in self.cut_links:
+        return self.connects(message.sender, message.receiver)
+
+    def connects(self, sender: object, receiver: object) -> bool:
+        """Return whether ``sender`` can reach ``receiver``."""
+        if (sender, receiver) in self.cut_links:
             return False
-        return (message.sender in self.disconnected) == (message.receiver in self.disconnected)
+        return (sender in self.disconnected) == (receiver in self.disconnected)
 
 
 def grouped(messages: Iterable[tuple[str, str, str]]) -> list[Event]:

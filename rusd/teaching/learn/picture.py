@@ -43,6 +43,8 @@ def draw(cluster: Cluster, painter: Painter) -> Iterator[str]:
     yield from draw_rows(rows, painter, shows_majority=has_changed, may_condense=True)
     for pair in cluster.cut_links:
         yield INDENT + painter.faint(f"({wording.listed(pair)} cannot reach each other)")
+    for sender, receiver in cluster.one_way_cuts:
+        yield INDENT + painter.faint(f"(messages from {sender} to {receiver} are lost)")
 
 
 def draw_simplified(cluster: Cluster, painter: Painter, text_so_far: str) -> Iterator[str]:

@@ -258,18 +258,14 @@ class _LessonRecorder:
             faults[f"cut {away}"] = f"{wording.listed(away)} {verb} cut off from the others"
         for pair in cluster.cut_links:
             faults[f"cut {pair}"] = f"the link between {wording.listed(pair)} is cut"
-        links = set(map(frozenset, cluster.cut_links))
+        for sender, receiver in cluster.one_way_cuts:
+            faults[f"cut {sender} → {receiver}"] = f"messages from {sender} to {receiver} are lost"
         for name in self._faults.keys() - faults.keys():
             self._emit({"kind": "fault", "id": name, "ended": True})
         for name in faults.keys() - self._faults.keys():
             self._emit({"kind": "fault", "id": name, "name": name, "text": faults[name]})
         self._faults = faults
-        cut = [
-            [one.id, other.id]
-            for one in servers
-            for other in servers
-            if (one.name in away) != (other.name in away) or {one.name, other.name} in links
-        ]
+        cut = [[cluster.server(name).id for name in pair] for pair in cluster.unreachable]
         if cut != self._cut:
             self._cut = cut
             self._emit({"kind": "links", "cut": cut})

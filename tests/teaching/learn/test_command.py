@@ -220,7 +220,7 @@ def test_the_prompt_goes_back_to_a_remembered_state() -> None:
     [
         ("write x", "Try something like `write x to c`"),
         ("kill a", "Try something like `crash c`\n"),
-        ("cut off a", "Try something like `disconnect a from b c`,\n`disconnect b c`"),
+        ("cut off a", "`disconnect a from b c`, `disconnect b c`"),
         ("write 123456789 to a", "at most 8"),
         ("deliver until a leeds", "`c leads`"),
         ("crash z", "the servers are a, b and c"),

@@ -202,6 +202,13 @@ def test_an_impossible_state_is_rejected_with_the_reason(state: str, reason: str
         (f"{ELECTED}; given a log 1", "use `servers a b c` first"),
         ("given a log 2 1; restart a", "use `start` first"),
         ("start", "no state to start from"),
+        ("disconnect from a to a", "no link to itself: name other servers after `to`"),
+        ("disconnect from a to z", "no server z"),
+        ("disconnect from z to a", "no server z"),
+        ("disconnect from a", "`disconnect from a to b c`"),
+        ("disconnect from a b to c", "`disconnect from a to b c`"),
+        ("disconnect a to b", "`disconnect from a to b c`"),
+        ("cut a b", "`disconnect from a to b c`"),
     ],
 )
 def test_a_mistake_is_explained(script: str, message: str) -> None:
@@ -231,6 +238,81 @@ def test_a_cut_link_is_drawn_and_animated() -> None:
 
 def test_a_server_can_be_named_from() -> None:
     assert after("servers a from b c; disconnect a from b").disconnected == {"a", "from", "b"}
+    assert after("servers a from to b c; disconnect from a to b").disconnected == {"from", "a", "to", "b"}
+    assert after("servers a from; disconnect from from to a").unreachable == [("from", "a")]
+
+
+@pytest.mark.parametrize(
+    ("script", "lost"),
+    [
+        ("", "ab"),
+        ("disconnect from a to b c", "ab ac"),
+        ("disconnect from b to a", "ab ba"),
+        ("disconnect a from b", "ab ba"),
+        ("disconnect a; disconnect c", "ab ac bc ca cb"),
+        ("crash a; crash b; restart a; restart b", "ab"),
+        ("disconnect c; reconnect", ""),
+    ],
+)
+def test_a_one_way_cut_adds_to_other_cuts_until_reconnect(script: str, lost: str) -> None:
+    cluster = after(f"disconnect from a to b; {script or 'lose'}")
+    assert list(map("".join, cluster.unreachable)) == lost.split()
+
+
+def test_a_one_way_cut_affects_the_messages_that_are_delivered_while_it_lasts() -> None:
+    assert routes(after("timeout a; disconnect from a to b; deliver 1")) == "ca"
+    assert routes(after("timeout a; disconnect from b to a; deliver 1")) == "ba ca"
+    assert routes(after("disconnect from a to b; timeout a; reconnect; deliver 1")) == "ba ca"
+
+
+def test_a_one_way_cut_is_drawn_and_animated() -> None:
+    prompt = Prompt(Node, PLAIN)
+    assert prompt.run("disconnect from c to a").endswith("\n  (messages from c to a are lost)\n")
+    both_ways = prompt.run("disconnect from a to c")
+    assert "(a and c cannot reach each other)" in both_ways
+    assert "are lost" not in both_ways
+    events = record(parse("game", prompt.script))["events"]
+    assert [each["cut"] for each in events if each["kind"] == "links"] == [[[3, 1]], [[1, 3], [3, 1]]]
+    assert "messages from c to a are lost" in [each.get("text") for each in events]
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("disconnect d e; disconnect c", ["d e are reconnected to a and b"]),
+        ("disconnect a; disconnect a b", ["a is reconnected to b"]),
+        ("disconnect a b; disconnect b c", ["a is reconnected to d and e", "b is reconnected to c"]),
+        ("disconnect e from a b; disconnect e; disconnect c", ["e is reconnected to d"]),
+        ("disconnect a", []),
+        ("disconnect a; disconnect a", []),
+        ("disconnect a b; disconnect c d e", []),
+        ("disconnect a; reconnect; disconnect b", []),
+        ("disconnect a; disconnect b from c", []),
+        ("disconnect a from b c d e; disconnect a; disconnect b", []),
+    ],
+)
+def test_a_disconnect_says_which_servers_it_reconnects(script: str, expected: list[str]) -> None:
+    *earlier, last = f"servers a b c d e; {script}".split(";")
+    events = played(";".join(earlier)).step(last)
+    assert [f"{each.subject} {each.text.partition(',')[0]}" for each in events] == expected
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        ("disconnect from b to a; disconnect from c to a; wait", "it no longer hears from a majority"),
+        ("slow a; write x to a; wait; wait", "its disk hangs"),
+        ("remove a at a; deliver", "its own removal is committed"),
+        ("transfer from a to b; deliver", "it has seen the higher term 2"),
+        ("transfer from a to b; deliver 1; lose; heartbeat a; deliver", "it has seen the higher term 2"),
+    ],
+)
+def test_a_leader_says_why_it_steps_down(script: str, reason: str) -> None:
+    player = played(f"servers a b c with PreVote; {ELECTED}")
+    events = [event for line in script.split(";") for event in player.step(line)]
+    assert [each for each in events if "steps down" in each.text] == [
+        Event("a", f"steps down, because {reason}")
+    ]
 
 
 def test_a_pre_vote_for_a_term_that_has_begun_is_refused_for_that_reason() -> None:
