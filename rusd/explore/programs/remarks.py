@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from rusd.base.printable import printable
 
 
-class _Listener:
+class _Destination:
     def __init__(self, callback: Callable[[str], object]) -> None:
         self.callback = callback
         self.shown: set[str] = set()
@@ -25,25 +25,25 @@ def _print(text: str) -> None:
         sys.stderr.write(f"{erase_progress}{text}\n")
 
 
-_listeners = [_Listener(_print)]
+_destinations = [_Destination(_print)]
 
 
 def remark(text: str) -> None:
     """Show ``text`` to the user, unless it was already shown.  It goes to standard error by default."""
-    listener = _listeners[-1]
-    if text not in listener.shown:
-        listener.shown.add(text)
-        listener.callback(printable(text))
+    destination = _destinations[-1]
+    if text not in destination.shown:
+        destination.shown.add(text)
+        destination.callback(printable(text))
 
 
 @contextlib.contextmanager
 def redirected_to(callback: Callable[[str], object]) -> Iterator[None]:
     """Redirect remarks to ``callback`` for the duration of the ``with`` block."""
-    _listeners.append(listener := _Listener(callback))
+    _destinations.append(destination := _Destination(callback))
     try:
         yield
     finally:
-        _listeners.remove(listener)
+        _destinations.remove(destination)
 
 
 told_to = redirected_to  # its name in earlier releases

@@ -81,7 +81,7 @@ _Causes = tuple[frozenset[int], tuple[int, ...]]
 
 
 @attrs.frozen(eq=False)
-class _Event:
+class _KnownEvent:
     number: int
     reads: frozenset[Span]
     writes: frozenset[Span]
@@ -94,7 +94,7 @@ class _Past:
 
     def __init__(self, moves: Iterable[Move]) -> None:
         self.offers = _by_actor(moves)
-        self._events: list[_Event] = []
+        self._events: list[_KnownEvent] = []
         self._latest: dict[str, int] = {}  # the last event that affected each actor
 
     @property
@@ -134,7 +134,7 @@ class _Past:
                 affected[actor] = moves
         return affected
 
-    def add(self, event: _Event) -> None:
+    def add(self, event: _KnownEvent) -> None:
         self._events.append(event)
         self.offers.update(event.offers)
         self._latest.update(dict.fromkeys(event.offers, event.number))
@@ -150,7 +150,7 @@ class KnownRuns:
         self._max_events = max_events
         self._max_steps = max_steps
         self._count = 0
-        self._events: dict[tuple[int, MoveName, str], list[_Event]] = {}
+        self._events: dict[tuple[int, MoveName, str], list[_KnownEvent]] = {}
         self._ends: set[bytes] = set()
         self._start: Execution | None = None
         self._is_trusted = True  # until the program reacts differently to the same event
@@ -186,7 +186,7 @@ class KnownRuns:
 
     def _event(
         self, past: _Past, step: Step, writes: frozenset[Span], offers: Mapping[str, frozenset[Move]]
-    ) -> _Event:
+    ) -> _KnownEvent:
         """Return the known event for ``step``, or a new one."""
         known = self._events.setdefault(past.index(step.move, step.fault), [])
         causes = past.causes(step.reads, writes)
@@ -195,7 +195,7 @@ class KnownRuns:
                 self._is_trusted &= event.offers == offers
                 return event
         self._count += 1
-        known.append(_Event(self._count, step.reads, writes, causes, offers))
+        known.append(_KnownEvent(self._count, step.reads, writes, causes, offers))
         return known[-1]
 
 
