@@ -28,8 +28,9 @@ walking the tree:
 
 * :mod:`.search` goes breadth-first, so the first failure is already small.  From two deviations up, it skips
   the schedules that :mod:`.equivalence` can predict.
-* :mod:`.survey` is for services without a check, which are expensive to start.  It goes best-first, packs
-  several schedules into one run, and requeues those that the run did not reach.
+* :mod:`.survey` is for services without a check, which are expensive to start.  It goes best-first, as
+  :mod:`.ranking` decides, packs several schedules into one run, and requeues those that the run did not
+  reach.
 
 Both report their progress through :mod:`.coverage` and :mod:`.targets`.
 

@@ -1,116 +1,47 @@
-"""The search for services that have no check.  It aims for broad coverage with few starts.  Sans-IO.
+"""The schedules of a *survey*: the search of services when there are no actors and no check.  Sans-IO.
 
 Starting a real program takes seconds, while a recovery often takes milliseconds.  So several schedules that
 inject faults into idle services share one run.  In such a *joined plan*, each schedule is one fault window:
-once the services have recovered from one, the run continues with the next.
+once the services have recovered from one, the run continues with the next.  For example::
+
+    a.idle.1=break-watch                            one schedule
+    a.idle.1=expire                                 another one
+    a.idle.1=break-watch,a.after1.idle.1=expire     the joined plan
+
+The caller repeats these steps, and may have several runs in progress:
+
+1. :meth:`Survey.next_plan` returns a plan to run.  :mod:`.ranking` decides which.
+2. :meth:`Survey.split` divides the run into its schedules again.
+3. :meth:`Survey.record` takes each schedule's verdict, and queues its children.  If a run can't be used,
+   :meth:`Survey.put_back` or :meth:`Survey.retry_alone` requeues the schedule instead.
 """
 
 from __future__ import annotations
 
-import heapq
 import itertools
 from collections import Counter
-from collections.abc import Hashable, Iterable, Sequence
-from enum import IntEnum, auto
-from typing import NamedTuple
+from collections.abc import Iterable, Sequence
 
 import attrs
 
-from rusd.explore.fault_kinds import OTHER_ERRORS, Leases, traits_of
+from rusd.explore.fault_kinds import traits_of
 from rusd.explore.schedules.coverage import Coverage, Recorder
 from rusd.explore.schedules.equivalence import Execution, Step
 from rusd.explore.schedules.names import MoveName
+from rusd.explore.schedules.ranking import Rank as Rank  # noqa: PLC0414 - its earlier path
+from rusd.explore.schedules.ranking import RankedSchedule, ScheduleQueue
 from rusd.explore.schedules.schedule import Deviation, Kind, Move, Plan
 from rusd.explore.schedules.targets import Cell, Target, Targets
 
 _FEW_WINDOWS = 6
-_SLOW_WINDOW = 3
-"""In a joined plan, a fault window that waits for an outage, renewal or deadline counts as this many."""
-
-_MAX_MISSES = 2
-"""How many more schedules may try the same fault on the same kind of call after an inconclusive run."""
-
-_WRITES = ("put", "txn", "deleterange")
-
-
-class Rank(IntEnum):
-    """A schedule's priority, named after the reason for running it.  Earlier ranks run first."""
-
-    IDLE_SERVICE = auto()
-    """The schedule injects a fault into an idle service, which reveals the calls that it makes to recover."""
-    PROMISING = auto()
-    """This combination of fault and call has found bugs in other programs."""
-    NEW_FAULT = auto()
-    NEW_CALL = auto()
-    """The fault has not been tried on this kind of call.
-
-    Once all schedules of this rank have run, every fault in the table has a result.
-    """
-    NEW_ERROR = auto()
-    NEW_RECOVERY = auto()
-    """The fault was tried on this kind of call, but in a different situation.
-
-    The situations are startup, and the recovery from each kind of earlier fault.
-    """
-    REPETITION = auto()
-    RARE = auto()
-    """The schedule only reorders calls, is slow, or is likely to find a known bug again."""
-
-
-_Novelty = tuple[Rank, Hashable]
-"""A rank, and a key for something that a schedule would be the first to try.
-
-The schedule keeps that rank until another schedule tries the same thing.
-"""
-
-
-@attrs.frozen
-class _Schedule:
-    """A plan, and the information needed to rank it.
-
-    ``novelties`` lists what the plan would be the first to try.  ``last`` is the rank that it falls back to
-    once other schedules have tried all of those things.
-    """
-
-    plan: Plan
-    target: Target
-    novelties: tuple[_Novelty, ...]
-    last: Rank
-
-    @property
-    def is_one_promising_fault(self) -> bool:
-        """Whether the schedule consists of a single fault that is likely to find a bug.
-
-        Such a bug is cheap to report, because the schedule needs no shrinking.
-        """
-        return len(self.plan.deviations) == 1 and any(rank is Rank.PROMISING for rank, _ in self.novelties)
-
-    @property
-    def length(self) -> int:
-        """How many fault windows this schedule counts as in a joined plan."""
-        rows = map(traits_of, self.plan.faults)
-        is_slow = any(row.leases is not Leases.KEPT or row.awaits_deadline for row in rows)
-        return _SLOW_WINDOW if is_slow else 1
-
-
-class _Queued(NamedTuple):
-    """A queued schedule.  The queue is sorted by these fields."""
-
-    rank: Rank
-    takes_longest: bool
-    is_ordinary: bool
-    needs_start: bool
-    size: int
-    length: int
-    is_lease_call: bool  # calls on keys find more bugs
-    number: int
-    schedule: _Schedule
+"""The most fault windows in a joined plan that should be short."""
 
 
 class Survey:
     """Hands out at most ``runs`` schedules, each with up to ``depth`` deviations, in order of rank.
 
-    A joined plan has at most ``max_windows`` fault windows.  Several runs may be in progress concurrently.
+    A joined plan has at most ``max_windows`` fault windows.  While ``max_waiting`` schedules are queued, new
+    ones are dropped.
     """
 
     def __init__(self, runs: int, depth: int, *, max_windows: int = 24, max_waiting: int = 20_000) -> None:
@@ -118,27 +49,218 @@ class Survey:
         self.targets = Targets()
         self.budget = runs
         self.long_outage: Plan | None = None
-        """The schedule with a long outage, until it has a verdict.  :meth:`next_plan` never returns it."""
+        """The schedule with a long outage, until it has a verdict.  It takes minutes, so it is not queued,
+        and the caller decides when to run it.
+        """
         self._recorder = Recorder(self.coverage)
         self._max_windows = max_windows
         self._max_waiting = max_waiting
-        self._queue: list[_Queued] = []
-        self._numbers = itertools.count()
-        self._open: set[Plan] = set()  # the schedules without a verdict
-        self._sizes: Counter[int] = Counter()  # their count, by number of deviations
-        self._out: dict[Plan, _Queued] = {}  # the open schedules that have been handed out
+        # A schedule moves from the queue to _running, and from there to _done or back to the queue.
+        self._queue = ScheduleQueue()
+        self._running: dict[Plan, RankedSchedule] = {}  # handed out, and still without a verdict
         self._done: set[Plan] = set()
+        self._open: set[Plan] = set()  # queued or running
+        self._unfinished: Counter[int] = Counter()  # how many are open or dropped, by number of deviations
         self._joined: dict[Plan, list[Plan]] = {}  # the schedules of each joined plan
-        self._tried: set[_Novelty] = set()
-        self._failing: set[Target] = set()  # these fail a run by themselves
-        self._missed: Counter[Target] = Counter()  # how many of their runs had no verdict
-        self._unreached: set[Hashable] = set()  # the calls that a later run failed to reach
-        self._needs_first_run = False
+        self._needs_first_run = False  # whether the default schedule must run again
+
+    # -- handing out plans
 
     @property
     def used_share(self) -> float:
         """The fraction of the run budget that has been used."""
-        return (self.coverage.runs + len(self._out)) / self.budget
+        return (self.coverage.runs + len(self._running)) / self.budget
+
+    @property
+    def next_rank(self) -> Rank | None:
+        """The rank of the next plan, or None if no plan is currently available."""
+        reserved = 0 if self.long_outage is None else 1
+        if self.coverage.runs + len(self._running) + reserved >= self.budget:
+            return None
+        if self._needs_first_run:
+            return Rank.IDLE_SERVICE  # the best rank
+        return self._queue.peek().rank if self._queue else None
+
+    def has_queued(self, rank: Rank) -> bool:
+        """Return whether the next plan has this rank or a better one."""
+        return self.next_rank is not None and self.next_rank <= rank
+
+    def next_plan(self, *, is_short: bool = False) -> Plan:
+        """Pop the best schedule, and join it with as many others of the same rank as fit.
+
+        If ``is_short`` is true, fewer schedules are joined, leaving more for other workers.
+        """
+        if self._needs_first_run:
+            self._needs_first_run = False
+            return Plan()
+        first = self._pop()
+        if first.needs_own_run:
+            return first.plan
+        max_windows = min(self._max_windows, _FEW_WINDOWS) if is_short else self._max_windows
+        plans, windows = [first.plan], first.windows
+        while self.next_rank == first.rank:
+            following = self._queue.peek()
+            windows += following.windows
+            if following.needs_own_run or windows > max_windows:
+                break
+            plans.append(self._pop().plan)
+        joined = join(plans)
+        self._joined[joined] = plans
+        return joined
+
+    def _pop(self) -> RankedSchedule:
+        schedule = self._queue.pop()
+        self._running[schedule.plan] = schedule
+        return schedule
+
+    # -- repeating schedules
+
+    def put_back(self, plan: Plan) -> None:
+        """Requeue a plan's schedules, because the result of its run can't be used.
+
+        They are queued behind any promising schedules that have not run yet.
+        """
+        if not plan.deviations:
+            self._needs_first_run = True
+            return
+        for each in self._joined.pop(plan, [plan]):
+            at_best = Rank.NEW_FAULT if each.deviations[0].hits_idle_service else Rank.PROMISING
+            if schedule := self._running.pop(each, None):
+                self._queue.put_back(schedule, at_best)
+
+    def retry_alone(self, plan: Plan) -> None:
+        """Requeue a schedule so that it runs by itself, instead of being joined with others.
+
+        This is needed if earlier faults in the same run prevented the call that it targets.  Example: an
+        earlier fault deleted the key whose watch event this schedule needs.
+        """
+        if schedule := self._running.pop(plan, None):
+            self._queue.put_back(schedule._replace(needs_own_run=True), at_best=Rank.NEW_CALL)
+
+    def renew(self) -> None:
+        """Start over with a new first run, and try all faults again.
+
+        Call this when a control run has revealed more of the services' activities.
+        """
+        self._needs_first_run = self.targets.is_incomplete = self.coverage.depth > 0
+        self.coverage.full_depth = min(self.coverage.full_depth, 0)
+        self.targets.reopen()
+        if self._done:
+            self._done.clear()
+            self._queue.forget_tried()
+
+    # -- taking the results
+
+    def split(self, plan: Plan, execution: Execution) -> list[tuple[Plan, Execution]]:
+        """Split a joined run into the schedules that it started, each with its part of the execution.
+
+        Schedules that the run did not reach are requeued with their rank.
+        """
+        plans = self._joined.pop(plan, None)
+        if plans is None:
+            return [(plan, execution)]
+        bounds, parts = [*_window_starts(execution), len(execution.steps)], []
+        for number, (start, end) in enumerate(itertools.pairwise(bounds)):
+            steps = tuple(_shifted_step(step, -number) for step in execution.steps[start:end])
+            parts.append((plans[number], Execution(execution.actors, (steps[0].move,), steps)))
+        if not parts:  # the run ended during startup, which counts as the first schedule's result
+            parts.append((plans[0], Execution(execution.actors, (), ())))
+        for unreached in plans[len(parts) :]:
+            if schedule := self._running.pop(unreached, None):
+                self._queue.put_back(schedule, at_best=schedule.rank)
+        return parts
+
+    @staticmethod
+    def alone(plan: Plan, execution: Execution) -> Execution:
+        """Return the part of an execution that belongs to the schedule itself.
+
+        If the schedule targets an idle service, the steps for the services' startup are removed.
+        """
+        starts = _window_starts(execution)
+        if not starts or not plan.deviations:
+            return execution
+        steps = execution.steps[starts[0] :]
+        return Execution(execution.actors, (steps[0].move,), steps)
+
+    def record(
+        self,
+        plan: Plan,
+        execution: Execution,
+        *,
+        doubt: str = "",
+        has_failed: bool = False,
+        cell: Cell = Cell.PASSED,
+    ) -> bool:
+        """Record the verdict on a schedule from :meth:`split`.  Return whether it took all of its deviations.
+
+        ``doubt`` says why the run is inconclusive.  ``cell`` goes into the coverage table, unless it failed.
+        """
+        scheduler = execution.follow(plan.deviations)
+        has_deviated = not scheduler.left
+        # Periodic calls have no fixed order, so it is enough that the deviations were taken.
+        followed = attrs.evolve(plan, expected=()) if has_deviated else plan
+        self._recorder.record(followed, execution, scheduler, doubt=doubt, has_failed=has_failed)
+        if not (has_failed and plan.deviations):  # its children would fail too
+            self.extend(plan, execution)
+        if has_deviated and not doubt:
+            self.targets.note_verdict(scheduler.taken, Cell.FAILED if has_failed else cell)
+        if schedule := self._running.pop(plan, None):
+            self._close(schedule, has_deviated=has_deviated, has_failed=has_failed)
+        elif plan.lasts_minutes:
+            self.close_long_outage()
+        self._update_full_depth()
+        return has_deviated
+
+    def _close(self, schedule: RankedSchedule, *, has_deviated: bool, has_failed: bool) -> None:
+        """Mark a schedule as done, and tell the queue what its verdict means for the other schedules."""
+        self._open.remove(schedule.plan)
+        self._done.add(schedule.plan)
+        self._unfinished[schedule.size] -= 1
+        if not has_deviated:
+            self._queue.note_unreached(schedule)
+        is_target_untested = self.targets[schedule.target] in (Cell.UNTRIED, Cell.NO_EFFECT)
+        if has_failed and schedule.size == 1:  # with more deviations, it is unclear which one is to blame
+            self._queue.note_failing(schedule.target)
+        elif has_failed or not has_deviated or is_target_untested:
+            self._queue.note_miss(schedule)
+
+    def extend(self, plan: Plan, execution: Execution) -> None:
+        """Queue the schedules that add one deviation to ``plan``.  This may be called before its verdict."""
+        before = plan.deviations
+        if len(before) >= self.coverage.depth or plan.lasts_minutes:
+            return
+        scheduler = self.alone(plan, execution).follow(before)
+        if scheduler.left:
+            return
+        if not before:  # this is a first run, such as the one that renew() asks for
+            self.targets.is_incomplete = False
+        for _, deviation in scheduler.openings:
+            self.targets.offer(deviation, before)
+        for step, deviation in sorted(scheduler.openings, key=_events_first):
+            if deviation.may_follow(before):
+                self._add((*before, deviation), scheduler.offered[: step + 1])
+        self._update_full_depth()
+
+    def _add(self, deviations: tuple[Deviation, ...], expected: Sequence[frozenset[MoveName]]) -> None:
+        """Queue a schedule, unless it is already known.  See :attr:`Plan.expected`."""
+        assert len(deviations) <= self.coverage.depth
+        plan = Plan(deviations, () if deviations[0].hits_idle_service else expected)
+        if plan in self._open or plan in self._done or (plan.lasts_minutes and self.long_outage):
+            return
+        # A dropped schedule stays unfinished, so that the coverage never claims that all were tried.
+        self._unfinished[len(deviations)] += 1
+        if plan.lasts_minutes:
+            self.long_outage = plan
+        elif len(self._queue) < self._max_waiting:
+            self._open.add(plan)
+            self._queue.add(plan)
+
+    def _update_full_depth(self) -> None:
+        """Set the number of deviations up to which all schedules have a verdict."""
+        depths = [size - 1 for size, count in self._unfinished.items() if count > 0]
+        self.coverage.full_depth = 0 if self.targets.is_incomplete else min([self.coverage.depth, *depths])
+
+    # -- the long outage
 
     @property
     def needs_long_outage(self) -> bool:
@@ -152,252 +274,9 @@ class Survey:
         """Mark :attr:`long_outage` as done."""
         if self.long_outage is not None:
             self._done.add(self.long_outage)
-            self._sizes[1] -= 1
+            self._unfinished[1] -= 1  # the outage is its only deviation
             self.long_outage = None
-            self._note_depth()
-
-    @property
-    def next_rank(self) -> Rank | None:
-        """The rank of the next plan, or None if no plan is currently available."""
-        if self.coverage.runs + len(self._out) + (self.long_outage is not None) >= self.budget:
-            return None
-        if self._needs_first_run:
-            return Rank.IDLE_SERVICE
-        first = self._peek()
-        return None if first is None else first.rank
-
-    def has_queued(self, rank: Rank) -> bool:
-        """Return whether the next plan has this rank or a better one."""
-        return self.next_rank is not None and self.next_rank <= rank
-
-    def next_plan(self, *, is_short: bool = False) -> Plan:
-        """Pop the best-ranked plan.
-
-        If ``is_short`` is true, fewer schedules are joined into it, leaving more for other workers.
-        """
-        if self._needs_first_run:
-            self._needs_first_run = False
-            return Plan()
-        first = self._take()
-        if first.needs_start:
-            return first.schedule.plan
-        room = min(self._max_windows, _FEW_WINDOWS) if is_short else self._max_windows
-        windows, room = [first.schedule.plan], room - first.length
-        while self.next_rank == first.rank and not self._queue[0].needs_start:
-            room -= self._queue[0].length
-            if room < 0:
-                break
-            windows.append(self._take().schedule.plan)
-        joined = join(windows)
-        self._joined[joined] = windows
-        return joined
-
-    def put_back(self, plan: Plan) -> None:
-        """Requeue a plan's schedules, because the result of its run can't be used.
-
-        They are queued behind any promising schedules that have not run yet.
-        """
-        if not plan.deviations:
-            self._needs_first_run = True
-            return
-        for each in self._joined.pop(plan, [plan]):
-            self._requeue(each, Rank.NEW_FAULT if each.deviations[0].hits_idle_service else Rank.PROMISING)
-
-    def retry_alone(self, plan: Plan) -> None:
-        """Requeue a schedule so that it runs by itself, instead of being joined with others.
-
-        This is needed if earlier faults in the same run prevented the call that it targets.  Example: an
-        earlier fault deleted the key whose watch event this schedule needs.
-        """
-        if (queued := self._out.get(plan)) is not None:
-            self._out[plan] = queued._replace(needs_start=True)
-            self._requeue(plan, Rank.NEW_CALL)
-
-    def renew(self) -> None:
-        """Start over with a new first run, and try all faults again.
-
-        Call this when a control run has revealed more of the services' activities.
-        """
-        self._needs_first_run = self.targets.is_incomplete = self.coverage.depth > 0
-        self.coverage.full_depth = min(self.coverage.full_depth, 0)
-        self.targets.reopen()
-        if self._done:
-            self._done.clear()
-            self._tried.clear()
-
-    def split(self, plan: Plan, execution: Execution) -> list[tuple[Plan, Execution]]:
-        """Split a joined run into the schedules that it started, each with its part of the execution.
-
-        Schedules that the run did not reach are requeued.
-        """
-        windows = self._joined.pop(plan, None)
-        if windows is None:
-            return [(plan, execution)]
-        parts = []
-        for number, (start, end) in enumerate(
-            itertools.pairwise([*_window_starts(execution), len(execution.steps)])
-        ):
-            steps = tuple(_shifted_step(step, -number) for step in execution.steps[start:end])
-            parts.append((windows[number], Execution(execution.actors, (steps[0].move,), steps)))
-        parts = parts or [(windows[0], Execution(execution.actors, (), ()))]
-        for unreached in windows[len(parts) :]:
-            self._requeue(unreached, Rank.IDLE_SERVICE)
-        return parts
-
-    @staticmethod
-    def alone(plan: Plan, execution: Execution) -> Execution:
-        """Return the part of an execution that belongs to the schedule itself.
-
-        If the schedule targets an idle service, the steps for the services' startup are removed.
-        """
-        starts = _window_starts(execution)
-        if not starts or not plan.deviations:
-            return execution
-        return Execution(execution.actors, (execution.steps[starts[0]].move,), execution.steps[starts[0] :])
-
-    def record(
-        self,
-        plan: Plan,
-        execution: Execution,
-        *,
-        doubt: str = "",
-        has_failed: bool = False,
-        cell: Cell = Cell.PASSED,
-    ) -> bool:
-        """Record the result of a schedule returned by :meth:`split`.  See :meth:`Search.record`."""
-        scheduler = execution.follow(plan.deviations)
-        has_deviated = not scheduler.left
-        # Periodic calls have no fixed order, so it is enough that the deviations were taken.
-        followed = attrs.evolve(plan, expected=()) if has_deviated else plan
-        self._recorder.record(followed, execution, scheduler, doubt=doubt, has_failed=has_failed)
-        if not (has_failed and plan.deviations):  # its children would fail too
-            self.extend(plan, execution)
-        if has_deviated and not doubt:
-            self.targets.note_verdict(scheduler.taken, Cell.FAILED if has_failed else cell)
-        if (queued := self._out.pop(plan, None)) is not None:
-            self._close(queued.schedule, has_deviated=has_deviated, has_failed=has_failed)
-        elif plan.lasts_minutes:
-            self.close_long_outage()
-        self._note_depth()
-        return has_deviated
-
-    def _close(self, schedule: _Schedule, *, has_deviated: bool, has_failed: bool) -> None:
-        """Mark a schedule as done, and use its verdict to decide which others are still worth running."""
-        deviations = schedule.plan.deviations
-        self._open.remove(schedule.plan)
-        self._done.add(schedule.plan)
-        self._sizes[len(deviations)] -= 1
-        if not has_deviated:
-            self._unreached.add(_last_call(schedule.plan))
-        if has_failed and len(deviations) == 1:
-            self._failing.add(schedule.target)
-        elif (
-            has_failed or not has_deviated or self.targets[schedule.target] in (Cell.UNTRIED, Cell.NO_EFFECT)
-        ):
-            self._try_elsewhere(schedule)
-
-    def extend(self, plan: Plan, execution: Execution) -> None:
-        """Queue the schedules that add one deviation to ``plan``.  This may be called before its verdict."""
-        execution, before = self.alone(plan, execution), plan.deviations
-        if len(before) >= self.coverage.depth or plan.lasts_minutes:
-            return
-        scheduler = execution.follow(before)
-        if scheduler.left:
-            return
-        self.targets.is_incomplete &= bool(before)
-        for _, deviation in scheduler.openings:
-            self.targets.offer(deviation, before)
-        # Changes to watched keys go first, because clients resume a watch differently after an event.
-        openings = sorted(scheduler.openings, key=lambda each: not _sends_event(each[1].fault))
-        for step, deviation in openings:
-            if deviation.may_follow(before):
-                self._add((*before, deviation), scheduler.offered[: step + 1])
-        self._note_depth()
-
-    def _note_depth(self) -> None:
-        untried = 1 if self.targets.is_incomplete else min(+self._sizes, default=self.coverage.depth + 1)
-        self.coverage.full_depth = untried - 1
-
-    def _add(self, deviations: tuple[Deviation, ...], expected: Sequence[frozenset[MoveName]]) -> None:
-        assert len(deviations) <= self.coverage.depth
-        first, last = deviations[0], deviations[-1]
-        plan = Plan(deviations, () if first.hits_idle_service else expected)
-        if plan in self._open or plan in self._done or (plan.lasts_minutes and self.long_outage):
-            return
-        self._sizes[len(deviations)] += 1
-        if plan.lasts_minutes:
-            self.long_outage = plan
-            return
-        if len(self._queue) >= self._max_waiting:
-            return
-        self._open.add(plan)
-        schedule = _with_novelties(plan, Target.of(last))
-        queued = _Queued(
-            rank=self._rank(schedule),
-            takes_longest=traits_of(last.fault).takes_longest,
-            is_ordinary=not schedule.is_one_promising_fault,
-            needs_start=not first.hits_idle_service or traits_of(first.fault).restarts,
-            size=len(deviations),
-            length=schedule.length,
-            is_lease_call=schedule.target.call.is_lease_call,
-            number=next(self._numbers),
-            schedule=schedule,
-        )
-        heapq.heappush(self._queue, queued)
-
-    def _take(self) -> _Queued:
-        self._peek()
-        queued = heapq.heappop(self._queue)
-        self._tried.update(queued.schedule.novelties)
-        self._out[queued.schedule.plan] = queued
-        return queued
-
-    def _requeue(self, plan: Plan, best: Rank) -> None:
-        """Requeue a schedule with its previous rank, or with the rank ``best`` if that is worse.
-
-        Its novelties were marked as tried when it first ran.  That must not lower its rank now, because no
-        other schedule will try them.
-        """
-        if (queued := self._out.pop(plan, None)) is not None:
-            rank = max(queued.rank, best)
-            schedule = attrs.evolve(queued.schedule, last=rank)
-            heapq.heappush(self._queue, queued._replace(rank=rank, schedule=schedule))
-
-    def _try_elsewhere(self, schedule: _Schedule) -> None:
-        """Let another schedule try the coverage cell that this one left without a verdict."""
-        target = schedule.target
-        self._missed[target] += 1
-        if self._missed[target] > _MAX_MISSES:
-            return
-        self._tried.difference_update(schedule.novelties)
-        self._queue = [
-            each._replace(rank=self._rank(each.schedule)) if each.schedule.target == target else each
-            for each in self._queue
-        ]
-        heapq.heapify(self._queue)
-
-    def _peek(self) -> _Queued | None:
-        """Return the best queued schedule without removing it, or None if the queue is empty.
-
-        A schedule's rank can only get worse, so it is recomputed lazily when the schedule reaches the top of
-        the heap.
-        """
-        while self._queue:
-            first = self._queue[0]
-            if (rank := self._rank(first.schedule)) <= first.rank:
-                return first
-            heapq.heapreplace(self._queue, first._replace(rank=rank))
-        return None
-
-    def _rank(self, schedule: _Schedule) -> Rank:
-        if schedule.target in self._failing or _last_call(schedule.plan) in self._unreached:
-            return Rank.RARE
-        untried = [novelty for novelty in schedule.novelties if novelty not in self._tried]
-        rank = min([schedule.last, *(rank for rank, _ in untried)])
-        is_in_recovery = len(schedule.plan.deviations) > 1
-        if is_in_recovery and self._missed[schedule.target]:  # startup calls are easier to reach
-            return max(rank, Rank.NEW_ERROR)
-        return rank
+            self._update_full_depth()
 
 
 def join(windows: Iterable[Plan]) -> Plan:
@@ -405,81 +284,22 @@ def join(windows: Iterable[Plan]) -> Plan:
     return Plan(tuple(each.shifted(i) for i, plan in enumerate(windows) for each in plan.deviations))
 
 
-def _sends_event(fault: str) -> bool:
-    row = traits_of(fault)
-    return row.needs_watched_key and not row.ends_watches
-
-
-def _last_call(plan: Plan) -> Hashable:
-    """Return a key that identifies the move that a plan's last deviation targets.
-
-    Plans have the same key if they differ only in what they do at that move.
-    """
-    *before, last = plan.deviations
-    return (*before, last.at, last.visit)
+def _events_first(opening: tuple[int, Deviation]) -> int:
+    """Sort the changes to watched keys first, because clients resume a watch differently after an event."""
+    _, deviation = opening
+    traits = traits_of(deviation.fault)
+    return 0 if traits.needs_watched_key and not traits.ends_watches else 1
 
 
 def _window_starts(execution: Execution) -> list[int]:
+    """Return the indexes of the steps that inject a fault into an idle service."""
     return [index for index, step in enumerate(execution.steps) if step.move.kind is Kind.IDLE and step.fault]
 
 
 def _shifted_step(step: Step, windows: int) -> Step:
+    """Return a step with its moves renamed, as if they came this many fault windows later."""
+
     def shift(move: Move) -> Move:
         return attrs.evolve(move, name=move.name.shifted(windows))
 
     return attrs.evolve(step, move=shift(step.move), after=tuple(map(shift, step.after)))
-
-
-# -- ranking schedules
-
-
-def _with_novelties(plan: Plan, target: Target) -> _Schedule:
-    """Work out what a plan would be the first to try, and return it as a schedule that can be ranked."""
-    first, last = plan.deviations[0], plan.deviations[-1]
-    fault, actor, row = target.fault, target.call.actor, traits_of(target.fault)
-    if not fault:
-        novelties = ((Rank.NEW_FAULT, target),) if _may_be_race(plan, target) else ()
-        return _Schedule(plan, target, novelties, Rank.RARE)
-    hides_change = row.needs_watched_key and row.ends_watches
-    # These complete a row, but rarely show new calls.
-    if last.hits_idle_service and (row.restarts or hides_change):
-        return _Schedule(plan, target, (), Rank.NEW_CALL)
-    if last.hits_idle_service:
-        rank = Rank.NEW_FAULT if row.takes_longest else Rank.IDLE_SERVICE
-        return _Schedule(plan, target, ((Rank.NEW_FAULT, (actor, fault)),), rank)
-    is_in_start = not first.hits_idle_service or traits_of(first.fault).restarts
-    if first is not last and is_in_start:  # only for the calls that no simpler schedule reaches
-        return _Schedule(plan, target, ((Rank.NEW_CALL, target),), Rank.RARE)
-    if fault in OTHER_ERRORS:
-        return _Schedule(plan, target, ((Rank.NEW_ERROR, (actor, fault)),), Rank.RARE)
-    rank = Rank.RARE if last.is_costly else Rank.REPETITION
-    return _Schedule(plan, target, _novelties_at_call(target, "" if first is last else first.fault), rank)
-
-
-def _may_be_race(plan: Plan, target: Target) -> bool:
-    """Return whether the plan lets another service go ahead of a write.
-
-    Example: two workers have both read the same job, and the second one now takes it first.
-    """
-    first = plan.deviations[0]
-    is_other_actor = first.instead is not None and first.instead.actor != first.at.actor
-    return len(plan.deviations) == 1 and is_other_actor and target.call.method in _WRITES
-
-
-def _novelties_at_call(target: Target, earlier_fault: str) -> tuple[_Novelty, ...]:
-    """Return what is new about injecting a fault into a call during startup, or during recovery from
-    ``earlier_fault``.
-    """
-    fault, (actor, method, *_) = target
-    row, earlier = traits_of(fault), traits_of(earlier_fault)
-    novelties: list[_Novelty] = [
-        (Rank.NEW_FAULT, (actor, fault)),
-        (Rank.NEW_CALL, target),
-    ]
-    if not row.awaits_deadline:  # too slow to repeat in each recovery
-        novelties.append((Rank.NEW_RECOVERY, (target, earlier.name)))
-    if row.disrupts_recovery and earlier.has_fragile_recovery:
-        novelties.append((Rank.PROMISING, (actor, fault, method, earlier.name)))
-    elif row.is_promising_at(method):
-        novelties.append((Rank.PROMISING, (actor, fault, method)))
-    return tuple(novelties)
