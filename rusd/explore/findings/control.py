@@ -1,13 +1,21 @@
 """Control runs, which show how a program behaves without faults.
 
-Runs with faults are compared with them.  The first control run is short, so that verdicts arrive early.  If
-copies of the program can run concurrently, the short run and a long one run in parallel with the search.
-Otherwise the long run is made when an unconfirmed failure needs it.
+A failure of a service counts only if the service does better without the fault.  Example: after a fault, a
+service's lock is gone.  If the service also releases that lock after 20 s in a control run, it has no bug.
+
+There are three lengths of control runs, and a longer one replaces a shorter one.  With the default patience:
+
+* The *first* takes 12 s, so that verdicts arrive early.
+* The *long* one takes 66 s, and so shows what a service does once a minute.
+* A still longer one is made if a failure shows only later than that in its own run.
+
+If copies of the program can run concurrently, control runs overlap with the search.  Otherwise the long run
+is made when an unconfirmed failure needs it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import attrs
 
@@ -15,6 +23,7 @@ from rusd.explore.findings.driver import Driver, Purpose, RunRequest, Work
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.claims import is_supported
 from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.steady_states import SteadyState
 from rusd.explore.runs.judge import Reference
 from rusd.explore.runs.outcome import Mode, Outcome
 from rusd.explore.schedules.keys import Masks, pattern, use_masks
@@ -34,36 +43,56 @@ The margin lets the next failure reuse the same run.
 class Control:
     """Requests fault-free control runs from ``driver``, and stores what they observe.
 
-    ``note`` is called with a progress message before each run.
+    ``note`` is called with a progress message before each run.  The constants from :mod:`.waits` are
+    multiples of ``patience``.
     """
 
     def __init__(self, driver: Driver, note: Callable[[str], None], patience: float) -> None:
-        self.reference: Reference | None = None
-        """The observations from the longest fault-free run."""
-        self.masks: Masks = ()
-        self.seconds = 0.0
-        """How long the services were observed after they became idle."""
         self.long_seconds = OBSERVATION * patience
+        """The length of the long control run."""
+
+        # What is known about the program so far
+        self.reference: Reference | None = None
+        """The observations from the longest control run, or until then from the search's first run."""
+        self.seconds = 0.0
+        """For how long that control run observed the services after they became idle."""
+        self.masks: Masks = ()
+        """Patterns for the parts of keys that are random."""
         self.needed_seconds = 0.0
-        """How long a control run must last to reveal all activities, if the first one was too short."""
+        """How long a control run must last to reveal all activities, or 0 if the first one is enough.
+
+        This goes into replay tokens.
+        """
+        self.version = 0
+        """Incremented when the steady states change in a way that matters.  See :meth:`has_outdated`."""
+
+        # What the search still has to act on
         self.unreviewed: Outcome | None = None
-        """The latest control run, if its own failure or warnings have not been reported yet."""
-        self.must_repeat_alone = False
-        """Whether a background control run failed, possibly because of another copy of the program."""
+        """The latest control run, until the checker has reported its failure or warnings and reset this."""
         self.has_discoveries = False
         """Whether new activities or random names were discovered, so the search needs a new first run."""
-        self.version = 0
-        """Incremented when the steady states change in a way that could fail a run that passed before."""
+        self.must_repeat_alone = False
+        """Whether a background control run failed, possibly because of another copy of the program."""
+
         self._driver = driver
         self._note = note
         self._patience = patience
-        self._long_began = 0.0
+        self._long_began = 0.0  # by the driver's clock
         self._has_compared_names = False
         self._ends_early = False  # a control run ended early twice, so a longer one is impossible
 
+    @property
+    def has_run(self) -> bool:
+        """Whether there has been a usable control run."""
+        return self.seconds > 0
+
+    @property
+    def _steady_states(self) -> Mapping[str, SteadyState]:
+        return self.reference.steady_states if self.reference else {}
+
     def take_base(self, outcome: Outcome) -> None:
         """Use the run of the default schedule as the reference until there is a control run."""
-        if not self.seconds:
+        if not self.has_run:
             self.reference = outcome.reference or Reference()
 
     def compare_starts(self) -> Work[bool]:
@@ -77,6 +106,8 @@ class Control:
         """Return :attr:`has_discoveries`, and reset it."""
         has_discoveries, self.has_discoveries = self.has_discoveries, False
         return has_discoveries
+
+    # -- making control runs
 
     @property
     def is_first_under_way(self) -> bool:
@@ -104,13 +135,12 @@ class Control:
     def should_begin_with_long_run(self) -> bool:
         """Whether to perform the long control run before the search starts.
 
-        Otherwise every run would have to wait to see whether a service renews one of its leases.
+        Example: a service holds a lease without keys, and the first control run was too short to show whether
+        it renews that lease.  Every run would then have to wait to find out.
         """
-        steady_states = self.reference.steady_states.values() if self.reference else ()
+        has_unclear_lease = any(each.unexplained_ttls for each in self._steady_states.values())
         has_time = self._driver.seconds_left > 2 * self.long_seconds
-        return (
-            has_time and not self._driver.is_parallel and any(each.unexplained_ttls for each in steady_states)
-        )
+        return has_unclear_lease and has_time and not self._driver.is_parallel
 
     def start(self, *, with_first: bool = False) -> None:
         """Start the long control run in the background, plus the short one if ``with_first`` is true."""
@@ -131,13 +161,13 @@ class Control:
 
     def start_for_replay(self, plan: Plan) -> None:
         """Start a control run in the background that is likely to outlast a failing replay of ``plan``."""
-        steady_states = self.reference.steady_states.values() if self.reference else ()
-        pauses = [each.pause for state in steady_states for each in state.activities if each.is_frequent]
-        wait = PROLONGED_OUTAGE if plan.lasts_minutes else CONFIRMATION
-        slow_faults = sum(each.is_costly for each in plan.deviations)
-        seconds = max(
-            self.long_seconds, (wait + 1 + slow_faults) * self._patience + 3 * max(pauses, default=0)
-        )
+        # This is a generous guess at the replay's length: its long wait, one patience more for the run and
+        # for each slow fault, and three rounds of the periodic work.  If it is too short, another follows.
+        long_wait = PROLONGED_OUTAGE if plan.lasts_minutes else CONFIRMATION
+        patiences = long_wait + 1 + sum(each.is_costly for each in plan.deviations)
+        activities = [each for state in self._steady_states.values() for each in state.activities]
+        longest_pause = max((each.pause for each in activities if each.is_frequent), default=0)
+        seconds = max(self.long_seconds, patiences * self._patience + 3 * longest_pause)
         if self.seconds < seconds and not self._ends_early:
             self._driver.start(self._observe_in_background(seconds, Purpose.LONG_CONTROL_RUN))
 
@@ -151,10 +181,10 @@ class Control:
         self._note("checking whether copies of the program can run at once")
         copy = driver.workers.start(Plan(), Mode(observes=self.long_seconds, masks=self.masks))
         try:
-            if not copy.wait(head_start):
+            if not copy.wait(head_start):  # it is still running
                 driver.start(self._observe_in_background(self.first_seconds, Purpose.FIRST_CONTROL_RUN))
                 driver.resume(Purpose.FIRST_CONTROL_RUN, blocks=True)
-            return self.seconds > 0 and not copy.wait(0)
+            return self.has_run and not copy.wait(0)  # the copy ends this early only if it fails
         finally:
             copy.cancel()
 
@@ -179,46 +209,6 @@ class Control:
         self._take(outcome, seconds)
         return True
 
-    def supports(self, failures: Sequence[Failure]) -> Work[bool | None]:
-        """Return whether a control run shows the normal behaviour that each of ``failures`` says is missing.
-
-        The control run must last as long as the failing run, because a service may release a lock or a watch
-        on its own after some time.  The fault is not to blame in that case.  Return None if no such run is
-        possible.
-        """
-        for failure in failures:
-            if self.is_long_under_way and self.length_needed_for(failure):  # that run needs no margin
-                self._note("waiting for the end of the run without faults")
-                self._driver.resume(Purpose.LONG_CONTROL_RUN, blocks=True)
-            if (seconds := self.length_needed_for(failure)) and not (yield from self.observe(seconds)):
-                return None
-        return all(map(self.agrees_with, failures))
-
-    def length_needed_for(self, failure: Failure) -> float:
-        """Return the control run length that ``failure`` needs, in seconds, or 0 if it needs no new run."""
-        needed = self._needed_age(failure)
-        return max(needed, _MARGIN * failure.age) if failure.claims and self._age < needed else 0.0
-
-    def agrees_with(self, failure: Failure) -> bool:
-        """Return whether the control runs so far show the normal behaviour that ``failure`` assumes."""
-        return is_supported(failure, self.reference.steady_states if self.reference else {})
-
-    def _needed_age(self, failure: Failure) -> float:
-        """Return how many seconds the services must run in a control run to confirm ``failure``.
-
-        This is normally at least the length of the long control run, because only that run shows what a
-        service does once a minute.  A warning doesn't justify the long run, unless it claims that a service
-        never does something.
-        """
-        if failure.is_warning and not failure.is_missing_activity:
-            return failure.age
-        return max(failure.age, self.long_seconds)
-
-    @property
-    def _age(self) -> float:
-        steady_states = self.reference.steady_states.values() if self.reference and self.seconds else ()
-        return min((each.seconds for each in steady_states), default=self.seconds)
-
     def _observe_in_background(self, seconds: float, purpose: Purpose) -> Work[None]:
         """Perform a control run in the background, and use it unless another copy may have interfered."""
         try:
@@ -227,12 +217,55 @@ class Control:
             return
         self.take_from_background(outcome, seconds)
 
+    # -- comparing failures with control runs
+
+    def supports(self, failures: Sequence[Failure]) -> Work[bool | None]:
+        """Return whether a control run shows the normal behaviour that each of ``failures`` says is missing.
+
+        The control run must last as long as the failing run, because a service may release a lock or a watch
+        on its own after some time.  The fault is not to blame in that case.  Return None if no such run is
+        possible.
+        """
+        for failure in failures:
+            if self.is_long_under_way and self.length_needed_for(failure):  # that run may be long enough
+                self._note("waiting for the end of the run without faults")
+                self._driver.resume(Purpose.LONG_CONTROL_RUN, blocks=True)
+            if (seconds := self.length_needed_for(failure)) and not (yield from self.observe(seconds)):
+                return None
+        return all(map(self.agrees_with, failures))
+
+    def length_needed_for(self, failure: Failure) -> float:
+        """Return the control run length that ``failure`` needs, in seconds, or 0 if it needs no new run."""
+        if not failure.claims:  # it assumes nothing about the service's normal behaviour
+            return 0.0
+        # Only the long run shows what a service does once a minute.  A warning doesn't justify that run,
+        # unless it claims that a service never does something.
+        needs_long_run = not failure.is_warning or failure.is_missing_activity
+        needed = max(failure.age, self.long_seconds) if needs_long_run else failure.age
+        ages = [each.seconds for each in self._steady_states.values()] if self.has_run else []
+        observed = min(ages, default=self.seconds)  # unlike self.seconds, this includes the startup
+        return max(needed, _MARGIN * failure.age) if observed < needed else 0.0
+
+    def agrees_with(self, failure: Failure) -> bool:
+        """Return whether the control runs so far show the normal behaviour that ``failure`` assumes."""
+        return is_supported(failure, self._steady_states)
+
+    def has_outdated(self, outcome: Outcome, version: int) -> bool:
+        """Return whether a run must be repeated, because the known steady states have changed since it began.
+
+        ``version`` is the value of :attr:`version` at that time.  A passing run may have overlooked an
+        activity.  A failing run may have expected one that the service stops on its own.
+        """
+        return version != self.version and (outcome.failure is None or not self.agrees_with(outcome.failure))
+
+    # -- taking the results of control runs
+
     def take_from_background(self, outcome: Outcome, seconds: float) -> None:
         """Use a control run of ``seconds`` that overlapped with other runs, unless they disturbed it."""
         self.must_repeat_alone = outcome.failure is not None and not _has_lasted(outcome)
         if not _has_lasted(outcome):
             return
-        if not self.seconds:  # otherwise random names would look like interference
+        if not self.has_run:  # otherwise random names would look like interference
             self._learn_names(outcome)
         if seconds >= self.seconds and self._has_tried_known_steady_states(outcome):
             self._take(outcome, seconds)
@@ -242,35 +275,35 @@ class Control:
 
         A service may have been prevented from doing so, for example by another copy's lock file.
         """
-        assert self.reference is not None
         later = outcome.reference.steady_states if outcome.reference else {}
-        known = self.reference.steady_states
         return all(
-            name in later and later[name].has_tried(steady_state) for name, steady_state in known.items()
+            name in later and later[name].has_tried(each) for name, each in self._steady_states.items()
         )
 
     def _take(self, outcome: Outcome, seconds: float) -> None:
+        """Make a control run the new reference, and note how it differs from the old one."""
         assert outcome.reference is not None
         self._learn_names(outcome)
-        if _activities(outcome.reference) - _activities(self.reference or Reference()):
+        old, new = self._steady_states, outcome.reference.steady_states
+        if any(_does_more(each, old.get(name, SteadyState())) for name, each in new.items()):
             self.has_discoveries = True
-            self.needed_seconds = seconds if self.seconds else 0.0
-        # The first run is too short to show which calls are periodic, such as a poller's.
-        corrects_first_run = not self.seconds and _demands(outcome.reference) != _demands(self.reference)
+            self.needed_seconds = seconds if self.has_run else 0.0
+        # The search's first run is too short to show which calls are periodic, such as a poller's.
+        corrects_first_run = not self.has_run and _expectations(new) != _expectations(old)
         if self.has_discoveries or corrects_first_run:
             self.version += 1
         self.reference, self.seconds = outcome.reference, seconds
-        self.unreviewed = attrs.evolve(outcome, failure=None)
+        self.unreviewed = attrs.evolve(outcome, failure=None)  # only the check can have failed
 
     def _learn_names(self, outcome: Outcome) -> None:
         """Mask the parts of keys that change each time the program starts, such as a pod's name."""
         self._has_compared_names = True
         if self.reference is not None and outcome.reference is not None:
             uses = self.reference.uses
-            before = [pattern(each.key) for each in uses]
+            with_old_masks = [pattern(each.key) for each in uses]
             self.masks = tuple(dict.fromkeys((*self.masks, *learn_masks(uses, outcome.reference.uses))))
-            use_masks(self.masks)
-            self.has_discoveries |= before != [pattern(each.key) for each in uses]
+            use_masks(self.masks)  # pattern() applies the new masks from now on
+            self.has_discoveries |= with_old_masks != [pattern(each.key) for each in uses]
 
 
 def _has_lasted(outcome: Outcome) -> bool:
@@ -281,30 +314,23 @@ def _has_lasted(outcome: Outcome) -> bool:
     return not outcome.overrun and outcome.passes_but_for_check
 
 
-def _activities(reference: Reference) -> set[object]:
-    steady_states = reference.steady_states
-    # Without a key, nothing else says that a run must wait for a rare renewal.
-    renewals = {
-        (name, ttl) for name, steady_state in steady_states.items() for ttl in steady_state.keyless_ttls
-    }
-    return {
-        *renewals,
-        *(
-            (name, each.name)
-            for name, steady_state in steady_states.items()
-            for each in steady_state.activities
-        ),
-    }
+def _does_more(new: SteadyState, old: SteadyState) -> bool:
+    """Return whether a service has a new activity, or renews a new lease.
+
+    Only leases without keys need their own test, because keeping a key alive is an activity.
+    """
+    new_activities = {each.name for each in new.activities} - {each.name for each in old.activities}
+    return bool(new_activities or new.keyless_ttls - old.keyless_ttls)
 
 
-def _demands(reference: Reference | None) -> list[object]:
-    """Return what the rules expect of the services after a fault."""
+def _expectations(steady_states: Mapping[str, SteadyState]) -> list[dict[str, object]]:
+    """Return what the rules expect of each service after a fault, without the timings, which always vary."""
     return [
-        (
-            {(each.name, each.may_expire, each.is_frequent) for each in steady_state.activities},
-            steady_state.renews,
-            steady_state.renewal_pause is None,
-            set(map(pattern, steady_state.writes)),
-        )
-        for steady_state in (reference.steady_states.values() if reference else ())
+        {
+            "activities": {(each.name, each.may_expire, each.is_frequent) for each in state.activities},
+            "renews": state.renews,
+            "renews often": state.renewal_pause is not None,
+            "writes": set(map(pattern, state.writes)),
+        }
+        for state in steady_states.values()
     ]
