@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+from collections.abc import Callable
 
 import attrs
 
@@ -17,6 +18,7 @@ from rusd.explore.findings.driver import Case, Purpose, RunRequest, WaitFor, Wor
 from rusd.explore.options import ExploreError, Options
 from rusd.explore.rules.failure import LONGEST_WAIT_RULE
 from rusd.explore.runs.outcome import Mode
+from rusd.explore.schedules.coverage import Stop
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.survey import Rank, Survey
 from rusd.explore.waits import OUTAGE_OVERTIME_SECONDS, PROLONGED_OUTAGE
@@ -24,13 +26,15 @@ from rusd.explore.waits import OUTAGE_OVERTIME_SECONDS, PROLONGED_OUTAGE
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 
-@attrs.frozen
+@attrs.define
 class LongOutageRun:
-    """The run of :attr:`Survey.long_outage`."""
+    """The run of :attr:`Survey.long_outage`.  ``on_clash`` is called if it can't start beside a copy."""
 
     _survey: Survey
     _checker: FailureChecker
     _options: Options
+    _on_clash: Callable[[], None]
+    _is_under_way: bool = False
 
     @property
     def seconds(self) -> float:
@@ -65,7 +69,48 @@ class LongOutageRun:
             return self._spare_seconds < self._overtime * 0.75
         return self._spare_seconds <= self.seconds
 
-    def play(self, plan: Plan) -> Work[Case]:
+    def start(self) -> bool:
+        """Start the run if that is needed and possible.  Return whether it started."""
+        survey, driver = self._survey, self._checker.driver
+        if survey.long_outage is None or self._is_under_way or survey.used_share >= 1:
+            return False
+        if not self.has_time or (not driver.is_parallel and driver.count(*Purpose)):
+            return False
+        driver.start(self._play_and_examine(survey.long_outage))
+        return True
+
+    def start_or_await(self) -> bool:
+        """Start or await the run, because the survey has nothing else to do.  Return whether work remains."""
+        if self._checker.driver.count(Purpose.LONG_OUTAGE, *WaitFor):
+            self._checker.driver.sleep()
+            return True
+        if self._survey.needs_long_outage and not self.has_time:
+            self._survey.coverage.stopped_by = Stop.TIME
+        return self.start()
+
+    def drop(self) -> None:
+        """Give up on the long outage, and abort its run if there is one."""
+        self._checker.driver.cancel(Purpose.LONG_OUTAGE)
+        self._survey.close_long_outage()
+
+    def _play_and_examine(self, plan: Plan) -> Work[None]:
+        """Make the run, and decide its verdict.  After an unusable run, the survey will start another."""
+        checker = self._checker
+        version, is_parallel = checker.control.version, checker.driver.is_parallel
+        self._is_under_way = True
+        try:
+            case = yield from self._play(plan)
+        except ExploreError:
+            if not is_parallel:
+                raise
+            self._on_clash()
+        else:
+            if not checker.control.has_outdated(case.outcome, version):
+                yield from checker.examine(case, self._survey)
+        finally:
+            self._is_under_way = False
+
+    def _play(self, plan: Plan) -> Work[Case]:
         """Run ``plan``, and compare what it shows with a control run.  Raises :class:`ExploreError`."""
         confirmation, driver = self._checker.confirmation, self._checker.driver
         mode = attrs.evolve(confirmation.mode, has_trace=True, confirms=LONGEST_WAIT_RULE, deadline=math.inf)
