@@ -1,7 +1,15 @@
-"""The individual steps for confirming a failure, which :mod:`.checker` combines.
+"""The extra runs that confirm a failure.  :mod:`.checker` decides which of them a failure needs.
 
-A failure is simplified, rerun with long waits, compared with the control run, shrunk, repeated, and tried on
-a real etcd.
+Search runs wait only briefly, so a failure in one may just mean that the program is slow.  Example: a run
+injects three faults, and 3 s after the last one, a service still has not reopened its watch.
+
+1. :meth:`~Confirmation.simplify` finds out with brief runs that one of the faults is enough.
+2. :meth:`~Confirmation.run_again` makes the *confirmation run*, in which the service gets 45 s, and compares
+   it with a control run.  :meth:`~Confirmation.run_in_background` can make that run in advance.
+3. If the service recovers after 8 s, it was only slow, and later search runs wait longer.  That is why this
+   module also has the search's :attr:`~Confirmation.mode`.
+4. Otherwise the failure is real.  :meth:`~Confirmation.repeat` and :meth:`~Confirmation.try_on_etcd` add to
+   its report whether it happens every time, and on a real etcd.
 """
 
 from __future__ import annotations
@@ -33,9 +41,12 @@ FULL_WAIT_MODE = Mode(
 """The mode for a run that waits long enough to confirm any kind of failure."""
 
 UNSETTLED = "it is not clear whether"
+"""The start of the message for a failure that could be neither confirmed nor refuted."""
 
 TRIES = 3
+"""The maximum number of attempts at a run that has no usable result."""
 REPEATS = 2
+"""How often a confirmed failure is run again, to see whether it happens every time."""
 
 _MAX_IN_OVERTIME = 2
 """The most deviations that a candidate plan can have and still be tried when shrinking after the time limit.
@@ -45,23 +56,20 @@ Trying the larger candidates could take minutes.
 
 
 class Confirmation:
-    """Requests the extra runs that confirm a failure, and adapts the search's waits in :attr:`mode`.
-
-    A *brief* run uses the search's short waits.  A *confirmation* run (``rerun`` in :mod:`.checker`) uses the
-    full waits, and records a trace.
-    """
+    """Requests the extra runs that confirm a failure, and adapts the search's waits in :attr:`mode`."""
 
     def __init__(self, driver: Driver, control: Control, result: Result, listener: Listener) -> None:
         self._driver = driver
         self._control = control
         self._result = result
         self._listener = listener
-        self._note = listener.show
         self._mode = Mode(outlasts_deadline=True)
-        self._passed: set[Plan] = set()
+        self._passed: set[Plan] = set()  # see take_passed()
         self._in_background: set[tuple[Plan, str]] = set()  # (plan, rule) of each confirmation run
         self.partly_shrunk: set[Plan] = set()
         """The plans that may have unnecessary deviations, because time ran out while they were shrunk."""
+
+    # -- the settings of runs
 
     @property
     def mode(self) -> Mode:
@@ -75,20 +83,6 @@ class Confirmation:
             mode, reference=control.reference, masks=control.masks, real_time_leases=real_time
         )
 
-    def take_passed(self, case: Case) -> None:
-        """Remember a passing schedule with a single deviation, so that shrinking need not retry it."""
-        plan, outcome = case
-        if len(plan.deviations) == 1 and not (outcome.failure or outcome.doubt or outcome.warnings):
-            self._passed.add(plan)
-
-    def forget_passed(self) -> None:
-        """Forget which schedules passed, because the services' known steady states have changed."""
-        self._passed.clear()
-
-    def start_over(self) -> None:
-        """Forget all schedules, because the search is restarting."""
-        self._passed, self._in_background = set(), set()
-
     def confirming_mode(self, failure: Failure) -> Mode:
         """Return the mode for a run that confirms or refutes ``failure``.  It ignores the time limit."""
         return attrs.evolve(
@@ -100,6 +94,12 @@ class Confirmation:
             deadline=math.inf,
         )
 
+    def start_over(self) -> None:
+        """Forget all schedules, because the search is restarting."""
+        self._passed, self._in_background = set(), set()
+
+    # -- the time that a confirmation takes
+
     @property
     def is_too_late(self) -> bool:
         """Whether to skip optional long waits, because time is up and the search has already found a bug.
@@ -110,48 +110,32 @@ class Confirmation:
         return self._driver.seconds_left <= 0 and bool(self._result.failures)
 
     def is_too_late_for(self, warning: Failure, options: Options) -> bool:
-        """Return whether to skip the long wait for a warning, so that the search ends soon."""
+        """Return whether to skip the long wait for a warning, so that the search ends soon.
+
+        Even without a bug, it is skipped once the search is a whole long wait past its time limit.
+        """
         is_far_over = self._driver.seconds_left < -CONFIRMATION * options.patience
         return self.is_too_late or (is_far_over and warning.kind not in options.strict)
 
     def estimate_wait(self, failure: Failure, outcome: Outcome) -> tuple[float, str]:
         """Return the estimated seconds needed to confirm a failure, and a description of the wait."""
-        control, wait = self._control, outcome.options.patience
-        if not outcome.is_unconfirmed and not (failure.is_warning and failure.rule.is_slow):
-            before = control.seconds_left if control.is_long_under_way else 0.0
-            return before + (1 + REPEATS) * outcome.seconds, "a rerun while no other copy runs"
-        if outcome.has_services and failure.rule.evidence is not Evidence.CHECK:
-            wait *= CONFIRMATION
+        control, patience = self._control, outcome.options.patience
+        needs_long_wait = outcome.is_unconfirmed or (failure.is_warning and failure.rule.is_slow)
+        if not needs_long_wait:
+            until_alone = control.seconds_left if control.is_long_under_way else 0.0
+            return until_alone + (1 + REPEATS) * outcome.seconds, "a rerun while no other copy runs"
+        awaits_recovery = outcome.has_services and failure.rule.evidence is not Evidence.CHECK
+        wait = CONFIRMATION * patience if awaits_recovery else patience
         seconds, text = wait + outcome.seconds, f"a rerun in which it gets {wait:.0f} s to recover"
-        if failure.claims and (left := control.seconds_left):
+        if failure.claims and (left := control.seconds_left):  # it also needs the long control run
             seconds = max(seconds, left) if control.is_long_under_way else seconds + left
             text += f", and for a {control.long_seconds:.0f} s run without faults"
         return seconds, text
 
-    def _announce(self, case: Case, suspected: Failure) -> None:
-        seconds, _ = self.estimate_wait(suspected, case.outcome)
-        self._listener.confirming(f"{suspected.kind}: {suspected.headline}", seconds)
+    def _announce(self, failure: Failure, seconds: float) -> None:
+        self._listener.confirming(f"{failure.kind}: {failure.headline}", seconds)
 
-    # -- failures
-
-    def with_real_time_leases(self, case: Case) -> Work[Outcome | None]:
-        """Retry a failed run with leases that expire in real time.  Return the new run if that fixes it.
-
-        In that case, all later runs use real time too.  Normally the explorer pauses and fast-forwards the
-        lease clock, which breaks a program that checks a lease's remaining TTL or sleeps until it expires.
-        """
-        plan, outcome = case
-        if outcome.failure is None or self._mode.real_time_leases or not _may_be_due_to_lease_time(case):
-            return None
-        again = yield RunRequest(
-            plan, attrs.evolve(self.confirming_mode(outcome.failure), real_time_leases=True)
-        )
-        if again.failure is not None or again.doubt or not again.has_deviated:
-            return None
-        if not fails_alike((yield RunRequest(plan, self.confirming_mode(outcome.failure))), outcome.failure):
-            return None  # it passes or fails by chance
-        self._mode = attrs.evolve(self._mode, real_time_leases=True, waits_for_actors=True)
-        return again
+    # -- shrinking
 
     def simplify(self, case: Case, suspected: Failure, purpose: Purpose | None) -> Work[Case]:
         """Shrink a schedule first, if it showed a warning or a failure that is slow to confirm.
@@ -167,11 +151,53 @@ class Confirmation:
                 raise
             return case  # the program can't start while another copy is running
 
-    def run_in_background(self, case: Case, suspected: Failure) -> Work[Outcome | None]:
-        """Perform a confirmation run in parallel with the search, and wait for the control runs it needs.
+    def shrink(self, case: Case, failure: Failure, purpose: Purpose | None = None) -> Work[Case]:
+        """Remove every deviation that is not needed to reproduce ``failure`` in a run with short waits."""
+        smallest, has_skipped = case, False
 
-        Return None if there is no usable result.  In that case, this returns only when the caller can retry
-        with :meth:`run_again`.
+        def still_fails(plan: Plan) -> Work[bool]:
+            nonlocal smallest, has_skipped
+            if len(plan.deviations) > _MAX_IN_OVERTIME and self._driver.seconds_left <= 0:
+                has_skipped = True
+                return False
+            self._listener.show("shrinking")
+            found = None if plan in self._passed else (yield from self._try_briefly(plan, failure, purpose))
+            smallest = found or smallest
+            return found is not None
+
+        yield from shrink(case.plan, still_fails)
+        # Merely removing the earlier faults loses a call in a work loop, because calls are numbered from the
+        # last fault.  So try the deviation with which the search hits the same kind of call without them.
+        plan = smallest.plan
+        is_in_loop = len(plan.deviations) > 1 and plan.deviations[-1].is_in_loop
+        if is_in_loop and (direct := self._result.targets.direct.get(Target.of(plan.deviations[-1]))):
+            yield from still_fails(Plan((direct,), timers=plan.timers))
+        # The plan is known to be minimal if the plans with one deviation less were short enough to be tried.
+        if has_skipped and len(smallest.plan.deviations) - 1 > _MAX_IN_OVERTIME:
+            self.partly_shrunk.add(smallest.plan)
+        return smallest
+
+    def _try_briefly(self, plan: Plan, failure: Failure, purpose: Purpose | None = None) -> Work[Case | None]:
+        """Run ``plan`` with short waits.  Return the run if it follows the plan and shows ``failure``."""
+        outcome = yield RunRequest(plan, attrs.evolve(self.mode, deadline=math.inf), purpose)
+        return Case(plan, outcome) if outcome.has_deviated and shows(outcome, failure) else None
+
+    def take_passed(self, case: Case) -> None:
+        """Remember a passing schedule with a single deviation, so that shrinking need not retry it."""
+        plan, outcome = case
+        if len(plan.deviations) == 1 and not (outcome.failure or outcome.doubt or outcome.warnings):
+            self._passed.add(plan)
+
+    def forget_passed(self) -> None:
+        """Forget which schedules passed, because the services' known steady states have changed."""
+        self._passed.clear()
+
+    # -- the confirmation run
+
+    def run_in_background(self, case: Case, suspected: Failure) -> Work[Outcome | None]:
+        """Make a confirmation run in parallel with the search, as a first attempt for :meth:`run_again`.
+
+        Return None if :meth:`run_again` has to make its own.  In that case, this waits until it may do so.
         """
         if (key := (case.plan, suspected.kind)) in self._in_background:
             # Another schedule was simplified to the same plan, so its verdict may make this run unnecessary.
@@ -179,23 +205,33 @@ class Confirmation:
                 yield WaitFor.OTHER_CONFIRMATION
             return None
         self._in_background.add(key)
-        self._announce(case, suspected)
-        version, outcome = self._control.version, None
-        with contextlib.suppress(ExploreError):  # the program may not start while another copy runs
-            outcome = yield RunRequest(case.pinned, self.confirming_mode(suspected), Purpose.CONFIRMATION)
-            has_claims = any(each.claims for each in _shown_by(outcome))
-            yield WaitFor.ALL_CONTROL_RUNS if has_claims else WaitFor.FIRST_CONTROL_RUN
-            if seconds := self._control.start_for(_shown_by(outcome)):
-                self._listener.confirming(f"{suspected.kind}: {suspected.headline}", seconds)
-                yield WaitFor.ALL_CONTROL_RUNS
-        if outcome is None or (outcome.failure is not None and not may_overlap(outcome.failure)):
-            outcome = None
-            yield WaitFor.ALONE
+        version = self._control.version
+        outcome = yield from self._try_in_background(case, suspected)
         self._in_background.remove(key)
         if outcome is None or version == self._control.version or _is_still_valid(outcome, suspected):
             return outcome
-        # A repetition in the foreground would stop the search for as long as it waits.
+        # A control run has made it obsolete.  Repeating it in run_again() would stop the search for a while.
         return (yield from self.run_in_background(case, suspected)) if self._driver.is_parallel else None
+
+    def _try_in_background(self, case: Case, suspected: Failure) -> Work[Outcome | None]:
+        """Make one confirmation run, and wait for the control runs that it will be compared with.
+
+        If another copy of the program may have disturbed it, wait until no copy runs, and return None.
+        """
+        seconds, _ = self.estimate_wait(suspected, case.outcome)
+        self._announce(suspected, seconds)
+        outcome = None
+        with contextlib.suppress(ExploreError):  # the program may not start while another copy runs
+            outcome = yield RunRequest(case.pinned, self.confirming_mode(suspected), Purpose.CONFIRMATION)
+            needs_long_control_run = any(each.claims for each in _shown_by(outcome))
+            yield WaitFor.ALL_CONTROL_RUNS if needs_long_control_run else WaitFor.FIRST_CONTROL_RUN
+            if seconds := self._control.start_for(_shown_by(outcome)):  # it needs a still longer one
+                self._announce(suspected, seconds)
+                yield WaitFor.ALL_CONTROL_RUNS
+        if outcome is None or (outcome.failure is not None and not may_overlap(outcome.failure)):
+            yield WaitFor.ALONE
+            return None
+        return outcome
 
     def run_again(self, case: Case, suspected: Failure, made: Outcome | None = None) -> Work[Outcome]:
         """Return a confirmation run that has been checked against the control run.
@@ -203,18 +239,20 @@ class Confirmation:
         ``made`` is the first attempt, if there already is one.  The run is retried if it could not follow its
         plan, or if it passes for some reason other than the longer wait.
         """
+        # A warning, or a failure that rests on a timeout, goes away if the program was only slow.
+        may_be_slow = case.outcome.is_unconfirmed or case.outcome.failure is None
         for _ in range(TRIES):
             if made is None:
-                self._announce(case, suspected)
+                seconds, _ = self.estimate_wait(suspected, case.outcome)
+                self._announce(suspected, seconds)
             outcome = yield from self._compare_with_control(
                 case.pinned, lambda: self.confirming_mode(suspected), made
             )
             made = None
-            is_undecided = outcome.cutoff in (Cutoff.UNSETTLED, Cutoff.RUN_LIMIT)
-            if outcome.fails or is_undecided or shows(outcome, suspected):
+            is_retry_futile = outcome.cutoff in (Cutoff.UNSETTLED, Cutoff.RUN_LIMIT)
+            if outcome.fails or shows(outcome, suspected) or is_retry_futile:
                 break
-            rests_on_wait = case.outcome.is_unconfirmed or case.outcome.failure is None
-            if rests_on_wait and outcome.failure is None and outcome.has_deviated:
+            if may_be_slow and outcome.failure is None and outcome.has_deviated:
                 self._learn_patience(outcome, suspected)
                 break
         return outcome
@@ -230,17 +268,21 @@ class Confirmation:
         """Run ``plan``, and check its failure and warnings against a control run.
 
         If the control run contradicts them, the run is repeated with what the control run has shown.
-        ``mode`` is a function so that it can return the updated settings each time.  If the two runs never
-        agree, the outcome is marked as unsettled.
+        ``mode`` is a function so that it can return the updated settings each time.  ``made`` is the first
+        attempt, if there already is one.  If the two runs never agree, the outcome is marked as unsettled.
         """
         for _ in range(TRIES):
-            outcome, made = made or (yield RunRequest(plan, mode())), None
+            outcome = made or (yield RunRequest(plan, mode()))
+            made = None
             for failure in _shown_by(outcome):
                 if seconds := self._control.length_needed_for(failure):
-                    self._listener.confirming(f"{failure.kind}: {failure.headline}", seconds)
-            if is_supported := (yield from self._control.supports(_shown_by(outcome))):
+                    self._announce(failure, seconds)
+            is_supported = yield from self._control.supports(_shown_by(outcome))
+            if is_supported:
                 return outcome
-            if is_supported is None or (outcome.failure is None and self.is_too_late):
+            if is_supported is None:  # no control run lasts long enough
+                break
+            if outcome.failure is None and self.is_too_late:  # a warning is not worth another long wait
                 break
         headline = _shown_by(outcome)[0].headline
         doubt = f"{UNSETTLED} {headline}, because the runs without faults differ or end early"
@@ -249,14 +291,34 @@ class Confirmation:
     def _learn_patience(self, passed: Outcome, suspected: Failure) -> None:
         """Lengthen the search's waits after a service turned out to be slow rather than broken.
 
-        Otherwise the service would raise the same false alarm for every fault.
+        Otherwise the service would raise the same false alarm for every fault.  It now gets 1.5 times as
+        long as it took, but no more than in a confirmation run.
         """
-        grace = dict(self._mode.grace)
+        grace = dict(self._mode.grace)  # the search's wait for each rule, in seconds
         if self._control.agrees_with(suspected):  # otherwise the run waited for the wrong thing
             seconds = min(1.5 * passed.longest_wait, CONFIRMATION * passed.options.patience)
             grace[suspected.kind] = max(seconds, grace.get(suspected.kind, 0))
         waits_for_actors = self._mode.waits_for_actors or suspected.rule.evidence is Evidence.HANG
         self._mode = attrs.evolve(self._mode, waits_for_actors=waits_for_actors, grace=grace)
+
+    # -- other explanations for a failure
+
+    def with_real_time_leases(self, case: Case) -> Work[Outcome | None]:
+        """Retry a failed run with leases that expire in real time.  Return the new run if that fixes it.
+
+        In that case, all later runs use real time too.  Normally the explorer pauses and fast-forwards the
+        lease clock, which breaks a program that checks a lease's remaining TTL or sleeps until it expires.
+        """
+        plan, failure = case.plan, case.outcome.failure
+        if failure is None or self._mode.real_time_leases or not _may_be_due_to_lease_time(case, failure):
+            return None
+        again = yield RunRequest(plan, attrs.evolve(self.confirming_mode(failure), real_time_leases=True))
+        if again.failure is not None or again.doubt or not again.has_deviated:
+            return None
+        if not fails_alike((yield RunRequest(plan, self.confirming_mode(failure))), failure):
+            return None  # it now passes without real time too, so it failed by chance
+        self._mode = attrs.evolve(self._mode, real_time_leases=True, waits_for_actors=True)
+        return again
 
     def with_earlier_faults(self, joined: Plan | None, suspected: Failure) -> Work[Case | None]:
         """Try to reproduce a failure together with the faults that preceded it in the same run.
@@ -272,34 +334,7 @@ class Confirmation:
         smallest = yield from self.shrink(whole, suspected)
         return Case(smallest.plan, (yield from self.run_again(smallest, suspected)))
 
-    def _try_briefly(self, plan: Plan, failure: Failure, purpose: Purpose | None = None) -> Work[Case | None]:
-        """Run ``plan`` with short waits.  Return the run if it follows the plan and shows ``failure``."""
-        outcome = yield RunRequest(plan, attrs.evolve(self.mode, deadline=math.inf), purpose)
-        return Case(plan, outcome) if outcome.has_deviated and shows(outcome, failure) else None
-
-    def shrink(self, case: Case, failure: Failure, purpose: Purpose | None = None) -> Work[Case]:
-        """Remove every deviation that is not needed to reproduce ``failure`` in a run with short waits."""
-        smallest, has_skipped = case, False
-
-        def still_fails(plan: Plan) -> Work[bool]:
-            nonlocal smallest, has_skipped
-            if len(plan.deviations) > _MAX_IN_OVERTIME and self._driver.seconds_left <= 0:
-                has_skipped = True
-                return False
-            self._note("shrinking")
-            found = None if plan in self._passed else (yield from self._try_briefly(plan, failure, purpose))
-            smallest = found or smallest
-            return found is not None
-
-        yield from shrink(case.plan, still_fails)
-        # Without the earlier faults, a call in the work loop has another number, because startup counts too.
-        plan = smallest.plan
-        is_in_loop = len(plan.deviations) > 1 and plan.deviations[-1].is_in_loop
-        if is_in_loop and (direct := self._result.targets.direct.get(Target.of(plan.deviations[-1]))):
-            yield from still_fails(Plan((direct,), timers=plan.timers))
-        if has_skipped and len(smallest.plan.deviations) > _MAX_IN_OVERTIME + 1:
-            self.partly_shrunk.add(smallest.plan)
-        return smallest
+    # -- after a failure is confirmed
 
     def repeat(self, case: Case) -> Work[int]:
         """Rerun a failing case a few times, and return how many times the failure recurs."""
@@ -307,21 +342,25 @@ class Confirmation:
         assert failure is not None
         if failure.rule.is_slow:  # it was seen twice already
             return REPEATS
-        self._note("repeating")
+        self._listener.show("repeating")
         mode, repeats = attrs.evolve(self.mode, waits_for_actors=False, deadline=math.inf), 0
         for _ in range(REPEATS):
             outcome = yield RunRequest(case.pinned, mode)
             seems_to_hang = outcome.failure is not None and outcome.failure.rule.evidence is Evidence.HANG
             if seems_to_hang and not fails_alike(outcome, failure):  # the failure may come after a pause
                 outcome = yield RunRequest(case.pinned, attrs.evolve(mode, waits_for_actors=True))
-            repeats += fails_alike(outcome, failure)
+            if fails_alike(outcome, failure):
+                repeats += 1
         return repeats
 
     def try_on_etcd(self, case: Case, failure: Failure) -> Work[tuple[bool | None, str]]:
         """Replay a failure on a real etcd.  Return whether it recurs (None if unknown), and a message."""
-        self._note("replaying on etcd")
+        self._listener.show("replaying on etcd")
         has_faults = bool(case.plan.faults)
-        mode = self._mode_on_etcd(failure, has_faults=has_faults)
+        # A hang needs no long wait, because the run on rusd showed that none of the program's timers ends it.
+        short_waits = Mode(waits_for_services=True, grace=self._mode.grace)
+        mode = self.with_learned_state(self.confirming_mode(failure) if failure.rule.is_slow else short_waits)
+        mode = attrs.evolve(mode, on_etcd=True, real_time_leases=mode.real_time_leases or not has_faults)
         done = "injected these faults and ordered the calls" if has_faults else "put the calls in this order"
         setting = f"behind a proxy that {done}"
         for _ in range(TRIES):
@@ -331,34 +370,23 @@ class Confirmation:
                 return None, f"It could not be replayed on a real etcd: {error}"
             if not outcome.on_etcd:
                 return None, "It was not replayed on a real etcd, because the test starts its own server."
-            if _repeats(outcome, case.outcome, failure):
+            # A mistake that only corrupts the data breaks no rule during the run, so the data is compared.
+            is_data_bug = case.outcome.failure is None and bool(case.outcome.mistakes)
+            has_same_harm = is_data_bug and outcome.data == case.outcome.data
+            if outcome.has_deviated and (shows(outcome, failure) or has_same_harm):
                 return True, f"The same happens on a real etcd, {setting}."
         advice = "If the program does not depend on timing, report this."
         return False, f"It does NOT happen on a real etcd, {setting}. {advice}"
 
-    def _mode_on_etcd(self, failure: Failure, *, has_faults: bool) -> Mode:
-        # The run on rusd already showed that none of the program's timers ends the hang.
-        short_waits = Mode(waits_for_services=True, grace=self._mode.grace)
-        mode = self.with_learned_state(self.confirming_mode(failure) if failure.rule.is_slow else short_waits)
-        return attrs.evolve(mode, on_etcd=True, real_time_leases=mode.real_time_leases or not has_faults)
 
-
-def _repeats(again: Outcome, first: Outcome, failure: Failure) -> bool:
-    """Return whether the run ``again`` followed its plan and failed in the same way as ``first``."""
-    # A mistake that only changes the data doesn't fail the run under any rule.
-    has_same_harm = first.failure is None and bool(first.mistakes) and again.data == first.data
-    return again.has_deviated and (shows(again, failure) or has_same_harm)
-
-
-def _may_be_due_to_lease_time(case: Case) -> bool:
+def _may_be_due_to_lease_time(case: Case, failure: Failure) -> bool:
     """Return whether a program that uses leases failed without a fault, and not by hanging or stalling."""
-    plan, outcome = case
-    if plan.faults or not outcome.has_leases or outcome.failure is None:
-        return False
-    return not outcome.failure.rule.is_slow and outcome.failure.rule.evidence is not Evidence.HANG
+    is_stuck = failure.rule.is_slow or failure.rule.evidence is Evidence.HANG
+    return case.outcome.has_leases and not case.plan.faults and not is_stuck
 
 
 def _shown_by(outcome: Outcome) -> list[Failure]:
+    """Return a run's failure, if any, and its warnings."""
     return [each for each in (outcome.failure, *outcome.warnings) if each is not None]
 
 
@@ -369,8 +397,10 @@ def _is_still_valid(outcome: Outcome, suspected: Failure) -> bool:
     that it was meant to confirm.
     """
     if outcome.failure is None:
-        return shows(outcome, suspected)
-    return bool(suspected.claims) or not outcome.failure.claims
+        return shows(outcome, suspected)  # a warning may recur, but a pass proves nothing
+    # If only the run's failure rests on the steady states, it is not the one that was to be confirmed.
+    is_other_failure = bool(outcome.failure.claims) and not suspected.claims
+    return not is_other_failure
 
 
 def may_overlap(failure: Failure) -> bool:
@@ -390,7 +420,11 @@ def shows(outcome: Outcome, failure: Failure) -> bool:
 
 
 def fails_alike(outcome: Outcome, failure: Failure) -> bool:
-    """Return whether a run ended with a failure equivalent to ``failure``."""
+    """Return whether a run ended with a failure equivalent to ``failure``.
+
+    All loops of one program count as equivalent, because a brief run can mistake an endless retry for a
+    missing recovery.
+    """
     ours = outcome.failure
     if ours is None or not outcome.fails:
         return False
