@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
 import attrs
 
-from rusd.explore.fault_kinds import OTHER_ERRORS, traits_of
+from rusd.base.printable import printable
+from rusd.explore.fault_kinds import KINDS, OTHER_ERRORS, FaultKind, traits_of
 from rusd.explore.findings.trace import Finding
 from rusd.explore.runs.judge import FaultWindow
-from rusd.explore.schedules.coverage import count
+from rusd.explore.schedules.coverage import Coverage, Stop, count
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.schedules.targets import Cell, Targets
 
 
 class Sign(StrEnum):
@@ -86,6 +89,11 @@ class Tally:
     marks: dict[tuple[str, str], Mark] = attrs.Factory(dict)
     """The findings, keyed by signature."""
 
+    @property
+    def has_verdict(self) -> bool:
+        """Whether any run with this fault has passed or failed."""
+        return bool(self.passed or self.failed)
+
     def count_pass(self, plan: Plan, windows: Sequence[FaultWindow], *, is_single_fault: bool) -> None:
         """Count a schedule that passed.
 
@@ -100,6 +108,13 @@ class Tally:
             self.recoveries += [
                 each.recovery_seconds for each in windows if each.recovery_seconds is not None
             ]
+
+    def count_idle_injection(self, fault: FaultKind, hits: Sequence[str]) -> None:
+        """Record whether a fault that was aimed at an idle service had anything to hit."""
+        self.has_missed |= not hits
+        if fault.needs_watched_key:
+            self.has_found_watched_key = self.has_found_watched_key or fault.name in hits
+            self.needs_change_in_each_watch |= fault.ends_watches
 
     def count_hidden_changes(self, window: FaultWindow) -> None:
         """Record the watched ranges where a fault hid a change from the service."""
@@ -175,3 +190,89 @@ class Tally:
         if self.transient:
             parts.append(f"{count(len(self.transient), 'run')} without a verdict")
         return Sign.PASSED, ", ".join(parts)
+
+
+@attrs.frozen
+class Table:
+    """Builds the rows from each kind of fault's tally, and from what the search has not covered."""
+
+    _tallies: defaultdict[str, Tally]
+    _targets: Targets
+    _coverage: Coverage
+    _allowed_faults: Sequence[str]
+    _offered_faults: set[str]
+    _service_count: int
+
+    def rows(self, faults: Sequence[str]) -> Iterator[Row]:
+        """Yield the rows for these kinds of faults.  Kinds with the same title share their rows."""
+        kinds_by_title: defaultdict[str, list[str]] = defaultdict(list)
+        for kind in faults:
+            kinds_by_title[KINDS[kind].title].append(kind)
+        for words, kinds in kinds_by_title.items():
+            title, marks = f"{words} ({', '.join(kinds)})", self._marks_of(kinds)
+            for mark in marks:
+                yield Row(Sign.WARNING if mark.is_warning else Sign.BUG, title, mark.text, mark.rule)
+            if not marks:
+                tally = sum((self._tallies[kind] for kind in kinds), Tally())
+                left, missed = self._describe_left(kinds), KINDS[kinds[0]].untried
+                sign, text = tally.verdict(left=left, missed=missed, untried=self._why_untried(kinds))
+                if sign is Sign.PASSED and (doubt := self._doubt_about_pass(kinds)):
+                    sign, text = Sign.UNDECIDED, printable(doubt)
+                yield Row(sign, title, text)
+
+    def _marks_of(self, kinds: Sequence[str]) -> list[Mark]:
+        """Return the marks of these kinds of faults without duplicates, bugs first."""
+        marks = [(signature, mark) for kind in kinds for signature, mark in self._tallies[kind].marks.items()]
+        # If two kinds have marked the same failure, the mark that shows the harm or waited longer wins.
+        marks.sort(key=lambda pair: (pair[1].shows_harm, pair[1].waited))  # the last one for each key stays
+        by_failure = {(signature, mark.is_warning): mark for signature, mark in marks}
+        # One finding can also have two signatures, because a brief run may have named another rule.
+        by_finding: dict[tuple[Finding, str], Mark] = {}
+        for mark in sorted(by_failure.values(), key=lambda mark: (mark.is_warning, mark.text)):
+            by_finding.setdefault((mark.finding, mark.brief), mark)
+        return list(by_finding.values())
+
+    def _doubt_about_pass(self, kinds: Sequence[str]) -> str:
+        """Return why a fully tried row without findings still can't be marked as passed, or ""."""
+        if self._targets.is_incomplete:
+            return "the search ended before it reached the calls that start late"
+        for tally in (self._tallies[kind] for kind in kinds):
+            if tally.needs_change_in_each_watch and tally.unchanged_watches:
+                watch = min(tally.unchanged_watches)
+                return f"not tried on {watch}, because no such key exists (see --setup)"
+        if self._service_count and (failed := self._targets.find(kinds, Cell.FAILED)):
+            call = self._targets.calls[failed[0].call]
+            return f'a run failed at "{call}" with a bug that another row shows'
+        return ""
+
+    def _describe_left(self, kinds: Sequence[str]) -> str:
+        """Describe the kinds of calls where these faults still have no verdict, and how to get one."""
+        calls, coverage = [each.call for each in self._targets.left(kinds)], self._coverage
+        if not calls:
+            return ""
+        example = f'"{self._targets.calls[calls[0]]}"'
+        if self._service_count > 1:
+            example += f" by {calls[0].actor}"
+        faults = ",".join(kinds)
+        if coverage.stopped_by == Stop.TIME:
+            has_other_faults = len(self._allowed_faults) > len(kinds)
+            advice = "a longer --duration" + (f", or --faults {faults}" if has_other_faults else "")
+        elif coverage.stopped_by:
+            advice = "a complete search"
+        elif coverage.full_depth < coverage.depth:
+            advice = "more --runs"
+        else:
+            advice = f"a new search with --faults {faults}, because these runs had no verdict"
+        left = count(len(set(calls)), "kind")
+        return printable(f"{left} of call left, such as {example}; that needs {advice}")
+
+    def _why_untried(self, kinds: Sequence[str]) -> str:
+        """Return the reason to show if none of these faults was injected."""
+        coverage = self._coverage
+        if coverage.depth < 1:
+            return "the depth is 0"
+        if coverage.full_depth < coverage.depth and not self._offered_faults.isdisjoint(kinds):
+            return ": ".join(filter(None, ("the search ended early", self._describe_left(kinds))))
+        if self._targets.is_incomplete:
+            return "the search ended before it reached the calls that start late"
+        return KINDS[kinds[0]].untried
