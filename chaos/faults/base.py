@@ -153,7 +153,7 @@ class Trait(Flag):
     """It can stall a leader for longer than an election, which triggers etcd's bug ``OLD_TIMERS``."""
 
 
-class Fault(Protocol):
+class FaultKind(Protocol):
     """One kind of fault.  Its class may also have an attribute ``traits``, which is a :class:`Trait`."""
 
     @property
@@ -185,13 +185,13 @@ class Fault(Protocol):
         """
 
 
-def traits_of(fault: Fault) -> Trait:
+def traits_of(fault: FaultKind) -> Trait:
     """Return the traits that ``fault`` declares."""
     return getattr(fault, "traits", Trait(0))
 
 
 class Description(str):
-    """The description that :meth:`Fault.play` returns, with a machine-readable ``effect``."""
+    """The description that :meth:`FaultKind.play` returns, with a machine-readable ``effect``."""
 
     effect: Effect
 
@@ -238,4 +238,4 @@ async def repeat_for(seconds: float, pause: float, act: Callable[[], Awaitable[i
     return total
 
 
-again_and_again = repeat_for  # its name in earlier releases
+Fault, again_and_again = FaultKind, repeat_for  # their names in earlier releases

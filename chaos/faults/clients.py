@@ -11,7 +11,7 @@ from rusd.testing.network.links import Rule
 from rusd.testing.network.proxy import APPLICATION
 
 from ..words import counted
-from .base import Fault, Plan, Stage, Trait, missed_unless, repeat_for
+from .base import FaultKind, Plan, Stage, Trait, missed_unless, repeat_for
 from .network import both
 from .processes import named, some
 
@@ -56,4 +56,4 @@ class Clients:
         return f"{what} between the application and {named(members)}"
 
 
-FAULTS: tuple[Fault, ...] = (Clients(),)
+FAULTS: tuple[FaultKind, ...] = (Clients(),)

@@ -8,7 +8,7 @@ import attrs
 import trio
 
 from ..history import Skew
-from .base import Fault, Plan, Stage, Trait, impossible, missed
+from .base import FaultKind, Plan, Stage, Trait, impossible, missed
 
 WALL, JUMP, RATE = "wall", "jump", "rate"
 _AMOUNTS = {
@@ -54,4 +54,4 @@ class Clock:
         return f"n{member}'s clocks ran at {rate:.0%} of normal speed"
 
 
-FAULTS: tuple[Fault, ...] = (Clock(),)
+FAULTS: tuple[FaultKind, ...] = (Clock(),)

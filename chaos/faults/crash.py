@@ -15,7 +15,7 @@ import trio
 
 from ..clients.client import Client
 from ..model import Compact, Delete, Put
-from .base import Fault, Plan, Stage, missed_unless
+from .base import FaultKind, Plan, Stage, missed_unless
 from .upkeep import defragment, fetch_snapshot
 
 UP_SECONDS = 1.5
@@ -111,4 +111,4 @@ _MAINTENANCE: dict[str, Callable[[Stage, Client], Awaitable[Work | None]]] = {
 }
 
 
-FAULTS: tuple[Fault, ...] = (Crash(),)
+FAULTS: tuple[FaultKind, ...] = (Crash(),)

@@ -29,7 +29,7 @@ from rusd.control.crash_points import PANIC_STATUS
 from ..clients.client import CallError
 from ..model import Put, Range
 from ..words import counted
-from .base import Fault, Plan, Stage, Trait, impossible, missed_unless
+from .base import FaultKind, Plan, Stage, Trait, impossible, missed_unless
 from .storage import FREQUENT_SNAPSHOTS, SURVIVALS, described
 from .upkeep import defragment
 
@@ -303,4 +303,4 @@ class _CrashAttempt:
         return await trio.to_thread.run_sync(send)
 
 
-FAULTS: tuple[Fault, ...] = (CrashPoint(),)
+FAULTS: tuple[FaultKind, ...] = (CrashPoint(),)

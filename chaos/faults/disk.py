@@ -20,7 +20,7 @@ from ..clients.client import CallError
 from ..disks import syscalls
 from ..model import Delete, Put, prefix_end
 from ..words import counted
-from .base import Fault, Plan, Stage, Trait, impossible, missed, missed_unless, traits_of
+from .base import FaultKind, Plan, Stage, Trait, impossible, missed, missed_unless, traits_of
 
 QUOTA_BYTES = 32 * 1024 * 1024
 FILLER_PREFIX = "filler/"
@@ -172,7 +172,7 @@ async def _disarm(stage: Stage, member: int) -> None:
                 await client.call("/etcdserverpb.Maintenance/Alarm", disarm, rpc_pb2.AlarmResponse)
 
 
-FAULTS: tuple[Fault, ...] = (
+FAULTS: tuple[FaultKind, ...] = (
     SlowDisk(),
     BadDisk("full-disk", "one member's disk syncs fail with ENOSPC; it is restarted later", errno.ENOSPC),
     BadDisk("bad-disk", "one member's disk syncs fail with EIO; it is restarted later", errno.EIO),

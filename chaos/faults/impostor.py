@@ -14,7 +14,7 @@ import trio
 from ..history import Trouble
 from ..members.security import MEMBER, WRONG_CERTIFICATES
 from ..model import Put
-from .base import Fault, Plan, Stage, Trait
+from .base import FaultKind, Plan, Stage, Trait
 from .processes import named
 
 SHORTEST_SECONDS = 4.0
@@ -72,4 +72,4 @@ class Impostor:
         return False
 
 
-FAULTS: tuple[Fault, ...] = (Impostor(),)
+FAULTS: tuple[FaultKind, ...] = (Impostor(),)

@@ -15,7 +15,7 @@ import trio
 from rusd.testing.network.links import Rule, Way
 
 from ..words import counted
-from .base import Fault, Plan, Stage, Trait, missed_unless, repeat_for
+from .base import FaultKind, Plan, Stage, Trait, missed_unless, repeat_for
 from .processes import named
 
 Shape = Callable[[tuple[int, ...]], set[Way]]
@@ -225,4 +225,4 @@ class HalfOpen:
         )
 
 
-FAULTS: tuple[Fault, ...] = (Partition(), Delay(), Rate(), Reset(), HalfOpen())
+FAULTS: tuple[FaultKind, ...] = (Partition(), Delay(), Rate(), Reset(), HalfOpen())

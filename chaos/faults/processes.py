@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import attrs
 import trio
 
-from .base import Fault, Plan, Stage, Trait
+from .base import FaultKind, Plan, Stage, Trait
 
 
 def some(rng: random.Random, nodes: int) -> tuple[int, ...]:
@@ -128,4 +128,4 @@ class Stutter:
         return f"paused {named(members)} repeatedly, for {plan.amount} s each time"
 
 
-FAULTS: tuple[Fault, ...] = (Kill(), Restart(), Pause(), Stutter())
+FAULTS: tuple[FaultKind, ...] = (Kill(), Restart(), Pause(), Stutter())

@@ -1,9 +1,9 @@
 """All faults by name."""
 
 from . import clients, clock, crash, crash_point, disk, impostor, network, processes, replace, storage, upkeep
-from .base import Fault, Trait, traits_of
+from .base import FaultKind, Trait, traits_of
 
-FAULTS: dict[str, Fault] = {
+FAULTS: dict[str, FaultKind] = {
     one.name: one
     for one in (
         *processes.FAULTS,

@@ -16,7 +16,7 @@ from etcdpb import rpc_pb2
 
 from ..clients.client import CallError, Client
 from ..words import counted
-from .base import Fault, Plan, Stage
+from .base import FaultKind, Plan, Stage
 
 AGAIN_SECONDS = 0.3
 _CLUSTER = "/etcdserverpb.Cluster/"
@@ -84,4 +84,4 @@ async def _advance(stage: Stage, client: Client, plan: Plan, victim: int, old: i
     return bool(present.name)  # a member has no name in the list until it has started
 
 
-FAULTS: tuple[Fault, ...] = (Replace(),)
+FAULTS: tuple[FaultKind, ...] = (Replace(),)

@@ -11,7 +11,7 @@ import attrs
 
 from rusd.base.durations import parse_seconds
 
-from .base import Fault, Plan
+from .base import FaultKind, Plan
 
 FIRST_AT_SECONDS = 2.0
 SHORTEST_SECONDS, LONGEST_SECONDS = 0.5, 8.0
@@ -21,7 +21,7 @@ LAST_END_SECONDS = 1.0
 """All faults end this many seconds before the end of the run."""
 
 
-def make_schedule(seed: int, nodes: int, duration: float, faults: Sequence[Fault]) -> tuple[Plan, ...]:
+def make_schedule(seed: int, nodes: int, duration: float, faults: Sequence[FaultKind]) -> tuple[Plan, ...]:
     """Return the fault schedule for a run.  The same arguments always give the same schedule.
 
     Faults run one after another, with pauses in between, but 30% of the time a second fault overlaps the
@@ -32,7 +32,7 @@ def make_schedule(seed: int, nodes: int, duration: float, faults: Sequence[Fault
     return tuple(_cut(plan, duration) for plan in plans)
 
 
-def _endless(seed: int, nodes: int, faults: Sequence[Fault]) -> Iterator[Plan]:
+def _endless(seed: int, nodes: int, faults: Sequence[FaultKind]) -> Iterator[Plan]:
     """Yield a seed's endless sequence of faults.  It ignores the duration, so fault numbers are stable."""
     rng = random.Random(f"faults {seed}")
     able = sorted((fault for fault in faults if fault.nodes <= nodes), key=lambda fault: fault.name)
@@ -60,7 +60,7 @@ _MAX_NUMBER = 100_000
 
 
 def select(
-    seed: int, nodes: int, duration: float, faults: Sequence[Fault], only: Selection
+    seed: int, nodes: int, duration: float, faults: Sequence[FaultKind], only: Selection
 ) -> dict[int, Plan]:
     """Return the plans that ``only`` selects from a seed's schedule, keyed by number and sorted by time.
 

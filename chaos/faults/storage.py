@@ -13,7 +13,7 @@ from ..disks.power import PowerCutLoss
 from ..history import Effect
 from ..model import Range
 from ..words import counted
-from .base import Description, Fault, Plan, Stage, Trait, impossible
+from .base import Description, FaultKind, Plan, Stage, Trait, impossible
 from .processes import named, some
 from .replace import Replace
 
@@ -144,4 +144,4 @@ class BitFlip:
         return "exited after changing the file, so it was replaced"
 
 
-FAULTS: tuple[Fault, ...] = (PowerLoss(), BitFlip())
+FAULTS: tuple[FaultKind, ...] = (PowerLoss(), BitFlip())

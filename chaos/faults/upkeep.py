@@ -14,7 +14,7 @@ from rusd.rpc.grpc import StatusError
 from ..clients.client import CallError, Client
 from ..clients.watching import Watcher
 from ..words import counted
-from .base import Fault, Plan, Stage, missed_unless, repeat_for
+from .base import FaultKind, Plan, Stage, missed_unless, repeat_for
 
 AGAIN_SECONDS = 0.2
 PROGRESS_SECONDS = 0.03
@@ -188,7 +188,7 @@ class ProgressFault:
                 client.move()
 
 
-FAULTS: tuple[Fault, ...] = (Leader(), CompactFault(), Snapshot(), Defragment(), ProgressFault())
+FAULTS: tuple[FaultKind, ...] = (Leader(), CompactFault(), Snapshot(), Defragment(), ProgressFault())
 
 
 Compact, Progress = CompactFault, ProgressFault  # their names in earlier releases

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import attrs
 
-from ..faults import Fault, Plan
+from ..faults.base import FaultKind, Plan
 from ..faults.schedule import Selection, make_schedule, select
 from ..history import History
 from ..members.server import Server
@@ -25,7 +25,7 @@ class RunSettings:
     seed: int
     duration: float
     """How long the clients and the random faults run, in seconds."""
-    faults: Sequence[Fault]
+    faults: Sequence[FaultKind]
     """The kinds of faults that the schedule is made from, or that the scenario needs."""
     workloads: Sequence[Workload]
     folder: Path
