@@ -1,4 +1,9 @@
-"""All fuzz targets by name, and the corpus of inputs that found a bug or reach many branches."""
+"""All fuzz targets by name, and the corpus of inputs that found a bug or reach many branches.
+
+rusd rejects most random bytes immediately, so most targets also use the bytes to choose valid actions, such
+as "reset the stream".  Some run with tiny limits, to reach the code for large data.  ``test_judges.py``
+breaks each rule on purpose, to test the targets.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Plays scripts on this code and on a release, and finds the differences that are not intended.
 
 :mod:`.scripts` generates a sequence of the kit's commands and clients' calls, and :mod:`.player` plays it.
+The comparison covers the lists of calls, what ``wait_for_call`` returns and when, the clients' results, the
+watches and the keys.  Each intended difference is a function that gives its reason.
 """
 
 from __future__ import annotations
