@@ -528,20 +528,15 @@ find_rusd() {
 }
 
 # run_server command|detach FLAGS.  $server is a path, which may contain spaces, or several words.
-# Only the first word may be a pattern for file names, such as ./etcd-v3*/etcd.
-# shellcheck disable=SC2086
 run_server() {
     runner=$1
     shift
     if [ -f "$server" ]; then
         "$runner" "$server" "$@"
     else
-        set -f
-        set -- $server "$@"
-        set +f
-        program=$1
-        shift
-        "$runner" $program "$@"
+        set +f # these words may be patterns, such as ./etcd-v3*/etcd
+        # shellcheck disable=SC2086
+        "$runner" $server "$@"
     fi
 }
 

@@ -11,7 +11,7 @@
 : "${DATA:=cluster-data}"                         # the folder for data and logs
 : "${PORTS:=12379 22379 32379 12380 22380 32380}" # three for clients, and three for peers
 : "${SCHEME:=http}"                               # for clients
-set -euf # with -f, a star in SERVER's flags is not a pattern for file names
+set -eu
 
 port() { echo "$PORTS" | cut -d ' ' -f "$1"; }
 client_url() { echo "$SCHEME://127.0.0.1:$(port "$1")"; }

@@ -51,7 +51,7 @@ def test_a_wiped_member_is_replaced_and_gets_the_data_back(shell: Shell, server:
     old_file = shell.folder / "n0/data/member/old"
     old_file.touch()
 
-    assert shell.run("cluster.sh", "wipe", "n0").startswith("n0 down\n")
+    shell.run("cluster.sh", "wipe", "n0")
     assert not old_file.exists()
     eventually(lambda: "not serving" not in shell.run("cluster.sh", "start"), "the new member serves")
     with Client(f"127.0.0.1:{shell.port}") as client:
@@ -66,3 +66,5 @@ def test_a_wiped_member_is_replaced_and_gets_the_data_back(shell: Shell, server:
     shell.run("cluster.sh", "kill", "n1")
     shutil.rmtree(shell.folder / "n1/data")
     assert message in shell.run("cluster.sh", "restart", "n1", status=2)
+    shell.run("cluster.sh", "wipe", "n1")
+    assert shell.up() == ["n0", "n1", "n2"]

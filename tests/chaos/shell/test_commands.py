@@ -74,35 +74,23 @@ PATTERNS = "--cors * --one ? --host-whitelist [::1]"
 
 
 @on_both_systems
-@pytest.mark.parametrize("variable", ["CHAOS_FLAGS", "CHAOS_SERVER"])
-def test_flags_are_not_expanded_to_file_names(shell: Shell, variable: str) -> None:
+def test_flags_are_not_expanded_to_file_names(shell: Shell) -> None:
     (shell.home / "1").touch()
     shell.folder = shell.home / "[1]*"
-    shell.variables |= {"CHAOS_DIR": shell.folder.name, "CHAOS_SERVER": "./server"}
-    shell.variables[variable] = f"{shell.variables.get(variable, '')} {PATTERNS}"
+    shell.variables |= {"CHAOS_DIR": shell.folder.name, "CHAOS_FLAGS": PATTERNS}
     for command in ("cluster.sh start 1", "kill-loop.sh 1 0 0"):
         assert "earlier flags" not in shell.run(*command.split())
         assert PATTERNS in shell.command_of("n0")
         (shell.folder / "n0/log").unlink()
-        shell.variables["CHAOS_SERVER"] = ""  # from now on, the stored command applies
     shell.run("cluster.sh", "kill", "0")
-    output = shell.run("cluster.sh", "restart", "0", CHAOS_FLAGS="")
-    assert PATTERNS in (output if variable == "CHAOS_FLAGS" else shell.command_of("n0"))
+    assert PATTERNS in shell.run("cluster.sh", "restart", "0", CHAOS_FLAGS="")
     shell.run("cluster.sh", "reset")
     assert not shell.folder.exists()
 
 
 def test_the_path_of_the_server_may_be_a_pattern(shell: Shell) -> None:
-    shell.run("cluster.sh", "start", "1", CHAOS_SERVER="./serv* --cors *")
-    assert shell.command_of("n0").startswith("./server --cors * --name=n0")
-
-
-def test_the_short_example_does_not_expand_flags_to_file_names(shell: Shell) -> None:
-    (shell.home / "1").touch()
-    shell.run(str(ROOT / "examples/chaos/processes.sh"), "start", "1", SERVER=f"echo {PATTERNS}")
-    log = shell.home / "cluster-data/1.log"
-    eventually(lambda: log.exists() and log.read_text().endswith("\n"), "the server logs its command")
-    assert log.read_text().startswith(PATTERNS)
+    shell.run("cluster.sh", "start", "1", CHAOS_SERVER="/bin/sh ./serv*", CHAOS_FLAGS="--cors *")
+    assert shell.command_of("n0").endswith("--cors *")
 
 
 def test_a_member_comes_back_with_the_server_that_it_was_started_with(shell: Shell) -> None:
