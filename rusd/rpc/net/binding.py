@@ -6,6 +6,8 @@ may lack one.  :func:`check` reports that when the server starts, instead of dur
 
 from __future__ import annotations
 
+import shlex
+import sys
 from typing import Any, Final
 
 import cryptography
@@ -32,7 +34,8 @@ _KNOWN_TO_WORK: Final = "cryptography<52"
 def check() -> None:
     """Raise :class:`OSError` if OpenSSL's binding lacks a function or a constant that rusd needs."""
     if missing := [name for name in NEEDED if not hasattr(lib, name)]:
+        command = shlex.join([sys.executable, "-m", "pip", "install", _KNOWN_TO_WORK, "pyOpenSSL"])
         raise OSError(
             f"cryptography {cryptography.__version__} lacks {', '.join(missing)}, which rusd needs for TLS; "
-            f"upgrade rusd, or run in its Python environment: pip install '{_KNOWN_TO_WORK}' pyOpenSSL"
+            f"upgrade rusd, or run: {command}"
         )
