@@ -1,7 +1,14 @@
 """Poll what the members report about themselves, through the Status call and ``/metrics``.
 
-Status shows the leader and the size of the database.  The metrics replace it if the tool may not call it.
-They also show outages that the tool's reads miss: a very quick restart, or that of a member behind a proxy.
+Status shows the leader, the version and the size of the database.  The metrics replace it if the tool may not
+call it.  They also show three things that the reads in :mod:`~chaos.external.health` miss:
+
+* A very quick restart, because the start time of the process changes.
+* A *cut*: two members that both answer, but have no connection to each other.
+* The outage of a *hidden* member, to which a proxy never leads, because its peers lose their connection.
+
+An outage *begins* with one symptom, and counts as the effect of a fault once a second one *confirms* it.  A
+``position`` is the index of an address, and ``is_direct`` means that each member has its own address.
 """
 
 from __future__ import annotations
@@ -38,7 +45,7 @@ class StatusMonitor:
 
     def __init__(self, remote: Remote, members: Membership, outages: Outages) -> None:
         self.leader = 0
-        """The leader's id, or 0 if it is unknown."""
+        """The leader's id, from Status or else from the metrics.  It is 0 if it is unknown."""
         self.space = Space()
         self.links = Links()
         self._remote = remote
@@ -48,7 +55,7 @@ class StatusMonitor:
         self._positions_with_metrics: set[int] = set()
         # These are indexed by member id.
         self._started_at: dict[int, float] = {}
-        self._status_errors = Counter[int]()  # only the members whose latest Status call failed
+        self._status_errors = Counter[int]()  # consecutive errors; a success removes the member
         self._next_status_at: dict[int, float] = {}
 
     async def ask(self, client: Client, position: int, member: int) -> None:
@@ -71,6 +78,10 @@ class StatusMonitor:
             leader, revision = self._members.positions.get(status.leader, -1), status.header.revision
             record = Status(position, self._now(), leader, status.raftTerm, status.raftIndex, revision)
             self._remote.recorder.add(record)
+
+    def _is_status_failing(self) -> bool:
+        """Return whether the latest Status call to any member failed."""
+        return bool(self._status_errors)
 
     async def find_cuts(self) -> list[frozenset[int]]:
         """Return the pairs of members whose metrics both show no connection to the other."""
@@ -96,12 +107,14 @@ class StatusMonitor:
     def _needs_metrics(self, position: int) -> bool:
         """Return whether to poll ``/metrics`` at an address now.
 
-        A member with its own address and a working Status call needs this only just after an outage.
+        A member with its own address and a working Status call needs this only when it has just come back
+        from an outage, to see whether it has restarted.
         """
-        if not self._members.is_direct or self._status_errors:
+        if not self._members.is_direct or self._is_status_failing():
             return True
-        recent = self._outages.since(self._now() - AFTER_OUTAGE_SECONDS)
-        return any(one.position == position and one.member not in self._outages.current for one in recent)
+        recent_outages = self._outages.since(self._now() - AFTER_OUTAGE_SECONDS)
+        were_down = {one.member for one in recent_outages if one.position == position}
+        return any(member not in self._outages.current for member in were_down)
 
     async def _read_metrics(self, position: int) -> bool:
         """Fetch and use the metrics at an address.  Return whether there were any."""
@@ -116,22 +129,25 @@ class StatusMonitor:
         self._started_at[metrics.member] = metrics.started
         if not self._members.is_direct:
             self._note_links(metrics, position)
-            if self._status_errors and metrics.member:  # without Status, use the metrics to find the leader
+            if self._is_status_failing() and metrics.member:
+                # A follower's metrics don't name the leader, so the leader is then unknown.
                 self.leader = metrics.member if metrics.is_leader else 0
         return True
 
     def _note_links(self, metrics: Metrics, position: int) -> None:
         """Update the outages from the peer connections that a member reports in ``metrics``.
 
-        A lost connection confirms the peer's outage.  The tool has no connection of its own to a hidden peer,
-        so that peer's outage also begins and ends here.
+        For example, a proxy leads only to member A, and a script kills B.  The tool has no connection to B
+        that could fail, so B's outage begins when A stops listing B as a peer, and ends when A lists B again.
         """
-        disconnected, connected = self.links.note(metrics)
-        for member in (disconnected & self._members.voters.keys()) - self._members.last_read_at.keys():
+        newly_disconnected, newly_connected = self.links.note(metrics)
+        ever_answered = self._members.last_read_at.keys()  # the other voters are hidden
+        for member in (newly_disconnected & self._members.voters.keys()) - ever_answered:
             self._outages.begin(member, position, metrics.asked)
-        for member, outage in self._outages.current.items():  # the peers may have noticed it before the tool
+        # A missing peer confirms any outage, even if the connection was lost before the tool noticed.
+        for member, outage in self._outages.current.items():
             if metrics.peers and member != metrics.member and member not in metrics.peers:
                 self._outages.confirm(outage)
         if self._members.hides_members:
-            for member in connected:
+            for member in newly_connected:
                 self._outages.end(member)
