@@ -90,7 +90,7 @@ def test_flags_are_not_expanded_to_file_names(shell: Shell) -> None:
 
 def test_the_path_of_the_server_may_be_a_pattern(shell: Shell) -> None:
     shell.run("cluster.sh", "start", "1", CHAOS_SERVER="/bin/sh ./serv*", CHAOS_FLAGS="--cors *")
-    assert shell.command_of("n0").endswith("--cors *")
+    assert shell.command_of("n0").endswith("--cors *\n")
 
 
 def test_a_member_comes_back_with_the_server_that_it_was_started_with(shell: Shell) -> None:
