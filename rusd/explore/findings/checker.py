@@ -1,18 +1,21 @@
 """Decides the verdict for each run, and turns new, confirmed failures into findings.
 
-A failure in a run of the search is at first only *suspected*.  It may not recur, and if it is *unconfirmed*,
-a longer wait may refute it.  Example: 3 s after a fault, a service has not reopened its watch.  The schedule
-then gets a *rerun* with the full wait, also called its confirmation run, and one of three verdicts:
+A failure in a run of the search is at first only *suspected*.  Example: 3 s after a fault, a service has not
+reopened its watch.  The schedule then gets a *rerun* with the full wait, and one of three verdicts:
 
 * It has *failed*, if the rerun fails too.  The failure is reported, unless it is a known bug again.
 * It has *passed*, if the service was only slow, or does the same in a control run without faults.
 * It is *inconclusive*, for example if time ran out.  The reason is called a *doubt*.
 
-A run with a ``failure`` doesn't count as failed (``fails``) if the explorer made a client time out by holding
-its call.
+Terms:
 
-:meth:`FailureChecker.examine` is the entry point, and :meth:`FailureChecker._examine_failure` follows a
-failure from its first run to its report.  :mod:`.confirmation` makes the runs for each step.
+* A run ``is_unconfirmed`` if its failure rests on a timeout, so a longer wait may refute it.
+* A run ``fails`` if it has a ``failure``, unless the explorer made a client time out by holding its call.
+* A *warning* is a lesser problem, which doesn't end the run.  A run can have several.
+* A *missing activity* is work that a service does not resume, such as the watch above.
+* A *mark* shows a finding in a fault's row of the result table.  One finding can have several.
+
+:meth:`FailureChecker.examine` is the entry point.  :mod:`.confirmation` makes the runs for each step.
 """
 
 from __future__ import annotations
@@ -43,12 +46,14 @@ _NOT_AGAIN = "a failure did not recur: "
 
 @attrs.frozen
 class _Verdict:
-    """The verdict on a schedule, and the run it is based on.  The last three fields classify a ``doubt``."""
+    """The verdict on a schedule, and the run it is based on."""
 
     outcome: Outcome
     has_failed: bool = False
     doubt: str = ""
     """Why the schedule is inconclusive, or ""."""
+
+    # At most one of these three says what kind of doubt that is.
     is_transient: bool = False
     """The failure went away by chance.  The fault's table row can still pass."""
     is_unsettled: bool = False
@@ -56,18 +61,28 @@ class _Verdict:
     is_too_late: bool = False
     """Time ran out before the rerun."""
 
+    leaves_warnings_open: bool = False
+    """Whether this verdict is about one warning, and the run's other warnings still have to be examined."""
+
+
+@attrs.frozen
+class _Context:
+    """The circumstances in which a schedule is examined."""
+
+    origin: Origin
+    """Where the schedule came from, for its report."""
+    joined: Plan | None = None
+    """If the schedule shared a run with earlier schedules, the plan for all of them."""
+    purpose: Purpose | None = None
+    """Set if reruns may take place in the background.  Otherwise the search pauses for them.
+
+    A schedule may use the background only for its first failure or warning that needs a rerun.
+    """
+
 
 @attrs.define
 class FailureChecker:
-    """Confirms or dismisses the failures in each run, and records the verdicts in ``result``.
-
-    Several methods take the same arguments:
-
-    * ``origin`` says where the schedule came from, for its report.
-    * ``joined`` is set if the schedule shared a run with earlier schedules.  It is the plan for all of them.
-    * ``purpose`` is set if the schedule may have one rerun in the background.  Without it, or after that
-      rerun, the search pauses while the checker's runs are made.
-    """
+    """Confirms or dismisses the failures in each run, and records the verdicts in ``result``."""
 
     driver: Driver
     control: Control
@@ -75,7 +90,7 @@ class FailureChecker:
     result: Result
     reporter: Reporter
     _harm: DataHarm
-    _doubted: set[tuple[str, str]] = attrs.Factory(set)  # the signatures of warnings that did not recur
+    _dismissed: set[tuple[str, str]] = attrs.Factory(set)  # the signatures of warnings that did not recur
 
     def begin(self, first: Outcome) -> None:
         """Record the first run, which follows the default schedule."""
@@ -99,22 +114,26 @@ class FailureChecker:
     def examine(
         self, case: Case, search: Search | Survey, joined: Plan | None = None, purpose: Purpose | None = None
     ) -> Work[None]:
-        """Decide a run's verdict, and record it in ``search``.  Raises :class:`StopSearchError`."""
+        """Decide a run's verdict, and record it in ``search``.  Raises :class:`StopSearchError`.
+
+        :class:`_Context` explains ``joined`` and ``purpose``.
+        """
         plan, outcome = case
+        # For the coverage: the faults that were possible, and the actors that slept while others continued.
         moves = outcome.execution.moves
         self.result.offered_faults |= {FORMS[fault].name for move in moves for fault in move.faults}
         search.coverage.sleepers = tuple(sorted({*search.coverage.sleepers, *outcome.sleepers}))
-        verdict, origin = _Verdict(outcome), Origin.SEARCH
+
+        verdict, context = _Verdict(outcome), _Context(Origin.SEARCH, joined, purpose)
         try:
             if outcome.failure is not None:
-                verdict = yield from self._examine_failure(case, joined, origin, purpose)
-                purpose = None  # the failure has used the one rerun in the background
+                verdict = yield from self._examine_failure(case, context)
+                context = attrs.evolve(context, purpose=None)
             else:
-                has_corrupted_data = yield from self._harm.examine(case, origin)
+                has_corrupted_data = yield from self._harm.examine(case, Origin.SEARCH)
                 verdict = _Verdict(outcome, has_failed=has_corrupted_data, doubt=outcome.doubt)
             if not verdict.doubt and not verdict.has_failed:
-                passed = Case(plan, verdict.outcome)
-                verdict = (yield from self._examine_warnings(passed, joined, origin, purpose)) or verdict
+                verdict = (yield from self._examine_warnings(Case(plan, verdict.outcome), context)) or verdict
             self.review_control()
         except StopSearchError:  # a bug was reported, and the user wants only the first
             self._record(case, attrs.evolve(verdict, has_failed=True), search)
@@ -124,14 +143,14 @@ class FailureChecker:
         self._record(case, verdict, search)
 
     def to_confirm(self, case: Case) -> Failure | None:
-        """Return the run's failure or warning that needs a confirmation run, if any."""
+        """Return the run's failure or first warning that the findings or the table still lack, if any."""
         plan, outcome = case
         if outcome.failure is None:
-            warnings = [each for each in outcome.warnings if self._needs_confirmation(each, plan)]
+            warnings = [each for each in outcome.warnings if self._is_new_warning(each, plan)]
             return warnings[0] if warnings and not outcome.doubt else None
         # Even a known bug is confirmed again for each kind of fault, because a service that never recovers
         # from one kind may only be slow after another.
-        if not self.reporter.known_finding(case) or (outcome.is_unconfirmed and self._adds_row(case)):
+        if not self.reporter.known_finding(case) or (outcome.is_unconfirmed and self._needs_mark(case)):
             return outcome.failure
         return None
 
@@ -141,7 +160,7 @@ class FailureChecker:
         A new failure always gets one rerun, because the user was told to wait for it.  Its other schedules
         don't, because there may be dozens, and each would add a long wait.
         """
-        if not self.confirmation.is_too_late:
+        if not self.confirmation.is_too_late:  # there is time left, or the search has no bug to show yet
             return False
         failure = case.outcome.failure
         if failure is None or self.reporter.known_finding(case):
@@ -149,7 +168,7 @@ class FailureChecker:
         pending = self.reporter.pending_confirmation(failure)
         return pending is not None and pending.has_had_rerun
 
-    def _adds_row(self, case: Case) -> bool:
+    def _needs_mark(self, case: Case) -> bool:
         """Return whether the run's failure is still missing from its fault's row in the result table."""
         plan, outcome = case
         return outcome.failure is not None and outcome.fails and self.result.needs_mark(outcome.failure, plan)
@@ -161,19 +180,17 @@ class FailureChecker:
 
     # -- failures
 
-    def _examine_failure(
-        self, case: Case, joined: Plan | None, origin: Origin, purpose: Purpose | None
-    ) -> Work[_Verdict]:
+    def _examine_failure(self, case: Case, context: _Context) -> Work[_Verdict]:
         """Simplify, confirm and report a run's failure, and return the verdict."""
         # Some failures need no rerun, or can't have one.
-        outcome, suspected = case.outcome, self.to_confirm(case)
+        suspected, origin, purpose = self.to_confirm(case), context.origin, context.purpose
         if suspected is None:
-            return (yield from self._examine_duplicate(case, origin, attempt=None))
-        if case.plan.lasts_minutes and outcome.fails:  # the long outage has had the full wait already
+            return (yield from self._examine_duplicate(case, origin, early_run=None))
+        if case.plan.lasts_minutes and case.outcome.fails:  # the long outage has had the full wait already
             return (yield from self._report_confirmed(case, case, origin))
-        if outcome.is_unconfirmed and self.is_too_late_for(case):
-            return _too_late_for(suspected, outcome)
-        if outcome.is_unconfirmed and origin is Origin.SEARCH:
+        if case.outcome.is_unconfirmed and self.is_too_late_for(case):
+            return _out_of_time(suspected, case.outcome)
+        if case.outcome.is_unconfirmed and origin is Origin.SEARCH:
             self.reporter.suspect(case)  # this announces it to the user
         self.reporter.listener.show("a run failed; confirming it")
 
@@ -187,70 +204,63 @@ class FailureChecker:
             simpler = yield from self.confirmation.simplify(case, suspected, purpose)
 
         # 3. Rerun it with the full wait.  The long part happens in the background if that is allowed.
-        attempt = (yield from self.confirmation.run_in_background(simpler, suspected)) if purpose else None
+        early_run = (yield from self.confirmation.run_in_background(simpler, suspected)) if purpose else None
         if self.reporter.known_finding(simpler):  # another schedule may have been confirmed meanwhile
-            verdict = yield from self._examine_duplicate(simpler, origin, attempt)
-            return verdict if simpler.plan == case.plan else attrs.evolve(verdict, outcome=outcome)
-        rerun = yield from self._rerun(simpler, suspected, attempt, joined)
+            verdict = yield from self._examine_duplicate(simpler, origin, early_run)
+            # The verdict is recorded for the original plan, which a run of a simpler one has not followed.
+            return verdict if simpler.plan == case.plan else attrs.evolve(verdict, outcome=case.outcome)
+        rerun = yield from self._rerun(simpler, suspected, early_run)
+        rerun = yield from self._try_other_explanations(rerun, suspected, context.joined)
         if (pending := self.reporter.pending_confirmation(suspected)) is not None:
             pending.has_had_rerun = True
 
         # 4. Report the failure if the rerun has one too.
         if rerun.outcome.fails:
             return (yield from self._report_confirmed(case, rerun, origin, suspected))
-        return self._verdict_without_failure(outcome, suspected, rerun.outcome)
+        return self._verdict_without_failure(case.outcome, suspected, rerun.outcome)
 
-    def _rerun(
-        self, case: Case, suspected: Failure, attempt: Outcome | None, joined: Plan | None
-    ) -> Work[Case]:
-        """Return the run that decides on a failure.  ``attempt`` is a rerun from the background, if any."""
-        rerun = Case(case.plan, (yield from self.confirmation.run_again(case, suspected, attempt)))
-        rerun = yield from self._wait_for_missed_event(rerun, suspected)
-        if rerun.outcome.failure is None and not rerun.outcome.doubt:
-            rerun = yield from self._try_after_earlier_faults(rerun, suspected, joined)
+    def _rerun(self, case: Case, suspected: Failure, early_run: Outcome | None) -> Work[Case]:
+        """Return a rerun of ``case``.  ``early_run`` is a first attempt from the background, if any."""
+        rerun = Case(case.plan, (yield from self.confirmation.run_again(case, suspected, early_run)))
+        # If the rerun unexpectedly shows a missed event (a gap), another one lets the program catch up.
+        # Example: a service misses a change, but sees it a few seconds later, because it also polls.
+        failure, has_waited_for_gap = rerun.outcome.failure, suspected.rule.evidence is Evidence.GAP
+        if failure is not None and failure.rule.evidence is Evidence.GAP and not has_waited_for_gap:
+            return Case(case.plan, (yield from self.confirmation.run_again(rerun, failure)))
+        return rerun
+
+    def _try_other_explanations(self, rerun: Case, suspected: Failure, joined: Plan | None) -> Work[Case]:
+        """Return ``rerun``, or another run that explains why it passed or failed in a different way."""
+        # The failure may need the faults that preceded it, unless a control run has explained it.
+        # Example: a service reopens its watch after the first error, but not after the second.
+        has_passed = rerun.outcome.failure is None and not rerun.outcome.doubt
+        if has_passed and self.control.agrees_with(suspected):
+            whole = yield from self.confirmation.with_earlier_faults(joined, suspected)
+            if whole is not None and whole.outcome.fails:
+                rerun = whole
+        # Another failure may be due to the explorer.  Example: an actor that seemed to hang continues, and
+        # finds that its lease has not aged.
         if rerun.outcome.fails and not fails_alike(rerun.outcome, suspected):
-            # For example, an actor that seemed to hang continues, and finds that its lease has not aged.
             passing = yield from self.confirmation.with_real_time_leases(rerun)
             return rerun if passing is None else Case(rerun.plan, passing)
         return rerun
 
-    def _wait_for_missed_event(self, rerun: Case, suspected: Failure) -> Work[Case]:
-        """Repeat a confirmation run in which a program unexpectedly missed an event.
-
-        The new run gives the program time to catch up.  Example: a service misses a change, but sees it a few
-        seconds later, because it also polls.
-        """
-        failure, has_waited = rerun.outcome.failure, suspected.rule.evidence is Evidence.GAP
-        if failure is None or failure.rule.evidence is not Evidence.GAP or has_waited:
-            return rerun
-        return Case(rerun.plan, (yield from self.confirmation.run_again(rerun, failure)))
-
-    def _try_after_earlier_faults(self, passed: Case, suspected: Failure, joined: Plan | None) -> Work[Case]:
-        """Retry a schedule that passed on its own, together with the faults that originally preceded it.
-
-        Example: a service reopens its watch after the first error, but not after the second.
-        """
-        if not self.control.agrees_with(suspected):  # a control run has explained the failure
-            return passed
-        whole = yield from self.confirmation.with_earlier_faults(joined, suspected)
-        return whole if whole is not None and whole.outcome.fails else passed
-
     def _verdict_without_failure(self, first: Outcome, suspected: Failure, rerun: Outcome) -> _Verdict:
         """Return the verdict when the failure in the ``first`` run did not recur in the rerun."""
-        doubt = rerun.doubt or _NOT_AGAIN + suspected.headline
-        is_unsettled = rerun.cutoff in (Cutoff.UNSETTLED, Cutoff.RUN_LIMIT)
-        inconclusive = _Verdict(first, doubt=doubt, is_unsettled=is_unsettled)
-        # Only a failure that rests on a timeout can be refuted.  Waiting can't undo an exit, for example.
-        if rerun.doubt or not first.is_unconfirmed:
-            return inconclusive
+        if rerun.doubt:
+            is_unsettled = rerun.cutoff in (Cutoff.UNSETTLED, Cutoff.RUN_LIMIT)
+            return _Verdict(first, doubt=rerun.doubt, is_unsettled=is_unsettled)
+        not_again = _NOT_AGAIN + suspected.headline
+        if not first.is_unconfirmed:  # waiting can't undo an exit, for example
+            return _Verdict(first, doubt=not_again)
         if not self.control.agrees_with(suspected):  # the service does the same without a fault
             return _Verdict(rerun)
         if not rerun.has_deviated:  # the rerun has missed the injection point
-            return inconclusive
+            return _Verdict(first, doubt=not_again)
         # A service that is merely slow would have kept the rerun waiting too.  If it did not, it has failed
         # by chance.  Example: its recovery code has a race that it only sometimes loses.
-        if suspected.rule.is_loop and rerun.longest_wait <= 0:
-            return attrs.evolve(inconclusive, is_transient=True)
+        if suspected.rule.is_loop and rerun.longest_wait <= 0:  # a loop: a missing activity, or retries
+            return _Verdict(first, doubt=not_again, is_transient=True)
         return _Verdict(rerun)
 
     def _report_confirmed(
@@ -266,7 +276,7 @@ class FailureChecker:
             if not repeats:
                 return _Verdict(first.outcome, doubt=_NOT_AGAIN + failure.headline)
             finding = yield from self.reporter.report(smallest, failure, origin, suspected, repeats)
-        elif self._adds_row(smallest):
+        elif self._needs_mark(smallest):
             self.result.mark(failure, smallest.plan, smallest.outcome.execution, finding)
         return _Verdict(first.outcome, has_failed=not finding.is_warning)
 
@@ -275,7 +285,8 @@ class FailureChecker:
         failure, coverage = case.outcome.failure, self.result.coverage
         assert failure is not None
         has_tried_all_smaller = coverage.is_exact and coverage.full_depth >= len(case.plan.deviations) - 1
-        if has_tried_all_smaller or may_overlap(failure):  # a slow one was shrunk before its long wait
+        was_shrunk_before_long_wait = may_overlap(failure)
+        if has_tried_all_smaller or was_shrunk_before_long_wait:
             return case
         smaller = yield from self.confirmation.shrink(case, failure)
         if smaller is case:
@@ -283,22 +294,21 @@ class FailureChecker:
         rerun = yield from self.confirmation.run_again(smaller, failure)
         return Case(smaller.plan, rerun) if fails_alike(rerun, failure) else case
 
-    def _examine_duplicate(self, case: Case, origin: Origin, attempt: Outcome | None) -> Work[_Verdict]:
+    def _examine_duplicate(self, case: Case, origin: Origin, early_run: Outcome | None) -> Work[_Verdict]:
         """Record another occurrence of a failure that was already reported.
 
         The failure is confirmed again only once per kind of fault, so that it can be shown in that fault's
-        table row.  ``attempt`` is a rerun from the background, if any.
+        table row.
         """
         plan, outcome = case
         failure, known = outcome.failure, self.reporter.known_finding(case)
         assert failure is not None
         assert known is not None
-        if not self._adds_row(case):
+        if not self._needs_mark(case):
             return _Verdict(outcome, has_failed=not known.is_warning)
         confirmed = None
         if outcome.is_unconfirmed:
-            rerun = Case(plan, (yield from self.confirmation.run_again(case, failure, attempt)))
-            rerun = yield from self._wait_for_missed_event(rerun, failure)
+            rerun = yield from self._rerun(case, failure, early_run)
             if not rerun.outcome.fails:
                 return _Verdict(rerun.outcome, doubt=rerun.outcome.doubt)
             # The longer wait may have revealed another bug, which needs its own trace if it is new.
@@ -311,90 +321,84 @@ class FailureChecker:
 
     # -- warnings
 
-    def _examine_warnings(
-        self, case: Case, joined: Plan | None, origin: Origin, purpose: Purpose | None
-    ) -> Work[_Verdict | None]:
+    def _examine_warnings(self, case: Case, context: _Context) -> Work[_Verdict | None]:
         """Report the run's warnings that can be reproduced.
 
         Return a new verdict for the schedule if a run with a longer wait changes it, and otherwise None.
         """
-        verdict = None
+        verdict, has_trace = None, bool(case.outcome.lines)
         for warning in case.outcome.warnings:
-            rerun, needs_rerun = case, self._needs_rerun(case, warning)
-            if needs_rerun:
-                options = case.outcome.options
-                if warning.is_missing_activity and self.confirmation.is_too_late_for(warning, options):
-                    verdict = _too_late_for(warning, case.outcome)
-                    self.result.note_unconfirmed(case.plan, verdict.doubt)
-                    return verdict
-                rerun = yield from self._rerun_for_warning(case, warning, purpose)
-                purpose = None  # this warning has used the one rerun in the background
-
-            if not self._needs_confirmation(warning, case.plan):  # it is known, perhaps only since the rerun
+            if not self._is_new_warning(warning, case.plan):
                 self._mark_known_warning(case, warning)
-            elif needs_rerun and _fails_after_all(rerun.outcome, warning):
-                verdict = yield from self._examine_failure(rerun, None, origin, None)
-                self._settle_announcement(rerun.plan, verdict)
-                return verdict
-            elif warning.is_missing_activity and not shows(rerun.outcome, warning):  # it was only slow
-                verdict = yield from self._accept_slow_recovery(case, rerun, origin)
-                are_all_missing_activity = all(each.is_missing_activity for each in case.outcome.warnings)
-                if rerun.plan == case.plan and are_all_missing_activity:
-                    break  # the same run has settled the other warnings
+            elif has_trace and not _needs_longer_outage(warning):  # this run is evidence enough
+                yield from self._report_warning(case, warning, context)
             else:
-                yield from self._report_warning(rerun, warning, joined, origin)
+                verdict = (yield from self._confirm_warning(case, warning, context)) or verdict
+                if verdict is not None and not verdict.leaves_warnings_open:
+                    break
+                context = attrs.evolve(context, purpose=None)
         return verdict
 
-    def _accept_slow_recovery(self, brief: Case, rerun: Case, origin: Origin) -> Work[_Verdict]:
+    def _confirm_warning(self, case: Case, warning: Failure, context: _Context) -> Work[_Verdict | None]:
+        """Rerun a schedule for one of its warnings.  Return the schedule's verdict, if that changes."""
+        confirmation, purpose = self.confirmation, context.purpose
+        if warning.is_missing_activity and confirmation.is_too_late_for(warning, case.outcome.options):
+            verdict = _out_of_time(warning, case.outcome)
+            self.result.note_unconfirmed(case.plan, verdict.doubt)
+            return verdict
+
+        simpler = yield from confirmation.simplify(case, warning, purpose)
+        early_run = (yield from confirmation.run_in_background(simpler, warning)) if purpose else None
+        rerun = case
+        if self._is_new_warning(warning, case.plan):  # another schedule may have been confirmed meanwhile
+            rerun = Case(simpler.plan, (yield from confirmation.run_again(simpler, warning, early_run)))
+        if not self._is_new_warning(warning, case.plan):  # it was known before the rerun, or is known now
+            self._mark_known_warning(case, warning)
+            return None
+
+        # The rerun may fail instead.  That doesn't count if it has extended the outage beyond normal.
+        if rerun.outcome.fails and not _needs_longer_outage(warning):
+            verdict = yield from self._examine_failure(rerun, _Context(context.origin))
+            self._settle_announcement(rerun.plan, verdict)
+            return verdict
+        if warning.is_missing_activity and not shows(rerun.outcome, warning):
+            return (yield from self._accept_slow_recovery(case, rerun, context.origin))
+        yield from self._report_warning(rerun, warning, context)
+        return None
+
+    def _accept_slow_recovery(self, first: Case, rerun: Case, origin: Origin) -> Work[_Verdict]:
         """Return the verdict for a service that was only slow, based on the run in which it recovered."""
         for warning in rerun.outcome.warnings:
             if warning.is_missing_activity:
-                yield from self._report_warning(rerun, warning, None, origin)
-        outcome = rerun.outcome if rerun.plan == brief.plan else brief.outcome
-        return _Verdict(outcome, doubt=rerun.outcome.doubt)
+                yield from self._report_warning(rerun, warning, _Context(origin))
+        if rerun.plan != first.plan:
+            return _Verdict(first.outcome, doubt=rerun.outcome.doubt, leaves_warnings_open=True)
+        # The rerun has waited for all of this schedule's missing activities, and so has settled those.
+        has_other_warnings = any(not each.is_missing_activity for each in first.outcome.warnings)
+        return _Verdict(rerun.outcome, doubt=rerun.outcome.doubt, leaves_warnings_open=has_other_warnings)
 
-    def _needs_confirmation(self, warning: Failure, plan: Plan) -> bool:
-        """Return whether a warning needs confirmation.
+    def _is_new_warning(self, warning: Failure, plan: Plan) -> bool:
+        """Return whether a warning has been neither reported nor dismissed.
 
-        A new warning always does.  So does a known warning that a service never resumes some work, if it now
-        follows a different kind of fault.  A service that never recovers from one kind of fault may just be
-        slow after another.
+        A missing activity is new again in each row of the table, because a service that never recovers from
+        one kind of fault may just be slow after another.
         """
-        if warning.signature not in self._doubted and not self.result.find(warning, plan):
+        if warning.signature not in self._dismissed and not self.result.find(warning, plan):
             return True
-        adds_row = self.result.needs_mark(warning, plan) and not self.result.row_shows(warning, plan)
-        return adds_row and warning.is_missing_activity
+        is_new_in_row = self.result.needs_mark(warning, plan) and not self.result.row_shows(warning, plan)
+        return is_new_in_row and warning.is_missing_activity
 
-    def _needs_rerun(self, case: Case, warning: Failure) -> bool:
-        """Return whether another run is needed to confirm a warning.
-
-        This applies only to a warning that still needs confirmation.  The run is then needed if the first run
-        recorded no trace, or if the warning's rule requires a longer outage.
-        """
-        is_enough = bool(case.outcome.lines) and warning.rule.evidence is not Evidence.SILENCE
-        return not is_enough and self._needs_confirmation(warning, case.plan)
-
-    def _rerun_for_warning(self, case: Case, warning: Failure, purpose: Purpose | None) -> Work[Case]:
-        """Return a rerun of the simplified schedule, or ``case`` if the warning is known by then."""
-        simpler = yield from self.confirmation.simplify(case, warning, purpose)
-        attempt = (yield from self.confirmation.run_in_background(simpler, warning)) if purpose else None
-        if not self._needs_confirmation(warning, case.plan):
-            return case
-        return Case(simpler.plan, (yield from self.confirmation.run_again(simpler, warning, attempt)))
-
-    def _report_warning(
-        self, rerun: Case, warning: Failure, joined: Plan | None, origin: Origin
-    ) -> Work[None]:
+    def _report_warning(self, rerun: Case, warning: Failure, context: _Context) -> Work[None]:
         """Report a warning if its rerun shows it too, and otherwise stop trying to reproduce it."""
         if not shows(rerun.outcome, warning) and warning.rule.needs_earlier_faults:
-            rerun = (yield from self.confirmation.with_earlier_faults(joined, warning)) or rerun
+            rerun = (yield from self.confirmation.with_earlier_faults(context.joined, warning)) or rerun
         same = [each for each in rerun.outcome.warnings if each.signature == warning.signature]
         if not same:
-            self._doubted.add(warning.signature)
+            self._dismissed.add(warning.signature)
         elif self.result.find(warning, rerun.plan):
             self._mark_known_warning(rerun, same[0])
         else:
-            yield from self.reporter.report(rerun, same[0], origin)
+            yield from self.reporter.report(rerun, same[0], context.origin)
 
     def _mark_known_warning(self, case: Case, warning: Failure) -> None:
         """Show a warning that was already reported in the table row of this run's fault too."""
@@ -405,13 +409,14 @@ class FailureChecker:
     # -- recording a verdict
 
     def _record(self, case: Case, verdict: _Verdict, search: Search | Survey) -> None:
+        """Pass a verdict on to the search and the table, and keep what later runs can learn from it."""
         plan, outcome, has_failed = case.plan, verdict.outcome, verdict.has_failed
         self.reporter.note_failed_tests(case)
         self._settle_announcement(plan, verdict)
         execution = search.alone(plan, outcome.execution) if isinstance(search, Survey) else outcome.execution
         doubt, cell = printable(verdict.doubt), self._cell_for(plan, outcome)
-        has_deviated = search.record(plan, execution, doubt=doubt, has_failed=has_failed, cell=cell)
-        has_passed = has_deviated and not verdict.doubt and not has_failed
+        has_followed_plan = search.record(plan, execution, doubt=doubt, has_failed=has_failed, cell=cell)
+        has_passed = has_followed_plan and not verdict.doubt and not has_failed
         is_decided = has_failed or has_passed
         self.result.count_run(plan, outcome.windows, has_failed=has_failed, is_decided=is_decided)
         if has_passed and all(each.hits_idle_service for each in plan.deviations):
@@ -427,17 +432,18 @@ class FailureChecker:
         if failure is not None:
             result.note_unconfirmed(plan, verdict.doubt, is_transient=verdict.is_transient)
             result.coverage.doubt = result.coverage.doubt or printable(failure.headline)
-        elif outcome.is_waiting:  # the time limit often interrupts a normal recovery
+        elif outcome.is_waiting:  # it ended during a recovery, which is normal at the time limit
             is_transient = verdict.is_transient or outcome.is_out_of_time
             result.note_unconfirmed(plan, verdict.doubt, is_transient=is_transient)
+        # The search must not pass if a failure that needs the long wait (see may_overlap) is left open,
+        # because the service may never recover.
         if verdict.is_unsettled or verdict.outcome.cutoff is Cutoff.UNSETTLED:
             result.unsettled.append(printable(verdict.doubt))
         elif failure is not None and may_overlap(failure) and not verdict.is_transient:
-            # The long wait never happened, so the search must not pass: the service may never recover.
             result.unsettled.append(printable(f"{UNSETTLED} {failure.headline}: {verdict.doubt}"))
 
     def _settle_announcement(self, plan: Plan, verdict: _Verdict) -> None:
-        """Confirm or withdraw the suspected failure that was announced to the user for ``plan``, if any."""
+        """Confirm the failure that was announced to the user for ``plan``, or withdraw it with a reason."""
         if verdict.is_too_late or verdict.is_unsettled:  # the failure stays unconfirmed
             return
         has_passed = verdict.outcome.failure is None
@@ -469,24 +475,21 @@ class FailureChecker:
         """Report the failure and warnings from a replayed or remembered schedule."""
         self.reporter.note_failed_tests(case)
         self.review_control()
-        yield from self._examine_warnings(case, None, origin, None)
+        yield from self._examine_warnings(case, _Context(origin))
         if case.outcome.fails and case.outcome.failure is not None:
             yield from self.reporter.report(case, case.outcome.failure, origin, repeats=repeats)
         else:
             yield from self._harm.examine(case, origin)
 
 
-def _too_late_for(suspected: Failure, outcome: Outcome) -> _Verdict:
+def _out_of_time(suspected: Failure, outcome: Outcome) -> _Verdict:
     doubt = f"{TIME_IS_UP} before it was clear whether {suspected.headline}"
     return _Verdict(outcome, doubt=doubt, is_too_late=True)
 
 
-def _fails_after_all(rerun: Outcome, warning: Failure) -> bool:
-    """Return whether a warning's confirmation run ended in a failure that should be reported.
-
-    The failure is ignored if that run extended a silent outage beyond its normal length.
-    """
-    return rerun.fails and warning.rule.evidence is not Evidence.SILENCE
+def _needs_longer_outage(warning: Failure) -> bool:
+    """Return whether a warning is about a missing timeout, which may turn out to be just a long one."""
+    return warning.rule.evidence is Evidence.SILENCE
 
 
 Examiner = FailureChecker  # its name in earlier releases
