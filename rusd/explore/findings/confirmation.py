@@ -10,13 +10,20 @@ injects three faults, and 3 s after the last one, a service still has not reopen
    module also has the search's :attr:`~Confirmation.mode`.
 4. Otherwise the failure is real.  :meth:`~Confirmation.repeat` and :meth:`~Confirmation.try_on_etcd` add to
    its report whether it happens every time, and on a real etcd.
+
+Terms:
+
+* A :class:`Mode` says how long a run waits.  ``confirms`` gives one rule its full wait.  ``waits_for_actors``
+  and ``waits_for_services`` give programs the full ``patience`` before they count as stuck or idle.
+* A failure's ``claims`` are what it assumes about runs without faults, such as "the service watches ``k``".
+* A run ``has_deviated`` if it has taken all of its plan's deviations, and so has tested that plan.
+* ``case.pinned`` is ``case.plan`` plus the order of calls in that run, so that a rerun repeats the order.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable
 
 import attrs
 
@@ -63,6 +70,7 @@ class Confirmation:
         self._control = control
         self._result = result
         self._listener = listener
+        # The base of `mode`.  At the time limit, a search run still finishes its brief wait for a recovery.
         self._mode = Mode(outlasts_deadline=True)
         self._passed: set[Plan] = set()  # see take_passed()
         self._in_background: set[tuple[Plan, str]] = set()  # (plan, rule) of each confirmation run
@@ -78,10 +86,8 @@ class Confirmation:
 
     def with_learned_state(self, mode: Mode) -> Mode:
         """Return ``mode`` updated with what earlier runs revealed about the program."""
-        control, real_time = self._control, self._mode.real_time_leases
-        return attrs.evolve(
-            mode, reference=control.reference, masks=control.masks, real_time_leases=real_time
-        )
+        mode = attrs.evolve(mode, reference=self._control.reference, masks=self._control.masks)
+        return attrs.evolve(mode, real_time_leases=self._mode.real_time_leases)
 
     def confirming_mode(self, failure: Failure) -> Mode:
         """Return the mode for a run that confirms or refutes ``failure``.  It ignores the time limit."""
@@ -89,6 +95,7 @@ class Confirmation:
             self.mode,
             has_trace=True,
             waits_for_actors=True,
+            # A check may have failed only because it ran before the services had finished their work.
             waits_for_services=failure.rule.evidence is Evidence.CHECK,
             confirms=failure.kind,
             deadline=math.inf,
@@ -166,12 +173,12 @@ class Confirmation:
             return found is not None
 
         yield from shrink(case.plan, still_fails)
-        # Merely removing the earlier faults loses a call in a work loop, because calls are numbered from the
-        # last fault.  So try the deviation with which the search hits the same kind of call without them.
+        # A fault may seem to need earlier faults only because its call is named by counting from the last of
+        # them.  If a service makes that call in a loop, the search may know it under a name that needs none.
         plan = smallest.plan
         is_in_loop = len(plan.deviations) > 1 and plan.deviations[-1].is_in_loop
-        if is_in_loop and (direct := self._result.targets.direct.get(Target.of(plan.deviations[-1]))):
-            yield from still_fails(Plan((direct,), timers=plan.timers))
+        if is_in_loop and (last_alone := self._result.targets.direct.get(Target.of(plan.deviations[-1]))):
+            yield from still_fails(Plan((last_alone,), timers=plan.timers))
         # The plan is known to be minimal if the plans with one deviation less were short enough to be tried.
         if has_skipped and len(smallest.plan.deviations) - 1 > _MAX_IN_OVERTIME:
             self.partly_shrunk.add(smallest.plan)
@@ -197,21 +204,25 @@ class Confirmation:
     def run_in_background(self, case: Case, suspected: Failure) -> Work[Outcome | None]:
         """Make a confirmation run in parallel with the search, as a first attempt for :meth:`run_again`.
 
-        Return None if :meth:`run_again` has to make its own.  In that case, this waits until it may do so.
+        Return None if the run would be a duplicate, was disturbed by another copy, or is obsolete.
+        :meth:`run_again` then makes its own, and this waits until it may do so.
         """
         if (key := (case.plan, suspected.kind)) in self._in_background:
             # Another schedule was simplified to the same plan, so its verdict may make this run unnecessary.
             while key in self._in_background:
                 yield WaitFor.OTHER_CONFIRMATION
             return None
-        self._in_background.add(key)
-        version = self._control.version
-        outcome = yield from self._try_in_background(case, suspected)
-        self._in_background.remove(key)
-        if outcome is None or version == self._control.version or _is_still_valid(outcome, suspected):
-            return outcome
-        # A control run has made it obsolete.  Repeating it in run_again() would stop the search for a while.
-        return (yield from self.run_in_background(case, suspected)) if self._driver.is_parallel else None
+        while True:
+            version = self._control.version
+            self._in_background.add(key)
+            outcome = yield from self._try_in_background(case, suspected)
+            self._in_background.remove(key)
+            is_up_to_date = self._control.version == version  # no control run has revealed anything new
+            if outcome is None or is_up_to_date or _is_still_valid(outcome, suspected):
+                return outcome
+            # The run is obsolete.  It is repeated here if possible, because run_again() pauses the search.
+            if not self._driver.is_parallel:
+                return None
 
     def _try_in_background(self, case: Case, suspected: Failure) -> Work[Outcome | None]:
         """Make one confirmation run, and wait for the control runs that it will be compared with.
@@ -241,14 +252,15 @@ class Confirmation:
         """
         # A warning, or a failure that rests on a timeout, goes away if the program was only slow.
         may_be_slow = case.outcome.is_unconfirmed or case.outcome.failure is None
-        for _ in range(TRIES):
-            if made is None:
+        for attempt in range(TRIES):
+            mode = self.confirming_mode(suspected)
+            if attempt == 0 and made is not None:
+                outcome = made
+            else:
                 seconds, _ = self.estimate_wait(suspected, case.outcome)
                 self._announce(suspected, seconds)
-            outcome = yield from self._compare_with_control(
-                case.pinned, lambda: self.confirming_mode(suspected), made
-            )
-            made = None
+                outcome = yield RunRequest(case.pinned, mode)
+            outcome = yield from self._compare_with_control(outcome, case.pinned, mode)
             is_retry_futile = outcome.cutoff in (Cutoff.UNSETTLED, Cutoff.RUN_LIMIT)
             if outcome.fails or shows(outcome, suspected) or is_retry_futile:
                 break
@@ -259,30 +271,27 @@ class Confirmation:
 
     def run_with_trace(self, plan: Plan) -> Work[Outcome]:
         """Run a replayed or remembered plan with a trace, waiting long enough to confirm any failure."""
-        mode = attrs.evolve(FULL_WAIT_MODE, deadline=self._driver.deadline)
-        return self._compare_with_control(plan, lambda: self.with_learned_state(mode), None)
+        mode = self.with_learned_state(attrs.evolve(FULL_WAIT_MODE, deadline=self._driver.deadline))
+        outcome = yield RunRequest(plan, mode)
+        return (yield from self._compare_with_control(outcome, plan, mode))
 
-    def _compare_with_control(
-        self, plan: Plan, mode: Callable[[], Mode], made: Outcome | None
-    ) -> Work[Outcome]:
-        """Run ``plan``, and check its failure and warnings against a control run.
+    def _compare_with_control(self, outcome: Outcome, plan: Plan, mode: Mode) -> Work[Outcome]:
+        """Return ``outcome``, a run of ``plan``, if a control run supports its failure and warnings.
 
-        If the control run contradicts them, the run is repeated with what the control run has shown.
-        ``mode`` is a function so that it can return the updated settings each time.  ``made`` is the first
-        attempt, if there already is one.  If the two runs never agree, the outcome is marked as unsettled.
+        Otherwise the run is repeated with what the control run has shown.  If the two never agree, the
+        outcome is marked as unsettled.
         """
-        for _ in range(TRIES):
-            outcome = made or (yield RunRequest(plan, mode()))
-            made = None
+        for attempt in range(TRIES):
+            if attempt > 0:
+                outcome = yield RunRequest(plan, self.with_learned_state(mode))
             for failure in _shown_by(outcome):
                 if seconds := self._control.length_needed_for(failure):
                     self._announce(failure, seconds)
             is_supported = yield from self._control.supports(_shown_by(outcome))
             if is_supported:
                 return outcome
-            if is_supported is None:  # no control run lasts long enough
-                break
-            if outcome.failure is None and self.is_too_late:  # a warning is not worth another long wait
+            is_too_late_for_warning = outcome.failure is None and self.is_too_late
+            if is_supported is None or is_too_late_for_warning:  # None: no control run can last long enough
                 break
         headline = _shown_by(outcome)[0].headline
         doubt = f"{UNSETTLED} {headline}, because the runs without faults differ or end early"
@@ -358,8 +367,8 @@ class Confirmation:
         self._listener.show("replaying on etcd")
         has_faults = bool(case.plan.faults)
         # A hang needs no long wait, because the run on rusd showed that none of the program's timers ends it.
-        short_waits = Mode(waits_for_services=True, grace=self._mode.grace)
-        mode = self.with_learned_state(self.confirming_mode(failure) if failure.rule.is_slow else short_waits)
+        short_waits = self.with_learned_state(Mode(waits_for_services=True, grace=self._mode.grace))
+        mode = self.confirming_mode(failure) if failure.rule.is_slow else short_waits
         mode = attrs.evolve(mode, on_etcd=True, real_time_leases=mode.real_time_leases or not has_faults)
         done = "injected these faults and ordered the calls" if has_faults else "put the calls in this order"
         setting = f"behind a proxy that {done}"
@@ -393,14 +402,13 @@ def _shown_by(outcome: Outcome) -> list[Failure]:
 def _is_still_valid(outcome: Outcome, suspected: Failure) -> bool:
     """Return whether a confirmation run is still valid after the known steady states have changed.
 
-    The run did not wait for the newly discovered activities, so it is valid only as evidence for the failure
-    that it was meant to confirm.
+    Example: a control run has just revealed that a service also writes once a minute.  The confirmation run
+    did not wait for that write, so its pass proves nothing.  If it shows ``suspected`` again, that counts.
     """
     if outcome.failure is None:
-        return shows(outcome, suspected)  # a warning may recur, but a pass proves nothing
-    # If only the run's failure rests on the steady states, it is not the one that was to be confirmed.
-    is_other_failure = bool(outcome.failure.claims) and not suspected.claims
-    return not is_other_failure
+        return shows(outcome, suspected)  # as a warning
+    # A failure with claims rests on the old steady states, so it counts only if the suspected one did too.
+    return bool(suspected.claims) or not outcome.failure.claims
 
 
 def may_overlap(failure: Failure) -> bool:
