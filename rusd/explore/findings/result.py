@@ -6,6 +6,14 @@ There are two views of that.  Example: a service stops watching ``k`` after eith
   failures are the same bug.
 * The *table* for services has a row for each kind of fault, and so two rows with a *mark* for that finding.
   :mod:`.table` decides what a row without a mark says.
+
+Terms:
+
+* A plan names the *form* of each fault.  For example, ``outage.refused`` is a form of the *kind* ``outage``.
+* Kinds with the same *title* share a row: ``lost``, ``applied`` and ``late`` are all "a call times out".
+* ``kind`` in a failure or a finding is something else: the name of its rule, such as ``no-recovery``.
+* A failure's *signature* is its rule and location.  An *entry* is its line in a baseline.
+* *Hints* name the suspicious patterns of calls in a run, such as a lost update.
 """
 
 from __future__ import annotations
@@ -41,32 +49,39 @@ class Result:
 
     def __init__(self, baseline: Baseline | None = None) -> None:
         self.baseline = baseline
-        self.failed_tests = FailedTests()
-        self.replayed: Sequence[Line] = ()
-        """The trace of a replayed run, if it should be shown even without a finding."""
-        self.resumed: Sequence[Line] = ()
-        """The calls that the services of a replayed run made after its last fault."""
-        self.parallel_runs = 1
-        """The highest number of schedules that ran at the same time."""
-        self.parallel_limit = ""
-        """What limited :attr:`parallel_runs`, and how to change it.  Empty if the user has no choice."""
+
+        # Set by the exploration
         self.coverage = Coverage(0)
         self.targets = Targets()
         """Which fault has been tried on which kind of call."""
         self.copies = Copies({})
         """Which services are copies of one program, and so share their bugs."""
-        self.unconfirmed_failures: dict[tuple[str, str], PendingConfirmation] = {}
-        """The failures that are awaiting confirmation, by signature."""
+        self.seconds = 0.0
+        self.parallel_runs = 1
+        """The highest number of schedules that ran at the same time."""
+        self.parallel_limit = ""
+        """What limited :attr:`parallel_runs`, and how to change it.  Empty if the user has no choice."""
+        self.replayed: Sequence[Line] = ()
+        """The trace of a replayed run, if it should be shown even without a finding."""
+        self.resumed: Sequence[Line] = ()
+        """The calls that the services of a replayed run made after its last fault."""
+
+        # Set by the reporter
+        self.allowed_faults: Sequence[str] = ()
         self.steady_states: Mapping[str, str] = {}
         """A description of each service's behaviour without faults.  Empty if no table is shown."""
         self.observed = 0.0
         """How many seconds the services were observed without faults."""
+        self.failed_tests = FailedTests()
+        self.unconfirmed_failures: dict[tuple[str, str], PendingConfirmation] = {}
+        """The suspected failures, by signature.  Each stays until all of its schedules have a verdict."""
+
+        # Set by the checker
         self.unsettled: list[str] = []
         """Messages about the failures that were neither confirmed nor refuted."""
-        self.allowed_faults: Sequence[str] = ()
         self.offered_faults: set[str] = set()
         """The kinds of faults that had at least one injection point."""
-        self.seconds = 0.0
+
         self._known: list[KnownFinding] = []
         self._clues: dict[Finding, frozenset[Hashable]] = {}  # a shared clue means the same mistake
         self._tallies: defaultdict[str, Tally] = defaultdict(Tally)  # the table's data, by kind of fault
@@ -104,9 +119,8 @@ class Result:
         checks = [each for each in (*self.failures, *self.accepted) if RULES[each.kind].has_many_causes]
         pointed_out = {line.rule for finding in checks for line in finding.lines}
         warnings = [each.finding for each in self._current if each.finding.is_warning]
-        return self._one_for_each_mistake(
-            [each for each in warnings if each.kind not in pointed_out or self._is_in_table(each)]
-        )
+        shown = [each for each in warnings if each.kind not in pointed_out or self._is_in_table(each)]
+        return self._one_for_each_mistake(shown)
 
     def _one_for_each_mistake(self, findings: Sequence[Finding]) -> list[Finding]:
         """Keep only the first finding for each underlying mistake.
@@ -133,7 +147,7 @@ class Result:
 
     def _is_in_table(self, finding: Finding) -> bool:
         marks = (mark for tally in self._tallies.values() for mark in tally.marks.values())
-        return bool(self.steady_states) and any(mark.finding is finding for mark in marks)
+        return self._has_table and any(mark.finding is finding for mark in marks)
 
     def find(self, failure: Failure, plan: Plan, hints: frozenset[str] = frozenset()) -> Finding | None:
         """Return the finding with the same cause as ``failure``, whose run has the mistakes in ``hints``."""
@@ -158,15 +172,15 @@ class Result:
         one bug.
         """
         failure, signatures = failures[0], frozenset(map(self.copies.signature, failures))
-        for known in self._known:
-            if known.signatures.isdisjoint(signatures):
-                continue
+        same_problem = [each for each in self._known if each.signatures & signatures]
+        for known in same_problem:
             if known.failure.is_warning:
                 known.is_replaced = True
             elif known.shows_less_harm_than(failure, plan):
                 known.is_replaced = True
                 for tally in self._tallies.values():
                     tally.redirect_marks(known.finding, finding)
+        # These let find() and the baseline recognize the bug again.  See KnownFinding for each one.
         cause = hints or deviation_families(plan)
         identity, entry = identity_of(failure), self._entry_for(failure, cause, errors_of(plan))
         self._known.append(KnownFinding(finding, failure, plan, signatures, cause, identity, entry))
@@ -194,6 +208,10 @@ class Result:
 
     # -- the table
 
+    @property
+    def _has_table(self) -> bool:
+        return bool(self.steady_states)
+
     def count_run(
         self, plan: Plan, windows: Sequence[FaultWindow], *, has_failed: bool, is_decided: bool
     ) -> None:
@@ -201,27 +219,34 @@ class Result:
 
         A run with a verdict counts for the faults that took effect, and any other run for those in its plan.
         """
-        hits = [kind for window in windows for kind in window.hits]
+        hits = [kind for window in windows for kind in window.hits]  # the faults that took effect
         self._has_caused_faults |= bool(hits)
         for kind in (kind for window in windows for kind in window.unnoticed):
-            self._tallies[kind].is_unnoticed |= is_decided
-        if is_decided and len(plan.deviations) == 1 and plan.deviations[0].hits_idle_service:
-            fault = FORMS[plan.deviations[0].fault]
-            self._tallies[fault.name].count_idle_injection(fault, hits)
-        if is_decided and windows:
-            for each in filter(_hides_changes, plan.deviations):
-                self._tallies[FORMS[each.fault].name].count_hidden_changes(windows[-1])
+            self._tallies[kind].is_unnoticed |= is_decided  # it only expired a lease that was not used again
+        if is_decided:
+            self._count_what_was_hit(plan, windows, hits)
         for kind in set(hits if is_decided else _kinds(plan)):
-            tally = self._tallies[kind]
             if not is_decided:
-                tally.undecided += 1
+                self._tallies[kind].undecided += 1
             elif has_failed:
-                tally.failed += 1
+                self._tallies[kind].failed += 1
             else:
-                tally.count_pass(plan, windows, is_single_fault=len(hits) == 1)
+                self._tallies[kind].count_pass(plan, windows, is_single_fault=len(hits) == 1)
         self.coverage.untested = tuple(
             kind for kind, each in self._tallies.items() if each.undecided and not each.has_verdict
         )
+
+    def _count_what_was_hit(self, plan: Plan, windows: Sequence[FaultWindow], hits: Sequence[str]) -> None:
+        """Record whether a run's faults had anything to hit, because a row can't pass otherwise.
+
+        Example: a service that watches an empty prefix survives a compaction, as it has no change to miss.
+        """
+        if len(plan.deviations) == 1 and plan.deviations[0].hits_idle_service:
+            fault = FORMS[plan.deviations[0].fault]
+            self._tallies[fault.name].count_idle_injection(fault, hits)
+        if windows:
+            for each in filter(_hides_changes, plan.deviations):
+                self._tallies[FORMS[each.fault].name].count_hidden_changes(windows[-1])
 
     def note_unconfirmed(self, plan: Plan, text: str, *, is_transient: bool = False) -> None:
         """Record a failure that could not be confirmed, so that its fault is not shown as passed.
@@ -243,30 +268,26 @@ class Result:
         self.note_unconfirmed(plan, f"the search ended before it was clear whether {failure.headline}")
 
     def needs_mark(self, failure: Failure, plan: Plan) -> bool:
-        """Return whether ``failure`` still has to be added to the result table for the faults in ``plan``.
+        """Return whether the table still lacks a mark for ``failure`` after the faults in ``plan``.
 
-        If the plan has several faults, a bug is not added if any of their rows already shows it, and a
-        warning is never added.
+        After a single fault, that kind of fault needs its own mark.  After several, a mark in any of their
+        rows is enough for a bug, and a warning needs none.
         """
         kinds, signature = _kinds(plan), self.copies.signature(failure)
-        if not self.steady_states or not kinds or (len(kinds) > 1 and failure.is_warning):
+        if not self._has_table or not kinds or (len(kinds) > 1 and failure.is_warning):
             return False
-        if len(kinds) > 1:  # another kind of fault may have put it into the same row
+        if len(kinds) > 1:
             titles = {KINDS[each].title for each in kinds}
-            kinds = [kind for kind in KINDS if KINDS[kind].title in titles]
+            kinds = [kind for kind in KINDS if KINDS[kind].title in titles]  # all kinds in those rows
         marks = (self._tallies[kind].marks.get(signature) for kind in kinds)
         # A mark for a mere warning is not enough for a bug.
         return not any(mark is not None and (mark.is_proven or failure.is_warning) for mark in marks)
 
     def row_shows(self, failure: Failure, plan: Plan) -> bool:
-        """Return whether the table row for the plan's first fault already shows ``failure``.
-
-        Several kinds of faults can share a row, and an entry for any of them counts.
-        """
+        """Return whether any kind of fault in the row of the plan's first fault has marked ``failure``."""
         title, signature = FORMS[plan.faults[0]].title, self.copies.signature(failure)
-        return any(
-            KINDS[kind].title == title and signature in each.marks for kind, each in self._tallies.items()
-        )
+        tallies_in_row = [tally for kind, tally in self._tallies.items() if KINDS[kind].title == title]
+        return any(signature in tally.marks for tally in tallies_in_row)
 
     def mark(
         self,
@@ -280,6 +301,9 @@ class Result:
 
         ``finding`` is the finding whose trace shows the failure.  If a ``rerun`` has confirmed the failure,
         the row describes the rerun, which has waited longer and may have broken another rule.
+
+        Example: a service fails if its watch breaks, and ``get k`` then times out.  The first fault's row
+        begins with ``if get k fails afterwards``, and the second's with ``after "its watch breaks"``.
         """
         if not plan.faults:
             return
@@ -315,12 +339,11 @@ class Result:
 
     def _make_mark(self, failure: Failure, finding: Finding, text: str) -> Mark:
         is_accepted = finding in self.accepted
-        text = printable(f"{failure.kind}: {text}{' (accepted)' if is_accepted else ''}")
         return Mark(
-            finding.is_warning or is_accepted,
-            text,
-            finding,
-            is_proven=not failure.is_warning,
+            is_warning=finding.is_warning or is_accepted,  # how it is shown, after --allow and the baseline
+            text=printable(f"{failure.kind}: {text}{' (accepted)' if is_accepted else ''}"),
+            finding=finding,
+            is_proven=not failure.is_warning,  # what the rule has found, regardless of those
             shows_harm=failure.shows_harm,
             brief=failure.brief or failure.headline,
             rule=failure.kind,
@@ -349,7 +372,7 @@ class Result:
     @property
     def has_judged_no_fault(self) -> bool:
         """Whether no row of the table has a verdict, or without a table, no run with a fault has one."""
-        if self.steady_states:
+        if self._has_table:
             signs = {row.sign for row in self.rows()}
             return bool(signs or self.offered_faults) and signs <= {Sign.UNDECIDED, Sign.UNTRIED}
         return self._has_caused_faults and not any(each.has_verdict for each in self._tallies.values())
@@ -357,7 +380,7 @@ class Result:
     def parallelism_lines(self) -> list[str]:
         """Return a line about the parallel runs, if a row that could have a verdict has none."""
         was_stopped_by_bug = self.coverage.stopped_by == Stop.FIRST_FAILURE
-        if not self.steady_states or not self.parallel_limit or was_stopped_by_bug:
+        if not self._has_table or not self.parallel_limit or was_stopped_by_bug:
             return []
         unfinished = [kind for kind in self.allowed_faults if self.targets.left([kind])]
         has_untried_row = unfinished and any(row.sign is Sign.UNTRIED for row in self.rows(unfinished))
