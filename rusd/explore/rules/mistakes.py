@@ -18,6 +18,10 @@ The trace points out every mistake, but a mistake alone doesn't fail a run.  Whe
 here for ``missed-events``, and in :mod:`.harm` for ``lost-update`` and ``applied-twice``.  ``events-twice``
 and ``unfenced-write`` are warnings.  ``late-write`` is only a hint in the trace, so it has no row in
 ``RULES``.
+
+In a :class:`Call` record, ``call`` is a string with the method's name that also carries the ``request``, and
+``entry`` holds the outcome.  A *late write* has two records: one for the client's error, and one with
+``is_late`` for the moment when etcd applies it.
 """
 
 from __future__ import annotations
@@ -102,7 +106,8 @@ def missed_events(
             if name not in steady_states:
                 yield UnconfirmedFailure(failure, mistake.at)
             elif not reread_pause(steady_states[name], keys):  # else its next read makes up for the gap
-                yield UnconfirmedFailure(attrs.evolve(failure, claims=(Claim("trust", keys),)), mistake.at)
+                never_rereads = Claim("trust", keys)  # a run without faults must confirm this
+                yield UnconfirmedFailure(attrs.evolve(failure, claims=(never_rereads,)), mistake.at)
 
 
 def reread_pause(steady_state: SteadyState, keys: KeyRange) -> float:
@@ -141,7 +146,7 @@ class MistakeReader:
         mistakes = self._mistakes[bisect_left(self._mistakes, since, key=_INDEX) :]
         gaps = self._gaps[bisect_left(self._gaps, since, key=_INDEX) :]
         # Gaps are judged again each time, because the actor may have read the missed keys by now.
-        mistakes += [gap.checker.missed_events(gap) for gap in gaps if gap.missed]
+        mistakes += [gap.as_mistake(self._log) for gap in gaps if gap.missed]
         return sorted(mistakes, key=_INDEX)
 
     def _read(self, index: int, record: Record) -> None:
@@ -153,51 +158,42 @@ class MistakeReader:
                 self._mistakes += actor.watches.read_event(index, record)
             case Incident():
                 self._note_changes(record.changes)
-                if traits_of(record.fault).leases is Leases.EXPIRED:
-                    actor.writes.lost_keys |= {change.key for change in record.changes}
-            case Rewind():
+                actor.writes.read_incident(record)
+            case Rewind():  # etcd was restored from a backup
                 self._log.clear()
                 for each in self._actors.values():
-                    each.known.rewind(record.revision)
+                    each.knowledge.seen.rewind(record.revision)
                     each.watches.rewind(record.revision)
             case Start():  # the new process knows nothing
-                actor.watches.has_stopped = True
-                del self._actors[record.actor]
+                self._actors.pop(record.actor).knowledge.is_in_use = False
             case End(how="failed" | "killed" | "asserted"):
-                actor.watches.has_stopped = True
+                actor.knowledge.is_in_use = False
 
     def _read_call(self, index: int, record: Call, actor: _Checkers) -> None:
-        call = record.call
-        if traits_of(record.fault).call_effect is CallEffect.LATE:
-            actor.writes.failed_at[id(call)] = index
-        if not record.entry.applied:
+        self._mistakes += actor.writes.read_call(index, record)  # needs the log as it was before the call
+        if not record.entry.applied:  # the call failed before etcd executed it
             return
-        if call == WATCH:
-            if call.access.reads and not record.entry.response.canceled:
-                self._gaps.append(gap := actor.watches.read_watch(index, record))
-                if gap.start > record.revision + 1:
-                    self._open_gaps = [*self._open_gaps[-_MAX_OPEN_GAPS:], gap]
-            return
-        if record.changes and record.is_kv_call:  # this needs the log as it was before the write
-            self._mistakes += actor.writes.read_write(index, record)
-        self._note_changes(record.changes)
-        if call == "Lease/LeaseGrant":
-            actor.writes.lost_keys.clear()
-        if _has_seen_response(record):
-            actor.note_response(record)
+        if record.call != WATCH:
+            self._note_changes(record.changes)
+            actor.note_reads(record)
+        elif record.call.access.reads and not record.entry.response.canceled:
+            self._gaps.append(gap := actor.watches.read_watch(index, record))
+            if gap.start > record.revision + 1:
+                self._open_gaps = [*self._open_gaps[-_MAX_OPEN_GAPS:], gap]
 
     def _note_changes(self, changes: Iterable[Change]) -> None:
         for change in changes:
             self._log.add(change)
             for gap in self._open_gaps:
-                if gap.checker.misses(gap, change):
-                    gap.missed.append(change)
+                gap.add_if_missed(change)
 
 
 def _has_seen_response(record: Call) -> bool:
-    """Return whether the actor saw a response.  It may abandon a streamed range once it has found its key."""
-    is_streamed = record.call == RANGE_STREAM and record.entry.applied and record.entry.error is None
-    return record.is_answered or is_streamed
+    """Return whether the actor saw the response to an applied call.
+
+    It may abandon a streamed range once it has found its key, so that counts too.
+    """
+    return record.entry.error is None and (record.call == RANGE_STREAM or not record.entry.gave_up)
 
 
 # -- what has happened to the keys, and what an actor knows of it
@@ -228,15 +224,15 @@ class _ChangeLog:
         return self.changes[first : bisect_left(self.changes, end, key=_REVISION)]
 
     def latest_in(self, keys: KeyRange) -> list[Change]:
-        """Return the latest change of each key in a range, including the key at its end, oldest first."""
+        """Return the latest change of each key in a range, oldest first."""
         if not keys.end:
             return [self.latest[keys.key]] if keys.key in self.latest else []
-        found = self.latest.irange(keys.key, None if keys.end == b"\0" else keys.end)
+        found = self.latest.irange(keys.key, None if keys.end == b"\0" else keys.end, inclusive=(True, False))
         return sorted((self.latest[key] for key in found), key=_REVISION)
 
 
-class _Knowledge:
-    """The latest revision at which an actor has seen each key.
+class _Revisions:
+    """A revision for each key: the highest that was added for any range that contains the key.
 
     Single keys and prefixes have their own tables, so that a lookup needn't go through all earlier reads.
     """
@@ -255,44 +251,48 @@ class _Knowledge:
             self._ranges[keys] = max(self._ranges.get(keys, 0), revision)
 
     def of(self, key: bytes) -> int:
-        """Return the latest revision at which the actor saw ``key``, or 0 if it never asked for it."""
+        """Return the revision for ``key``, or 0 if it has none."""
         ends = range(1, len(key) + 1) if self._prefixes else ()
-        return max(
-            self._keys.get(key, 0),
-            *(self._prefixes.get(key[:end], 0) for end in ends),
-            *(revision for keys, revision in self._ranges.items() if keys.contains(key)),
-            0,
-        )
+        of_prefixes = (self._prefixes.get(key[:end], 0) for end in ends)
+        of_ranges = (revision for keys, revision in self._ranges.items() if keys.contains(key))
+        return max([self._keys.get(key, 0), *of_prefixes, *of_ranges])
 
     def rewind(self, revision: int) -> None:
-        """Forget everything after ``revision``, to which etcd has been restored."""
+        """Lower all later revisions to ``revision``, to which etcd has been restored."""
         tables: list[dict[Any, int]] = [self._keys, self._prefixes, self._ranges]
         for table in tables:
             table.update({name: min(known, revision) for name, known in table.items()})
+
+
+@attrs.define
+class _Knowledge:
+    """What one incarnation of an actor knows about the keys."""
+
+    seen: _Revisions = attrs.Factory(_Revisions)
+    """The latest revision at which it read each key, or received an event for it."""
+    judged: _Revisions = attrs.Factory(_Revisions)
+    """The last revision before its watches began.  Changes up to there don't count against a later watch."""
+    is_in_use: bool = True
+    """False once the incarnation has failed or been replaced, and so can't act on outdated data any more."""
 
 
 class _Checkers:
     """The two checkers for one incarnation of an actor, and the knowledge that they share."""
 
     def __init__(self, history: History, log: _ChangeLog, steady_states: Mapping[str, SteadyState]) -> None:
-        self.known = _Knowledge()
-        self.watches = _WatchChecker(history, log, self.known)
-        self.writes = _WriteChecker(log, self.known, steady_states)
+        self.knowledge = _Knowledge()
+        self.watches = _WatchChecker(history, log, self.knowledge)
+        self.writes = _WriteChecker(log, self.knowledge.seen, steady_states)
 
-    def note_response(self, record: Call) -> None:
-        """Record what the actor has learned from the response to a call."""
+    def note_reads(self, record: Call) -> None:
+        """Record the keys that the actor has seen in the response to an applied call."""
         call, revision = record.call, record.revision
-        if call.is_range:
-            found = record.entry.found
-            if record.entry.cut_bytes or found.count or found.kvs:
-                self.writes.absent.discard(call.request.key)
-            else:
-                self.writes.absent.add(call.request.key)
-            if call.request.count_only:
-                return
-            revision = call.request.revision or revision
+        if not _has_seen_response(record) or (call.is_range and call.request.count_only):
+            return
+        if call.is_range and call.request.revision:  # it asked for the past
+            revision = call.request.revision
         for keys in call.access.reads:
-            self.known.add(keys, revision)
+            self.knowledge.seen.add(keys, revision)
             self.watches.note_read(keys, revision)
 
 
@@ -303,16 +303,50 @@ class _Checkers:
 class _Gap:
     """The changes that a ``watch`` skips, because it only starts at the revision ``start``.
 
+    Example: the actor reads a key at revision 5, and its watch starts at 8.  It misses revisions 6 and 7.
+
     ``index`` is the watch's position in the history.  The gap is *open* if ``start`` is in the future, as
     after a restore, because the watch then also skips changes that have yet to happen.
     """
 
-    checker: _WatchChecker
     index: int
     watch: Call
     start: int
     advice: Advice | None
+    _knowledge: _Knowledge
     missed: list[Change] = attrs.Factory(list)
+
+    def add_if_missed(self, change: Change) -> None:
+        """Add a change that happened after the actor last saw its key, but before the watch's start."""
+        call, filters = self.watch.call, rpc_pb2.WatchCreateRequest
+        if change.actor == self.watch.actor or not call.access.reads[0].contains(change.key):
+            return
+        unwanted = filters.NODELETE if change.is_deletion else filters.NOPUT
+        if unwanted in call.request.create_request.filters:
+            return
+        known = max(self._knowledge.seen.of(change.key), self._knowledge.judged.of(change.key))
+        # An actor that has neither read nor watched the key (0) has no outdated copy of it.
+        if 0 < known < change.revision < self.start:
+            self.missed.append(change)
+
+    def as_mistake(self, log: _ChangeLog) -> Mistake:
+        """Return the mistake for a gap that has changes."""
+        name, first = self.watch.actor, self.missed[0]
+        verb = "deletion" if first.is_deletion else "put"
+        more = f" and {len(self.missed) - 1} more" if len(self.missed) > 1 else ""
+        text = (
+            f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
+            "between what it last saw and this watch"
+        )
+        unseen = tuple(change for change in self.missed if self._is_still_unseen(change, log))
+        keys, at = (self.watch.call.access.reads[0].key,), self.watch.at
+        return Mistake("missed-events", name, text, keys, self.index, at, unseen, advice=self.advice)
+
+    def _is_still_unseen(self, change: Change, log: _ChangeLog) -> bool:
+        """Return whether the actor runs on without having read or overwritten the key of a missed change."""
+        has_overwritten = log.latest.get(change.key, change).actor == self.watch.actor
+        has_read = self._knowledge.seen.of(change.key) >= change.revision
+        return self._knowledge.is_in_use and not has_overwritten and not has_read
 
 
 @attrs.define
@@ -321,17 +355,19 @@ class _WatchChecker:
 
     _history: History
     _log: _ChangeLog
-    _known: _Knowledge
-    has_stopped: bool = False
-    """Whether the incarnation has failed or been replaced, so that it can't act on outdated data any more."""
-    _checked: _Knowledge = attrs.Factory(_Knowledge)
-    """The revision before each watch's start.  Earlier changes don't count again for a later watch."""
+    _knowledge: _Knowledge
+
+    # For missed-events:
     _last_start: dict[KeyRange, int] = attrs.Factory(dict)
     """For each watched range, the revision at which its latest watch started."""
+
+    # For events-twice:
     _last_event: dict[KeyRange, int] = attrs.Factory(dict)
     """For each watched range, the revision of its latest event."""
     _resumed_after: dict[int, int] = attrs.Factory(dict)
-    """For each watch without an event so far, by ``id(call)``: the revision of the previous watch's last."""
+    """For each watch without an event so far, by ``id(call)``: the range's last event before it began."""
+
+    # Only for the advice:
     _compacted: set[KeyRange] = attrs.Factory(set)
     """The ranges whose watch was ended by a compaction, and that the actor has not read again."""
     _last_read: int = 0
@@ -343,7 +379,7 @@ class _WatchChecker:
         self._compacted = {each for each in self._compacted if not each.overlaps(keys)}
 
     def rewind(self, revision: int) -> None:
-        self._checked.rewind(revision)
+        self._knowledge.judged.rewind(revision)
         self._last_start.clear()
         self._last_event.clear()
 
@@ -357,7 +393,7 @@ class _WatchChecker:
         if not (events := record.entry.response.events):
             return
         for event in events:
-            self._known.add(KeyRange(event.kv.key), event.kv.mod_revision)
+            self._knowledge.seen.add(KeyRange(event.kv.key), event.kv.mod_revision)
         for watched in call.access.reads:
             self._last_event[watched] = events[-1].kv.mod_revision
         if (first := events[0].kv).mod_revision <= self._resumed_after.pop(id(call), 0):
@@ -367,47 +403,19 @@ class _WatchChecker:
     def read_watch(self, index: int, watch: Call) -> _Gap:
         """Record a new watch, and return its gap, which is empty if the actor made no mistake."""
         (watched,), next_revision = watch.call.access.reads, watch.revision + 1
-        start = watch.call.request.create_request.start_revision or next_revision
-        gap = _Gap(self, index, watch, start, self._advice_for(watch))
-        if watched in self._last_start:
+        start = watch.call.request.create_request.start_revision or next_revision  # 0 means "from now"
+        gap = _Gap(index, watch, start, self._advice_for(watch), self._knowledge)
+        if watched in self._last_start:  # it resumes an earlier watch, so every change since then counts
             candidates = self._log.between(self._last_start[watched], start)
         else:
             candidates = self._log.latest_in(watched)
-        gap.missed = [change for change in candidates if self.misses(gap, change)]
-        # The following is for judging the next watch, which resumes this one.
+        for change in candidates:
+            gap.add_if_missed(change)
         self._resumed_after[id(watch.call)] = self._last_event.get(watched, 0)
+        # The next watch is judged from here on.  A start in the future doesn't cover the changes until then.
         self._last_start[watched] = min(start, next_revision)
-        self._checked.add(watched, self._last_start[watched] - 1)
+        self._knowledge.judged.add(watched, self._last_start[watched] - 1)
         return gap
-
-    def misses(self, gap: _Gap, change: Change) -> bool:
-        """Return whether a change happened after the actor last saw its key, but before the watch's start."""
-        watch, filters = gap.watch, rpc_pb2.WatchCreateRequest
-        if change.actor == watch.actor or not watch.call.access.reads[0].contains(change.key):
-            return False
-        unwanted = filters.NODELETE if change.is_deletion else filters.NOPUT
-        if unwanted in watch.call.request.create_request.filters:
-            return False
-        known = max(self._known.of(change.key), self._checked.of(change.key))
-        return 0 < known < change.revision < gap.start
-
-    def missed_events(self, gap: _Gap) -> Mistake:
-        """Return the mistake for a gap that has changes."""
-        name, first = gap.watch.actor, gap.missed[0]
-        verb = "deletion" if first.is_deletion else "put"
-        more = f" and {len(gap.missed) - 1} more" if len(gap.missed) > 1 else ""
-        text = (
-            f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
-            "between what it last saw and this watch"
-        )
-        unseen = tuple(change for change in gap.missed if self._is_still_unseen(change, name))
-        keys = (gap.watch.call.access.reads[0].key,)
-        return Mistake("missed-events", name, text, keys, gap.index, gap.watch.at, unseen, advice=gap.advice)
-
-    def _is_still_unseen(self, change: Change, actor: str) -> bool:
-        """Return whether the actor runs on without having read or overwritten the key of a missed change."""
-        has_overwritten = self._log.latest.get(change.key, change).actor == actor
-        return not self.has_stopped and not has_overwritten and self._known.of(change.key) < change.revision
 
     def _advice_for(self, watch: Call) -> Advice | None:
         """Return specific advice in case a watch skips changes, or None if the usual advice applies.
@@ -437,18 +445,40 @@ class _WriteChecker:
     """Finds the mistakes in the writes of one incarnation of an actor."""
 
     _log: _ChangeLog
-    _known: _Knowledge
+    _seen: _Revisions
     _steady_states: Mapping[str, SteadyState]
-    failed_at: dict[int, int] = attrs.Factory(dict)
+    _failed_at: dict[int, int] = attrs.Factory(dict)
     """For each late write, by ``id(call)``: the history index at which the actor got its error."""
-    lost_keys: set[bytes] = attrs.Factory(set)
+    _lost_keys: set[bytes] = attrs.Factory(set)
     """The keys of the actor's expired leases, until it is granted a new lease."""
-    absent: set[bytes] = attrs.Factory(set)
+    _absent: set[bytes] = attrs.Factory(set)
     """The keys that were missing when the actor last read them."""
     _last_write: dict[frozenset[bytes], _EarlierWrite] = attrs.Factory(dict)
-    """The actor's latest write to each set of keys, with the ids in these keys masked."""
+    """The actor's latest write to each set of keys, by their patterns, such as ``jobs/*`` for a random id."""
 
-    def read_write(self, index: int, record: Call) -> Iterator[Mistake]:
+    def read_incident(self, record: Incident) -> None:
+        if traits_of(record.fault).leases is Leases.EXPIRED:
+            self._lost_keys |= _keys(record)
+
+    def read_call(self, index: int, record: Call) -> Iterator[Mistake]:
+        """Record any call by the actor, and yield the mistakes if it is a write."""
+        call, entry = record.call, record.entry
+        if traits_of(record.fault).call_effect is CallEffect.LATE:
+            self._failed_at[id(call)] = index
+        if not entry.applied:
+            return
+        if record.changes and record.is_kv_call:
+            yield from self._read_write(index, record)
+        if call == "Lease/LeaseGrant":
+            self._lost_keys.clear()
+        if call.is_range and _has_seen_response(record):
+            # ``cut_bytes`` means that the response was too large to keep.
+            if entry.cut_bytes or entry.found.count or entry.found.kvs:
+                self._absent.discard(call.request.key)
+            else:
+                self._absent.add(call.request.key)
+
+    def _read_write(self, index: int, record: Call) -> Iterator[Mistake]:
         """Record a write that has changed keys, and yield its mistakes."""
         name, keys = record.actor, tuple(change.key for change in record.changes)
         mistake = partial(Mistake, actor=name, keys=keys, index=index, at=record.at)
@@ -474,17 +504,17 @@ class _WriteChecker:
 
         A safe write is a transaction that compares one of that lease's keys, which is known as fencing.
         """
-        if not self.lost_keys or any(_compares(record, key) for key in self.lost_keys):
+        if not self._lost_keys or any(_compares(record, key) for key in self._lost_keys):
             return False
         # Cleaning up is fine.  But if a lost key has a lease again, it now belongs to another client.
-        takes_from_other = any(change.lease and change.key in self.lost_keys for change in record.changes)
+        takes_from_other = any(change.lease and change.key in self._lost_keys for change in record.changes)
         return takes_from_other or not all(change.is_deletion for change in record.changes)
 
     def _overwrites_newer(self, record: Call, last: _EarlierWrite) -> bool:
         """Return whether a late write lands on top of a newer write that the actor sent after the error."""
-        if not record.is_late or id(record.call) not in self.failed_at:
+        if not record.is_late or id(record.call) not in self._failed_at:
             return False
-        return last.position > self.failed_at[id(record.call)] and _keys(last.record) == _keys(record)
+        return last.position > self._failed_at[id(record.call)] and _keys(last.record) == _keys(record)
 
     def _repeats_applied(self, record: Call, last: Call) -> bool:
         """Return whether ``record`` is a retry of ``last``, a write that was applied but reported as failed.
@@ -495,23 +525,22 @@ class _WriteChecker:
         was_applied = last.is_late or traits_of(last.fault).call_effect is CallEffect.APPLIED
         if record.is_late or not was_applied or _shape(last) != _shape(record):
             return False
-        if _keys(last) == _keys(record):
-            has_reread = any(self._known.of(key) >= last.revision for key in _keys(record))
-            is_same_work = has_reread or last.call.request == record.call.request
-        else:  # such as a job that is queued again with a new id
-            have_ids = all(without_ids(show(key)) != show(key) for key in _keys(record))
-            is_leased = any(change.lease for change in record.changes)
-            is_same_work = have_ids and not is_leased and _values(last) == _values(record)
-        return is_same_work and not self._is_new_work(record, last)
+        # If ``last`` wrote a leased key that is gone by now, such as a lock, the actor must write it again.
+        leased = (change for change in last.changes if change.lease)
+        has_lost_lock = any(self._log.latest.get(each.key, each).is_deletion for each in leased)
+        if has_lost_lock or self._is_next_heartbeat(record, last):
+            return False
+        if _keys(last) != _keys(record):
+            return _is_copy_with_new_id(record, last)
+        has_reread = any(self._seen.of(key) >= last.revision for key in _keys(record))
+        return has_reread or last.call.request == record.call.request
 
-    def _is_new_work(self, record: Call, last: Call) -> bool:
-        """Return whether a write acquires a lock again, or is the next of a service's periodic writes.
+    def _is_next_heartbeat(self, record: Call, last: Call) -> bool:
+        """Return whether a write is the next of a service's periodic writes to the same keys.
 
         Example: a service writes a heartbeat every 2 s.  The same write after 0.1 s is a retry.  After a
         quarter of the usual pause, it counts as the next heartbeat.
         """
-        if any(each.lease and self._log.latest.get(each.key, each).is_deletion for each in last.changes):
-            return True
         steady_state = self._steady_states.get(record.actor, SteadyState())
         periodic = {each.name: each for each in steady_state.of("write")}
         usual = [periodic.get(name_of("write", KeyRange(change.key))) for change in record.changes]
@@ -520,7 +549,7 @@ class _WriteChecker:
     def _lost_update(self, record: Call) -> Change | None:
         """Return another actor's change that this write overwrites, if it came after the writer's read."""
         for change in record.changes:
-            key, known = change.key, self._known.of(change.key)
+            key, known = change.key, self._seen.of(change.key)
             other = self._log.latest.get(key)
             if other is None or other.actor in (record.actor, "") or not 0 < known < other.revision:
                 continue
@@ -535,11 +564,18 @@ class _WriteChecker:
         If the actor saw the key as absent, it was probably claiming it, so the key must be written only once.
         Otherwise, or if it wrote a number and so may have started a counter, the final value matters.
         """
-        is_claim = key in self.absent and not any(value.isdigit() for value in _values(record))
+        is_claim = key in self._absent and not any(value.isdigit() for value in _values(record))
         return single_write_check(key) if is_claim else value_check(key)
 
 
-def _keys(record: Call) -> set[bytes]:
+def _is_copy_with_new_id(record: Call, last: Call) -> bool:
+    """Return whether a write stores the values of ``last`` under new ids, like a job that is queued twice."""
+    have_ids = all(without_ids(show(key)) != show(key) for key in _keys(record))
+    is_leased = any(change.lease for change in record.changes)
+    return have_ids and not is_leased and _values(last) == _values(record)
+
+
+def _keys(record: Call | Incident) -> set[bytes]:
     return {change.key for change in record.changes}
 
 
