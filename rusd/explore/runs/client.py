@@ -10,6 +10,13 @@ The server holds each call of an actor until its :class:`Client` releases it.  E
 
 Some calls skip the scheduler, and are released or failed at once: those outside the ``prefix`` option, most
 lease renewals, and those that an ongoing fault hits.  Each of them gets an :class:`UnheldCall`.
+
+Calls are compared in three ways.  For ``get jobs/7``, these are, from the strictest to the loosest:
+
+* its *signature*, the method and the exact keys.  A repeated signature may be a poll.
+* its *pattern*, ``get jobs/*``, with numbers and ids masked.  Calls with one pattern usually come from one
+  line of code, so slow faults are tried only on the first.
+* its *category*, "read".  The others are writes, and all remaining calls.
 """
 
 from __future__ import annotations
@@ -42,7 +49,6 @@ from rusd.explore.schedules.names import EVENT_LABEL, IDLE_LABEL, LEASES_LABEL, 
 from rusd.explore.schedules.schedule import Kind, Move
 from rusd.explore.waits import HELD_RENEWAL_SECONDS
 from rusd.rpc.grpc import StatusError
-from rusd.rpc.grpc.status import deadline_exceeded
 
 OBSERVE = "Election/Observe"
 
@@ -70,19 +76,19 @@ class Offer:
     """How long the actor paused before this call, in seconds."""
     name: MoveName | None = None
     text: str = ""
-    """A description of the call, such as ``get jobs/*``."""
+    """A description of the call for the user."""
     kind: Kind = Kind.CALL
+    """The move's priority with the scheduler.  A poll, for example, lets other actors go first."""
     is_first: bool = False
-    """Whether this is the actor's first call with this method and similar keys in the fault window.
+    """Whether this is the actor's first call with its pattern in the fault window.
 
     The first such call in a service's work loop counts too.  Slow faults are tried only on these calls.
     """
     is_first_of_kind: bool = False
     """Whether this is the actor's first call of its category in the fault window.
 
-    The categories are reads, writes, and all other calls.  Example: in ``get x, get y, get x``, the first two
-    calls have :attr:`is_first`, but only the first has this flag.  Errors other than the timeout are tried
-    only on these calls.
+    Example: in ``get x, get y, get x``, the first two calls have :attr:`is_first`, but only the first has
+    this flag.  Errors other than the timeout are tried only on these calls.
     """
     is_in_loop: bool = False
     """Whether the call comes from a service's work loop, and not from its startup code."""
@@ -158,7 +164,7 @@ class Client:
 
         # The actor's calls and events.
         self.events = faults.hold_events(prefix=self._filter.prefix, client=self.name)
-        self._hold = faults.hold("*", times=None, client=self.name)
+        self.hold = faults.hold("*", times=None, client=self.name)
         self.offers: list[Offer] = []
         """The held calls that the scheduler can choose."""
         self.late: list[Offer] = []
@@ -181,9 +187,8 @@ class Client:
 
         # The moves that have been named in this fault window.
         self._names = MoveNames(self.name)
-        self._named_at_startup: set[bytes] = set()  # descriptions of calls, such as b"get jobs/*"
-        self._named_in_loop: set[bytes] = set()
-        self._named_categories: set[str] = set()  # such as "read" and "write"
+        self._patterns: set[tuple[bytes, bool]] = set()  # each with whether it came from the work loop
+        self._categories: set[str] = set()
 
     # -- questions about the actor
 
@@ -262,7 +267,7 @@ class Client:
     def _held_except(self, offers: Iterable[Offer]) -> list[HeldCall]:
         """Return the held calls that don't belong to any of ``offers``, oldest first."""
         excluded = {offer.held for offer in offers}
-        return [held for held in self._hold.calls if held not in excluded]
+        return [held for held in self.hold.calls if held not in excluded]
 
     # -- calls arrive and leave
 
@@ -281,16 +286,24 @@ class Client:
             else:
                 passed.append(held.call)
                 self._let_through(held, UnheldCall())
-        if self.reaction.awaits_timeout and not awaits_timeout:
-            # The request has timed out.  This cause stands for any fault that withholds a response.
-            self.react_to(Obstacle.LEADERLESS_MEMBER, expects_retry=True)
+        self.offers += new
+        self._note_arrivals(new, awaits_timeout=awaits_timeout)
+        return new, passed
+
+    def _note_arrivals(self, new: list[Offer], *, awaits_timeout: bool) -> None:
+        """Update what is known about the actor after :meth:`take_calls`.
+
+        ``awaits_timeout`` says whether a fault still withholds the response to one of its calls.
+        """
+        has_just_timed_out = self.reaction.awaits_timeout and not awaits_timeout
+        if has_just_timed_out:
+            self.react_to("a timeout", expects_retry=True)
         self.reaction.awaits_timeout = awaits_timeout
         # A pause before the first call or before a retry doesn't show that a service is in its work loop.
-        if new and self.reaction.cause is not None and not self.reaction.expects_retry:
+        is_starting = self.reaction.cause is None
+        if new and not is_starting and not self.reaction.expects_retry:
             self.phases.note_pause(new[0].pause)
-        self.offers += new
         self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
-        return new, passed
 
     def _offer_for(self, held: HeldCall) -> Offer:
         now, source = trio.current_time(), held.entry.source
@@ -350,7 +363,7 @@ class Client:
 
     def take_withdrawn(self) -> list[Offer]:
         """Drop the calls whose client has given up, and return them."""
-        still_held = set(self._hold.calls)
+        still_held = set(self.hold.calls)
         withdrawn = [each for each in self.offers if each.held.entry.gave_up or each.held not in still_held]
         for offer in withdrawn:
             self.drop(offer)
@@ -365,7 +378,7 @@ class Client:
     def release_all(self) -> None:
         """Release all held calls and events, and stop holding new ones."""
         self.lasting.end_bad_member()
-        self._hold.release()
+        self.hold.release()
         self.events.release()
 
     # -- what an ongoing fault does to the calls
@@ -373,9 +386,8 @@ class Client:
     def refuse(self, held: HeldCall, refusal: Refusal) -> None:
         """Fail a held call because of an ongoing fault."""
         self.release(held, refusal.error)
-        self.background[held.entry] = UnheldCall(
-            refusal.obstacle, refusal.fault, is_explored=refusal.obstacle is Obstacle.NO_RESPONSE
-        )
+        is_explored = refusal.obstacle is Obstacle.NO_RESPONSE  # it was a move whose response was withheld
+        self.background[held.entry] = UnheldCall(refusal.obstacle, refusal.fault, is_explored)
 
     def apply_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
         """Apply an outage to the actor's held calls, by failing or serving each one.
@@ -396,23 +408,6 @@ class Client:
         for held in self._held_except(self.offers + self.late):
             if held.entry.gave_up:
                 self.refuse(held, Refusal(errors.TIMEOUT(), Obstacle.OUTAGE))
-
-    def fail_unconnected_calls(
-        self, earlier: list[HeldCall], waits: Callable[[Entry], bool]
-    ) -> list[HeldCall]:
-        """Fail the held calls, except those whose client still ``waits`` for a connection.  Return those.
-
-        ``earlier`` is the previous result.  It is needed because an abandoned stream leaves the hold.
-        """
-        waiting, abandoned = [], [held for held in earlier if held.entry.gave_up]
-        for held in dict.fromkeys(abandoned + self._hold.calls):
-            if held.entry.gave_up:
-                self.refuse(held, Refusal(deadline_exceeded(), Obstacle.OUTAGE))
-            elif waits(held.entry):
-                waiting.append(held)
-            else:
-                self.refuse(held, Refusal(errors.STOPPED(), Obstacle.OUTAGE))
-        return waiting
 
     def stop_observing(self) -> None:
         """Record that the actor's ``Election/Observe`` streams have ended."""
@@ -437,17 +432,17 @@ class Client:
         """Give an offer its name, and fill in the fields that compare it with the actor's earlier calls."""
         call = offer.held.call
         offer.name, offer.text = self._names.take(keys.label(call)), keys.describe_kind(call)
-        description = keys.generalize(offer.text)
+        pattern, category = keys.generalize(offer.text), call.access.kind
         # Renewals and logins come from the same code of the client library at any time.
         is_from_library = call in (RENEWAL, LOGIN)
-        offer.is_in_loop = self.is_service and not is_from_library and self.phases.is_in_loop(description)
-        named = self._named_in_loop if offer.is_in_loop else self._named_at_startup
-        offer.is_first = offer.name.number == 1 or description not in named
-        named.add(description)
+        offer.is_in_loop = self.is_service and not is_from_library and self.phases.is_in_loop(pattern)
+        offer.is_first = offer.name.number == 1 or (pattern, offer.is_in_loop) not in self._patterns
+        self._patterns.add((pattern, offer.is_in_loop))
         if not is_from_library and call != WATCH:
-            offer.is_first_of_kind = call.access.kind not in self._named_categories
-            self._named_categories.add(call.access.kind)
+            offer.is_first_of_kind = category not in self._categories
+            self._categories.add(category)
         call_or_poll = self.repetitions.count(offer.signature)
+        # Kind.RENEWAL means "served first and never reordered", which suits a login too.
         offer.kind = Kind.RENEWAL if is_from_library else call_or_poll
 
     def idle(self, faults: tuple[str, ...]) -> Move:
@@ -461,8 +456,8 @@ class Client:
     def begin_window(self, number: int) -> None:
         """Restart move numbering for a new fault window, so that names don't depend on earlier windows."""
         self._names.begin_window(number)
-        for named in (self._named_at_startup, self._named_in_loop, self._named_categories):
-            named.clear()
+        self._patterns.clear()
+        self._categories.clear()
         self.repetitions.begin_window()
         self.phases.end_startup()
         for offer in self.offers:
@@ -471,46 +466,42 @@ class Client:
     # -- a move is made, and the actor reacts to it
 
     def begin(self, move: Move, fault: str) -> Offer | None:
-        """Record that ``move`` is being made, and return its held call, if it has one."""
-        if fault or move.kind is Kind.EVENT:
-            self.note_progress()
+        """Record that ``move`` is being made, and return its held call, if it has one.
+
+        The moves without a call are the delivery of an event, the end of leases, and an idle service's move.
+        """
         offer = next((each for each in self.offers + self.late if each.name == move.name), None)
-        if offer is None:
-            self._begin_without_call(move, fault)
-        else:
-            self._begin_call(move, fault, offer)
+        effect = traits_of(fault).call_effect
+        is_fault_or_event = bool(fault) or move.kind is Kind.EVENT
+        if is_fault_or_event:
+            self.note_progress()
+        self.usage.has_steps |= offer is None or offer.held.call != LOGIN
+        is_usual_call = offer is not None and self.repetitions.is_usual(offer.signature)
+        self.reaction.has_repeated = is_usual_call and not fault
+        if effect is CallEffect.HELD:  # as with the fault "expire": the actor notices nothing yet
+            if offer is not None:
+                offer.kind = Kind.CALL  # a paused renewal waits like any other call
+            return offer
+
+        if offer is not None:
+            self._remember_call(offer, fault)
+        elif move.kind is not Kind.IDLE:  # there is only one idle move in each fault window
+            self._names.take(move.name.label)
+        if move.kind is Kind.EVENT:
+            self.phases.note_rest()  # the calls that it repeats from now on belong to its work loop
+        gets_response = offer is not None and move.kind is not Kind.LATE
+        if gets_response or is_fault_or_event:
+            cause = move.name.label, move.name.number, fault  # this move and fault, in any fault window
+            self.react_to(cause, expects_retry=effect is not CallEffect.USUAL)
         return offer
 
-    def _begin_call(self, move: Move, fault: str, offer: Offer) -> None:
-        """Record that a call is served or failed, unless the fault keeps it held, as ``expire`` does."""
-        self.usage.has_steps |= offer.held.call != LOGIN
-        self.reaction.has_repeated = not fault and self.repetitions.is_usual(offer.signature)
-        if traits_of(fault).call_effect is CallEffect.HELD:
-            offer.kind = Kind.CALL  # a paused renewal waits like any other call
-            return
-        self.repetitions.note_move(offer.signature)
+    def _remember_call(self, offer: Offer, fault: str) -> None:
+        """Remember a call that is being served or failed, to recognize its repetitions."""
+        self.repetitions.note_move(offer.signature)  # a repetition is useless until a key changes
         if not fault:
-            self.phases.note_call(keys.generalize(offer.text))
+            self.phases.note_call(keys.generalize(offer.text))  # one after a pause is from the work loop
         if offer.is_in_loop:
-            self.loop_calls.add(move.name.label)
-        if move.kind is not Kind.LATE:  # the actor gets no response to a late write
-            self._react_to_move(move, fault)
-
-    def _begin_without_call(self, move: Move, fault: str) -> None:
-        """Record the delivery of an event, the end of orphaned leases, or an idle service's move."""
-        self.usage.has_steps, self.reaction.has_repeated = True, False
-        if traits_of(fault).call_effect is CallEffect.HELD:  # the actor notices nothing
-            return
-        if move.kind is Kind.EVENT:  # the calls that it repeats from now on belong to its work loop
-            self.phases.note_rest()
-        if move.kind is not Kind.IDLE:  # there is only one idle move in each fault window
-            self._names.take(move.name.label)
-        if fault or move.kind is Kind.EVENT:
-            self._react_to_move(move, fault)
-
-    def _react_to_move(self, move: Move, fault: str) -> None:
-        cause = move.name.label, move.name.number, fault  # the same in every fault window
-        self.react_to(cause, expects_retry=traits_of(fault).call_effect is not CallEffect.USUAL)
+            self.loop_calls.add(offer.move().name.label)
 
     def react_to(self, cause: Hashable, *, expects_retry: bool = False) -> None:
         """Record that the actor has something new to react to.

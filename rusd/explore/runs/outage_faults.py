@@ -32,6 +32,7 @@ from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
 from rusd.rpc.grpc import StatusError
+from rusd.rpc.grpc.status import deadline_exceeded
 
 # -- all of etcd is unavailable
 
@@ -225,14 +226,26 @@ class ProlongedOutage(Fault):
         with trio.move_on_after(seconds):
             while True:
                 for client in steps.clients:
-                    waiting[client] = client.fail_unconnected_calls(waiting[client], _waits_for_connection)
+                    waiting[client] = _fail_unconnected_calls(client, waiting[client])
                 await trio.sleep(waits.LAZY_SAMPLE_SECONDS)  # this also slows down retries that have no pause
                 _record_calls(steps)
         _record_calls(steps)
 
 
-def _waits_for_connection(entry: Entry) -> bool:
-    return comes_from(entry, b"grpc-go", b"grpc-java")
+def _fail_unconnected_calls(client: Client, earlier: list[HeldCall]) -> list[HeldCall]:
+    """Fail the held calls, except those that still wait for a connection.  Return those.
+
+    ``earlier`` is the previous result.  It is needed because an abandoned stream leaves the hold.
+    """
+    waiting, abandoned = [], [held for held in earlier if held.entry.gave_up]
+    for held in dict.fromkeys(abandoned + client.hold.calls):
+        if held.entry.gave_up:
+            client.refuse(held, Refusal(deadline_exceeded(), Obstacle.OUTAGE))
+        elif comes_from(held.entry, b"grpc-go", b"grpc-java"):
+            waiting.append(held)
+        else:
+            client.refuse(held, Refusal(errors.STOPPED(), Obstacle.OUTAGE))
+    return waiting
 
 
 # -- one member is unavailable
