@@ -7,13 +7,15 @@
    none, it would decide whether to wait longer or to end the run.
 3. The scheduler chooses one of them and perhaps a fault, and ``_make`` begins that step.
 
-The run loop only connects the parts:
+The run loop starts the programs, keeps the steps, and acts on what its parts report:
 
-* :mod:`.collector` and :mod:`.quiet` observe the programs, and :mod:`.lifecycle` starts them.
-* :mod:`.settling` decides when they have finished reacting to a move, and :mod:`.waiting` what happens next.
+* :mod:`.collector` takes the programs' calls and exits, and :mod:`.lifecycle` starts and restarts them.
+* :mod:`.quiet` samples their threads, and keeps the timers that tell how long the run has made no progress.
+* :mod:`.settling` decides when they have finished reacting to a move, and :mod:`.waiting` in which state the
+  run is then.  Both are pure functions of a snapshot, :class:`Facts`.
 * :mod:`.steps` and :mod:`.faults` make the moves, and :mod:`.late_writes` delays some of them.
-* :mod:`.wait_conditions` decides whether an idle run continues.  It asks :mod:`.judge`, which applies the
-  rules.
+* :mod:`.wait_conditions` applies the rules through :mod:`.judge`, and knows whether a rule or a starting
+  service needs more time.
 """
 
 from __future__ import annotations
@@ -79,7 +81,11 @@ class RunLoop:
         self._counts = MoveCounts()
         self._expected = script.plan.expected
         """For each step, the moves that were possible in the earlier run that this one repeats."""
-        self._shortens_waits = self._has_deviations_left = False  # see _note_next_deviation
+        self._deviations_left = list(script.plan.deviations)
+        """The deviations not yet taken when the moves were last listed.
+
+        They determine the waits until the programs have finished reacting to the chosen move.
+        """
         self._is_settling = True
         """Whether the run still expects reactions to the last move.  A call that comes afterwards is late."""
         self._samples_lazily = False
@@ -122,11 +128,10 @@ class RunLoop:
         if not self._wait_conditions.is_over:
             for name in actors:
                 self._lifecycle.start(self._clients[name])
-        while moves := await self._next_moves():
-            left = len(self._scheduler.left)
+        while (moves := await self._next_moves()) is not _END:
             await self._make(*self._scheduler.choose(moves))
-            if len(self._scheduler.left) < left:  # it takes more calls to see a deviation's effect
-                self._counts.steady_steps = 0
+            if len(self._scheduler.left) < len(self._deviations_left):
+                self._counts.steady_steps = 0  # it takes more calls to see a deviation's effect
 
     async def _give_head_start(self) -> None:
         """Wait for a service's first call before starting the actors.
@@ -144,7 +149,7 @@ class RunLoop:
             await self._sample()
             if any(each.has_connected for each in services):
                 return
-            self._wait_conditions.review_starts()
+            self._wait_conditions.give_up_on_silent_services()
             if self._wait_conditions.is_over or not self._wait_conditions.awaits_start:
                 return
             timings.connects_late |= self._quiet.slept >= self._script.limits.head_start
@@ -154,17 +159,17 @@ class RunLoop:
     async def _sample(self, *, is_lazy: bool = False) -> None:
         """Wait briefly, collect what each program has done, and check whether all threads are asleep."""
         await self._quiet.wait_for_next_sample(is_lazy=is_lazy)
-        self._steps.age_leases(
-            self.late_writes.held_leases, follow_clock=not self._script.limits.expires_orphans_early
-        )
+        leases_follow_clock = not self._script.limits.expires_orphans_early
+        self._steps.age_leases(self.late_writes.held_leases, follow_clock=leases_follow_clock)
         is_busy = False
         for client in self._clients.values():
             is_busy |= self._collector.take(client, self._step, is_settling=self._is_settling)
         self._quiet.sample(is_served=not is_busy)
         # A gap between two calls counts as a pause only if the program has slept, or if one of its threads
-        # never does.  An overloaded machine also makes waits end with a thread awake (a busy streak), but its
-        # threads are still seen asleep at times.
-        never_sleeps = self._script.timings.busy_streak and self._quiet.seconds_since_asleep >= BUSY_SECONDS
+        # never does.  An overloaded machine also makes waits end with a thread awake, but there the threads
+        # are still seen asleep at times.
+        last_wait_ended_awake = self._script.timings.busy_streak > 0
+        never_sleeps = last_wait_ended_awake and self._quiet.seconds_since_asleep >= BUSY_SECONDS
         if self._quiet.is_quiescent or never_sleeps:
             for client in self._clients.values():
                 client.reaction.has_slept = True
@@ -174,12 +179,14 @@ class RunLoop:
         clients = [client.facts() for client in self._clients.values()]
         has_actors = any(each.is_live and not each.is_service for each in clients)
         is_fault_due = not has_actors and self.injection_points.is_due(self._scheduler.left)
+        # If the next deviation targets a call, the run must wait in full for that call.
+        needs_call = bool(self._deviations_left) and not self._deviations_left[0].hits_idle_service
         plan = PlanFacts(
             periodic=self._script.periodic,
             timers=dict(self._script.plan.timers),
             applies_late_writes_early=self._script.plan.applies_late_writes_early,
-            shortens_waits=self._shortens_waits,
-            has_deviations_left=self._has_deviations_left,
+            shortens_waits=self._script.limits.may_shorten_waits and not needs_call,
+            has_deviations_left=bool(self._deviations_left),
             is_move_missing=self._is_move_missing(moves),
             is_fault_due=is_fault_due,
             has_call_after_fault=is_fault_due and any(map(self.injection_points.counts, moves)),
@@ -210,14 +217,15 @@ class RunLoop:
             if self._quiet.elapsed > TIMER_SECONDS:  # a long wait must not hold up the renewals
                 self._pass_renewals()
             facts = self._facts()
-            if facts.reacting:
+            if facts.reacting:  # some program has yet to make its next call
                 all_called_after = facts.threads.elapsed
             settling = settling_of(facts, all_called_after)
-            if settling is Settling.NEEDLESS:
+            if settling is Settling.NEEDLESS:  # as when so many calls are held that waiting would fail them
                 break
-            if settling is Settling.WORKING or self._pass_renewals():
+            if settling is Settling.WORKING:
                 continue
-            if settling is Settling.DONE:
+            may_resume = self._pass_renewals()  # a program may only be asleep because its renewal is held
+            if settling is Settling.DONE and not may_resume:
                 self._learn_from_wait(facts)
                 break
         for client in self._clients.values():
@@ -226,7 +234,8 @@ class RunLoop:
     def _learn_from_wait(self, facts: Facts) -> None:
         """Remember which waits were wasted, so that later ones can be shorter.
 
-        A wait was wasted if a thread was still awake at its end, or if a program slept without a call.
+        ``busy_streak`` counts the consecutive waits that ended with a thread still awake.  ``futile_waits``
+        lists each program that slept instead of calling, together with the move that it was reacting to.
         """
         timings = self._script.timings
         timings.busy_streak = 0 if facts.threads.is_quiescent else timings.busy_streak + 1
@@ -247,8 +256,8 @@ class RunLoop:
 
     # -- what can happen next
 
-    async def _next_moves(self) -> Moves:
-        """Wait until moves are possible and return them.  Return an empty tuple at the end of the run."""
+    async def _next_moves(self) -> Moves | None:
+        """Wait until moves are possible and return them, or return ``_END``."""
         await self._settle()
         if self._step is not None:
             await self._record_effects(self._step)
@@ -257,8 +266,9 @@ class RunLoop:
             self._pass_renewals()
             if not all(client.reaction.is_blocked for client in self._clients.values()):
                 await self._settle()
-        moves = () if moves is _END else self._with_early_arrivals(moves)
-        self._close_step(moves)
+        if moves is not _END:
+            moves = self._with_held_late_writes(moves)
+        self._close_step(moves or ())
         return moves
 
     async def _record_effects(self, step: CurrentStep) -> None:
@@ -270,7 +280,7 @@ class RunLoop:
         if is_work and not step.client.is_service:  # a service's heartbeats never end
             self.limit.note_progress()
 
-    def _with_early_arrivals(self, moves: Moves) -> Moves:
+    def _with_held_late_writes(self, moves: Moves) -> Moves:
         """Add the late writes that are being held back, but that a deviation may apply before ``moves``."""
         if not self.late_writes.is_waiting:
             return moves
@@ -295,17 +305,21 @@ class RunLoop:
         self._steps.flush()
         if await self._end_due_leases():
             return _WAIT
-        self._steps.note_holdings()
+        self._steps.note_holdings()  # the rules need each service's watches and leased keys
         moves = self._possible_moves()
         self._is_settling = self._samples_lazily = False
-        self._note_next_deviation()
-        self._wait_conditions.review_activity()
+        self._deviations_left = list(self._scheduler.left)
+        self._wait_conditions.apply_rules()
         if self._wait_conditions.is_over:
             return _END
         facts = self._facts(moves)
-        if facts.is_excused:  # the calls that are served during a deliberate wait must not exhaust the limit
-            self._counts.steps = 0
+        if facts.is_excused:  # the run is waiting for a rule, a request's timeout or a late write
+            self._restart_step_limit()
         return await self._act_on(waiting.decide(facts), facts)
+
+    def _restart_step_limit(self) -> None:
+        """Keep the calls that are served during a deliberate wait from exhausting the limit of steps."""
+        self._counts.steps = 0
 
     def _possible_moves(self) -> Moves:
         clients = self._clients.values()
@@ -317,14 +331,14 @@ class RunLoop:
         moves, limits = tuple(facts.moves), self._script.limits
         who = names(client.name for client in facts.actors or facts.clients)
         match state:
-            case State.EXPECTING:
+            case State.EXPECTING:  # a move that the plan needs may still come
                 return _WAIT
-            case State.READY | State.BLOCKED:  # if there are no moves, the run waits
-                return moves
-            case State.ORPHANED:
+            case State.READY | State.BLOCKED:
+                return moves or _WAIT
+            case State.ORPHANED:  # the programs may be waiting for the leases of one that has exited
                 ends = tuple(self._clients[client.name].leases_end() for client in waiting.orphaned(facts))
                 return ends if waiting.is_in_steady_state(facts) else moves + ends
-            case State.EXCUSED:
+            case State.EXCUSED:  # it is too early to call the programs idle or stuck
                 return self._moves_while_excused(facts)
             case State.IDLE:
                 return self._moves_when_idle(moves)
@@ -342,28 +356,31 @@ class RunLoop:
         The programs' calls are still served.  The run ends if it turns out that a service will never make a
         call.
         """
-        self._wait_conditions.review_starts()
-        if self._wait_conditions.awaits_first_call:  # the others' calls must not exhaust the limit meanwhile
-            self._counts.steps = 0
+        self._wait_conditions.give_up_on_silent_services()
+        if self._wait_conditions.awaits_first_call:
+            self._restart_step_limit()
         self._samples_lazily = not facts.actors
-        return _END if self._wait_conditions.is_over else tuple(facts.moves)
+        return _END if self._wait_conditions.is_over else (tuple(facts.moves) or _WAIT)
 
     def _moves_when_idle(self, moves: Moves) -> Moves | None:
         """Return the next moves when only idle services are left.
 
         Their calls are still served while a rule or the plan needs more time.  After that, each running
         service gets one placeholder move at which a fault can be injected, and then the run ends.  A
-        *sender*, which only sends requests to another service, gets none.  The run ends without these moves
-        if it is a serial run, or if the services have changed roles.
+        *sender*, which only sends requests to another service, gets none.
+
+        The run ends without these moves if it only runs the actors one after another for comparison.  It
+        also does once a fault has changed the services' roles, as when a standby has become the leader,
+        because the rules couldn't judge the recovery from another fault.
         """
-        self._wait_conditions.review_idle_services()
+        self._wait_conditions.apply_idle_rules()
         if self._wait_conditions.is_over:
             return _END
-        if self._wait_conditions.keeps_watching(self._scheduler.left):
+        if self._wait_conditions.needs_more_time(self._scheduler.left):
             self._samples_lazily = True
-            self._counts.steps = 0  # this wait is deliberate, so neither limit applies to it
-            self._quiet.extend()
-            return moves
+            self._restart_step_limit()
+            self._quiet.extend()  # restarts the timeout for a lack of progress
+            return moves or _WAIT
         if self._judge.has_new_roles or self._script.serial_order:
             return _END
         for service in self._lifecycle.services:
@@ -380,12 +397,13 @@ class RunLoop:
         """
         all_poll = all(actor.offers for actor in actors)
         if not all_poll and self._quiet.has_woken():  # an actor may have just returned from sleep()
-            return moves
-        is_planned = actors[0].leases_end().name in (self._expected_now or ())
+            return moves or _WAIT
+        mover = actors[0]  # every move belongs to a client, although this one may free all of them
+        is_planned = mover.leases_end().name in (self._expected_now or ())
         has_waited_long = self._script.limits.is_patient or is_planned
         if leases := await stuck.blocking_leases(self._steps, actors, has_waited_long=has_waited_long):
-            actors[0].incarnation.orphans = leases  # these are the leases that its next move expires
-            return (*moves, actors[0].leases_end())
+            mover.incarnation.orphans = leases  # these are the leases that its next move expires
+            return (*moves, mover.leases_end())
         for actor in actors:
             await stuck.record_wait(self._steps, actor, self._source_line(actor))
         self._judge.note_hang(self._script.limits.patience)
@@ -403,17 +421,6 @@ class RunLoop:
 
     # -- what the plan asks for
 
-    def _note_next_deviation(self) -> None:
-        """Decide whether the run may shorten its waits, based on the plan's next deviation.
-
-        It may not if that deviation targets a call, because the run has to wait for the call.  The decision
-        stands until the programs have finished reacting to the next move.
-        """
-        left = self._scheduler.left
-        needs_call = bool(left) and not left[0].hits_idle_service
-        self._shortens_waits = self._script.limits.may_shorten_waits and not needs_call
-        self._has_deviations_left = bool(left)
-
     @property
     def _expected_now(self) -> frozenset[MoveName] | None:
         """The moves that the earlier run had at this step, or None if this run is no longer repeating it."""
@@ -425,7 +432,7 @@ class RunLoop:
 
         Example: the plan lets b's ``get`` go before a's ``put``, but b is slow, and has not sent it yet.
         """
-        present, expected = {move.name for move in self._with_early_arrivals(moves)}, self._expected_now
+        present, expected = {move.name for move in self._with_held_late_writes(moves)}, self._expected_now
         if expected is None:  # then only a deviation can ask for a particular move
             wanted = self._scheduler.wanted(moves) if moves else None
             return wanted is not None and wanted not in present
@@ -442,9 +449,8 @@ class RunLoop:
         if offer is not None:
             site = Site.of_call(client, offer, self._steps)
         elif kind is Kind.IDLE:
-            site = Site.of_idle_service(
-                client, self._steps, is_first=not self._made_idle_move, has_check=self._judge.has_check
-            )
+            is_first, has_check = not self._made_idle_move, self._judge.has_check
+            site = Site.of_idle_service(client, self._steps, is_first=is_first, has_check=has_check)
         else:
             site = Site.of_client(client, kind, self._steps)
         return faults.faults_for(site, self._script.faults)
@@ -457,9 +463,9 @@ class RunLoop:
         client, now = self._clients[move.actor], trio.current_time()
         self.injection_points.note_move(move, fault, now)
         self._counts.note_move(move, fault, self._facts())
-        if move.kind not in (Kind.SPIN, Kind.RENEWAL):  # a stuck actor makes these too
+        if move.kind not in (Kind.SPIN, Kind.RENEWAL):  # a stuck actor also polls and renews
             self._quiet.note_progress()
-        if move.kind.can_go_first:  # the search tries other moves in place of these
+        if move.kind.can_go_first:  # the search can't put a sleeping actor's next call before this move
             self._collector.note_absent_actors(client)
         # With concurrent calls, or a call that already failed, the actor may be on a different line.
         is_at_call = len(client.offers) == 1 and move.kind is not Kind.LATE

@@ -1,6 +1,6 @@
 """The conditions that keep a run going even though its programs are quiet.
 
-The ``review_*`` methods apply the rules and may end the run.  The other public members only read the state.
+The ``apply_*`` and ``give_up_*`` methods may end the run.  The other public members only read the state.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class WaitConditions:
         """Whether the run has failed or can no longer reach a verdict."""
         return self._judge.failure is not None or bool(self._seen.overrun)
 
-    def review_activity(self) -> None:
+    def apply_rules(self) -> None:
         """Apply the rules that don't need the services to be idle."""
         self._arrivals.note_connections()
         self._rules_need_time = self._judge.review(trio.current_time(), is_idle=False)
@@ -75,7 +75,7 @@ class WaitConditions:
 
     # -- services that have yet to start
 
-    def review_starts(self) -> None:
+    def give_up_on_silent_services(self) -> None:
         """Stop waiting for the services that will not make a first call.  That usually ends the run."""
         for service in filter(self._has_yet_to_call, self._lifecycle.services):
             if self.is_over or self._arrivals.is_sender(service):
@@ -117,7 +117,7 @@ class WaitConditions:
 
     # -- idle services
 
-    def review_idle_services(self) -> None:
+    def apply_idle_rules(self) -> None:
         """Apply the rules that compare idle services with their steady state."""
         judge, now = self._judge, trio.current_time()
         if self._first_idle_at is None:
@@ -138,10 +138,10 @@ class WaitConditions:
         elif must_wait and judge.suspected is not None:
             self._script.note(f"waiting for {judge.suspected.actor} to recover")
 
-    def keeps_watching(self, left: Sequence[Deviation]) -> bool:
+    def needs_more_time(self, left: Sequence[Deviation]) -> bool:
         """Return whether the run must continue even though its services are idle.
 
-        Call this after :meth:`review_idle_services`.  ``left`` lists the deviations that have not been taken
+        Call this after :meth:`apply_idle_rules`.  ``left`` lists the deviations that have not been taken
         yet.
         """
         return self._rules_need_time or self._is_still_starting(left) or self._awaits_planned_move(left)
