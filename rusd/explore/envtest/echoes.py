@@ -2,7 +2,7 @@
 
 Example: a controller puts the current time into its status whenever it reconciles.  Each write causes a watch
 event, which causes the next write.  A correct controller with a heartbeat makes the same writes, but on a
-timer.  The fault ``lag.echo`` delays each event, and then the two look different::
+timer.  The fault ``lag.echo`` delays the events for these writes, and then the two look different::
 
     events     ........E........E........E........E
     loop       W........W........W........W........W
@@ -14,6 +14,7 @@ An *echo* is a write that closely follows a delayed event.  A heartbeat makes on
 from __future__ import annotations
 
 import itertools
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -25,12 +26,12 @@ from rusd.explore.envtest.signature import Verb
 _LAST_ITERATIONS, _MIN_ECHOES = 6, 4  # a loop needs four echoes among its last six iterations
 
 _MAX_ECHO_DELAY = 1 / 8
-"""If an object is written every 1.6 s, for example, an echo comes within 0.2 s of the event."""
+"""The largest ``delay`` of an echo.  If an object is written every 1.6 s, that is 0.2 s after the event."""
 
 _MAX_SLOW_ECHO_DELAY = 1 / 3
 """The limit for a controller that reacts slowly.  It applies only if the writes speed up after the lag."""
 
-_SPEED_UP_SECONDS = 2.0  # a loop without a lag makes at least _MIN_ECHOES writes in this time
+_FAST_WRITES, _FAST_SECONDS = 4, 2.0  # without a lag, a loop makes at least four writes in two seconds
 _REACTION_SECONDS = 0.1  # a request this soon after an event is a reaction to that event
 
 
@@ -59,8 +60,8 @@ def write_loops(phase: Iterable[KubeStep]) -> Iterator[list[KubeStep]]:
 def _without_progress(writes: Sequence[KubeStep]) -> set[KubeStep]:
     """Return the writes that only repeat earlier work.
 
-    Example: a new timestamp is no progress (``is_idle``).  Nor is any write of a part that has had several
-    such writes.  A counter has a new value each time, so it takes ``LOOP_WRITES`` writes to give it away.
+    A write that changes only a timestamp is *idle*.  After two idle writes to a status, for example, all
+    writes to that status count.  A counter is never idle, so its writes count only from ``LOOP_WRITES`` on.
     """
     alike = defaultdict(list)
     for write in writes:
@@ -80,18 +81,20 @@ def _iterations_by_object(steps: Iterable[KubeStep], repeated: set[KubeStep]) ->
     for step in steps:
         if step.verb is Verb.DELETE and step.writer is Writer.UNKNOWN:
             break  # the test cleans up, which a busy loop makes hard to recognize
+        since_event = step.time - event_at.get(step.resource, -math.inf)
         if step.verb is Verb.DELIVER:
             event_at[step.resource] = step.time
-        since_event = step.time - event_at.get(step.resource, 0)
-        since_attempt = step.time - attempt_at.get(step.key, step.time)
-        if step.is_write and step not in repeated:
-            iterations.clear()
-        elif step.is_write and since_event < since_attempt:
-            iterations[step.key].append(_Iteration(step, since_event / since_attempt))
-        # A heartbeat from a stale cache is refused, but still shows that a timer runs.  A refusal right after
-        # an event doesn't: two controllers reacted to the event, and this one lost.
-        if step.is_write or not 0 <= since_event < _REACTION_SECONDS:
+        elif step.verb is Verb.REFUSE and since_event >= _REACTION_SECONDS:
+            # A heartbeat from a stale cache is refused, but still shows that a timer runs.  A refusal right
+            # after an event doesn't: two controllers reacted to the event, and this one lost.
             attempt_at[step.key] = step.time
+        elif step.is_write:
+            since_attempt = step.time - attempt_at.get(step.key, step.time)  # 0 for the first attempt
+            attempt_at[step.key] = step.time
+            if step not in repeated:
+                iterations.clear()  # this is progress, which the other objects' writes may have led to
+            elif since_event < since_attempt:
+                iterations[step.key].append(_Iteration(step, since_event / since_attempt))
     return iterations.values()
 
 
@@ -102,6 +105,6 @@ def _speeds_up_after(iterations: Sequence[_Iteration], writes: Sequence[KubeStep
     """
     first, last = iterations[0].write, iterations[-1].write
     times = [write.time for write in writes if write.key == first.key and write.time >= first.time]
-    has_no_other_writes = times[len(iterations) - 1] == last.time
-    soon_after = [time for time in times if 0 < time - last.time < _SPEED_UP_SECONDS]
-    return has_no_other_writes and len(soon_after) >= _MIN_ECHOES
+    during = [time for time in times if time <= last.time]
+    soon_after = [time for time in times if 0 < time - last.time < _FAST_SECONDS]
+    return len(during) == len(iterations) and len(soon_after) >= _FAST_WRITES

@@ -2,7 +2,8 @@
 
 A rule doesn't know what the controller should do.  It compares the history with ``fault_free``, the histories
 of the same test in fault-free runs.  What happens there is *usual*.  Each write by the test starts a *phase*
-(see :mod:`.history`), and ``number`` is always the number of a phase.
+(see :mod:`.history`).  ``number`` is always the number of a phase, and ``writes(number)`` yields all writes
+up to its end.  A step *is stale* if a cache lagged at its time.
 
 Start with :func:`judge`.  Each later section has one kind of bug, and can be read alone.
 """
@@ -144,28 +145,36 @@ def surplus(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator
         # An object that also exists without a fault was just created earlier.
         extra = [step for step in created if step.name not in usual_names]
         for step in sorted(extra, key=size_after.__getitem__, reverse=True):
-            # If the runs can't be compared, the test may have asked for more objects, so take a whole run.
-            usual = [
-                list(run.writes(number if _are_comparable(history, run, number) else None))
-                for run in fault_free
-            ]
-            limit = _max_group_size(usual, _siblings(step).kinds)
-            # The same total with a higher peak only means that objects were replaced in a different order.
-            total = _count(history.writes(number), Verb.CREATE, step.resource)
-            has_made_more = all(total > _count(writes, Verb.CREATE, step.resource) for writes in usual)
-            if not (has_made_more and 0 < limit < size_after[step]):
+            size, limit = size_after[step], _usual_limit(step, number, history, fault_free)
+            if limit is None or size <= limit:
                 continue
             # Counting objects in a stale cache is always a bug.  After an error, though, even a ReplicaSet
             # creates one Pod too many, so that is a bug only if the extra object remains.
-            sizes = [
-                size_after[each]
-                for each in phase
-                if each in size_after and _siblings(each) == _siblings(step)
-            ]
-            is_after_error = number > 0 and any(each.fault for each in phase)
-            if step.is_stale or (is_after_error and sizes[-1] > limit):
+            changes = [each for each in phase if each in size_after and _siblings(each) == _siblings(step)]
+            remains = size_after[changes[-1]] > limit
+            is_after_error = number > 0 and any(each.fault for each in phase)  # phase 0 precedes the test
+            if step.is_stale or (is_after_error and remains):
                 needs_pause = not step.is_stale and not _had_time(history, number)
-                yield KubeFailure(_surplus_failure(step, size_after[step], limit), number, step, needs_pause)
+                yield KubeFailure(_surplus_failure(step, size, limit), number, step, needs_pause)
+
+
+def _usual_limit(
+    creation: KubeStep, number: int, history: KubeHistory, fault_free: Sequence[KubeHistory]
+) -> int | None:
+    """Return how many objects like the one in ``creation`` an owner usually has, at most.
+
+    Return None if there are usually none, or if the controller has not created more of them than usual.  The
+    same total with a higher peak only means that objects were replaced in a different order.
+    """
+    total, kinds = _count(history.writes(number), Verb.CREATE, creation.resource), _siblings(creation).kinds
+    sizes: list[int] = []
+    for run in fault_free:
+        # If the runs can't be compared, the test may have asked for more objects, so take the whole run.
+        writes = list(run.writes(number if _are_comparable(history, run, number) else None))
+        if total <= _count(writes, Verb.CREATE, creation.resource):
+            return None
+        sizes += [size for step, size in _group_sizes(writes).items() if _siblings(step).kinds == kinds]
+    return max(sizes, default=0) or None
 
 
 def _siblings(step: KubeStep) -> _Siblings:
@@ -191,12 +200,6 @@ def _group_sizes(writes: Iterable[KubeStep]) -> dict[KubeStep, int]:
             sizes[group] -= 1
             size_after[step] = sizes[group]
     return size_after
-
-
-def _max_group_size(runs: Iterable[Sequence[KubeStep]], kinds: str) -> int:
-    """Return the largest size that a group of siblings with these ``kinds`` had in any of ``runs``."""
-    changes = (change for writes in runs for change in _group_sizes(writes).items())
-    return max((size for step, size in changes if _siblings(step).kinds == kinds), default=0)
 
 
 def _surplus_failure(creation: KubeStep, size: int, limit: int) -> Failure:
@@ -232,14 +235,15 @@ def wrong_deletes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> It
 def _is_by_controller(deletion: KubeStep, history: KubeHistory, fault_free: Sequence[KubeHistory]) -> bool:
     """Return whether a deletion can safely be attributed to the controller.
 
-    The writer is unknown if the test was not blocked at the time.  The test is then suspected if such
-    deletions are usual, and either are not always the controller's, or the test has failed.  A failed test
-    may clean up more than usual.
+    The writer is unknown if the test was not blocked at the time.  The fault-free runs then decide.
     """
     if deletion.writer is not Writer.UNKNOWN:
         return deletion.writer is Writer.CONTROLLER
-    usual = [step for run in fault_free for step in run.writes() if step.signature == deletion.signature]
-    return not any(history.report.has_failed or step.writer is not Writer.CONTROLLER for step in usual)
+    writers = {
+        step.writer for run in fault_free for step in run.writes() if step.signature == deletion.signature
+    }
+    # A failed test may clean up more than usual, including what the controller usually deletes.
+    return not writers or (writers == {Writer.CONTROLLER} and not history.report.has_failed)
 
 
 def _is_unexplained_after_error(deletion: KubeStep, earlier: Sequence[KubeStep]) -> bool:
@@ -266,8 +270,8 @@ def _has_lost_more(steps: Sequence[KubeStep], usual: Sequence[KubeStep], resourc
 def stale_writes(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> Iterator[KubeFailure]:
     """Detect a controller that erases a change to an object, because it updates a stale cached copy.
 
-    Example: a ConfigMap lists all Apps.  The controller adds App a.  It then adds App b to its cached copy,
-    which lacks a, and patches the whole list.  This counts only if a usually stays in the list.
+    Example: a ConfigMap lists all Apps.  The controller adds "shop".  It then adds "blog" to its cached
+    copy, which lacks "shop", and patches the whole list.  This counts only if "shop" usually stays listed.
     """
     for number, step, unseen in _stale_updates(history):
         if step.writer is not Writer.CONTROLLER:
@@ -364,19 +368,20 @@ def unfinished_work(history: KubeHistory, fault_free: Sequence[KubeHistory]) -> 
     """
     if not history.report.has_failed or history.report.has_mock_failure:
         return
-    usual = fault_free[0]
-    last = last_phase(history, usual)
+    first_run = fault_free[0]
+    last = last_phase(history, first_run)
     suffix = AFTER_ERROR if history.has_failed_write else AFTER_LAG
-    # The test most likely failed in the phase where it waited longest, or else just before its clean-up.
+    # The test most likely failed in the phase where it waited longest, in whole seconds.  If several are
+    # equal, it failed just before its clean-up.
     differences = sorted(
         UsualStates(fault_free).differences(history),
         key=lambda each: (-int(history.stalled_seconds(each.phase)), abs(each.phase - last)),
     )
     for harm in differences:
         seconds = history.stalled_seconds(harm.phase)
-        if seconds < _MIN_IDLE_SECONDS or awaited(history, usual, harm.phase):
+        if seconds < _MIN_IDLE_SECONDS or awaited(history, first_run, harm.phase):
             continue  # the controller is busy, or waits for something that envtest lacks, such as a kubelet
-        cause = cause_of(harm, history, usual)
+        cause = cause_of(harm, history, first_run)
         text = f"{cause.text}, so {harm.text}" if cause.text else harm.text
         headline = f"{text}, even after {seconds:.0f} s"
         yield KubeFailure(
@@ -393,12 +398,12 @@ def last_phase(history: KubeHistory, fault_free: KubeHistory) -> int:
 
     That is the last one in which the test creates or updates an object, as it does without a fault.
     """
-    usual = [
+    numbers = [
         number
         for number, (write, *_) in enumerate(history.phases[1:], 1)
         if write.verb in (Verb.CREATE, Verb.UPDATE) and history.follows(fault_free, number)
     ]
-    return max(usual, default=0)
+    return max(numbers, default=0)
 
 
 # -- shared by several rules ----------------------------------------------------------
