@@ -3,6 +3,15 @@
 :func:`judge` does this after a run.  :func:`has_failed` is a quicker check for a run in progress.
 
 To add a check, list it in ``_check_requests`` if it needs a record of every request, or else in ``_check``.
+
+``history.of(Kind)`` lists the records of one kind, and ``history.each(Kind)`` iterates over them without
+loading a long history into memory.  Besides requests and faults, the verdict uses these kinds:
+
+* ``Run``: the run's settings.
+* ``Load``: the period in which the clients ran.
+* ``Trouble``: a problem that the tool noticed, such as a member's exit.  A fatal one is a violation.
+* ``Played``: the result of a scenario, which had a history of its own.
+* ``Aim``: whether a scenario reached the situation that it tests.
 """
 
 from __future__ import annotations
@@ -71,8 +80,8 @@ def has_failed(history: History) -> bool:
     """Return whether a run in progress already has a violation that no later record can refute."""
     if unfinished.has_given_up(history) or history.forgotten.has_failed:
         return True
-    whole = log.build(history)
-    return bool(whole.violations or durability.check(history, whole) or election.check(history))
+    change_log = log.build(history)
+    return bool(change_log.violations or durability.check(history, change_log) or election.check(history))
 
 
 # -- finding the violations ----------------------------------------------------------------------
@@ -83,47 +92,52 @@ def _examine(history: History, search: linearize.KeySearch, *, was_killed: bool)
 
     ``search`` collects the result of the search for a linearizable order of each key, across all windows.
     """
-    only_tool_compacts = watch.has_application_never_compacted(history)  # a window has no calls
+    # Decide this for the whole history, because a window has no records of the application's requests.
+    only_tool_compacts = watch.has_application_never_compacted(history)
     found = windows.examine(history, partial(_check, search=search, only_tool_compacts=only_tool_compacts))
-    violations = found.violations
-    candidates = [*violations, *search.violations.values()]
-    if was_killed and candidates and any(history.each(Run)):
-        proven = set(unfinished.proven_despite_kill(history, candidates))
-        search.keep_only(proven)
+    violations, known_etcd_bugs = found.violations, found.bugs
+
+    if was_killed and any(history.each(Run)):
+        # The requests in flight have no record, and could explain a violation.  Keep only the others.
+        proven = set(unfinished.proven_despite_kill(history, [*violations, *search.violations.values()]))
         violations = [one for one in violations if one in proven]
-    new_bugs = [one for one in violations if one not in found.bugs]
-    if not new_bugs:
-        # The run must not pass if the search found a key that is not linearizable.  That violation may be
-        # missing here, because it was merged into an unproven lost write, or left to the next window.
+        search.keep_only(proven)
+
+    if all(one in known_etcd_bugs for one in violations):
+        # The run might pass, which it must not if a key is not linearizable.  The list can lack such a key,
+        # for example if a lost write replaced its violation, and was then dropped above.
         violations = [*violations, *search.violations.values()]
     return attrs.evolve(found, violations=violations)
 
 
 def _check(history: History, *, search: linearize.KeySearch, only_tool_compacts: bool) -> windows.Findings:
     """Check a short history, or one window of a long one."""
-    whole = log.build(history)
-    violations = list(whole.violations)
+    change_log = log.build(history)
+    violations = list(change_log.violations)
     if not history.has_application:
-        violations += _check_requests(history, whole, search)
-    violations += watch.check(history, whole, only_tool_compacts=only_tool_compacts)
+        violations += _check_requests(history, change_log, search)
+    violations += watch.check(history, change_log, only_tool_compacts=only_tool_compacts)
     violations += hashes.check(history)
-    if not whole.is_complete:  # omit the violations that later events could refute
+    if not change_log.is_complete:
+        # More events may follow, and refute a violation.  `at` is the time of its proof: None if that needs
+        # the end of the run, and infinite if it needs events that the log lacks.
         violations = [one for one in violations if one.at is not None and one.at < math.inf]
-    violations = durability.fold(history, whole, violations)  # a lost write replaces its consequences
+    violations = durability.fold(history, change_log, violations)  # a lost write replaces its consequences
     violations += election.check(history)
     violations += [Violation(one.rule, one.text, one.at) for one in history.of(Trouble) if one.fatal]
-    return windows.Findings(violations, known.recognise(history, whole, violations), whole, whole.gaps)
+    known_etcd_bugs = known.recognise(history, change_log, violations)
+    return windows.Findings(violations, bugs=known_etcd_bugs, log=change_log, gaps=change_log.gaps)
 
 
-def _check_requests(history: History, whole: log.Log, search: linearize.KeySearch) -> list[Violation]:
+def _check_requests(history: History, change_log: log.Log, search: linearize.KeySearch) -> list[Violation]:
     """Run the checks that need a record of every client's requests."""
-    replayed = replay.replay(history, whole)
+    replayed = replay.replay(history, change_log)
     return [
         *replayed.violations,
         *search.check(history),
-        *lease.check(history, whole, replayed.lease_ends),
-        *lock.check(history, whole, replayed.explained),
-        *past.check(history, whole),
+        *lease.check(history, change_log, replayed.lease_ends),
+        *lock.check(history, change_log, replayed.explained),
+        *past.check(history, change_log),
         *access.check(history),
         *totals.check(history),
     ]
@@ -153,7 +167,8 @@ def _verdict(
 
     rates = ResponseRates.of(history, count(history))
     rate_notes = [] if why_unfinished else rates.notes()
-    impossible = [one for one in history.of(Fault) if one.number and one.effect is Effect.IMPOSSIBLE]
+    scheduled = [one for one in history.of(Fault) if one.number]  # its position in the schedule, or 0
+    impossible = [one for one in scheduled if one.effect is Effect.IMPOSSIBLE]
     return Verdict(
         run=run,
         violations=tuple(violations),
