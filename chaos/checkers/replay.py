@@ -12,10 +12,15 @@ revision 7 saw the state after that write.  Three things remain to be checked:
 
 The log of changes comes from the watchers, and is not always complete:
 
-* Compactions can leave gaps in it.  After a gap, the model executes only the requests whose keys it knows.
-  :mod:`chaos.checkers.ledger` checks the other reads.
+* Compactions can leave *gaps* in it: revisions that no watcher received, for which ``log.hides`` is true.
+  Any key may have changed there, so the model no longer *knows* a key until it sees the key again.  It
+  executes only the requests whose keys it knows.  :mod:`chaos.checkers.ledger` checks the other reads.
 * On the user's cluster, it lacks the revisions in which other clients wrote their own keys.
 * In a window of a long history, it starts after the revision ``log.base``.
+
+Each violation has the time at which it became provable.  That is often ``log.known(revision)``, the time when
+the log became complete up to a revision.  ``settled(operations, at)`` postpones a time until the requests
+that were in flight then have returned.
 
 :mod:`chaos.checkers.linearize` has another check, which does not rely on revisions.
 """
@@ -82,17 +87,14 @@ class _LeaseEnd:
 class _LockStep:
     """One step of a call to the Lock service, as a possible cause of a change.
 
-    The matching uses each cause only once, but one Lock call can create its key, rewrite it and delete it.
-    ``kind`` and ``is_rewrite`` exist only to make these three different causes.
+    A call can make up to three changes.  It creates its key.  If another call with the same lease has created
+    the key, rusd writes it again, to keep it from being deleted.  And a call that gives up deletes the key.
+    The matching uses each cause only once, so ``kind`` (PUT or DELETE) and ``is_rewrite`` tell these apart.
     """
 
     operation: Operation
     kind: str
     is_rewrite: bool
-    """Whether the call rewrites a key that another call with the same lease created.
-
-    rusd does this to keep the key from being deleted.
-    """
 
 
 _Cause = Operation | _LeaseEnd | _LockStep
@@ -117,34 +119,34 @@ class _HighWaterMark:
             for one in answered
             if one.returned is not None
         ]
-        seen += [_SeenRevision(at, revision) for revision, at in log.seen.items()]
+        seen += [_SeenRevision(at, revision) for revision, at in log.seen.items()]  # by a watcher
         self._marks = [_SeenRevision(-math.inf, revision=0)]
         for new in sorted(seen, key=lambda one: one.at):
             mark = self._marks[-1]
             # A read comes after the write that created its revision.
             if (new.revision, new.is_read) > (mark.revision, mark.is_read):
                 self._marks.append(new)
-        self._times = [mark.at for mark in self._marks]
 
     def before(self, one: Operation) -> _SeenRevision:
         """Return the highest revision that had been seen before the request ``one`` was sent."""
-        return self._marks[bisect_left(self._times, one.invoked) - 1]
+        return self._marks[bisect_left(self._marks, one.invoked, key=lambda mark: mark.at) - 1]
 
 
 class _Replay:
-    """The state of one replay: the model's store, and the possible causes of each unexplained revision."""
+    """The state of one replay: the model, and the possible causes of each unexplained revision."""
 
     def __init__(self, history: History, log: Log) -> None:
         self._log = log
         self._operations = history.operations
         self._has_other_clients = history.is_external
-        # A read after a gap may come later than the last event that the run has waited for.
+        # A watcher that was compacted reads all keys.  That read may see a revision after the log's end.
         self._last_expected_revision = log.last if history.has_unknown_compactions else math.inf
         on_keys = [one for one in self._operations if isinstance(one.request, KeyRequest)]
         self._answered = [one for one in on_keys if one.outcome == OK and one.answer is not None]
         self._high_water_mark = _HighWaterMark(self._answered, log)
 
-        # The requests that can explain a change for which no client has a response.
+        # The requests that can explain a change for which no client has a response.  A request without
+        # permission (FORBIDDEN) must never take effect, so it explains nothing.
         unanswered = [one for one in on_keys if one.outcome == UNKNOWN and one.note != FORBIDDEN]
         self._unanswered_deletes = [one for one in unanswered if deletes(_key_request(one))]
         self._unanswered_puts: defaultdict[tuple[str, str], list[Operation]] = defaultdict(list)
@@ -154,7 +156,7 @@ class _Replay:
         self._lock_calls = _lock_calls(history)
 
         # The replay fills these in.  Both dicts are indexed by revision.
-        self._store = Cursor(log)
+        self._model = Cursor(log)  # the keys at one revision; `move_to` applies the log's changes
         self._writers: dict[int, Operation] = {}
         self._causes: dict[int, list[_Cause]] = {}
         self._result = Replayed()
@@ -173,22 +175,28 @@ class _Replay:
         for one in self._answered:
             by_revision[_answer(one).revision].append(one)
         base = self._log.base
-        is_window = base != 1  # then the write that created the initial state can't be replayed
+        is_window = base != 1  # an empty store has the revision 1
+        # A window starts with the result of the write at `base`, so that write can't be replayed.
         self._check_reads(base, [one for one in by_revision[base] if not (is_window and _is_write(one))])
 
         for revision in self._revisions_to_replay(by_revision):
             operations = by_revision.get(revision, [])
             writers = [one for one in operations if _is_write(one)]
-            is_missing = not (writers or revision in self._log.changes or self._log.hides(revision))
-            if is_missing and revision > self._last_expected_revision:
-                continue
-            if is_missing and not self._has_other_clients:
+            events = self._log.changes.get(revision)
+            if not writers and revision > self._last_expected_revision:
+                continue  # the model can't know this state, so the ledger checks its reads
+            may_have_gone_unseen = self._log.hides(revision) or self._has_other_clients
+            if not writers and events is None and not may_have_gone_unseen:
                 text = f"revision {revision} is missing: no watcher or request saw it, so the replay stops"
                 self._add(text, at=settled(self._operations, self._log.known(revision)), rule="completeness")
                 return
-            self._store.move_to(revision - 1)
-            self._check_change(revision, writers)
-            self._store.move_to(revision)
+
+            self._model.move_to(revision - 1)  # a write starts from the state before its revision
+            if writers:
+                self._check_writers(revision, writers)
+            elif events:
+                self._collect_causes(revision, events)
+            self._model.move_to(revision)  # a read sees the state after it
             self._check_reads(revision, [one for one in operations if one not in writers])
 
     def _revisions_to_replay(self, in_responses: Collection[int]) -> Sequence[int]:
@@ -197,18 +205,12 @@ class _Replay:
         seen = sorted(revision for revision in {*self._log.changes, *in_responses} if revision > base)
         return seen if self._has_other_clients else range(base + 1, max(seen, default=base) + 1)
 
-    def _check_change(self, revision: int, writers: list[Operation]) -> None:
-        """Check the change that created ``revision``.  ``writers`` are the requests that claim to have."""
-        events = self._log.changes.get(revision)
-        if not writers:
-            # While the model doesn't know all keys, any lease may explain a deletion.
-            if events and (self._store.knows_all or any(event.kind == PUT for event in events)):
-                self._causes[revision] = self._possible_causes(revision, events)
-            return
+    def _check_writers(self, revision: int, writers: list[Operation]) -> None:
+        """Check the requests that claim to have created ``revision``.  There must be only one."""
         writer, *others = writers
         self._writers[revision] = writer
-        if events is not None:
-            self._check_write(revision, writer, events)
+        if revision in self._log.changes:
+            self._check_write(revision, writer, self._log.changes[revision])
         elif not self._log.hides(revision):
             self._check_undelivered_write(revision, writer)
         for other in others:
@@ -226,22 +228,24 @@ class _Replay:
                 f"{_name(writer)} should have made the changes {wanted} at revision {revision}, but the"
                 f" actual changes {differ}"
             )
-            self._add(text, [writer], self._log.known(revision))
+            self._add(text, [writer], at=self._log.known(revision))
         self._check_response(writer, step)
 
     def _check_undelivered_write(self, revision: int, writer: Operation) -> None:
-        """Report that ``writer``'s events are missing, and continue with those the model predicts."""
+        """Report that ``writer``'s events are missing, and continue with those the model predicts.
+
+        This is the only request that changes the model, because the log can't supply its changes.
+        """
         text = f"{_name(writer)} created revision {revision}, but no watcher received it"
-        self._add(text, [writer], self._log.known(revision), rule="completeness")
+        self._add(text, [writer], at=self._log.known(revision), rule="completeness")
         if self._can_execute(writer):
             self._result.explained[revision] = writer
-            self._check_response(writer, self._store.run(as_txn(_key_request(writer)), revision))
+            self._check_response(writer, self._model.run(as_txn(_key_request(writer)), revision))
 
     def _check_reads(self, revision: int, readers: Iterable[Operation]) -> None:
         """Check the requests that changed nothing, according to their responses."""
         for one in readers:
-            if self._log.gaps:
-                self._check_values_from_gaps(one)
+            self._check_values_from_gaps(one)
             if not self._can_execute(one):
                 continue
             step = self._dry_run(one, revision)
@@ -250,43 +254,14 @@ class _Replay:
                     f"{_name(one)} changed nothing at revision {revision}, but should have made the changes"
                     f" {_show(step.events)}"
                 )
-                self._add(text, [one], self._log.known(revision))
+                self._add(text, [one], at=self._log.known(revision))
             self._check_response(one, step)
 
-    def _check_response(self, one: Operation, expected: Step) -> None:
-        answer = _answer(one)
-        if answer.succeeded != expected.succeeded:
-            text = (
-                f"{_name(one)} {'succeeded' if answer.succeeded else 'did not succeed'} at revision"
-                f" {answer.revision}, where its conditions {'held' if expected.succeeded else 'did not hold'}"
-            )
-            self._add(text, [one], self._log.known(answer.revision))
-        elif answer.results != expected.results:
-            text = (
-                f"{_name(one)} returned {describe_results(answer.results)} at revision {answer.revision},"
-                f" but the correct result is {describe_results(expected.results)}"
-            )
-            self._add(text, [one], self._log.known(answer.revision))
-
-    def _can_execute(self, one: Operation) -> bool:
-        """Return whether the model knows the state of every key that the operation uses."""
-        if self._store.knows_all:
-            return True
-        txn = as_txn(_key_request(one))
-        ranges = [(act.key, "" if isinstance(act, Put) else act.end) for act in txn.success + txn.failure]
-        ranges += [(compare.key, "") for compare in txn.compares]
-        return all(self._store.knows(key, end) for key, end in ranges)
-
-    def _dry_run(self, one: Operation, revision: int) -> Step:
-        """Return what the request would do at ``revision``, and leave the model as it was."""
-        step = self._store.run(as_txn(_key_request(one)), revision)
-        self._store.undo(step.events)
-        return step
-
-    # -- cause ------------------------------------------------------------------------------------
-
     def _check_values_from_gaps(self, read: Operation) -> None:
-        """Check that each value in ``read`` that dates from a gap was written by some request."""
+        """Check that each value in ``read`` that dates from a gap was written by some request.
+
+        The keys of locks are exempt, because the server writes them itself.
+        """
         found = (kv for result in _answer(read).results if isinstance(result, tuple) for kv in result)
         for kv in found:
             if not self._log.hides(kv.mod) or (PUT, kv.key) in self._lock_calls:
@@ -296,22 +271,57 @@ class _Replay:
             if not any(_may_cause(one, Event(PUT, kv)) for one in candidates):
                 shown = describe_results([(kv,)])
                 text = f"{_name(read)} found {shown}, which no request wrote at that revision"
-                self._add(text, [read], settled(self._operations, read.returned or 0.0))
+                self._add(text, [read], at=settled(self._operations, read.returned or 0.0))
 
-    def _possible_causes(self, revision: int, events: tuple[Event, ...]) -> list[_Cause]:
-        """Return everything that could have caused ``events``, given the model's current state."""
+    def _check_response(self, one: Operation, expected: Step) -> None:
+        answer = _answer(one)
+        if answer.succeeded != expected.succeeded:
+            text = (
+                f"{_name(one)} {'succeeded' if answer.succeeded else 'did not succeed'} at revision"
+                f" {answer.revision}, where its conditions {'held' if expected.succeeded else 'did not hold'}"
+            )
+            self._add(text, [one], at=self._log.known(answer.revision))
+        elif answer.results != expected.results:
+            text = (
+                f"{_name(one)} returned {describe_results(answer.results)} at revision {answer.revision},"
+                f" but the correct result is {describe_results(expected.results)}"
+            )
+            self._add(text, [one], at=self._log.known(answer.revision))
+
+    def _can_execute(self, one: Operation) -> bool:
+        """Return whether the model knows the state of every key that the operation uses."""
+        if self._model.knows_all:
+            return True
+        txn = as_txn(_key_request(one))
+        ranges = [(act.key, "" if isinstance(act, Put) else act.end) for act in txn.success + txn.failure]
+        ranges += [(compare.key, "") for compare in txn.compares]
+        return all(self._model.knows(key, end) for key, end in ranges)
+
+    def _dry_run(self, one: Operation, revision: int) -> Step:
+        """Return what the request would do at ``revision``, and leave the model as it was."""
+        step = self._model.run(as_txn(_key_request(one)), revision)
+        self._model.undo(step.events)
+        return step
+
+    # -- cause ------------------------------------------------------------------------------------
+
+    def _collect_causes(self, revision: int, events: tuple[Event, ...]) -> None:
+        """Note everything that could have caused ``events``, given the model's current state."""
         put = next((event.kv for event in events if event.kind == PUT), None)
+        if put is None and not self._model.knows_all:
+            return  # the deleted keys may have been attached to any lease during a gap, which may have ended
         candidates = self._unanswered_deletes if put is None else self._unanswered_puts[put.key, put.value]
         sent = self._sent_before(revision, candidates)
         causes: list[_Cause] = [one for one in sent if self._would_cause(one, revision, events)]
         if len(events) == 1:
             (event,) = events
             calls = self._lock_calls.get((event.kind, event.kv.key), [])
+            # A call that has its key to itself must not write it twice.
             is_rewrite = len(calls) > 1 and event.kv.version > 1
             causes += [_LockStep(one, event.kind, is_rewrite) for one in self._sent_before(revision, calls)]
         if put is None and (lease := self._ended_lease(events)):
             causes.append(_LeaseEnd(lease))
-        return causes
+        self._causes[revision] = causes
 
     def _sent_before(self, revision: int, operations: list[Operation]) -> list[Operation]:
         """Return the ``operations`` that were sent before any client had seen ``revision``."""
@@ -323,11 +333,11 @@ class _Replay:
 
     def _ended_lease(self, events: tuple[Event, ...]) -> int:
         """Return the lease whose keys are exactly those that ``events`` delete, or 0."""
-        first = self._store.keys.get(events[0].kv.key)
+        first = self._model.keys.get(events[0].kv.key)
         if first is None or not first.lease:
             return 0
         gone = [event.kv.key for event in events if event.kind == DELETE]
-        return first.lease if gone == self._store.attached(first.lease) else 0
+        return first.lease if gone == self._model.attached(first.lease) else 0
 
     def _check_causes(self) -> None:
         """Give each revision without a known writer a cause of its own, and report those that get none."""
