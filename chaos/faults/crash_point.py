@@ -29,7 +29,7 @@ from rusd.control.crash_points import PANIC_STATUS
 from ..clients.client import CallError
 from ..model import Put, Range
 from ..words import counted
-from .base import FaultKind, Plan, Stage, Trait, impossible, missed_unless
+from .base import FaultKind, Plan, Stage, Trait, impossible, missed
 from .storage import FREQUENT_SNAPSHOTS, SURVIVALS, described
 from .upkeep import defragment
 
@@ -48,9 +48,13 @@ ABSENCE_SECONDS = 2.0
 _SLEEPS_MS = (None, None, None, None, 200, 1500)
 """An attempt picks one of these.  None means that the member crashes instead of sleeping."""
 _SURVIVALS = (*SURVIVALS, None, None)
-"""An attempt picks one of these for the power cut after a crash.  None means that there is no power cut."""
+"""An attempt picks one: the chance that an unsynced change survives the power cut, or None for no cut."""
 
 WRITE, SNAPSHOT, COMPACTION, TRANSFER = "write", "snapshot", "compaction", "transfer"
+_LEADER_POINTS = ("raftBeforeLeaderSend", "raftAfterLeaderSend", "snapshotBeforeSend", "snapshotAfterSend")
+"""Only the leader reaches these points."""
+_FOLLOWER_POINTS = ("raftBeforeFollowerSend", "raftAfterFollowerSend")
+"""Only a follower reaches these points."""
 _SNAPSHOT_FILE_POINTS = (
     "snapshotAfterChunk",
     "snapshotBeforeSync",
@@ -66,8 +70,7 @@ POINTS = {
         "walAfterSync",
         "raftBeforeLeaderSend",
         "raftAfterLeaderSend",
-        "raftBeforeFollowerSend",
-        "raftAfterFollowerSend",
+        *_FOLLOWER_POINTS,
         "beforeApplyOneEntryNormal",
         "afterApplyOneEntryNormal",
         "beforeSendWatchResponse",
@@ -107,18 +110,23 @@ class CrashPoint:
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         """Return a plan whose ``shape`` is the work, and whose ``amount`` is the seed for the attempts."""
-        # Few faults last long enough for a transfer.  Of those that do, two in three get it.
-        can_transfer = nodes >= 3 and seconds >= TRANSFER_SECONDS
-        weights = {WRITE: 4, SNAPSHOT: 2, COMPACTION: 1, TRANSFER: 14 if can_transfer else 0}
+        weights = {WRITE: 4, SNAPSHOT: 2, COMPACTION: 1}
+        if nodes >= 3 and seconds >= TRANSFER_SECONDS:
+            # Few faults last long enough for a transfer, so two in three of those get it.
+            weights[TRANSFER] = 2 * sum(weights.values())
         (work,) = rng.choices(list(weights), list(weights.values()))
         members, leader = tuple(rng.sample(range(nodes), nodes)), rng.random() < 0.5
         return Plan(at, seconds, self.name, members, leader, shape=work, amount=rng.randrange(1_000_000))
 
     async def play(self, stage: Stage, plan: Plan) -> str:
+        """Make attempts until the time is up, and describe what happened.
+
+        ``impossible`` and ``missed`` mark the description, so that the run doesn't count this as a fault.
+        """
         if not stage.cluster.members[0].gofail_port:
             return impossible()
-        rng = random.Random(plan.amount)
-        points = [point for point in POINTS[plan.shape] if stage.cluster.size > 1 or "Follower" not in point]
+        work, rng = plan.shape, random.Random(plan.amount)
+        points = [one for one in POINTS[work] if stage.cluster.size > 1 or one not in _FOLLOWER_POINTS]
         effects = _Effects()
         with trio.move_on_after(plan.seconds):
             while True:
@@ -126,9 +134,9 @@ class CrashPoint:
                 await trio.sleep(POLL_SECONDS)
         if effects.events:
             return "; ".join(effects.events)
-        text = f"no member reached its {plan.shape} crash point in time"
-        done = [f", after {counted(count, noun)}" for noun, count in effects.upkeep.items() if count]
-        return missed_unless(len(done), text + "".join(done))
+        text = f"no member reached its {work} crash point in time"
+        upkeep = "".join(f", after {counted(count, noun)}" for noun, count in effects.upkeep.items() if count)
+        return text + upkeep if upkeep else missed(text)  # a compaction, for example, is a fault too
 
 
 @attrs.frozen
@@ -158,13 +166,13 @@ class _CrashAttempt:
         self._rng = random.Random(rng.random())
         self._leader = leader = stage.leader() or 0
         self._follower = next((member for member in plan.members if member != leader), leader)
-        # Some points are reached only by the leader, or only by a follower.
-        if "Leader" in point or point in ("snapshotBeforeSend", "snapshotAfterSend"):
-            self._target = stage.cluster.members[leader]
-        elif "Follower" in point or self._work == TRANSFER:
-            self._target = stage.cluster.members[self._follower]
+        if point in _LEADER_POINTS:
+            target = leader
+        elif point in _FOLLOWER_POINTS or self._work == TRANSFER:  # the follower receives the snapshot
+            target = self._follower
         else:
-            self._target = stage.cluster.members[stage.aim(plan)[0]]
+            target = stage.aim(plan)[0]  # the plan's first member, or the leader if the plan asks for it
+        self._target = stage.cluster.members[target]
 
     async def play(self) -> None:
         """Prepare the work, and drive the target to the point.  A transfer may take all the fault's time."""
@@ -175,7 +183,7 @@ class _CrashAttempt:
             # The follower may get the snapshot as soon as it runs, so it starts with the point enabled.
             await self._leave_follower_behind(crash_points=f"{self._point}={self._action}")
             await self._drive(math.inf, is_enabled=True)
-        else:
+        else:  # the target is the leader, which sends the snapshot
             await self._leave_follower_behind()
             await self._drive(math.inf)
 
@@ -201,10 +209,10 @@ class _CrashAttempt:
             await cluster.kill(self._follower)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trio.sleep, ABSENCE_SECONDS)
-                for _ in range(WRITERS):
+                for _ in range(WRITERS):  # together, they write twice as many entries as the leader keeps
                     nursery.start_soon(self._write, self._leader, 2 * KEPT_ENTRIES // WRITERS)
             # The follower now counts as absent, so further writes make the leader drop its entries.
-            await self._write(self._leader, 2)
+            await self._write(self._leader, count=2)
             is_behind = True
         finally:  # after a cancellation, nothing would disable the point again
             cluster.launch(self._follower, crash_points=crash_points if is_behind else "")
@@ -213,16 +221,15 @@ class _CrashAttempt:
         """Enable the point unless it ``is_enabled``, cause the work for at most ``seconds``, and clean up."""
         process = self._target.process
         try:
-            self._target.may_panic = True
-            if is_enabled or await self._enable():
+            self._target.may_panic = True  # so that its exit is not reported as a violation
+            # gofail accepts an action with an empty response, and otherwise returns an error message.
+            if is_enabled or await self._gofail("PUT", body=self._action) == "":
                 with trio.move_on_after(seconds):
                     await self._work_until_reached()
         finally:
             with trio.CancelScope(shield=True):
-                event = await self._clean_up(process)
+                await self._clean_up(process)
             self._target.may_panic = False
-            if event:
-                self._effects.events.append(event)
 
     async def _work_until_reached(self) -> None:
         """Cause the work until the target has crashed, or has finished its sleep."""
@@ -236,9 +243,9 @@ class _CrashAttempt:
 
     async def _cause_work(self) -> None:
         while True:
-            await self._write(self._leader if self._work == TRANSFER else self._target.index, 1)
+            await self._write(self._leader if self._work == TRANSFER else self._target.index, count=1)
             if self._work == COMPACTION:
-                self._effects.upkeep["compaction"] += await self._stage.compact(0)
+                self._effects.upkeep["compaction"] += await self._stage.compact(behind=0)  # keep no history
             elif self._work == SNAPSHOT:  # rusd defragments by taking a snapshot
                 with contextlib.suppress(CallError):
                     async with self._stage.client(self._target.index) as client:
@@ -250,27 +257,29 @@ class _CrashAttempt:
             for _ in range(count):
                 await session.do(Put(f"{KEY}/{session.process % WRITERS}", session.unique()))
 
-    async def _clean_up(self, process: subprocess.Popen[bytes] | None) -> str:
-        """Disable the point, and restart the target if needed.  Return what happened, or an empty string.
-
-        ``process`` is the target's process in which the point was enabled.
-        """
-        cluster, index = self._stage.cluster, self._target.index
+    async def _clean_up(self, process: subprocess.Popen[bytes] | None) -> None:
+        """Disable the point, and record what happened to ``process``, in which it was enabled."""
         has_slept = await self._has_begun_to_sleep()
         is_disabled = await self._gofail("DELETE") is not None
-        await trio.sleep(POLL_SECONDS)
-        if self._sleep_ms is not None or process is None:
-            return f"n{index} slept {self._sleep_ms} ms at {self._point}" if has_slept else ""
-        is_current = self._target.process is process  # otherwise another fault has restarted the target
+        await trio.sleep(POLL_SECONDS)  # a process that has just reached the point needs time to exit
+        if has_slept:
+            self._effects.events.append(f"n{self._target.index} slept {self._sleep_ms} ms at {self._point}")
+        elif self._action == "panic" and process is not None:
+            await self._restart_if_needed(process, is_disabled=is_disabled)
+
+    async def _restart_if_needed(self, process: subprocess.Popen[bytes], *, is_disabled: bool) -> None:
+        """Restart the target if ``process`` has crashed at the point, or still could."""
+        cluster, index, events = self._stage.cluster, self._target.index, self._effects.events
+        is_replaced = self._target.process is not process  # another fault has restarted the target
         if process.poll() == PANIC_STATUS:
-            loss = await self._restart_after_crash() if is_current else ""
-            return f"n{index} died at {self._point}{loss}"
-        if is_current and self._target.running and not is_disabled:
+            loss = "" if is_replaced else await self._restart_after_crash()
+            events.append(f"n{index} died at {self._point}{loss}")
+        elif not is_replaced and self._target.running and not is_disabled:
             # It is paused or starting, and must not crash later, when no fault expects that.
             await cluster.kill(index)
             cluster.launch(index)
-            return f"n{index} was killed, because it did not answer the request to disable {self._point}"
-        return ""
+            reason = f"it did not answer the request to disable {self._point}"
+            events.append(f"n{index} was killed, because {reason}")
 
     async def _restart_after_crash(self) -> str:
         """Restart the target, perhaps after a power cut.  Return a phrase about the lost data, if any."""
@@ -278,13 +287,11 @@ class _CrashAttempt:
         if self._survival is not None and cluster.can_lose_power(index):
             loss = f", and lost {described(cluster.cut_power([index], self._rng, self._survival))}"
         else:
-            await cluster.ends(index, seconds=0)  # this records the exit
+            await cluster.ends(
+                index, seconds=0
+            )  # it has already exited; this only records that in the history
         cluster.launch(index)
         return loss
-
-    async def _enable(self) -> bool:
-        """Enable the point, and return whether that succeeded.  A response with a body is an error."""
-        return await self._gofail("PUT", body=self._action) == ""
 
     async def _has_begun_to_sleep(self) -> bool:
         """Return whether the action is a sleep, and gofail has counted its one hit."""
