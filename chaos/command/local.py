@@ -8,6 +8,8 @@ This is the counterpart of :mod:`.endpoints`.  The test has up to three parts, w
     report.html        the report of that history
 
 After Ctrl-C, no further part starts, but everything that was recorded is checked and reported.
+``interruption.run`` runs a part in Trio, and raises :class:`KeyboardInterrupt` if a signal cancels it.
+``conclude`` writes the report, and turns a PASS into NOT TESTED if a signal has arrived by then.
 """
 
 from __future__ import annotations
@@ -52,7 +54,11 @@ _NOT_REPEATED = ("--shrink", "--only", "--duration", "--scenarios", "--junit")
 
 
 class LocalTest:
-    """The parts that the command line ``given`` runs.  ``results`` lists the finished ones, for JUnit."""
+    """The parts that the command line ``given`` runs.
+
+    ``results`` has the JUnit file's test cases: one for each scenario, and one for the random faults.  Each
+    is added as soon as it is known, because a second signal writes that file at once.
+    """
 
     ending = "checking what was recorded"
     """What the test still does after the first signal."""
@@ -75,16 +81,15 @@ class LocalTest:
         Raises :class:`KeyboardInterrupt` if the test is interrupted before there is anything to check.
         """
         self._settings = attrs.evolve(self._settings, folder=folder)
-        records = self._play_scenarios(interruption)
+        scenario_records = self._play_scenarios(interruption)
         if not self._settings.duration or (self._scenarios and interruption.is_requested):
-            happened = History()
-            verdict = self._add_to_report(happened, self._summary(records, interruption), interruption)
+            happened, summary = History(), self._summary(scenario_records, interruption)
+            verdict = self._add_to_report(happened, summary, interruption)
         else:
             happened, verdict = self._play_random_faults(interruption)
-            verdict = self._report_findings(happened, verdict, interruption)
-            records += self._shrink(happened, verdict, interruption)
-            if records:
-                verdict = self._add_to_report(happened, records, interruption)
+            other_parts = [*scenario_records, *self._shrink(happened, verdict, interruption)]
+            if other_parts:  # the final verdict covers all parts, so a violated scenario fails the test too
+                verdict = self._add_to_report(happened, other_parts, interruption)
         print_result(happened, verdict, folder, self._progress)
         return verdict
 
@@ -92,10 +97,8 @@ class LocalTest:
         """Return advice for the user, in case the process exits now."""
         runs = [folder, *folder.glob("*/"), *folder.glob("*/*/")]  # trials and scenarios have subfolders
         left = sorted(one / MEMBERS for one in runs if any(one.glob(f"{MEMBERS}/*/data")))
-        return [
-            how_to_check(folder),
-            *(f"to free disk space, delete the members' data: {one}" for one in left),
-        ]
+        deletions = [f"to free disk space, delete the members' data: {one}" for one in left]
+        return [how_to_check(folder), *deletions]
 
     def _add_to_report(self, happened: History, records: list[Record], interruption: Interruption) -> Verdict:
         """Append ``records`` to the history and its file, write the report, and return the new verdict."""
@@ -107,13 +110,13 @@ class LocalTest:
     # -- scenarios --------------------------------------------------------------------------
 
     def _play_scenarios(self, interruption: Interruption) -> list[Record]:
-        """Run the scenarios, and return a record of each one's result."""
+        """Run the scenarios, and return their results for the history, in the order of the scenarios."""
         if not self._scenarios:
             return []
         runner = ScenarioRunner(self._settings, self._command_of, self._report_scenario, self._on_result)
         with suppress(KeyboardInterrupt):
             interruption.run(runner.play, self._scenarios, self._progress)
-        self.results += runner.not_started
+        self.results += runner.not_started  # `_on_result` has added the others
         return [*runner.results, *runner.not_started]
 
     def _command_of(self, scenario: Scenario) -> str:
@@ -123,19 +126,22 @@ class LocalTest:
         return replay_command([*kept, f"--scenarios={scenario.selector}"], self._settings.seed)
 
     def _report_scenario(self, happened: History, verdict: Verdict, settings: RunSettings) -> str:
+        """Write the pages of a finished scenario, and tell the runner the file name of its report."""
         write_pages(happened, verdict, settings.folder)
         _delete_data_unless_failed(verdict, settings.folder)
         self._notes[settings.folder / REPORT] = verdict.notes
         return REPORT
 
     def _on_result(self, played: Played) -> None:
-        self.results.append(with_notes(played, self._notes.get(self._settings.folder / played.report, ())))
+        """Print a scenario's result, and keep it for JUnit with the notes that its report shows."""
+        notes = self._notes.get(self._settings.folder / played.report, ())  # `played.report` is relative
+        self.results.append(with_notes(played, notes))
         print_played(played, self._settings.folder, self._progress)
 
-    def _summary(self, scenario_results: list[Record], interruption: Interruption) -> list[Record]:
+    def _summary(self, scenario_records: list[Record], interruption: Interruption) -> list[Record]:
         """Return the whole history of a test in which only scenarios ran."""
         first = attrs.evolve(head(self._settings), duration=0.0, faults=(), workloads=())
-        records: list[Record] = [first, *scenario_results]
+        records: list[Record] = [first, *scenario_records]
         if self._settings.duration:
             records.append(Note("left out: the random faults, which follow the scenarios"))
         if interruption.is_requested:
@@ -145,22 +151,22 @@ class LocalTest:
     # -- random faults ----------------------------------------------------------------------
 
     def _play_random_faults(self, interruption: Interruption) -> tuple[History, Verdict]:
-        """Run and check the random faults.  After an interruption, check what was recorded, if anything."""
+        """Run, check and report the random faults.  After an interruption, check what was recorded."""
         try:
-            return _run_and_check(self._settings, self._progress, interruption)
+            happened, verdict = _run_and_check(self._settings, self._progress, interruption)
         except KeyboardInterrupt:
             self._progress.begin("checking")
             happened = interrupted_history(self._settings.folder)
             verdict = judge(happened)
             have_clients_begun = any(happened.each(Load)) or bool(verdict.outcomes)
             if not (have_clients_begun or self.results or verdict.violations):
-                raise
-        _delete_data_unless_failed(verdict, self._settings.folder)
-        return happened, verdict
+                raise  # there is nothing to report
+            _delete_data_unless_failed(verdict, self._settings.folder)
+        return happened, self._report_findings(happened, verdict, interruption)
 
     def _report_findings(self, happened: History, verdict: Verdict, interruption: Interruption) -> Verdict:
         """Write the report and print the findings now, because shrinking may follow.  Return the verdict."""
-        played = as_played(verdict)
+        played = as_played(verdict)  # in the form of a scenario's result
         self.results.append(with_notes(played, verdict.notes))
         verdict = conclude(happened, verdict, self._settings.folder, interruption.overrides)
         if self._scenarios:  # add a line to their list
@@ -182,24 +188,20 @@ class LocalTest:
         return [shrinking.search(self._shrink_runs)]
 
 
+@attrs.define
 class _Shrinking:
     """Runs the trials of ``--shrink``, and keeps only the folder of the smallest failing trial."""
 
-    def __init__(
-        self,
-        settings: RunSettings,
-        given: Sequence[str],
-        failure: Failure,
-        progress: Progress,
-        interruption: Interruption,
-    ) -> None:
-        self._interruption = interruption
-        self._settings = settings
-        self._given = given
-        self._failure = failure
-        self._progress = progress
-        self._trial_folder = settings.folder / TRIAL
-        self._count = 0
+    _settings: RunSettings
+    _given: Sequence[str]
+    _failure: Failure
+    _progress: Progress
+    _interruption: Interruption
+    _count: int = 0
+
+    @property
+    def _trial_folder(self) -> Path:
+        return self._settings.folder / TRIAL
 
     def search(self, max_runs: int) -> Shrunk:
         """Search for the smallest failing run.  After an interruption or error, return the best so far."""
