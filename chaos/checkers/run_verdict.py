@@ -1,14 +1,13 @@
 """The verdict on a whole run, and the phrases that the terminal and the reports use for it.
 
-A run FAILs if it has a violation.  Otherwise it is NOT TESTED if it proves nothing, for example because no
-fault had an effect, or else it PASSes.  :func:`chaos.checkers.judge.judge` creates the verdict.
+A run fails if it has a violation.  Otherwise it is NOT TESTED if it proves nothing, for example because no
+fault had an effect, or else it passes.  :func:`chaos.checkers.judge.judge` creates the verdict.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from typing import NamedTuple
 
 import attrs
 
@@ -17,14 +16,6 @@ from ..words import counted
 from . import durability, known
 from .usage import Usage, describe_outcomes
 from .verdict import Violation
-
-
-class PlayedFields(NamedTuple):
-    """A verdict in the terms of a scenario's result.  :class:`Played` explains the fields."""
-
-    outcome: str
-    detail: str
-    rule: str = ""
 
 
 @attrs.frozen
@@ -147,17 +138,17 @@ class Verdict:
             return f"no {self.violation_phrase} in what was recorded: {self.work}"
         return ""
 
-    def outcome(self, held: str) -> PlayedFields:
-        """Return the verdict as a scenario's result.  ``held`` is the detail to use if the run passed."""
+    def outcome(self, held: str) -> tuple[str, str, str]:
+        """Return the outcome, detail and rule for a :class:`Played`.  ``held`` is the detail of a pass."""
         if self.untested:
-            return PlayedFields(NOT_REACHED, self.untested)
+            return NOT_REACHED, self.untested, ""
         if not (found := self.to_show or self.accepted):
-            return PlayedFields(HELD, held)
+            return HELD, held, ""
         text = found[0].text
         has_started_etcd = self.run is not None and not (self.run.is_rusd or self.run.endpoints)
         if has_started_etcd and found[0].rule != COMMAND:
             text += f"\n{known.remark(found, self.bugs, self.version)}"
-        return PlayedFields(VIOLATED if self.violations else ACCEPTED, text, found[0].rule)
+        return VIOLATED if self.violations else ACCEPTED, text, found[0].rule
 
     def line(self) -> str:
         """Return the result as one line, such as "FAIL rusd nodes=3 seed=1 ...: 2 watch; 90 operations"."""

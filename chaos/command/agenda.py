@@ -7,7 +7,7 @@ A test has two parts: scenarios, and then random faults.  The flags choose betwe
     rusd chaos --duration 30s                     only random faults
     rusd chaos --scenarios all --faults kill      both
 
-A fault or workload that can't work here is left out with a warning, rather than rejected.
+A fault or workload that can't work here is left out with a warning, unless none remains.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 The clients have stopped by now.  The order of the remaining steps matters:
 
 1. All faults end, and every member has to answer again.
-2. One more key is written, because a lost write can be proven only if its revision is reused.
+2. One more key is written, because a lost write can be proven only if its revision is reused.  With
+   the user's application, this step is skipped.
 3. The latest revision is read, and every watcher has to receive all events up to it.
 4. The hashes of all members are compared.
 """
@@ -29,7 +30,7 @@ from .observe import compare_hashes
 from .settings import RunSettings
 
 RECOVERY_SECONDS = 60.0
-"""How long each step may wait for the cluster."""
+"""The limit of a wait for the cluster."""
 DRAIN_SECONDS = 30.0
 """How long the watchers may take to receive the last events."""
 RETRY_SECONDS = 0.2
