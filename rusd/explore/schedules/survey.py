@@ -14,12 +14,16 @@ The caller repeats these steps, and may have several runs in progress:
 2. :meth:`Survey.split` divides the run into its schedules again.
 3. :meth:`Survey.record` takes each schedule's verdict, and queues its children.  If a run can't be used,
    :meth:`Survey.put_back` or :meth:`Survey.retry_alone` requeues the schedule instead.
+
+A schedule's *children* add one deviation to it.  They are found with ``execution.follow(deviations)``, which
+goes through a recorded run again.  Its result says which of the deviations were ``taken`` and which are
+``left``, which moves were ``offered`` at each step, and which further deviations were possible after the last
+one: the ``openings``.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections import Counter
 from collections.abc import Iterable, Sequence
 
 import attrs
@@ -55,12 +59,12 @@ class Survey:
         self._recorder = Recorder(self.coverage)
         self._max_windows = max_windows
         self._max_waiting = max_waiting
+        self._max_full_depth = depth  # lowered when a schedule is dropped, because that one will never run
         # A schedule moves from the queue to _running, and from there to _done or back to the queue.
         self._queue = ScheduleQueue()
         self._running: dict[Plan, RankedSchedule] = {}  # handed out, and still without a verdict
         self._done: set[Plan] = set()
-        self._open: set[Plan] = set()  # queued or running
-        self._unfinished: Counter[int] = Counter()  # how many are open or dropped, by number of deviations
+        self._open: set[Plan] = set()  # queued or running, for a fast lookup
         self._joined: dict[Plan, list[Plan]] = {}  # the schedules of each joined plan
         self._needs_first_run = False  # whether the default schedule must run again
 
@@ -118,21 +122,24 @@ class Survey:
     def put_back(self, plan: Plan) -> None:
         """Requeue a plan's schedules, because the result of its run can't be used.
 
-        They are queued behind any promising schedules that have not run yet.
+        A fault on an idle service ranks first because it reveals the calls of the recovery.  An outdated run
+        has revealed them too, so schedules that begin with such a fault now go behind the promising ones.
         """
         if not plan.deviations:
             self._needs_first_run = True
             return
         for each in self._joined.pop(plan, [plan]):
-            at_best = Rank.NEW_FAULT if each.deviations[0].hits_idle_service else Rank.PROMISING
             if schedule := self._running.pop(each, None):
-                self._queue.put_back(schedule, at_best)
+                rank = Rank.NEW_FAULT if each.deviations[0].hits_idle_service else schedule.rank
+                self._queue.put_back(schedule, at_best=rank)  # it keeps its own rank if that is worse
 
     def retry_alone(self, plan: Plan) -> None:
         """Requeue a schedule so that it runs by itself, instead of being joined with others.
 
         This is needed if earlier faults in the same run prevented the call that it targets.  Example: an
         earlier fault deleted the key whose watch event this schedule needs.
+
+        It then needs a fresh start of the services, so it gets at best the last of the urgent ranks.
         """
         if schedule := self._running.pop(plan, None):
             self._queue.put_back(schedule._replace(needs_own_run=True), at_best=Rank.NEW_CALL)
@@ -142,10 +149,12 @@ class Survey:
 
         Call this when a control run has revealed more of the services' activities.
         """
-        self._needs_first_run = self.targets.is_incomplete = self.coverage.depth > 0
-        self.coverage.full_depth = min(self.coverage.full_depth, 0)
+        if self.coverage.depth > 0:  # otherwise there are no faults to try
+            self._needs_first_run = True
+            self.targets.is_incomplete = True
+        self._update_full_depth()
         self.targets.reopen()
-        if self._done:
+        if self._done:  # otherwise every fault that counts as tried still has its schedule open
             self._done.clear()
             self._queue.forget_tried()
 
@@ -174,7 +183,8 @@ class Survey:
     def alone(plan: Plan, execution: Execution) -> Execution:
         """Return the part of an execution that belongs to the schedule itself.
 
-        If the schedule targets an idle service, the steps for the services' startup are removed.
+        If the run injected a fault into an idle service, the steps before it are removed, because they are
+        the services' startup.
         """
         starts = _window_starts(execution)
         if not starts or not plan.deviations:
@@ -197,7 +207,8 @@ class Survey:
         """
         scheduler = execution.follow(plan.deviations)
         has_deviated = not scheduler.left
-        # Periodic calls have no fixed order, so it is enough that the deviations were taken.
+        # The recorder would also demand the moves that the plan expects on the way to its deviations.  But
+        # periodic calls have no fixed order, so it is enough that the deviations were taken.
         followed = attrs.evolve(plan, expected=()) if has_deviated else plan
         self._recorder.record(followed, execution, scheduler, doubt=doubt, has_failed=has_failed)
         if not (has_failed and plan.deviations):  # its children would fail too
@@ -215,7 +226,6 @@ class Survey:
         """Mark a schedule as done, and tell the queue what its verdict means for the other schedules."""
         self._open.remove(schedule.plan)
         self._done.add(schedule.plan)
-        self._unfinished[schedule.size] -= 1
         if not has_deviated:
             self._queue.note_unreached(schedule)
         is_target_untested = self.targets[schedule.target] in (Cell.UNTRIED, Cell.NO_EFFECT)
@@ -225,40 +235,44 @@ class Survey:
             self._queue.note_miss(schedule)
 
     def extend(self, plan: Plan, execution: Execution) -> None:
-        """Queue the schedules that add one deviation to ``plan``.  This may be called before its verdict."""
+        """Queue the children of ``plan``.  This may be called before its verdict."""
         before = plan.deviations
         if len(before) >= self.coverage.depth or plan.lasts_minutes:
             return
         scheduler = self.alone(plan, execution).follow(before)
-        if scheduler.left:
+        if scheduler.left:  # the run did not follow the plan
             return
         if not before:  # this is a first run, such as the one that renew() asks for
             self.targets.is_incomplete = False
         for _, deviation in scheduler.openings:
-            self.targets.offer(deviation, before)
+            self.targets.offer(deviation, before)  # the coverage table lists it, even if it is never run
         for step, deviation in sorted(scheduler.openings, key=_events_first):
-            if deviation.may_follow(before):
+            if deviation.may_follow(before):  # most combinations with slow faults would take too long
                 self._add((*before, deviation), scheduler.offered[: step + 1])
         self._update_full_depth()
 
     def _add(self, deviations: tuple[Deviation, ...], expected: Sequence[frozenset[MoveName]]) -> None:
-        """Queue a schedule, unless it is already known.  See :attr:`Plan.expected`."""
-        assert len(deviations) <= self.coverage.depth
+        """Queue a schedule, unless it is already known.
+
+        ``expected`` has the moves that were offered at each step up to its last deviation.  Its run waits for
+        the same moves, so that it gets there in the same way.
+        """
         plan = Plan(deviations, () if deviations[0].hits_idle_service else expected)
         if plan in self._open or plan in self._done or (plan.lasts_minutes and self.long_outage):
             return
-        # A dropped schedule stays unfinished, so that the coverage never claims that all were tried.
-        self._unfinished[len(deviations)] += 1
         if plan.lasts_minutes:
             self.long_outage = plan
         elif len(self._queue) < self._max_waiting:
             self._open.add(plan)
             self._queue.add(plan)
+        else:
+            self._max_full_depth = min(self._max_full_depth, len(deviations) - 1)
 
     def _update_full_depth(self) -> None:
         """Set the number of deviations up to which all schedules have a verdict."""
-        depths = [size - 1 for size, count in self._unfinished.items() if count > 0]
-        self.coverage.full_depth = 0 if self.targets.is_incomplete else min([self.coverage.depth, *depths])
+        limits = [self._max_full_depth, *(len(each.deviations) - 1 for each in self._open)]
+        lacks_single_fault = self.targets.is_incomplete or self.long_outage is not None
+        self.coverage.full_depth = 0 if lacks_single_fault else min(limits)
 
     # -- the long outage
 
@@ -268,13 +282,13 @@ class Survey:
         if self.long_outage is None:
             return False
         fault, call = Target.of(self.long_outage.deviations[0])
-        return all(each.call != call for each in self.targets.find([traits_of(fault).name], Cell.FAILED))
+        failed_outages = self.targets.find([traits_of(fault).name], Cell.FAILED)  # of any length
+        return all(each.call != call for each in failed_outages)  # those of other services don't count
 
     def close_long_outage(self) -> None:
         """Mark :attr:`long_outage` as done."""
         if self.long_outage is not None:
             self._done.add(self.long_outage)
-            self._unfinished[1] -= 1  # the outage is its only deviation
             self.long_outage = None
             self._update_full_depth()
 
