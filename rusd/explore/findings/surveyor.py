@@ -8,12 +8,17 @@ A survey mostly waits, so its runs overlap, unless copies of the program disturb
     confirmations            [45 s, for a run that failed]
     long outage                   [90 s                                  ]
 
-Each of these is a task of the :mod:`.driver`.  :meth:`Surveyor._step` resumes the tasks that can continue,
-and starts the next run.  :mod:`.confirmation_queue` and :mod:`.long_outage` decide when their runs are due.
+Each bar is a *task*: a generator that the :mod:`.driver` pauses while it waits, either for its own run, which
+has a ``Purpose``, or for a ``WaitFor`` condition.  ``driver.count(x)`` is the number of tasks that wait for
+``x``, and ``driver.resume(x)`` continues them, unless their run is still going.  ``driver.sleep()`` waits a
+moment for any run, and returns False if there is none.  :meth:`Surveyor._step` resumes the tasks, and starts
+the next run.  :mod:`.confirmation_queue` and :mod:`.long_outage` decide when their runs are due.
 
-The first faults are injected without waiting for the first control run.  Until that ends, their runs only
-yield unconfirmed failures and new schedules.  If the control run reveals more behaviour than the first run
-did, the runs that passed are repeated.
+The first faults are injected without waiting for the first control run, so two things can go wrong:
+
+* A control run shows that the services normally do more, or less, than a run had assumed.  That run is then
+  *outdated*, and is repeated.  To notice this, a task reads ``control.version`` before it waits.
+* Copies of the program *clash*, for example over a port.  The survey then makes one run at a time.
 """
 
 from __future__ import annotations
@@ -87,60 +92,65 @@ class Surveyor:
     def _step(self, long_outage: LongOutageRun) -> bool:
         """Resume the tasks that are ready, and then start one run or wait.  Return whether work remains."""
         driver = self._driver
+        # 1. Take the runs that have ended.  Control runs come first, because they can outdate the others.
         self._take_control_runs()
         for purpose in (Purpose.SEARCH, Purpose.CONFIRMATION, Purpose.LONG_OUTAGE):
-            self._resume(purpose)  # the tasks whose runs have ended
+            self._resume(purpose)
         self._resume_waiting_tasks()
 
+        # 2. Start a run, unless that would hold up a failure that waits to be retried with nothing running.
         if not self._survey.needs_long_outage:
             long_outage.drop()
         elif long_outage.is_due and not driver.count(WaitFor.ALONE) and long_outage.start():
             return True
-        if not self._are_new_runs_on_hold and self._start_next_run():
+        has_longer_run = driver.count(*Purpose) > driver.count(Purpose.SEARCH)  # the retry must wait anyway
+        if (not driver.count(WaitFor.ALONE) or has_longer_run) and self._start_next_run():
             return True
 
+        # 3. Wait, unless every schedule that was started has its verdict.
         if not driver.cases() and not driver.count(Purpose.SEARCH, Purpose.FIRST_CONTROL_RUN):
-            return False  # every schedule that was started has its verdict
-        if not driver.sleep():  # nothing is running, and there are no more runs to start
+            return False
+        if not driver.sleep():  # no run is going and none can start, so further waiting would be in vain
             self._resume(WaitFor.END_OF_SEARCH if driver.count(WaitFor.END_OF_SEARCH) else WaitFor.LULL)
         return True
 
     # -- resuming tasks
 
     def _take_control_runs(self) -> None:
-        """Take the results of the control runs that have ended, and redo what they have made obsolete."""
+        """Take the results of the control runs that have ended, and redo what they have outdated."""
         control = self._control
-        version, masks = control.version, control.masks
+        version, masks, was_first_under_way = control.version, control.masks, control.is_first_under_way
+        self._driver.resume(Purpose.FIRST_CONTROL_RUN)
         if control.is_first_under_way:
-            self._driver.resume(Purpose.FIRST_CONTROL_RUN)
-            if self._driver.count(Purpose.FIRST_CONTROL_RUN):  # it has not ended yet
-                return
-            if not control.has_run:  # the run was unusable, so another copy may have disturbed it
-                self._driver.have_copies_clashed = True
-                raise RestartSurveyError
-            if control.masks != masks:  # it found random parts in keys, which changes the names of moves
-                raise RestartSurveyError
+            return
+        if was_first_under_way and not control.has_run:  # it was unusable, perhaps because of another copy
+            self._driver.have_copies_clashed = True
+            raise RestartSurveyError
+        if control.masks != masks:  # it found random parts in keys, which changes the names of moves
+            raise RestartSurveyError
         self._driver.resume(Purpose.LONG_CONTROL_RUN)
         self._checker.review_control()
         if control.has_discoveries or control.version != version:
             self._checker.confirmation.forget_passed()
         if control.take_discoveries():
             self._survey.renew()
-        self._resume(WaitFor.FIRST_CONTROL_RUN)  # these schedules are older than those of the next runs
+        # The schedules that have waited for the first control run get their verdicts before any newer ones.
+        self._resume(WaitFor.FIRST_CONTROL_RUN)
 
     def _resume_waiting_tasks(self) -> None:
-        """Resume the tasks whose condition holds.  :class:`WaitFor` explains the conditions."""
+        """Resume the tasks whose condition holds."""
         driver = self._driver
-        if not driver.count(Purpose.FIRST_CONTROL_RUN):
+        if not driver.count(Purpose.FIRST_CONTROL_RUN):  # a confirmation run may just have begun to wait
             self._resume(WaitFor.FIRST_CONTROL_RUN)
         if not driver.count(Purpose.FIRST_CONTROL_RUN, Purpose.LONG_CONTROL_RUN):
             self._resume(WaitFor.ALL_CONTROL_RUNS)
         if driver.count(WaitFor.OTHER_CONFIRMATION) and self._confirmations.collect_free_slots():
             self._resume(WaitFor.OTHER_CONFIRMATION)
+        # In a lull, no failure is being confirmed, and each fault has been started on each kind of call.
         is_busy = driver.count(Purpose.CONFIRMATION, WaitFor.ALL_CONTROL_RUNS, Purpose.FIRST_CONTROL_RUN)
         if driver.count(WaitFor.LULL) and not is_busy and not self._survey.has_queued(Rank.NEW_CALL):
             self._resume(WaitFor.LULL)
-        if self._are_new_runs_on_hold and not driver.count(Purpose.SEARCH):
+        if not driver.count(*Purpose):  # no copy of the program is running
             self._resume(WaitFor.ALONE)
 
     def _resume(self, awaited: Purpose | WaitFor) -> None:
@@ -148,16 +158,6 @@ class Surveyor:
         self._show_rows()
 
     # -- starting runs
-
-    @property
-    def _are_new_runs_on_hold(self) -> bool:
-        """Whether new runs are on hold, so that a failure can be retried with nothing else running.
-
-        New runs are held only if no confirmation run, control run or long outage is in progress, since the
-        retry would have to wait for those anyway.
-        """
-        others = set(Purpose) - {Purpose.SEARCH}
-        return self._driver.count(WaitFor.ALONE) > 0 and not self._driver.count(*others)
 
     def _start_next_run(self) -> bool:
         """Start the next run if there is capacity, and return whether one was started."""
@@ -167,21 +167,22 @@ class Surveyor:
         if driver.seconds_left <= 0:
             survey.coverage.stopped_by = Stop.TIME
             return False
-        if driver.is_parallel and self._has_room(rank):
-            driver.start(self._run_plan(survey.next_plan(is_short=rank.is_urgent), Purpose.SEARCH))
-        elif not driver.is_parallel and not driver.count(*Purpose):
-            driver.start(self._run_plan(survey.next_plan(), None))
-        else:
-            return False
-        return True
+        may_start = self._has_room(rank) if driver.is_parallel else not driver.count(*Purpose)
+        if may_start:
+            plan = survey.next_plan(is_short=driver.is_parallel and rank.is_urgent)
+            driver.start(self._run_plan(plan, Purpose.SEARCH if driver.is_parallel else None))
+        return may_start
 
     def _has_room(self, rank: Rank) -> bool:
-        """Return whether a run of this rank may start alongside the active runs."""
+        """Return whether a run of this rank may start alongside the active runs.
+
+        A rank is *urgent* if the result table is incomplete without its schedules.
+        """
         workers, running = self._driver.workers, self._driver.count(Purpose.SEARCH)
         assert workers is not None
-        # A run that starts before the first control run ends may have to be repeated.  So only the best ranks
-        # are worth it.  The next rank may use spare workers, as long as there is room for one more run.
-        if self._control.is_first_under_way and rank > Rank.PROMISING:
+        # A run that starts before the first control run ends may be outdated by it.  Only the two best ranks
+        # are always worth that risk.  The third best must leave a worker free for them.
+        if self._control.is_first_under_way and rank not in (Rank.IDLE_SERVICE, Rank.PROMISING):
             return rank is Rank.NEW_FAULT and workers.has_room(running + 1, is_urgent=False)
         is_saving_runs = self._survey.used_share > _EARLY_SHARE and self._control.is_long_under_way
         return workers.has_room(running, is_urgent=rank.is_urgent) and (rank.is_urgent or not is_saving_runs)
@@ -222,8 +223,10 @@ class Surveyor:
         """Queue a schedule's children or announce its failure.  Return whether it should get a verdict."""
         plan, outcome = case
         if outcome.failure is None and not outcome.doubt:
-            if joined is not None and not outcome.warnings and outcome.execution.follow(plan.deviations).left:
-                self._survey.retry_alone(plan)  # the earlier faults prevented the call that it was to hit
+            # After other schedules in the same run, the call that this one was to hit may never have come.
+            has_missed_call = joined is not None and bool(outcome.execution.follow(plan.deviations).left)
+            if has_missed_call and not outcome.warnings:
+                self._survey.retry_alone(plan)
                 return False
             self._survey.extend(plan, outcome.execution)
         if outcome.failure is None and not plan.deviations:
@@ -252,31 +255,32 @@ class Surveyor:
         if has_slot:
             self._confirmations.free_slot(case)
 
-    # -- when no schedule is left to run
+    # -- when every schedule that was started has its verdict
 
     def _observe_longer(self, first: Outcome) -> bool:
-        """Spend the remaining time looking for activities that start late.  Return whether work remains.
+        """Await or make the long control run, if it can still lead to more runs.  Return whether it can.
 
         Example: a service opens its watch only after 30 s.  The long control run shows that, and the survey
         then gets new schedules.
         """
         control, survey, driver = self._control, self._survey, self._driver
         if control.has_discoveries or control.unreviewed is not None:
-            return True  # the next step acts on them
+            return True  # a control run has just ended, and the next step acts on it
         has_runs_left = first.options.depth > 0 and survey.used_share < 1 and not survey.coverage.stopped_by
-        if has_runs_left and survey.next_rank is not None:  # the last runs are kept for the late activities
-            driver.sleep()
+        if has_runs_left and survey.next_rank is not None:
+            driver.sleep()  # _has_room() holds the queued schedules back until the long control run ends
             return True
-        if self._checker.result.failures or first.failure or control.seconds >= control.long_seconds:
-            return False  # the search has failed anyway, or has had its long control run
+        has_failed = bool(self._checker.result.failures or first.failure)
+        if has_failed or control.seconds >= control.long_seconds:
+            return False
 
-        # The long control run is worthwhile only if there are runs and time left to act on what it finds.
-        seconds_left = driver.seconds_left
-        if driver.sleep():  # only the long control run and the long outage can still be under way
-            return has_runs_left and seconds_left > 0
-        if control.must_repeat_alone or (has_runs_left and seconds_left > control.long_seconds):
-            return driver.finish(control.observe(control.long_seconds)) or control.unreviewed is not None
-        return False
+        if driver.count(*Purpose):  # the long control run or the long outage is still going
+            is_worth_waiting = has_runs_left and driver.seconds_left > 0
+            driver.sleep()
+            return is_worth_waiting
+        if control.must_repeat_alone or (has_runs_left and driver.seconds_left > control.long_seconds):
+            driver.finish(control.observe(control.long_seconds))
+        return control.unreviewed is not None  # it has a result for the next step
 
     # -- progress
 
@@ -310,10 +314,11 @@ def _schedules_of(survey: Survey, plan: Plan, outcome: Outcome) -> list[tuple[Ca
     if len(parts) == 1:
         return [(Case(plans[0], outcome), None)]
     schedules: list[tuple[Case, Plan | None]] = []
-    windows = outcome.windows[1:]  # the first one is the startup
+    windows = outcome.windows[1:]  # the startup has the first fault window, and each schedule has one more
     for number, ((own, execution), window) in enumerate(zip(parts, windows, strict=True)):
+        # The final data and the injection points describe the whole run, so no schedule gets them.
         part = attrs.evolve(outcome, execution=execution, windows=[window], data=None, injection_points=())
-        if number < len(parts) - 1:  # whatever ended the run belongs to its last schedule
+        if number < len(parts) - 1:  # the run went on, so clear every field that says why it ended
             part = attrs.evolve(
                 part, failure=None, overrun="", cutoff=None, is_unconfirmed=False, has_induced_timeout=False
             )
