@@ -6,6 +6,8 @@ way wait for its verdict, after which most of them are known duplicates.
 
 Example: failing either of two reads makes a service stop watching.  The first schedule takes a slot.  The
 second one waits, and needs a confirmation run of its own only if the first is refuted.
+
+``suspected`` is what a run leaves to be confirmed: its failure, or else one of its warnings.
 """
 
 from __future__ import annotations
@@ -24,9 +26,10 @@ from rusd.explore.rules.failure import Evidence, Failure
 class _Group(NamedTuple):
     """The schedules that can share one confirmation run."""
 
-    signature: tuple[str, str]
-    faults: tuple[str, ...]
+    signature: tuple[str, str]  # the rule's name, and the source line or keys at which it was broken
     is_warning: bool  # a warning must not hold up a failure at the same location
+    faults: tuple[str, ...] = ()  # for a failure: the kind of fault in each deviation
+    row: str | None = None  # for a warning that is confirmed once for each row of the result table
 
 
 @attrs.define
@@ -40,28 +43,33 @@ class ConfirmationQueue:
 
     def wait_for_turn(self, case: Case) -> Work[bool]:
         """Wait until a schedule may be examined.  Return whether it got a slot, which must be freed later."""
-        checker, driver = self._checker, self._checker.driver
-        while (suspected := checker.to_confirm(case)) is not None:
-            if case.outcome.failure and not may_overlap(suspected):
-                yield WaitFor.ALONE  # a port or a lock of another copy may be the cause
-                return False
-            if checker.is_too_late_for(case):  # it skips the long wait, so it doesn't delay anything
-                return False
-            if suspected.rule.needs_earlier_faults:  # shrinking its joined plan takes many runs
-                yield WaitFor.LULL
-                return False
-            group = self._group_of(case, suspected)
-            if self._must_wait(case, suspected, group):
-                yield WaitFor.OTHER_CONFIRMATION
-                continue  # if the other failure was refuted, this one may still be real
-            if driver.is_parallel:
-                self._slots[group] = case
-                return True
-            # Its long wait would stop the search, so it comes last if it can't show a new bug.
-            if _is_slow_warning(case, suspected) or checker.reporter.known_finding(case):
-                yield WaitFor.END_OF_SEARCH
-            return False
+        checker = self._checker
+        while (condition := self._condition_for(case)) is WaitFor.OTHER_CONFIRMATION:
+            yield condition  # then ask again, because the other verdict may have settled this one
+        suspected = checker.to_confirm(case)
+        if condition is not None:
+            yield condition  # after any other wait, the search pauses for the confirmation
+        elif suspected is not None and checker.driver.is_parallel and not checker.is_too_late_for(case):
+            self._slots[self._group_of(case, suspected)] = case
+            return True
         return False
+
+    def _condition_for(self, case: Case) -> WaitFor | None:
+        """Return what a schedule has to wait for, or None if it may be examined now."""
+        checker = self._checker
+        if (suspected := checker.to_confirm(case)) is None:
+            return None
+        if case.outcome.failure and not may_overlap(suspected):
+            return WaitFor.ALONE  # a port or a lock of another copy of the program may be the cause
+        if checker.is_too_late_for(case):  # time is up, so it gets no long wait, and delays nothing
+            return None
+        if suspected.rule.needs_earlier_faults:  # such as a leak; finding the faults that it needs is slow
+            return WaitFor.LULL  # until the urgent schedules have started, and no confirmation is running
+        if self._is_behind_other_confirmation(case, suspected):
+            return WaitFor.OTHER_CONFIRMATION
+        # If runs can't overlap, a long wait stops the search.  So it comes last if it can't show a new bug.
+        is_minor = _is_slow_warning(case, suspected) or checker.reporter.known_finding(case) is not None
+        return WaitFor.END_OF_SEARCH if is_minor and not checker.driver.is_parallel else None
 
     def free_slot(self, case: Case) -> None:
         """Free the slot that ``case`` holds."""
@@ -83,31 +91,29 @@ class ConfirmationQueue:
         """Group a failure by its signature and its faults, because a service may only be slow after some."""
         signature = self._checker.result.copies.signature(suspected)
         if case.outcome.failure:
-            kinds = tuple(traits_of(each.fault).name for each in case.plan.deviations)
-            return _Group(signature, kinds, is_warning=False)
-        # A warning is confirmed only once.  If it is about a missing activity, that is once per table row.
-        rows = tuple(traits_of(fault).title for fault in case.plan.faults)
-        is_per_row = suspected.is_missing_activity and len(rows) == 1
-        return _Group(signature, rows if is_per_row else (), is_warning=True)
+            faults = tuple(traits_of(each.fault).name for each in case.plan.deviations)
+            return _Group(signature, is_warning=False, faults=faults)
+        # A warning is confirmed only once.  If it says that some work never resumes, that is once per row.
+        is_per_row = suspected.is_missing_activity and len(case.plan.faults) == 1
+        row = traits_of(case.plan.faults[0]).title if is_per_row else None
+        return _Group(signature, is_warning=True, row=row)
 
-    def _must_wait(self, case: Case, suspected: Failure, group: _Group) -> bool:
-        """Return whether a schedule has to wait for another schedule's confirmation."""
-        checker = self._checker
+    def _is_behind_other_confirmation(self, case: Case, suspected: Failure) -> bool:
+        """Return whether a schedule has to wait for a slot, or for the verdict on a similar schedule."""
+        checker, group = self._checker, self._group_of(case, suspected)
         if group in self._slots or (checker.driver.is_parallel and len(self._slots) >= self._max_slots):
             return True
-        # Two kinds of failures also wait for the same failure after other faults.  A schedule with several
-        # faults may just show that bug again, and retry loops would slow each other down.
+        # The same failure may be in confirmation after other faults.  A schedule with several faults then
+        # waits, because it may just show that bug again.  So does a retry loop, or both would slow down.
+        failures_after_faults = [each.signature for each in self._slots if each.faults]
         is_new_loop = suspected.rule.evidence is Evidence.RETRIES and not checker.reporter.known_finding(case)
-        if group.is_warning or not (len(group.faults) > 1 or is_new_loop):
-            return False
-        return any(
-            each.signature == group.signature and each.faults and not each.is_warning for each in self._slots
-        )
+        ignores_faults = not group.is_warning and (len(group.faults) > 1 or is_new_loop)
+        return ignores_faults and group.signature in failures_after_faults
 
 
 def _is_slow_warning(case: Case, suspected: Failure) -> bool:
     """Return whether ``suspected`` is a warning whose confirmation takes the full wait."""
-    if suspected.rule.evidence is Evidence.SILENCE:
+    if suspected.rule.evidence is Evidence.SILENCE:  # a call without a timeout
         return True
-    is_strict = suspected.kind in case.outcome.options.strict  # that makes it a bug
+    is_strict = suspected.kind in case.outcome.options.strict  # the user wants it to count as a bug
     return suspected.is_warning and suspected.is_missing_activity and not is_strict
