@@ -11,6 +11,12 @@ There are three lengths of control runs, and a longer one replaces a shorter one
 
 If copies of the program can run concurrently, control runs overlap with the search.  Otherwise the long run
 is made when an unconfirmed failure needs it.
+
+* A service's *steady state* is what it does without faults.  Its *activities* are the parts of that, such as
+  watching a key.
+* A failure's *claims* are what it assumes about the steady state, such as "the service keeps this lock".
+* A control run's *length* counts from when the services are idle.  A failure's *age* counts from the start of
+  its run, so it includes the startup.
 """
 
 from __future__ import annotations
@@ -55,7 +61,7 @@ class Control:
         self.reference: Reference | None = None
         """The observations from the longest control run, or until then from the search's first run."""
         self.seconds = 0.0
-        """For how long that control run observed the services after they became idle."""
+        """The length of that control run."""
         self.masks: Masks = ()
         """Patterns for the parts of keys that are random."""
         self.needed_seconds = 0.0
@@ -64,13 +70,16 @@ class Control:
         This goes into replay tokens.
         """
         self.version = 0
-        """Incremented when the steady states change in a way that matters.  See :meth:`has_outdated`."""
+        """Incremented when runs that began earlier may have to be repeated.  See :meth:`has_outdated`."""
 
         # What the search still has to act on
         self.unreviewed: Outcome | None = None
         """The latest control run, until the checker has reported its failure or warnings and reset this."""
         self.has_discoveries = False
-        """Whether new activities or random names were discovered, so the search needs a new first run."""
+        """Whether new activities or random names were discovered, until :meth:`take_discoveries` is called.
+
+        Unlike a new :attr:`version` alone, this means that there are new schedules to try.
+        """
         self.must_repeat_alone = False
         """Whether a background control run failed, possibly because of another copy of the program."""
 
@@ -108,6 +117,9 @@ class Control:
         return has_discoveries
 
     # -- making control runs
+    #
+    # The start methods return at once, and their runs go on in the background.  observe() returns only after
+    # its run.  driver.resume(purpose, blocks=True) waits for a background run to end, and takes its result.
 
     @property
     def is_first_under_way(self) -> bool:
@@ -121,7 +133,7 @@ class Control:
 
     @property
     def first_seconds(self) -> float:
-        """The first control run's duration, chosen to leave most of a short search for injecting faults."""
+        """The first control run's length.  It leaves two thirds of a short search for injecting faults."""
         return max(min(self._patience, self._driver.seconds_left / 3), SAMPLE_SECONDS)
 
     @property
@@ -139,7 +151,7 @@ class Control:
         it renews that lease.  Every run would then have to wait to find out.
         """
         has_unclear_lease = any(each.unexplained_ttls for each in self._steady_states.values())
-        has_time = self._driver.seconds_left > 2 * self.long_seconds
+        has_time = self._driver.seconds_left > 2 * self.long_seconds  # half of it is left for the faults
         return has_unclear_lease and has_time and not self._driver.is_parallel
 
     def start(self, *, with_first: bool = False) -> None:
@@ -164,10 +176,10 @@ class Control:
         # This is a generous guess at the replay's length: its long wait, one patience more for the run and
         # for each slow fault, and three rounds of the periodic work.  If it is too short, another follows.
         long_wait = PROLONGED_OUTAGE if plan.lasts_minutes else CONFIRMATION
-        patiences = long_wait + 1 + sum(each.is_costly for each in plan.deviations)
+        slow_faults = sum(each.is_costly for each in plan.deviations)
         activities = [each for state in self._steady_states.values() for each in state.activities]
         longest_pause = max((each.pause for each in activities if each.is_frequent), default=0)
-        seconds = max(self.long_seconds, patiences * self._patience + 3 * longest_pause)
+        seconds = max(self.long_seconds, (long_wait + 1 + slow_faults) * self._patience + 3 * longest_pause)
         if self.seconds < seconds and not self._ends_early:
             self._driver.start(self._observe_in_background(seconds, Purpose.LONG_CONTROL_RUN))
 
@@ -235,16 +247,19 @@ class Control:
         return all(map(self.agrees_with, failures))
 
     def length_needed_for(self, failure: Failure) -> float:
-        """Return the control run length that ``failure`` needs, in seconds, or 0 if it needs no new run."""
-        if not failure.claims:  # it assumes nothing about the service's normal behaviour
+        """Return the length of the new control run that ``failure`` needs, or 0 if it needs none.
+
+        Example: a failure at the age of 80 s needs a run of 96 s, unless a control run has reached that age.
+        """
+        if not failure.claims:
             return 0.0
         # Only the long run shows what a service does once a minute.  A warning doesn't justify that run,
         # unless it claims that a service never does something.
         needs_long_run = not failure.is_warning or failure.is_missing_activity
-        needed = max(failure.age, self.long_seconds) if needs_long_run else failure.age
-        ages = [each.seconds for each in self._steady_states.values()] if self.has_run else []
-        observed = min(ages, default=self.seconds)  # unlike self.seconds, this includes the startup
-        return max(needed, _MARGIN * failure.age) if observed < needed else 0.0
+        needed_age = max(failure.age, self.long_seconds) if needs_long_run else failure.age
+        service_ages = [each.seconds for each in self._steady_states.values()]
+        reached_age = min(service_ages, default=self.seconds) if self.has_run else 0.0
+        return 0.0 if reached_age >= needed_age else max(needed_age, _MARGIN * failure.age)
 
     def agrees_with(self, failure: Failure) -> bool:
         """Return whether the control runs so far show the normal behaviour that ``failure`` assumes."""
@@ -275,10 +290,8 @@ class Control:
 
         A service may have been prevented from doing so, for example by another copy's lock file.
         """
-        later = outcome.reference.steady_states if outcome.reference else {}
-        return all(
-            name in later and later[name].has_tried(each) for name, each in self._steady_states.items()
-        )
+        old, new = self._steady_states, outcome.reference.steady_states if outcome.reference else {}
+        return all(name in new and new[name].has_tried(each) for name, each in old.items())
 
     def _take(self, outcome: Outcome, seconds: float) -> None:
         """Make a control run the new reference, and note how it differs from the old one."""
@@ -296,18 +309,19 @@ class Control:
         self.unreviewed = attrs.evolve(outcome, failure=None)  # only the check can have failed
 
     def _learn_names(self, outcome: Outcome) -> None:
-        """Mask the parts of keys that change each time the program starts, such as a pod's name."""
+        """Mask the parts of keys that differ between the reference and ``outcome``, such as a pod's name."""
         self._has_compared_names = True
         if self.reference is not None and outcome.reference is not None:
             uses = self.reference.uses
-            with_old_masks = [pattern(each.key) for each in uses]
+            keys_before = [pattern(each.key) for each in uses]  # such as pods/web-x7
             self.masks = tuple(dict.fromkeys((*self.masks, *learn_masks(uses, outcome.reference.uses))))
-            use_masks(self.masks)  # pattern() applies the new masks from now on
-            self.has_discoveries |= with_old_masks != [pattern(each.key) for each in uses]
+            use_masks(self.masks)  # this is global: from now on, pattern() puts a * for the masked part
+            keys_after = [pattern(each.key) for each in uses]
+            self.has_discoveries |= keys_after != keys_before
 
 
 def _has_lasted(outcome: Outcome) -> bool:
-    """Return whether a control run lasted to its end without a failure.
+    """Return whether a control run lasted to its end, without a failure or a limit cutting it short.
 
     A failure of the user's check is ignored, because the check may not expect such a long run.
     """
@@ -317,7 +331,8 @@ def _has_lasted(outcome: Outcome) -> bool:
 def _does_more(new: SteadyState, old: SteadyState) -> bool:
     """Return whether a service has a new activity, or renews a new lease.
 
-    Only leases without keys need their own test, because keeping a key alive is an activity.
+    Only leases without keys need their own test, because keeping a key alive is an activity.  They are
+    compared by their TTLs.
     """
     new_activities = {each.name for each in new.activities} - {each.name for each in old.activities}
     return bool(new_activities or new.keyless_ttls - old.keyless_ttls)
