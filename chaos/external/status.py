@@ -30,7 +30,7 @@ from .space import Space
 
 METRICS_PAUSE_SECONDS = 0.5
 RESTART_SECONDS = 2.0
-"""A member has restarted if its start time moves by more than this.  Without a restart, it varies by 1 s."""
+"""A member has restarted if its start time moves by more than this."""
 AFTER_OUTAGE_SECONDS = 2.0
 """How long after a member's outage the tool polls its metrics, to see whether it has restarted."""
 TRIES = 3

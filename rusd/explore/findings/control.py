@@ -70,7 +70,7 @@ class Control:
         This goes into replay tokens.
         """
         self.version = 0
-        """Incremented when runs that began earlier may have to be repeated.  See :meth:`has_outdated`."""
+        """Incremented when runs that began earlier may have to be repeated.  See :meth:`is_outdated`."""
 
         # What the search still has to act on
         self.unreviewed: Outcome | None = None
@@ -265,7 +265,7 @@ class Control:
         """Return whether the control runs so far show the normal behaviour that ``failure`` assumes."""
         return is_supported(failure, self._steady_states)
 
-    def has_outdated(self, outcome: Outcome, version: int) -> bool:
+    def is_outdated(self, outcome: Outcome, version: int) -> bool:
         """Return whether a run must be repeated, because the known steady states have changed since it began.
 
         ``version`` is the value of :attr:`version` at that time.  A passing run may have overlooked an

@@ -105,7 +105,7 @@ class LongOutageRun:
                 raise
             self._on_clash()
         else:
-            if not checker.control.has_outdated(case.outcome, version):
+            if not checker.control.is_outdated(case.outcome, version):
                 yield from checker.examine(case, self._survey)
         finally:
             self._is_under_way = False

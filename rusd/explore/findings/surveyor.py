@@ -1,4 +1,4 @@
-"""The main loop of a *survey*: the search of services when there are no actors and no check.
+"""The main loop of a *survey*: the search of services when no actor calls etcd, and there is no check.
 
 A survey mostly waits, so its runs overlap, unless copies of the program disturb each other::
 
@@ -231,7 +231,7 @@ class Surveyor:
             self._survey.extend(plan, outcome.execution)
         if outcome.failure is None and not plan.deviations:
             return False  # a repeated first run only serves to discover schedules
-        if self._control.has_outdated(outcome, version):
+        if self._control.is_outdated(outcome, version):
             self._survey.put_back(plan)
             return False
         self._checker.confirmation.take_passed(case)
@@ -245,7 +245,7 @@ class Surveyor:
         depends_on_control = failure is None or (failure.claims and may_overlap(failure))
         if self._control.is_first_under_way and depends_on_control:
             yield WaitFor.FIRST_CONTROL_RUN
-            if self._control.has_outdated(case.outcome, version):
+            if self._control.is_outdated(case.outcome, version):
                 self._checker.reporter.settle(case.plan, "the run without faults does not confirm it")
                 self._survey.put_back(case.plan)
                 return

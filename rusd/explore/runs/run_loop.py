@@ -87,7 +87,7 @@ class RunLoop:
         They determine the waits until the programs have finished reacting to the chosen move.
         """
         self._is_settling = True
-        """Whether the run still expects reactions to the last move.  A call that comes afterwards is late."""
+        """Whether the run still expects reactions to the last move.  A later call is not a reaction."""
         self._samples_lazily = False
         """Whether the run only waits for a deadline or for a service's call, so that few samples suffice."""
         self._first_moves: Moves = ()

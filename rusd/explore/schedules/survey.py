@@ -1,4 +1,4 @@
-"""The schedules of a *survey*: the search of services when there are no actors and no check.  Sans-IO.
+"""The schedules of a *survey*: the search of services without a check or an actor that calls etcd.  Sans-IO.
 
 Starting a real program takes seconds, while a recovery often takes milliseconds.  So several schedules that
 inject faults into idle services share one run.  In such a *joined plan*, each schedule is one fault window:
