@@ -98,7 +98,7 @@ def _examine(history: History, search: linearize.KeySearch, *, was_killed: bool)
     violations, known_etcd_bugs = found.violations, found.bugs
 
     if was_killed and any(history.each(Run)):
-        # The requests in flight have no record, and could explain a violation.  Keep only the others.
+        # The requests in flight have no record.  Keep only the violations that they can't explain.
         proven = set(unfinished.proven_despite_kill(history, [*violations, *search.violations.values()]))
         violations = [one for one in violations if one in proven]
         search.keep_only(proven)

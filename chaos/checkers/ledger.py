@@ -346,7 +346,7 @@ class _Ledger:
         return KeyLoss(
             text=f"{cause}: {key} {claim} at revision {proof.revision} {witness} found {state}",
             since=min(confirmed.at, proof.at),
-            at=max(known.latest.at, proof.at),  # the argument counts all puts, so it needs the last response
+            at=max(known.latest.at, proof.at),  # the proof counts all puts, so it needs the last response
             revision=proof.revision,
             operations=tuple(dict.fromkeys(one.operation for one in (confirmed, proof) if one.operation)),
         )

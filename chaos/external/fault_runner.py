@@ -132,8 +132,8 @@ class FaultRunner:
         those have all been found, or if the address is a proxy that doesn't list the voters.
         """
         has_one_member_answered = len(self._health.answered(since=0.0)) == 1
-        has_address_per_member = self._members.is_direct or has_one_member_answered
-        if not self._settings.faults and (has_address_per_member or self._members.voters_at_start == 0):
+        has_found_all = self._members.is_direct or has_one_member_answered
+        if not self._settings.faults and (has_found_all or self._members.voters_at_start == 0):
             return True
         observation = await self._poll_until_healthy(REACH_SECONDS)
         if reason := why_not_healthy(observation):

@@ -12,7 +12,8 @@ holds that connection open, and reads on it five times a second.  For example, w
 3. After the restart, the member answers on a new connection.  That *ends* the outage (``_read``).  So does
    the member's replacement by another (``_note_replacements``).
 
-Only a confirmed outage counts as the effect of a fault, but even an unconfirmed one delays the next fault.
+Only a confirmed outage counts as the effect of a fault.  But while any outage lasts, the member doesn't count
+as having answered.
 
 A ``member`` is an etcd member id, and a ``position`` is the index of an address in ``--endpoints``.  Either
 each member has its own address (``is_direct``), or they are behind a load balancer or another proxy.  If that

@@ -45,7 +45,7 @@ class StatusMonitor:
 
     def __init__(self, remote: Remote, members: Membership, outages: Outages) -> None:
         self.leader = 0
-        """The leader's id, from Status or else from the metrics.  It is 0 if it is unknown."""
+        """The leader's id, from Status, or behind a proxy from the metrics.  It is 0 if it is unknown."""
         self.space = Space()
         self.links = Links()
         self._remote = remote

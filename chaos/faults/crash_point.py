@@ -287,9 +287,8 @@ class _CrashAttempt:
         if self._survival is not None and cluster.can_lose_power(index):
             loss = f", and lost {described(cluster.cut_power([index], self._rng, self._survival))}"
         else:
-            await cluster.ends(
-                index, seconds=0
-            )  # it has already exited; this only records that in the history
+            # It has already exited.  This only records that in the history.
+            await cluster.ends(index, seconds=0)
         cluster.launch(index)
         return loss
 

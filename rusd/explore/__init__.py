@@ -22,7 +22,7 @@ To understand why a service is or is not reported, read the following in order:
    whether it can hit an idle service.
 2. ``runs/waiting.py``, ``decide``: when a service counts as idle, which is once it sleeps without making a
    call or only repeats its calls.
-3. ``runs/wait_conditions.py``, ``review_idle_services`` and ``keeps_watching``: why the run continues after
+3. ``runs/wait_conditions.py``, ``apply_idle_rules`` and ``needs_more_time``: why the run continues after
    that.  The first asks the rules, and the second adds what the plan needs.
 4. ``rules/recovery/``: what the service must resume, by when, and whether not doing so is a bug or a warning.
 5. ``runs/outcome.py``, ``Mode.waits``: how long the problem must persist past that deadline.

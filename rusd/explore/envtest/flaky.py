@@ -83,7 +83,7 @@ def _names_object(message: str, write: KubeStep) -> bool:
     """
     name = re.escape(write.content["metadata"]["name"])
     kinds = write.kind, plural(write.kind), write.resource.rpartition("/")[2]
-    named = re.findall(rf'(?<![\w.-])(\w+)(?:[.-][\w.-]*)? "{name}"', message)
+    named = re.findall(rf'(?<![\w.-])[.-]*(\w+)(?:[.-][\w.-]*)? "{name}"', message)
     return any(word.lower() == kind.lower() for word in named for kind in kinds)
 
 

@@ -122,8 +122,7 @@ class Survey:
     def put_back(self, plan: Plan) -> None:
         """Requeue a plan's schedules, because the result of its run can't be used.
 
-        A fault on an idle service ranks first because it reveals the calls of the recovery.  An outdated run
-        has revealed them too, so schedules that begin with such a fault now go behind the promising ones.
+        Those that begin with a fault on an idle service now go behind the promising ones.
         """
         if not plan.deviations:
             self._needs_first_run = True
@@ -139,7 +138,7 @@ class Survey:
         This is needed if earlier faults in the same run prevented the call that it targets.  Example: an
         earlier fault deleted the key whose watch event this schedule needs.
 
-        It then needs a fresh start of the services, so it gets at best the last of the urgent ranks.
+        It gets at best the last of the urgent ranks.
         """
         if schedule := self._running.pop(plan, None):
             self._queue.put_back(schedule._replace(needs_own_run=True), at_best=Rank.NEW_CALL)
