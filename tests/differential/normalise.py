@@ -47,6 +47,9 @@ def normalise(request: Message | None, answer: Answer) -> Answer:
         case rpc_pb2.StatusResponse():
             for name in STORAGE_FIELDS:
                 message.ClearField(name)
+            # A new etcd reports 3.5.0 until a background task has updated its storage version.
+            if message.storageVersion == "3.5.0":
+                message.storageVersion = "3.7.0"
     return Answer(answer.code, answer.details, message)
 
 
