@@ -10,7 +10,7 @@ pass.  Both require positive evidence, not just the absence of errors.
 ``membership``, ``health``, ``outages``, ``latency``
     Which members are behind the addresses, which of them respond, and how fast.
 ``status``, ``metrics``, ``space``
-    What the members report: the leader, their connections to each other, and how much space is left.
+    Polls the members for the leader, their connections to each other, and the free space.
 ``remote``
     Creates all clients, each confined to the run's key prefix, and runs the preflight checks.
 ``scripts``, ``script_runner``
