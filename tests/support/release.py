@@ -24,6 +24,7 @@ RELEASES = (
     "2c2abfef",
     "06f48161",
     "d2d91e08",
+    "cdd49b87",
 )
 """The released commits, oldest first."""
 
