@@ -12,14 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, discard_steps, start
 from rusd.base.values import frozen
 from rusd.store.auth.store import AuthStore
-from rusd.store.lease import LeaseStore
+from rusd.store.lease import LeaseNotFoundError, LeaseStore
 from rusd.store.mvcc import Compaction, Store, apply_put, delete_steps, txn_steps
 from rusd.store.mvcc.garbage import is_too_much
 from rusd.store.mvcc.keys import FROM_KEY
@@ -57,6 +57,9 @@ _ADDITIONS = frozenset(
         rusd_pb2.ConfigurationChange.ADD_CANDIDATE,
     }
 )
+
+_MAX_CHANGES_WITH_MISSING_LEASE: Final = 500
+"""A larger transaction can't keep a missing lease, because 0.11.0 refused that, and replays must agree."""
 
 
 class Observer:
@@ -355,8 +358,11 @@ class StateMachine:
             budget.left -= cost
 
     def _follow_lease(self, record: Record, previous: Record | None) -> None:
-        """Move a key from its ``previous`` record's lease to the new record's lease."""
-        if record.lease:
+        """Move a key from its ``previous`` record's lease to the new record's lease.
+
+        In data from etcd, a key's lease can be missing, and a put with ``ignore_lease`` keeps its id.
+        """
+        if record.lease and self.leases.exists(record.lease):
             self.leases.attach(record.key, record.lease, previous.lease if previous is not None else 0)
         elif previous is not None and previous.lease:
             self.leases.detach(record.key, previous.lease)
@@ -370,6 +376,8 @@ class StateMachine:
         visible.
         """
         changes = transaction.changes
+        if len(changes.records) > _MAX_CHANGES_WITH_MISSING_LEASE:
+            yield from self._require_leases_steps(changes.records, budget)
         few = len(changes.records) <= self.store.publish_at_once
         tell: Callable[[], object] | None = None
         if not few or self.observer.is_long(len(changes.records)):
@@ -388,12 +396,20 @@ class StateMachine:
         yield from self._detach_steps(changes, budget)
         yield from discard_steps([*garbage, *keys, changes.previous], budget)
 
+    def _require_leases_steps(self, records: Sequence[Record], budget: TimeBudget) -> Steps[None]:
+        for first in range(0, len(records), budget.page):
+            for record in records[first : first + budget.page]:
+                if record.lease and not self.leases.exists(record.lease):
+                    raise LeaseNotFoundError(record.lease)
+            if budget.spend(budget.page / 16):
+                yield
+
     def _attach_steps(self, changes: Changes, budget: TimeBudget) -> Steps[None]:
         """Attach keys to the leases that they will have once ``changes`` are published."""
         records = changes.records
         for first in range(0, len(records), budget.page):
             for record in records[first : first + budget.page]:
-                if record.lease:
+                if record.lease and self.leases.exists(record.lease):  # see _follow_lease()
                     self.leases.attach(record.key, record.lease)
             budget.left -= budget.page / 16
             if budget.left <= 0:
