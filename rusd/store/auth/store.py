@@ -9,7 +9,6 @@ The rules match etcd's (``server/auth/store.go``).
 from __future__ import annotations
 
 import base64
-import binascii
 
 from etcdpb import auth_pb2, rpc_pb2, rusd_pb2
 from rusd.store.auth.errors import (
@@ -436,5 +435,5 @@ def _decode_hash(text: str) -> bytes:
     """Decode a base64-encoded bcrypt hash from a request."""
     try:
         return base64.b64decode(text, validate=True)
-    except binascii.Error:
+    except ValueError:  # not only binascii.Error, because the text may not be ASCII
         raise NoPasswordError from None
