@@ -778,8 +778,8 @@ class Config:
         UINT,
         0,
         "how many bytes of requests and responses the server may hold for all clients together; above that, "
-        "it closes the connections that hold the most; 0 means a quarter of the memory that the process may "
-        "use, but at least 1 GiB and at most 4 GiB",
+        "it closes the connections that hold the most; 0 means between 64 MiB and 4 GiB, depending on the "
+        "memory that the process may use",
         unit="bytes",
     )
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(

@@ -27,7 +27,8 @@ jetcd opens one per watch, and a large service can have 100,000 watches.
 
 EVICTION_REASON: Final = "too much data is buffered for this client"
 
-MIN_DEFAULT_BYTES: Final = 1 << 30
+MIN_DEFAULT_BYTES: Final = 64 << 20
+USUAL_DEFAULT_BYTES: Final = 1 << 30
 MAX_DEFAULT_BYTES: Final = 4 << 30
 
 _ALWAYS_ALLOWED_CALLS: Final = 8
@@ -35,11 +36,17 @@ _SHARES_OF_RESERVE: Final = 16
 
 
 def default_limit(usable_bytes: int) -> int:
-    """Return the limit for a process that may use ``usable_bytes`` of memory.
+    """Return the limit for a process that may use ``usable_bytes`` of memory, where 0 means unknown.
 
-    It is a quarter of them, because the process grows by two or three times the counted bytes.
+    The process needs about three times the limit, plus 450 MB of address space.  So the limit is an eighth of
+    the memory up to 2 GiB.  It then rises evenly to 1 GiB at 3.5 GiB, and is a quarter from 4 GiB on.
     """
-    return min(max(usable_bytes // 4, MIN_DEFAULT_BYTES), MAX_DEFAULT_BYTES)
+    if not usable_bytes:
+        return USUAL_DEFAULT_BYTES
+    if usable_bytes >= 4 << 30:
+        return min(usable_bytes // 4, MAX_DEFAULT_BYTES)
+    rising = min((usable_bytes - (1536 << 20)) // 2, USUAL_DEFAULT_BYTES)
+    return max(rising, usable_bytes // 8, MIN_DEFAULT_BYTES)
 
 
 class CallLimit:

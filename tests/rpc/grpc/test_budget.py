@@ -113,9 +113,23 @@ def test_a_buffer_that_several_connections_hold_counts_once() -> None:
     assert budget.evicted == 1
 
 
-@pytest.mark.parametrize(("usable_gib", "limit_gib"), [(0, 1), (2, 1), (4, 1), (12, 3), (16, 4), (64, 4)])
+@pytest.mark.parametrize(("usable_gib", "limit_gib"), [(0, 1), (4, 1), (12, 3), (16, 4), (64, 4)])
 def test_the_default_limit_is_a_quarter_of_the_memory_within_bounds(usable_gib, limit_gib) -> None:
     assert default_limit(usable_gib << 30) == limit_gib << 30
+
+
+@pytest.mark.parametrize(
+    ("usable_mib", "limit_mib"), [(256, 64), (512, 64), (1024, 128), (2048, 256), (3072, 768), (3584, 1024)]
+)
+def test_the_default_limit_is_lower_on_a_small_machine(usable_mib, limit_mib) -> None:
+    assert default_limit(usable_mib << 20) == limit_mib << 20
+
+
+def test_the_default_limit_rises_without_a_jump_and_leaves_room_for_the_process() -> None:
+    for usable in range(768 << 20, 20 << 30, 1 << 20):
+        limit = default_limit(usable)
+        assert 0 <= default_limit(usable + (1 << 20)) - limit <= 1 << 19
+        assert 3 * limit + 450_000_000 < usable
 
 
 def test_a_closed_connection_is_not_counted() -> None:
