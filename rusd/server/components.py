@@ -395,6 +395,7 @@ def _observe_state(inputs: Inputs, replication: ReplicaComponents) -> ServerObse
         clock=inputs.environment.lease_clock,
         log=inputs.log,
         on_lease_end=inputs.environment.hooks.observe_leases(),
+        replica=replication.replica,
     )
     return observer
 

@@ -7,7 +7,7 @@ entries.  Both run synchronously in the event loop, so they must return quickly.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from rusd.store.state import Member, Observer
 from rusd.version import ETCD_VERSION, storage_version
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from rusd.base.logs import Logger
     from rusd.base.steps import Steps, TimeBudget
     from rusd.environment import Clock
-    from rusd.member.replica import Snapshotter
+    from rusd.member.replica import Replica, Snapshotter
     from rusd.rpc.net import Flusher
     from rusd.server.background.compaction import Compactor
     from rusd.server.background.leases import LeaseExpiry
@@ -34,6 +34,12 @@ LEARNER_PATHS = frozenset(
     {b"/etcdserverpb.KV/Range", b"/etcdserverpb.Maintenance/Status", b"/etcdserverpb.Maintenance/Snapshot"}
 )
 """The gRPC methods that a learner accepts.  Range requests must be serializable."""
+
+_MAX_LAG_FOR_WATCHERS: Final = 500
+"""A follower slows down for its watchers only while it has at most this many unapplied entries.
+
+A leader that applies slowly also slows the writers.  A follower doesn't, so its lag would grow without limit.
+"""
 
 
 class ServerObserver(Observer):
@@ -51,8 +57,10 @@ class ServerObserver(Observer):
         clock: Clock,
         log: Logger,
         on_lease_end: Callable[[int, int], None] | None = None,
+        replica: Replica | None = None,
     ) -> None:
         self._machine = machine
+        self._replica = replica
         self._on_lease_end = on_lease_end
         self.hub = hub
         self.lessor = lessor
@@ -63,7 +71,10 @@ class ServerObserver(Observer):
         self._log = log.of_module(__name__)
 
     def revision_published(self, revision: int, records: Sequence[Record]) -> int | None:
-        return self.hub.publish(revision, records)
+        cost, replica = self.hub.publish(revision, records), self._replica
+        if cost and replica is not None and not replica.is_leader:
+            return cost if replica.core.unapplied <= _MAX_LAG_FOR_WATCHERS else 0
+        return cost
 
     def is_long(self, changes: int) -> bool:
         return self.hub.is_long(changes)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from unittest.mock import patch
 
 import attrs
 import pytest
@@ -92,6 +93,52 @@ async def test_a_followers_watcher_gets_small_responses_after_a_partition(autoju
         cluster.network.heal()
         assert await largest_response(stream, 50) < SIZES.batch_bytes + 101_000
         assert (follower.state.store is not store) == needs_snapshot
+
+
+@pytest.mark.parametrize(
+    ("is_leader", "unapplied", "is_charged"), [(True, 5000, True), (False, 500, True), (False, 501, False)]
+)
+async def test_watchers_slow_a_leader_down_but_not_a_follower_that_lags(
+    autojump_clock, is_leader, unapplied, is_charged
+):
+    async with fast_cluster("a", "b", "c") as cluster, AsyncExitStack() as stack:
+        leader = await cluster.leader()
+        machine = leader if is_leader else (await cluster.followers())[0]
+        await open_watch(stack, machine)
+        observer, costs = machine.state.observer, []
+        publish = observer.revision_published
+
+        def publish_with_lag(revision, records):
+            with patch.object(type(machine.replica.core), "unapplied", unapplied):
+                costs.append(publish(revision, records))
+
+        with patch.object(observer, "revision_published", publish_with_lag):
+            await leader.put(b"k", bytes(20_000))
+            await cluster.agree()
+        assert [cost > 0 for cost in costs] == [is_charged]
+
+
+@pytest.mark.full
+async def test_a_followers_watcher_gets_every_event_after_a_pause_of_2000_puts(autojump_clock):
+    def prepare(machine):
+        machine.apply_seconds = lambda: 1.0 if machine.name in paused else 0.0
+
+    paused, network = set(), MemoryTransport(buffer_bytes=16 << 20)
+    async with (
+        running_cluster(*"abc", prepare=prepare, network=network) as cluster,
+        AsyncExitStack() as stack,
+    ):
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        stream = await open_watch(stack, follower)
+        paused.add(follower.name)
+        for _ in range(20):
+            async with trio.open_nursery() as nursery:
+                for _ in range(100):
+                    nursery.start_soon(leader.put, b"k", bytes(20_000))
+        assert follower.replica.core.unapplied > 1500
+        paused.clear()
+        await largest_response(stream, 2000)  # checks the revisions
+        assert follower.replica.core.unapplied == 0
 
 
 @pytest.mark.parametrize(("value_bytes", "puts"), [(100_000, 4), (400_000, 1)])
