@@ -6,7 +6,7 @@ A registry is populated once, when the server is built, and is read-only afterwa
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from rusd.base.histogram import Histogram
 from rusd.rpc.grpc.call import Call, Feed, LongAnswer, PendingAnswer, Requests, Responses, Shortcut
+from rusd.rpc.grpc.metadata import Header
 from rusd.rpc.grpc.quote import quote
 from rusd.rpc.grpc.status import Code, StatusError
 
@@ -204,6 +205,15 @@ class Registry:
             method.handler = wrap(method)
             if method.handler is not before and not keep_shortcuts:
                 method.shortcut = None
+
+    def count_refusal(self, path: bytes, headers: Sequence[Header], code: Code) -> None:
+        """Count a call that was refused before it reached its handler, unless its method is unknown."""
+        if (method := self.methods.get(path)) is not None:
+            method.counts.started += 1
+            method.counts.ended[code] += 1
+            method.counts.count_version(dict(headers).get(b"client-api-version", b""))
+            if method.kind in (HandlerKind.INLINE, HandlerKind.TASK):  # etcd reads a unary request first
+                method.counts.received += 1
 
     def missing(self, path: bytes) -> StatusError:
         """Return grpc-go's error for a ``path`` that isn't registered."""

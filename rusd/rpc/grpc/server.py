@@ -80,6 +80,9 @@ _FEED: Final = HandlerKind.FEED
 _OK: Final = Code.OK
 _unpack_prefix: Final = PREFIX.unpack_from
 
+_COUNTED_REFUSALS: Final = (Code.UNAVAILABLE, Code.FAILED_PRECONDITION, Code.RESOURCE_EXHAUSTED)
+"""The codes of refusals that depend on the server's state.  etcd's metrics don't count invalid headers."""
+
 _DECOMPRESSED_BYTES_PER_CALLBACK: Final = 64 * 1024
 """A read callback ends after decompressing this many bytes, the same amount that it reads from the socket.
 
@@ -673,9 +676,11 @@ class ServerConnection:
         content_type: bytes = GRPC,
     ) -> None:
         """Reject a request before a call object has been created for it."""
+        path = dict(request).get(b":path", b"")
+        if error.code in _COUNTED_REFUSALS:
+            self._registry.count_refusal(path, request, error.code)
         if (on_unread := self._call_filter.on_unread) is not None:
-            path = dict(request).get(b":path", b"").decode(errors="replace")
-            on_unread(Call(path, None, self.peer, None, request), error)
+            on_unread(Call(path.decode(errors="replace"), None, self.peer, None, request), error)
         headers = [(b":status", status), (b"content-type", reply_type(content_type))]
         self._send_last(stream_id, [*headers, *status_trailers(error)])
         if not ended:

@@ -106,6 +106,7 @@ class LocalCalls:
         if method is None:
             raise self._registry.missing(name)
         if error := self.call_filter.error_for(name, bool(headers) and wants_leader(headers)):
+            self._registry.count_refusal(name, headers, error.code)
             raise error
         if not self._has_helpers:  # started lazily, because most servers never get such a call
             self._has_helpers = True

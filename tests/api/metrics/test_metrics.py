@@ -13,6 +13,8 @@ from trio.testing import MockClock
 from etcdpb import rpc_pb2
 from rusd.api.metrics.definitions import METRICS
 from rusd.environment import Environment, system
+from rusd.rpc.grpc import StatusError
+from rusd.server.observer import LEARNER_PATHS
 from scripts.metric_page import BUCKETS
 from tests.support import http
 from tests.support.cluster import Machine, running_cluster
@@ -284,6 +286,35 @@ async def test_extensive_metrics_show_how_long_calls_take(metrics: str) -> None:
         found = await scrape(etcd)
         assert found.of("etcd_server_range_duration_seconds_count", "true") == 1
         assert found.of("etcd_server_range_duration_seconds_count", "false") == 1
+
+
+async def test_calls_that_are_refused_without_a_leader_are_counted(autojump_clock: MockClock) -> None:
+    needs_leader = [("hasleader", b"true"), ("client-api-version", b"3.7")]
+    async with running_cluster("a", "b") as cluster:
+        machine = cluster["a"]
+        await cluster.stop("b")
+        await cluster.until(lambda: not machine.components.context.call_filter.has_leader())
+        await machine.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"), metadata=needs_leader)
+        with pytest.raises(StatusError, match="no leader"):
+            async with machine.open("Watch/Watch", metadata=needs_leader) as stream:
+                await stream.receive()
+        for path in ("/v3/kv/put", "/v3/watch"):
+            url, headers = f"http://127.0.0.1:{machine.port}", [("Grpc-Metadata-hasleader", "true")]
+            assert (await http.ask(machine.environment, url, path, "POST", b"{}", headers)).status == 503
+        found = await scrape_machine(machine)
+    for method, kind, messages in (("Put", "unary", 2), ("Watch", "stream", 0)):
+        labels = method, "etcdserverpb.KV" if kind == "unary" else "etcdserverpb.Watch"
+        assert found.of("grpc_server_started_total", *labels) == 2
+        assert found.of("grpc_server_handled_total", *labels, "Unavailable") == 2
+        assert found.of("grpc_server_msg_received_total", *labels) == messages
+        assert found.of("etcd_server_client_requests_total", "3.7", kind) == 1
+
+
+async def test_calls_that_a_learner_refuses_are_counted() -> None:
+    async with running() as etcd:
+        etcd.server.components.context.call_filter.allowed_paths = LEARNER_PATHS
+        await etcd.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"))
+        assert (await scrape(etcd)).of("grpc_server_handled_total", "Put", "FailedPrecondition") == 1
 
 
 async def test_calls_are_counted_by_a_limited_number_of_client_versions() -> None:
