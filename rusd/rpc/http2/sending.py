@@ -320,6 +320,10 @@ class Sender:
         stream = self.streams.get(stream_id)
         return stream.queued if stream is not None else 0
 
+    def is_stalled(self, stream_id: int) -> bool:
+        """Return whether a stream has data that waits only for its own window, not for the connection."""
+        return self.queued(stream_id) > 0 and self.flow.send_window > 0 and not self._waiting
+
     def largest_queue(self) -> int:
         """Return the size of the largest stream queue, in bytes.  This scans all streams."""
         return max((stream.queued for stream in self.streams.values()), default=0)

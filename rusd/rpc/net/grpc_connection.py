@@ -28,6 +28,7 @@ from rusd.rpc.net.http import HttpHandler
 from rusd.rpc.net.limits import ConnectionLimits
 from rusd.rpc.net.link import Link
 from rusd.rpc.net.poller import Poller
+from rusd.rpc.net.response_slots import ResponseSlots
 from rusd.rpc.net.streams import LongAnswerParts, StreamRequests, StreamResponses
 from rusd.rpc.net.watchdog import Watchdog
 
@@ -65,7 +66,7 @@ class GrpcConnection:
         self._limits = limits
         self._budget = budget
         self._http = http  # for requests that are not gRPC
-        self._long_answers: trio.Semaphore | None = None  # created on first use
+        self._long_answers: ResponseSlots | None = None  # created on first use
         self.monotonic = clock.monotonic
         min_time = limits.keepalive_min_time
         self.engine = ServerConnection(
@@ -241,9 +242,14 @@ class GrpcConnection:
         """Send a multi-part response.  Only a limited number of large ones are sent concurrently."""
         if answer.is_large:
             if self._long_answers is None:
-                self._long_answers = trio.Semaphore(self._limits.long_answers)
-            async with self._long_answers:
+                self._long_answers = ResponseSlots(
+                    self._limits.long_answers, self._budget.limit // 2, self._clock, self._deadlines
+                )
+            await self._long_answers.acquire(call)
+            try:
                 await answer.send(LongAnswerParts(call))
+            finally:
+                self._long_answers.release(call)
         else:
             await answer.send(LongAnswerParts(call))
         self.engine.finish(call)

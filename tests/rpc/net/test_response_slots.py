@@ -1,0 +1,122 @@
+"""A stopped client behind a proxy doesn't keep the slots of the proxy's connection, but a slow link does."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+import trio.testing
+
+from etcdpb import rpc_pb2
+from rusd.rpc.net import ConnectionLimits
+from tests.floods.conftest import FRAMES, RANGE, message, request
+from tests.floods.test_crowds import ALL, connect_without_reading
+from tests.support.inprocess import running
+
+SLOTS = ConnectionLimits().long_answers
+LIST_BYTES = 300_000
+PLENTY = 1 << 30
+
+
+class Proxy:
+    """A connection whose streams get no credit beyond ``stream_window``, unless a test gives it."""
+
+    def __init__(self, etcd, channel):
+        self._etcd, self._channel = etcd, channel
+        self._received = bytearray()
+        self.streams = []
+
+    async def send(self, data):
+        assert self._channel.try_send(data) == len(data)
+        await trio.testing.wait_all_tasks_blocked()
+
+    async def start_lists(self, count, credit=0):
+        """Start lists, and return the stream of the last one."""
+        for _ in range(count):
+            self.streams.append(stream := 2 * len(self.streams) + 1)
+            data = FRAMES.headers(stream, request(RANGE))
+            data += FRAMES.data(stream, message(rpc_pb2.RangeRequest(**ALL)), end=True)
+            await self.send(data + (FRAMES.window_update(stream, credit) if credit else b""))
+        return stream
+
+    async def read(self):
+        """Read all that the server sends, and return the streams whose responses have begun and ended."""
+        while data := self._channel.try_receive(PLENTY):
+            self._received += data
+            await trio.testing.wait_all_tasks_blocked()
+        assert data is None, "the server closed the connection"
+        headers = [frame for frame in FRAMES.parse(bytes(self._received)) if frame.kind == "HEADERS"]
+        return {frame.stream_id for frame in headers}, {
+            frame.stream_id for frame in headers if frame.flags & 1
+        }
+
+    async def begun_after(self, seconds):
+        await self._etcd.pass_time(seconds)
+        return len((await self.read())[0])
+
+
+@asynccontextmanager
+async def proxied(*, stream_window=1000, connection_window=PLENTY, **settings):
+    async with running(**settings) as etcd:
+        for key in (b"k1", b"k2", b"k3"):
+            await etcd.put(key, bytes(LIST_BYTES // 3))
+        windows = FRAMES.settings((4, stream_window)) + FRAMES.window_update(0, connection_window)
+        channel = await connect_without_reading(etcd, FRAMES.preface + windows + FRAMES.settings_ack())
+        yield etcd, Proxy(etcd, channel)
+
+
+async def test_another_client_gets_a_slot_after_a_second_and_the_stopped_one_can_resume():
+    async with proxied() as (_, proxy):
+        await proxy.start_lists(SLOTS + 8)
+        wanted = await proxy.start_lists(1, credit=PLENTY)
+        assert await proxy.begun_after(0.9) == SLOTS
+        assert await proxy.begun_after(0.2) == SLOTS + 9
+        assert (await proxy.read())[1] == {wanted}
+        await proxy.send(FRAMES.settings((4, LIST_BYTES + 1000)))
+        assert (await proxy.read())[1] == set(proxy.streams)
+        await proxy.send(FRAMES.settings((4, 1000)))
+        await proxy.start_lists(SLOTS + 1)  # no slot was freed twice
+        assert await proxy.begun_after(0) == len(proxy.streams) - 1
+
+
+async def test_further_stalled_responses_lose_their_slots_sooner():
+    async with proxied() as (_, proxy):
+        await proxy.start_lists(3 * SLOTS + 1)
+        begun = [await proxy.begun_after(seconds) for seconds in (0, 1.01, 0.09, 0.02, 0.11)]
+        assert begun == [SLOTS, 2 * SLOTS, 2 * SLOTS, 3 * SLOTS, 3 * SLOTS + 1]
+
+
+async def test_calls_that_give_up_do_not_prolong_the_wait():
+    async with proxied() as (_, proxy):
+        await proxy.start_lists(SLOTS)
+        for _ in range(3):
+            impatient = await proxy.start_lists(1)
+            assert await proxy.begun_after(0.3) == SLOTS
+            await proxy.send(FRAMES.rst_stream(impatient))
+        await proxy.start_lists(1)
+        assert await proxy.begun_after(0.2) == SLOTS + 1
+
+
+async def test_a_cancelled_response_frees_its_slot_immediately():
+    async with proxied() as (_, proxy):
+        await proxy.start_lists(SLOTS + 2)
+        await proxy.send(FRAMES.rst_stream(1))
+        assert await proxy.begun_after(0) == SLOTS + 1
+
+
+@pytest.mark.parametrize(
+    "windows",
+    [{"stream_window": PLENTY}, {"stream_window": 50_000}, {"connection_window": 1, "stream_window": 5000}],
+    ids=["full socket", "full socket and small windows", "no credit for the connection"],
+)
+async def test_responses_keep_their_slots_on_a_slow_link(windows):
+    async with proxied(**windows) as (etcd, proxy):
+        await proxy.start_lists(3 * SLOTS)
+        for _ in range(5):
+            await etcd.pass_time(1.1)
+        assert not etcd.server.components.context.budget.exceeds((SLOTS + 4) * LIST_BYTES)
+
+
+async def test_stalled_responses_keep_their_slots_before_the_connection_would_be_closed():
+    async with proxied(max_buffered_bytes=3 * SLOTS * LIST_BYTES) as (_, proxy):
+        await proxy.start_lists(4 * SLOTS)
+        assert [await proxy.begun_after(1.1) for _ in range(3)] == [2 * SLOTS] * 3
