@@ -7,6 +7,7 @@ All streams share one time slice for that, because there can be thousands of the
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2
@@ -22,6 +23,12 @@ if TYPE_CHECKING:
 
 LARGE_BYTES = 16 * 1024
 """Converting a message of this size takes about a millisecond.  Larger ones are converted in slices."""
+
+_URGENT_MICROSECONDS = 20_000
+"""How long a partly converted line goes before other streams.  It is enough for 1.5 MB with ``prev_kv``.
+
+If a thousand watchers converted a large event in turns, all would hold their copies of it at the same time.
+"""
 
 # Estimated costs in pure Python.
 _SEND_MICROSECONDS = 50
@@ -60,7 +67,7 @@ class LineConverter:
 class Lines:
     """The JSON text of one streaming ``call``, with a line for each response."""
 
-    __slots__ = ("_call", "_converter", "_large", "_large_bytes", "_method", "_texts")
+    __slots__ = ("_call", "_converter", "_decoded", "_large", "_large_bytes", "_method", "_texts", "_urgent")
 
     def __init__(self, converter: LineConverter, method: Method, call: LocalCall) -> None:
         self._converter = converter
@@ -68,6 +75,8 @@ class Lines:
         self._call = call
         self._large: Iterator[str] | None = None  # the rest of a line that is partly converted
         self._large_bytes = 0
+        self._decoded = 0  # how many of these bytes count until the line ends, because a piece stays decoded
+        self._urgent = 0  # the rest of that line's _URGENT_MICROSECONDS
         self._texts: list[str] = []
 
     async def next_text(self) -> str:
@@ -78,7 +87,10 @@ class Lines:
         while not self._texts:
             if self._large is None and not await self._call.wait_for_response():
                 return ""
-            await self._converter.slice.run(self._convert_some)
+            if self._large is not None and self._urgent > 0:
+                await self._converter.slice.run(partial(self._continue_large, self._large), is_urgent=True)
+            else:
+                await self._converter.slice.run(self._convert_some)
         texts, self._texts = self._texts, []
         return "".join(texts)
 
@@ -95,6 +107,8 @@ class Lines:
                 used += cost
             else:
                 self._large, self._large_bytes = _pieces(self._method, payload), message_size(payload)
+                self._decoded = len(payload) if isinstance(payload, bytes) else max(map(len, payload))
+                self._urgent = _URGENT_MICROSECONDS
                 self._call.hold(self._large_bytes)
         return used + _SEND_MICROSECONDS
 
@@ -102,11 +116,12 @@ class Lines:
         used = 0
         for piece in pieces:
             self._texts.append(piece)
-            handed_over = min(len(piece), self._large_bytes)  # the connection accounts for the text
+            handed_over = min(len(piece), self._large_bytes - self._decoded)  # the connection counts the text
             self._large_bytes -= handed_over
             self._call.hold(-handed_over)
             used += _PIECE_MICROSECONDS + len(piece) // _ENCODED_PER_MICROSECOND
             if used >= microseconds:
+                self._urgent -= used
                 return used
         self._large = None
         self._call.hold(-self._large_bytes)

@@ -26,27 +26,32 @@ class _Waiter:
 class SharedSlice:
     """Runs jobs in FIFO order, and lets other tasks run whenever the jobs have used ``microseconds``.
 
-    It has no task of its own.  The first task in the queue runs all jobs that fit into the next slice.
+    It has no task of its own.  One of the waiting tasks runs all jobs that fit into the next slice.
     """
 
     def __init__(self, microseconds: int = 2500) -> None:
         self._microseconds = self._left = microseconds
         self._waiters: deque[_Waiter] = deque()
 
-    async def run(self, job: Job) -> None:
-        """Run ``job``, immediately if time is left.  The wait for a later slice can't be cancelled."""
+    async def run(self, job: Job, *, is_urgent: bool = False) -> None:
+        """Run ``job``, immediately if time is left.  The wait for a later slice can't be cancelled.
+
+        An urgent job goes to the front of the queue.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         if self._left > 0 and not self._waiters:
             self._left -= job(self._left)
             return
         waiter = _Waiter(job)
-        self._waiters.append(waiter)
+        self._waiters.insert(0 if is_urgent else len(self._waiters), waiter)
         if len(self._waiters) == 1:
             await trio.lowlevel.cancel_shielded_checkpoint()
         else:
             await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)
-        if not waiter.has_run:
+        while not waiter.has_run:
             self._run_slice(waiter)
+            if not waiter.has_run:  # urgent jobs have used the slice, so this task also runs the next one
+                await trio.lowlevel.cancel_shielded_checkpoint()
         if waiter.error is not None:
             raise waiter.error
 
@@ -61,5 +66,5 @@ class SharedSlice:
             waiter.has_run = True
             if waiter is not first:
                 trio.lowlevel.reschedule(waiter.task)
-        if self._waiters:
+        if self._waiters and first.has_run:
             trio.lowlevel.reschedule(self._waiters[0].task)

@@ -34,3 +34,24 @@ async def test_jobs_run_in_order_a_few_per_iteration_and_fail_only_their_own_tas
                 nursery.start_soon(submit, number)
     assert list(ran) == asked
     assert sorted(Counter(ran.values()).values()) == [10, 10, 10, 10, 11]
+
+
+async def test_a_task_with_urgent_jobs_finishes_before_most_others_begin():
+    shared, unfinished, counts = SharedSlice(100), set(), []
+
+    async def work(number):
+        def job(_left):
+            unfinished.add(number)
+            counts.append(len(unfinished))
+            return 100
+
+        for step in range(5):
+            await shared.run(job, is_urgent=step > 0)
+        unfinished.remove(number)
+
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            for number in range(50):
+                nursery.start_soon(work, number)
+    assert len(counts) == 250
+    assert max(counts) <= 4
