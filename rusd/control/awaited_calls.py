@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import enum
+import os
 from collections.abc import Collection
 from operator import attrgetter
 
@@ -19,6 +21,32 @@ SETTLE_SECONDS = 1.0
 
 The wait is limited because a call can take much longer when there is no leader.
 """
+
+
+class Counting(enum.Enum):
+    """The calls that a wait counts.  Each value is a setting of ``RUSD_WAIT_FOR_CALL``.
+
+    No single rule suits all tests: one resumes a member while its call waits, and another awaits the retry.
+    Both look the same to the server until the client's deadline.
+    """
+
+    DEFAULT = ""
+    """Served calls at once, and the others when the time is up or no member can serve, as in 0.11.0."""
+    ARRIVED = "arrived"
+    """Every call at once, in the order of arrival, as in 0.10.0."""
+    SERVED = "served"
+    """Only calls that were served or hit by a fault, as in 0.9.0."""
+
+    @classmethod
+    def from_environment(cls) -> Counting:
+        """Return the rule that ``RUSD_WAIT_FOR_CALL`` selects.  Raises :class:`ValueError`."""
+        value = os.environ.get("RUSD_WAIT_FOR_CALL", "")
+        try:
+            return cls(value)
+        except ValueError:
+            raise ValueError(
+                f"RUSD_WAIT_FOR_CALL must be 'arrived', 'served' or empty, not {value!r}"
+            ) from None
 
 
 class _Arrivals:
@@ -74,6 +102,18 @@ class _Arrivals:
         return calls[self._selection.skip : self._needed]
 
 
+class _ImmediateArrivals(_Arrivals):
+    """Treats each call as served when it arrives, for :attr:`Counting.ARRIVED`."""
+
+    def update(self) -> None:
+        """Count the new calls, and the watch requests whose watch now exists."""
+        new, self._checked_until = self._log.after(self._checked_until), self._log.total
+        since = max(self._since, self._log.last_cleared)  # a call that is listed again has not arrived again
+        self.pending |= {call.number: call for call in new if call.number > since and self._is_selected(call)}
+        ready = [number for number, call in self.pending.items() if call != WATCH or call.has_watch]
+        self._served += map(self.pending.pop, ready)
+
+
 async def wait_for_call(
     log: CallLog,
     timeline: Timeline,
@@ -84,16 +124,21 @@ async def wait_for_call(
     timeout: float,
     unserved: bool = False,
     pauses: Collection[PausedCalls] = (),
+    counting: Counting = Counting.DEFAULT,
 ) -> SeenCall:
     """Wait until the members have served ``count`` matching calls, and return the last one.
 
     Calls that wait in ``pauses`` count too if no member is left to serve a retry.  All unserved calls count
     after ``timeout`` seconds, or at once if ``unserved`` is true.  If there are still too few calls, this
     raises :class:`TimeoutError`.
+
+    ``counting`` selects another rule for the waits without ``unserved``.
     """
     check_wait(timeout, count)
     check_flag("unserved", unserved)
-    arrivals = _Arrivals(log, selection, timeline.test_began, count)
+    kind = _ImmediateArrivals if counting is Counting.ARRIVED and not unserved else _Arrivals
+    arrivals = kind(log, selection, timeline.test_began, count)
+    is_served_only = counting is Counting.SERVED and not unserved
     if has_forgotten := selection.may_match_forgotten(log, timeline.test_began):
         hints.give(FORGOTTEN_CALLS)
 
@@ -101,7 +146,7 @@ async def wait_for_call(
         if unserved:
             return arrivals.unserved
         can_serve = any(each.is_running and not each.is_paused for each in pauses)
-        if can_serve or arrivals.is_enough() or not arrivals.is_enough(arrivals.unserved):
+        if is_served_only or can_serve or arrivals.is_enough() or not arrivals.is_enough(arrivals.unserved):
             return []
         waiting = {entry.id for each in pauses for entry in each.entries if not entry.is_done}
         return [call for call in arrivals.unserved if call.number in waiting]
@@ -111,11 +156,13 @@ async def wait_for_call(
         return arrivals.is_enough(also_counted())
 
     is_in_time = await timeline.wait_until(is_reached, timeout)
-    counted = arrivals.counted(also_counted() if is_in_time else arrivals.unserved)
+    counted = arrivals.counted(also_counted() if is_in_time or is_served_only else arrivals.unserved)
     if len(counted) < count:
         arrived = f"only {len(counted)} of {count} calls" if counted else "no call"
         has_request = WATCH in arrivals.pending.values()
         unfinished = " (a watch was requested, but not created)" if has_request else ""
+        if is_served_only and (left_out := len(arrivals.unserved)):
+            unfinished += f" (RUSD_WAIT_FOR_CALL=served leaves out {left_out} that no member has served)"
         raise TimeoutError(
             f"{arrived} matched {selection} within {timeout:g} s{unfinished}{describe_activity(timeline)}"
             + (f"\n{TEXTS[FORGOTTEN_CALLS]}" if has_forgotten else "")

@@ -22,7 +22,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.control import hints
 from rusd.control.arguments import Text, check_flag, check_seconds, checked_count
-from rusd.control.awaited_calls import wait_for_call
+from rusd.control.awaited_calls import Counting, wait_for_call
 from rusd.control.calls import CallLog, KeyRange, SeenCall
 from rusd.control.errors import find_error
 from rusd.control.holds import WAIT_SECONDS, Effect, EventHold, Hold, wait_settled
@@ -63,6 +63,12 @@ def _call_log(max_calls: int, max_bytes: int) -> CallLog:
     return CallLog(max_calls, max_bytes)
 
 
+def check_environment() -> None:
+    """Raise :class:`ValueError` if :class:`Faults` would reject the value of an environment variable."""
+    _call_log(0, 0)
+    Counting.from_environment()
+
+
 class Faults:
     """Injects faults into the calls of a server or a whole cluster, and records those calls.
 
@@ -101,6 +107,7 @@ class Faults:
         self._is_member = shared is not None
         self._ids: Iterator[int] = itertools.count(1) if shared is None else shared._ids
         self._log = _call_log(most_calls, most_call_bytes)
+        self._counting: Counting = shared._counting if shared else Counting.from_environment()
         self._streams: OpenStreams = OpenStreams(shared._streams if shared else None)
         self.hints: hints.Hints = shared.hints if shared else hints.Hints(self.timeline, self._streams)
         """The hints about faults that may have tested nothing."""
@@ -189,7 +196,12 @@ class Faults:
         selection = self.select(method, key, prefix, client, skip)
         parts = self._log, self.timeline, self.hints, selection
         return await wait_for_call(
-            *parts, count=count, timeout=timeout, unserved=unserved, pauses=self._pauses
+            *parts,
+            count=count,
+            timeout=timeout,
+            unserved=unserved,
+            pauses=self._pauses,
+            counting=self._counting,
         )
 
     def watches(self, client: str | None = None) -> list[KeyRange]:

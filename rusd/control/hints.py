@@ -31,7 +31,8 @@ TEXTS: Mapping[str, str] = {
     "call clear_calls() before the step that you check.",
     UNSERVED_CALL: "wait_for_call() waited until its time was up, and then counted a call that no member had "
     "served, because the member was paused or refused it. To count such calls at once, pass the option "
-    '"unserved" (in Python: unserved=True).',
+    '"unserved" (in Python: unserved=True). For all tests, set the environment variable RUSD_WAIT_FOR_CALL '
+    'to "arrived", or to "served" if such calls must never count.',
 }
 """The text of each hint, keyed by name."""
 

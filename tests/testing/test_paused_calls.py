@@ -8,6 +8,8 @@ from __future__ import annotations
 import http.client
 import json
 import queue
+import subprocess
+import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -187,6 +189,136 @@ def test_the_option_must_be_a_boolean(alone):
         awaited(alone.cluster, unserved="no")
 
 
+# -- RUSD_WAIT_FOR_CALL
+
+
+@pytest.fixture
+def setting(request, monkeypatch):
+    """Sets the variable.  It must come before the fixture that starts the server."""
+    monkeypatch.setenv("RUSD_WAIT_FOR_CALL", request.param)
+    return request.param
+
+
+def with_setting(*values):
+    return pytest.mark.parametrize("setting", values, indirect=True)
+
+
+@with_setting("arrived")
+def test_with_arrived_calls_count_at_once_in_their_order(setting, worker):
+    cluster = worker.cluster
+    cluster.pause(worker.index)
+    first = worker.put("first")
+    for target in (cluster, cluster[worker.index]):
+        assert awaited(target) == ("first", AT_ONCE)
+    with Client(cluster[cluster.leader].endpoint) as other:
+        other.put(b"retry", b"")
+        other.put(b"later", b"")
+    assert awaited(cluster, skip=1) == ("retry", AT_ONCE)
+    cluster.resume(worker.index)
+    first.result()
+    assert awaited(cluster) == ("first", AT_ONCE)
+    assert awaited(cluster, unserved=True) == ("retry", AT_ONCE)  # as without the variable
+
+
+@with_setting("served")
+def test_with_served_a_call_counts_only_when_it_is_served(setting, worker):
+    cluster = worker.cluster
+    cluster.pause(worker.index)
+    first = worker.put("first")
+    for target in (cluster, cluster[worker.index]):
+        with pytest.raises(TimeoutError, match=r"no call matched .*RUSD_WAIT_FOR_CALL=served leaves out 1"):
+            awaited(target)
+        assert awaited(target, unserved=True) == ("first", AT_ONCE)
+    cluster.resume(worker.index)
+    first.result()
+    assert awaited(cluster) == ("first", AT_ONCE)
+
+
+@with_setting("served")
+def test_with_served_neither_a_refusal_nor_a_pause_of_all_members_counts_but_a_fault_does(setting, alone):
+    cluster = alone.cluster
+    cluster.fail("write", "no leader")
+    assert alone.put("fault").details() == NO_LEADER
+    cluster.lose_leader(3600)
+    assert alone.put("refused", metadata=NEEDS_LEADER).details() == NO_LEADER
+    cluster.pause(0)
+    alone.put("waiting")
+    with pytest.raises(TimeoutError, match=r"only 1 of 2 calls .* leaves out 2"):
+        awaited(cluster, count=2)
+
+
+@with_setting("arrived")
+def test_with_arrived_a_refused_call_counts_at_once_but_a_watch_must_exist(setting, alone):
+    cluster = alone.cluster
+    cluster.pause(0)
+    stream = watch(alone)
+    with pytest.raises(TimeoutError, match="a watch was requested, but not created"):
+        cluster.wait_for_call("Watch/Watch", timeout=0)
+    cluster.resume(0)
+    cluster.wait_for_call("Watch/Watch", timeout=SECONDS)
+    stream.cancel()
+    cluster.lose_leader(3600)
+    assert alone.put("refused", metadata=NEEDS_LEADER).details() == NO_LEADER
+    assert awaited(cluster) == ("refused", AT_ONCE)
+
+
+@with_setting("arrived")
+def test_with_arrived_calls_from_before_a_clear_or_the_test_do_not_count(setting, alone):
+    cluster = alone.cluster
+    cluster.pause(0)
+    cleared = alone.put("cleared")
+    cluster.clear_calls()
+    cluster.resume(0)
+    cleared.result()
+    alone.put("next").result()
+    assert (keys(cluster), awaited(cluster)) == (["cleared", "next"], ("next", AT_ONCE))
+    cluster.timeline.test_began = cluster.timeline.last_number
+    with pytest.raises(TimeoutError):
+        awaited(cluster)
+
+
+@with_setting("")
+def test_an_empty_variable_is_the_default_and_the_hint_names_it(setting, alone):
+    alone.cluster.lose_leader(3600)
+    alone.put("refused", metadata=NEEDS_LEADER).exception()
+    alone.cluster.wait_for_call(timeout=0)
+    assert "RUSD_WAIT_FOR_CALL" in alone.cluster.take_hints()["unserved-call"]
+
+
+@with_setting("Arrived", "1", " ")
+def test_another_value_is_refused(setting):
+    with pytest.raises(ValueError, match=f"must be 'arrived', 'served' or empty, not '{setting}'"):
+        Cluster(1)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "cluster",
+        "cluster --on-demand",
+        "run -- true",
+        "explore --actor true",
+        "explore --envtest true",
+        "fault-proxy --upstream http://127.0.0.1:1 --listen http://127.0.0.1:0",
+    ],
+)
+def test_each_command_names_a_variable_with_a_wrong_value(command, name, monkeypatch, tmp_path):
+    monkeypatch.setenv(name, "wrong")
+    line = [sys.executable, "-m", "rusd", *command.split()]
+    done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, timeout=SECONDS, check=False)
+    assert done.returncode == 2
+    assert f"error: {name} must be" in done.stderr
+
+
+def test_a_call_counts_at_once_if_the_server_has_read_it_before_it_finds_it_too_large(alone):
+    assert "request is too large" in alone.put("read", bytes(1_600_000)).details()
+    assert awaited(alone.cluster) == ("read", AT_ONCE)
+    assert "larger than max" in alone.put("unread", bytes(2 << 20)).details()
+    assert awaited(alone.cluster, skip=1) == ("", IN_THE_END)
+
+
 # -- clear_calls
 
 
@@ -209,7 +341,8 @@ def test_a_cleared_call_is_listed_again_once_when_it_is_served(alone, is_member)
     assert awaited(target) == ("cleared", AT_ONCE)
 
 
-def test_a_wait_counts_a_call_once_although_it_was_listed_twice(worker):
+@with_setting("", "arrived")
+def test_a_wait_counts_a_call_once_although_it_was_listed_twice(setting, worker):
     cluster = worker.cluster
     cluster.pause(worker.index)
     first = worker.put("first")

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import attrs
 
 from rusd.base.arguments import CommaList, Parser, offer, seconds
+from rusd.control.faults import check_environment
 from rusd.explore.envtest import plan as envtest
 from rusd.explore.fault_kinds import FAULTS, KINDS, When
 from rusd.explore.findings.baseline import Baseline, read_baseline
@@ -64,6 +65,7 @@ def parse_flags(arguments: Sequence[str]) -> argparse.Namespace:
         else:
             _complete_for_envtest(flags, parser)
         _complete(flags)
+        check_environment()
     except ValueError as error:
         parser.error(str(error))
     return flags
