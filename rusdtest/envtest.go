@@ -25,7 +25,7 @@ type Envtest struct {
 // It sets environment variables in this process, which envtest passes on. If TEST_ASSET_ETCD is already set, it must
 // point to rusd. With RUSD_ETCD_BINARY, envtest always gets that etcd, behind the fault proxy.
 func ForEnvtest() (*Envtest, error) {
-	logEtcdBinarySoon()
+	logVariablesSoon()
 	folder, err := os.MkdirTemp("", "rusdtest-")
 	if err != nil {
 		return nil, err
@@ -85,7 +85,7 @@ func (shared *Envtest) Use(t testing.TB) *Etcd {
 
 // Close removes the temporary files. Call it after envtest's Stop.
 func (shared *Envtest) Close() error {
-	logEtcdBinary()
+	logVariables()
 	return os.RemoveAll(shared.folder)
 }
 

@@ -40,7 +40,7 @@ func Launch(flags ...string) (*Server, error) {
 
 // LaunchCluster is like [Launch], but starts size members. It returns once they have elected a leader.
 func LaunchCluster(size int, flags ...string) (*ServerCluster, error) {
-	logEtcdBinarySoon()
+	logVariablesSoon()
 	running, err := startServer(size, flags)
 	if err != nil {
 		return nil, fmt.Errorf("rusdtest: %w", err)
@@ -152,7 +152,7 @@ func (launched *Server) finishUse() {
 // Close stops the server, and frees its ports and files. A second call does nothing.
 // It returns an error if the server failed unexpectedly.
 func (launched *Server) Close() (err error) {
-	logEtcdBinary()
+	logVariables()
 	launched.mutex.Lock()
 	defer launched.mutex.Unlock()
 	if launched.isClosed {

@@ -41,6 +41,7 @@ type server struct {
 // startServer starts size members with the given "rusd cluster" flags.
 func startServer(size int, flags []string) (*server, error) {
 	flags = append([]string{fmt.Sprint("--members=", size), "--log-level=error"}, flags...)
+	readVariables()
 	current, err := currentSetting(flags)
 	if err != nil {
 		return nil, err

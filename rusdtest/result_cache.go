@@ -20,25 +20,37 @@ func testLog() string {
 	return ""
 }
 
-// logEtcdBinary adds RUSD_ETCD_BINARY to the log, during or after m.Run.
-func logEtcdBinary() {
-	wantsRealEtcd() // during m.Run, which overwrites the line below
-	if log, err := os.OpenFile(testLog(), os.O_WRONLY|os.O_APPEND, 0); err == nil {
-		defer log.Close()
-		log.WriteString("getenv RUSD_ETCD_BINARY\n")
+// resultVariables are the variables with which rusd can give a test another result.
+var resultVariables = []string{"RUSD_ETCD_BINARY", "RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"}
+
+// readVariables logs resultVariables during m.Run. Passing them on with os.Environ doesn't log them.
+func readVariables() {
+	for _, name := range resultVariables {
+		os.Getenv(name)
 	}
 }
 
-// logEtcdBinarySoon reads RUSD_ETCD_BINARY until m.Run has begun, for a TestMain that exits without calling Close.
+// logVariables adds resultVariables to the log, during or after m.Run.
+func logVariables() {
+	readVariables() // during m.Run, which overwrites the lines below
+	if log, err := os.OpenFile(testLog(), os.O_WRONLY|os.O_APPEND, 0); err == nil {
+		defer log.Close()
+		for _, name := range resultVariables {
+			log.WriteString("getenv " + name + "\n")
+		}
+	}
+}
+
+// logVariablesSoon reads resultVariables until m.Run has begun, for a TestMain that exits without calling Close.
 // It uses timers, because m.Run has no hook, and a leak check would report a goroutine.
-var logEtcdBinarySoon = sync.OnceFunc(func() {
+var logVariablesSoon = sync.OnceFunc(func() {
 	path := testLog()
 	if _, err := os.Stat(path); path == "" || err == nil {
 		return
 	}
 	var poll func(remaining int)
 	poll = func(remaining int) {
-		wantsRealEtcd()
+		readVariables()
 		if _, err := os.Stat(path); err == nil {
 			remaining--
 		}

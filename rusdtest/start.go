@@ -129,6 +129,7 @@ func readReadyFile(t testing.TB, readyFile string) (file ready) {
 // connect returns a handle for a server that earlier tests may have used.
 func connect(t testing.TB, file ready) *Etcd {
 	t.Helper()
+	readVariables() // the server has often been started with the same variables, as by rusd run
 	etcd := newEtcd(t, file, joinBudget(t))
 	if etcd.cluster != nil {
 		etcd.cluster.refresh() // an earlier test may have changed the members since the file was written

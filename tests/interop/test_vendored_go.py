@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import zipfile
+from functools import partial
 
 import pytest
 
@@ -174,6 +175,21 @@ def test_a_cached_result_from_rusd_does_not_count_for_a_real_etcd(ending, tmp_pa
     )
     assert "(cached)" in again
     assert "/missing" in switched
+
+
+@pytest.mark.parametrize(
+    "source",
+    [TEST.format(number=0), WITH_TEST_MAIN, WITH_TEST_MAIN.replace("m.Run()", "m.Run(); server.Close()")],
+    ids=["Start", "Launch", "Launch and Close"],
+)
+def test_a_cached_result_does_not_count_for_another_rule_of_waits(source, tmp_path):
+    module = library(tmp_path / "lib", f"--from={URL}")
+    (module / "p0/p_test.go").write_text(source)
+    variables = {"RUSD_BIN": os.path.join(os.path.dirname(sys.executable), "rusd"), "GOFLAGS": ""}
+    go_test = partial(run, program("go"), "test", "-vet=off", "-v", "./p0", folder=module, **variables)
+    _, again, switched = (go_test(RUSD_WAIT_FOR_CALL=value) for value in ("", "", "served"))
+    assert "(cached)" in again
+    assert "(cached)" not in switched
 
 
 def test_the_installer_looks_for_python_in_the_tests_folder(tmp_path):

@@ -168,6 +168,12 @@ def test_the_rule_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
     assert output.count("etcd timeline") == 3
     assert "put key-of-failed" in output
 
+    opened = [command[0], "--add-opens=java.base/java.util=ALL-UNNAMED", *command[1:]]
+    output = run(
+        [*opened, "--include-classname=.*ChangedVariable"], tmp_path, RUSD_BIN=RUSD, PROJECT=str(tmp_path)
+    )
+    assert take_outcomes(tmp_path / "reports") == {"reachesTheServer": "passed"}, output
+
     (old := tmp_path / "old").write_text(f'#!/bin/sh\n: >launched\nRUSD_ETCD_BINARY= exec "{RUSD}" "$@"\n')
     old.chmod(0o755)
     output = run([*command, "--include-classname=.*FirstUse"], tmp_path, RUSD_BIN=str(old), **variables)

@@ -21,8 +21,10 @@ final class RusdProcess {
     private static final Path SCRIPT = Paths.get(@script@);
     private static final int PARTS_IN_PACKAGE = @parts@;
 
-    /** One process for each value of RUSD_ETCD_BINARY, because some test libraries change the environment. */
-    private static final Map<String, RusdProcess> LAUNCHED = new HashMap<>();
+    private static final String[] VARIABLES = {"RUSD_ETCD_BINARY", "RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"};
+
+    /** One process for each setting of VARIABLES, because some test libraries change the environment. */
+    private static final Map<Map<String, String>, RusdProcess> LAUNCHED = new HashMap<>();
 
     private final Process process;
     private final Map<String, Object> ready;
@@ -34,25 +36,29 @@ final class RusdProcess {
 
     /** Returns the ready file of the process, and launches it first if it isn't running. */
     static synchronized Map<String, Object> current() {
-        RusdProcess current = LAUNCHED.get(etcdBinary());
+        Map<String, String> variables = new HashMap<>();
+        for (String name : VARIABLES) {
+            variables.put(name, System.getenv().getOrDefault(name, ""));
+        }
+        RusdProcess current = LAUNCHED.get(variables);
         if (current == null || !current.process.isAlive()) {
             try {
-                current = new RusdProcess(findProgram());
+                current = new RusdProcess(findProgram(), variables);
             } catch (IOException error) {
                 throw new UncheckedIOException("rusd: " + error.getMessage(), error);
             } catch (InterruptedException error) {
                 Thread.currentThread().interrupt();
                 throw new IllegalStateException("rusd: the install was interrupted", error);
             }
-            LAUNCHED.put(etcdBinary(), current);
+            LAUNCHED.put(variables, current);
         }
         return current.ready;
     }
 
-    private RusdProcess(String program) throws IOException {
+    private RusdProcess(String program, Map<String, String> variables) throws IOException {
         // rusd drops the lines of its log if they are not read.
         ProcessBuilder builder = new ProcessBuilder(program, "cluster", "--on-demand", "--log-level=error");
-        builder.environment().put("RUSD_ETCD_BINARY", etcdBinary());
+        builder.environment().putAll(variables);
         process = builder.start();
         String line = new BufferedReader(new InputStreamReader(process.getInputStream(), UTF_8)).readLine();
         if (line == null) {

@@ -74,6 +74,26 @@ public class Rules {
         }
     }
 
+    /** Runs alone, because it changes the environment as some test libraries do. */
+    public static class ChangedVariable {
+        @Test
+        @SuppressWarnings("unchecked")
+        public void reachesTheServer() throws Throwable {
+            Statement empty = new Statement() {
+                @Override
+                public void evaluate() {}
+            };
+            Description test = Description.createTestDescription(ChangedVariable.class, "test");
+            Etcd.server().apply(empty, test).evaluate();
+
+            java.lang.reflect.Field wrapped = System.getenv().getClass().getDeclaredField("m");
+            wrapped.setAccessible(true);
+            ((java.util.Map<String, String>) wrapped.get(System.getenv())).put("RUSD_WAIT_FOR_CALL", "wrong");
+            Exception error = assertThrows(Exception.class, () -> Etcd.server().apply(empty, test).evaluate());
+            assertTrue(error.getMessage(), error.getMessage().contains("RUSD_WAIT_FOR_CALL must be"));
+        }
+    }
+
     /** Runs alone, with a rusd that creates the file "launched" and ignores RUSD_ETCD_BINARY. */
     public static class FirstUse {
         @Test

@@ -34,6 +34,12 @@ test('HTTP mocks see no request', async (t) => {
   deepEqual(await etcd.items(), { ü: large });
 });
 
+test('a changed RUSD_WAIT_FOR_CALL reaches the server', async () => {
+  process.env.RUSD_WAIT_FOR_CALL = 'wrong';
+  await rejects(load().launchEtcd(), /RUSD_WAIT_FOR_CALL must be/);
+  delete process.env.RUSD_WAIT_FOR_CALL;
+});
+
 test('rusd never stands in for a real etcd', async () => {
   const { launchEtcd } = load();
   process.env.RUSD_ETCD_BINARY = `${__dirname}/missing`;
