@@ -1,4 +1,4 @@
-"""Compares this code with the last two releases on many seeds.
+"""Compares this code with earlier releases on many seeds, each with its ``RUSD_WAIT_FOR_CALL``.
 
     python -m tests.testing.sequences 0:300
 
@@ -12,8 +12,8 @@ import argparse
 import sys
 from collections import Counter
 
-from tests.support.release import RELEASES, python_of
-from tests.testing.sequences.comparison import THIS_CODE, compare, play
+from tests.support.release import python_of
+from tests.testing.sequences.comparison import SETTINGS, THIS_CODE, compare, play
 from tests.testing.sequences.scripts import generate
 
 
@@ -24,16 +24,17 @@ def main() -> int:
     scripts = [generate(seed) for seed in range(int(first), int(end or int(first) + 1))]
     for number, step in enumerate([] if end else scripts[0]["steps"]):
         print(number, step)
-    plays, status = play(THIS_CODE, scripts), 0
-    for release in RELEASES[-2:]:
+    status = 0
+    for release, setting in SETTINGS.items():
         counts: Counter[str] = Counter()
+        plays = play(THIS_CODE, scripts, setting)
         for script, old, new in zip(scripts, play(python_of(release), scripts), plays, strict=True):
             reasons = set()
             for difference, reason in compare(release, script, old, new):
                 name = reason.__name__ if reason else "NOT INTENDED"
                 if not end or not (reason or name in reasons):
                     print(f"{release}, seed {script['seed']}, {difference} ({name})")
-                reasons.add(name)
+                reasons |= {name, "a wait differs"} if difference.what == "wait" else {name}
                 status |= reason is None
             counts.update(reasons or ["no difference"])
         print(f"{release}, {len(scripts)} sequences: {dict(counts.most_common())}")

@@ -18,6 +18,7 @@ from typing import Any
 
 import attrs
 
+from tests.support.release import RELEASES
 from tests.testing.sequences.scripts import PUT, WATCH, Step
 
 THIS_CODE = ("env", f"PYTHONPATH={Path(__file__).parents[3]}", sys.executable, "-P")
@@ -28,9 +29,9 @@ _UNKNOWN = ("gave up", "UNAVAILABLE")
 Observations = list[dict[str, Any]]
 
 
-def play(python: Sequence[str], scripts: Sequence[dict[str, Any]]) -> list[Observations]:
-    """Play ``scripts`` in a process of the command ``python``."""
-    command = [*python, str(Path(__file__).with_name("player.py"))]
+def play(python: Sequence[str], scripts: Sequence[dict[str, Any]], setting: str = "") -> list[Observations]:
+    """Play ``scripts`` in a process of the command ``python``, with ``setting`` in ``RUSD_WAIT_FOR_CALL``."""
+    command = ["env", f"RUSD_WAIT_FOR_CALL={setting}", *python, str(Path(__file__).with_name("player.py"))]
     lines = "\n".join(map(json.dumps, scripts))
     output = subprocess.check_output(command, input=lines, text=True, timeout=100 + 10 * len(scripts))
     return [json.loads(line) for line in output.splitlines()]
@@ -49,7 +50,6 @@ class History:
         self.size, self.steps, self.final = size, steps, outcomes[-1]
         self.paused: list[set[int]] = []
         """The paused members after each step."""
-        self.all_paused: list[bool] = []
         self.waiting: list[set[str]] = []
         """The calls that wait at a paused member after each step."""
         self.resumed: dict[str, int] = {}
@@ -64,7 +64,7 @@ class History:
         """The resumed calls whose outcomes may differ because of a change of leader."""
         self.cleared: defaultdict[int | None, set[str]] = defaultdict(set)
         """The waiting calls that were cleared from each list."""
-        paused, running, waiting, unserved = set(), set(range(size)), set(), set()
+        paused, waiting, unserved = set(), set(), set()
         for number, step in enumerate([*steps, {"do": "finish"}]):
             member = step.get("member")
             here = {key for key in waiting if member in (None, self.call(key)["member"])}
@@ -85,11 +85,8 @@ class History:
                     self.raced |= {key for key in here if self._has_raced(key, outcomes, new)}
                 case "kill":
                     paused.discard(member)
-                    running.discard(member)
                     waiting -= here
                     unserved |= here
-                case "restart":
-                    running.add(member)
                 case "outage" if step["kind"] == "refused":
                     hit = {
                         key for key in outcomes[number] if self._is_selected(key, step, "member", "client")
@@ -103,7 +100,6 @@ class History:
                     for each in (None, *range(size)) if member is None else (member,):
                         self.cleared[each] |= here
             self.paused.append(set(paused))
-            self.all_paused.append(paused == running)
             self.waiting.append(set(waiting))
             self.unserved.append(unserved - waiting)
 
@@ -179,14 +175,18 @@ def more_calls_are_listed(it: Difference, history: History) -> bool:
     return is_in_order and sorted(listed) == sorted(it.old)
 
 
-def unserved_calls_count_in_the_end(it: Difference, history: History) -> bool:
-    """A wait counts such calls when its time is up or no member can serve, so that tests for 0.10.0 pass."""
-    if it.what != "wait" or it.new["call"] is None:
+def waits_end_sooner_for_lost_calls(it: Difference, history: History) -> bool:
+    """A wait returns the same call, but doesn't spend a second on one that an outage or its client ended."""
+    if it.what != "wait" or it.new["call"] is None or it.new["call"] != it.old["call"]:
         return False
-    waiting = history.selected(it.step, history.waiting[end := it.new["step"]])
-    if it.new["time_is_up"]:
-        return it.old["call"] is None and bool(waiting or history.selected(it.step, history.unserved[end]))
-    return history.all_paused[end] and bool(waiting)
+    abandoned = {
+        key
+        for key, step in history.resumed.items()
+        if history.final[key] == "gave up" and step <= it.new["step"]
+    }
+    return 0 < it.old["step"] - it.new["step"] <= 2 and bool(
+        history.selected(it.step, abandoned | history.cut)
+    )
 
 
 def closed_watches_end_during_a_pause(it: Difference, history: History) -> bool:
@@ -199,20 +199,6 @@ def closed_watches_end_during_a_pause(it: Difference, history: History) -> bool:
 def outages_close_connections_during_a_pause(it: Difference, history: History) -> bool:
     """A "refused" outage closes a paused member's connections at once, because it simulates the network."""
     return it.what == "outcome" and it.new == "UNAVAILABLE" and it.key in history.disconnected
-
-
-def waits_are_for_served_calls(it: Difference, history: History) -> bool:
-    """A wait prefers served calls, in the order of service, because the test checks their effects next."""
-    if it.what != "wait" or it.new["call"] is None:
-        return False
-    end = it.old["step"]
-    if it.old["call"] is None or it.new["step"] < end:
-        has_cleared = history.selected(it.step, history.cleared[history.steps[it.step]["member"]])
-        return bool(has_cleared) or it.old["call"] in history.cut
-    waiting = set() if history.all_paused[end] else history.waiting[end]
-    resumed = {key for key, step in history.resumed.items() if step <= end}
-    overtaken = resumed if it.new["call"] != it.old["call"] else set()
-    return bool(history.selected(it.step, waiting | overtaken | history.unserved[end]))
 
 
 def cleared_calls_are_listed_again(it: Difference, history: History) -> bool:
@@ -273,21 +259,25 @@ def _without(keys: list[str], unwanted: Any) -> list[str]:
 
 Reason = Callable[[Difference, History], bool]
 
+SETTINGS = {"06f48161": "served", "d2d91e08": "arrived", RELEASES[-1]: ""}
+"""The releases to compare with, and the value of ``RUSD_WAIT_FOR_CALL`` that their tests need."""
+
 INTENDED: dict[str, tuple[Reason, ...]] = {
     "06f48161": (
         more_calls_are_listed,
-        unserved_calls_count_in_the_end,
+        waits_end_sooner_for_lost_calls,
         closed_watches_end_during_a_pause,
         outages_close_connections_during_a_pause,
         resumed_calls_race_with_raft,
     ),
     "d2d91e08": (
-        waits_are_for_served_calls,
+        waits_end_sooner_for_lost_calls,
         cleared_calls_are_listed_again,
         cut_calls_are_lost,
         waiting_streams_outlast_an_outage,
         resumed_calls_race_with_raft,
     ),
+    RELEASES[-1]: (resumed_calls_race_with_raft,),
 }
 """The intended differences from each release.  Each function's docstring gives the reason."""
 
@@ -299,4 +289,4 @@ def compare(
     outcomes = ([each["outcomes"] for each in observations] for observations in (old, new))
     history = History(script["size"], script["steps"], *outcomes)
     for each in differences(old, new):
-        yield each, next((reason for reason in INTENDED.get(release, ()) if reason(each, history)), None)
+        yield each, next((reason for reason in INTENDED[release] if reason(each, history)), None)

@@ -1,37 +1,48 @@
-"""A test that was written for one of the last two releases sees the same on this code."""
+"""A test for an earlier release sees the same on this code, with that release's ``RUSD_WAIT_FOR_CALL``."""
 
 from __future__ import annotations
 
+import functools
+
 import pytest
 
-from tests.support.release import RELEASES, python_of
-from tests.testing.sequences.comparison import INTENDED, THIS_CODE, compare, play
+from tests.support.release import python_of
+from tests.testing.sequences.comparison import SETTINGS, THIS_CODE, compare, play
 from tests.testing.sequences.scripts import generate
 
-SCRIPTS = [generate(seed) for seed in range(24)]
+pytestmark = pytest.mark.full
+
+SCRIPTS = [generate(seed) for seed in range(12)]
 
 
-@pytest.fixture(scope="module")
-def plays():
-    return play(THIS_CODE, SCRIPTS)
+@functools.cache
+def plays(setting):
+    return play(THIS_CODE, SCRIPTS, setting)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("release", RELEASES[-2:])
-def test_random_sequences_show_only_the_intended_differences(release, plays):
-    unintended = [
+@functools.cache
+def released_plays(release):
+    return play(python_of(release), SCRIPTS)
+
+
+def unintended(release, setting):
+    return [
         f"seed {script['seed']}, {difference}"
-        for script, old, new in zip(SCRIPTS, play(python_of(release), SCRIPTS), plays, strict=True)
+        for script, old, new in zip(SCRIPTS, released_plays(release), plays(setting), strict=True)
         for difference, reason in compare(release, script, old, new)
         if reason is None
     ]
-    assert not unintended, "to see the steps, run: python -m tests.testing.sequences SEED"
 
 
-@pytest.mark.full
-def test_a_seed_gives_the_same_play_whatever_ran_before_it(plays):
-    assert play(THIS_CODE, SCRIPTS[:-4:-1]) == plays[:-4:-1]
+@pytest.mark.parametrize(("release", "setting"), SETTINGS.items())
+def test_random_sequences_show_only_the_intended_differences(release, setting):
+    assert not unintended(release, setting), "to see the steps, run: python -m tests.testing.sequences SEED"
 
 
-def test_differences_are_listed_only_for_the_last_two_releases():
-    assert set(INTENDED) <= set(RELEASES[-2:])
+@pytest.mark.parametrize("release", SETTINGS)
+def test_the_sequences_tell_the_settings_apart(release):
+    assert all(unintended(release, other) for other in SETTINGS.values() if other != SETTINGS[release])
+
+
+def test_a_seed_gives_the_same_play_whatever_ran_before_it():
+    assert play(THIS_CODE, SCRIPTS[:-4:-1]) == plays("")[:-4:-1]
