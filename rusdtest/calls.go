@@ -32,7 +32,9 @@ func (etcd *Etcd) CallsMatching(method string, options ...Option) (calls []Call)
 // WaitForCall("Watch/Watch"), the watch exists. See [Etcd.Fail] for the method argument.
 //
 // A call at a paused member counts when it is served, or at once if all running members are paused. Other calls that
-// no member has served count only when the time is up.
+// no member has served count only when the time is up. With RUSD_WAIT_FOR_CALL=arrived in the environment, every call
+// counts at once. With RUSD_WAIT_FOR_CALL=served, only served calls count.
+//
 // Options: [Key], [Prefix], [Client], [Skip], [Count], [Timeout], [Unserved].
 func (etcd *Etcd) WaitForCall(method string, options ...Option) (call Call) {
 	etcd.t.Helper()

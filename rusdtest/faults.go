@@ -117,7 +117,7 @@ func (etcd *Etcd) BreakWatches(text string, options ...Option) (count int) {
 
 // The kinds of [Outage].
 const (
-	Refused  = "refused"   // connections are closed, and new ones are refused
+	Refused  = "refused"   // connections are closed, and new ones are refused, at a member's first client URL
 	NoLeader = "no leader" // streams end and calls fail with this error
 	Silent   = "silent"    // connections stay open, but nothing responds; the calls are applied afterwards
 	CutOff   = "cut off"   // the member has no leader: it answers serializable reads, and other calls time out

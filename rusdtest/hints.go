@@ -19,7 +19,7 @@ import (
 //   - "forgotten-calls": [Etcd.Calls], [Etcd.CallsMatching] or [Etcd.WaitForCall] may have missed calls, because the
 //     server keeps only the latest 10,000. To keep more, set a variable such as RUSD_MAX_CALLS=100000.
 //   - "unserved-call": [Etcd.WaitForCall] waited until its time was up, and then counted a call whose member was paused
-//     or had refused it. If you meant that call, pass [Unserved].
+//     or had refused it. If you meant that call, pass [Unserved]. RUSD_WAIT_FOR_CALL changes the rule for all waits.
 //
 // A hint never fails a test, so go test shows it only with -v, or if the test fails for another reason.
 func (etcd *Etcd) IgnoreHint(name string) {

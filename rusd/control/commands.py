@@ -111,7 +111,9 @@ _CALLS = (
         "wait_for_call",
         "Wait until clients have made the selected calls, and return the last one. Past calls count too. "
         "A call at a paused member counts when it is served, or at once if all running members are paused. "
-        "Other calls that no member has served count only when the time is up.",
+        "Other calls that no member has served count only when the time is up. "
+        "If the server's environment sets `RUSD_WAIT_FOR_CALL` to `arrived`, every call counts at once. "
+        "With `served`, only served calls count.",
         [
             _ANY_METHOD,
             evolve(_COUNT, about="How many calls to wait for."),
@@ -181,8 +183,9 @@ _SERVER = (
             Argument(
                 "kind",
                 Kind.TEXT,
-                '"refused" closes and refuses connections. "down" kills the server, and restarts it when the '
-                'outage ends. "no leader" fails all calls with that error. "cut off" acts like a partitioned '
+                '"refused" closes and refuses connections, but only at a member\'s first client URL. '
+                '"down" kills the server, and restarts it when the outage ends. '
+                '"no leader" fails all calls with that error. "cut off" acts like a partitioned '
                 'member. "silent" keeps connections open, but never responds.',
                 "refused",
                 is_leading=True,

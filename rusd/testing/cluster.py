@@ -426,6 +426,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
         This simulates a frozen process.  All waiting writes are served afterwards, even those whose clients
         have given up.  etcd itself applies only some of those.  The timeline shows the calls while they wait.
+        rusd serves them in the order of their arrival, but a real etcd applies the writes in any order.
 
         Args:
             index: The member's zero-based index.

@@ -250,9 +250,13 @@ class Faulty:
 
         A call that waits at a paused member counts when it is served, or at once if all running members are
         paused.  So after a failover, this returns the program's retry.  A call that rusd itself refuses on
-        arrival doesn't count either, for example after :meth:`Cluster.lose_leader`, or because it is too
-        large.  If there are too few other calls when the time is up, such *unserved* calls do count, and the
-        test gets a hint.  Calls that :meth:`fail`, :meth:`outage` or a real etcd refuses count at once.
+        arrival doesn't count either, for example after :meth:`Cluster.lose_leader`.  If there are too few
+        other calls when the time is up, such *unserved* calls do count, and the test gets a hint.  Calls that
+        :meth:`fail`, :meth:`outage` or a real etcd refuses count at once.
+
+        To change this rule, set the environment variable ``RUSD_WAIT_FOR_CALL`` before the server starts.
+        With ``arrived``, every call counts at once, in the order of arrival.  With ``served``, unserved calls
+        never count.  Neither affects a wait with ``unserved=True``.
 
         This blocks the thread.  In an event loop, use :meth:`wait_for_call_async`.
 
@@ -617,7 +621,7 @@ class Faulty:
         outage:
 
         * "refused": Connections are closed, and new ones are refused.  This simulates a network or a proxy
-          that fails while etcd runs.
+          that fails while etcd runs.  If a member has several client URLs, this covers only the first.
         * "down": The server dies as with ``kill -9``, and starts again at the end.  As in etcd, each lease is
           then reset to its full TTL, and clients must log in again.
         * "no leader": Streams end, and calls fail with this error.  This simulates a member that is cut off,
@@ -778,6 +782,7 @@ class Faulty:
           ``RUSD_MAX_CALLS``, or call :meth:`clear_calls` before the step that you check.
         * "unserved-call": :meth:`wait_for_call` waited until its time was up, and then counted a call whose
           member was paused or had refused it.  If you meant that call, pass ``unserved=True``.
+          ``RUSD_WAIT_FOR_CALL`` changes the rule for all waits.
 
         To suppress a hint for more than one test, list it under ``etcd_ignore_hints`` in ``pytest.ini``.  The
         summary only includes hints from the fixtures' servers.  For a server of your own, call

@@ -16,6 +16,7 @@ import pytest
 
 from tests.interop.conftest import ROOT
 from tests.support.installed_pytest import run_pytest
+from tests.support.pages import fences
 from tests.support.prepare import RUSD_AND_CLIENTS, RUSD_AND_ETCD3GW, python_with
 from tests.support.tools import etcd_binary, program
 from tests.test_cli import Running, running
@@ -68,6 +69,26 @@ def test_the_examples_pass_on_rusd_and_on_etcd(project: Path) -> None:
     save_examples(PAGE + CRASH_POINTS, project)
     shutil.copy(WITHOUT_EXAMPLE / "fixture_with_json.py", project / "test_json.py")
     check_on_rusd_and_on_etcd(project, RUSD_AND_ETCD3GW, "advance")
+
+
+def test_the_examples_with_a_pause_pass_on_rusd_and_on_etcd_and_notice_a_missing_retry(
+    tmp_path: Path,
+) -> None:
+    page = (ROOT / "docs" / "testing" / "timeline.md").read_text().partition("### A call that hangs")[2]
+    resuming, retrying = (code for language, code in fences(page) if language == "python")
+    (tmp_path / "test_resuming.py").write_text(resuming)
+    (tmp_path / "test_retrying.py").write_text(retrying)
+    python = str(python_with(RUSD_AND_ETCD3GW))
+    for flags in ([], [f"--etcd-binary={etcd_binary()}"]):
+        result = run_pytest(tmp_path, *flags, python=python)
+        assert "2 passed" in result.output
+        assert "unserved-call" not in result.output
+
+    broken = retrying.replace("in members:", "in members[:1]:").replace(
+        '"jobs/1")\n', '"jobs/1", timeout=3)\n'
+    )
+    (tmp_path / "test_retrying.py").write_text(broken)
+    assert "assert None == b'done'" in run_pytest(tmp_path, "test_retrying.py", python=python).output
 
 
 def test_the_readme_example_fails_as_shown(tmp_path: Path) -> None:
