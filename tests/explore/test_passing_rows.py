@@ -370,6 +370,20 @@ def test_a_longer_control_run_is_announced_too():
     assert ("no-recovery: a does not watch", 240) in world.confirmations
 
 
+def test_a_longer_control_run_in_the_background_is_announced_with_its_own_time():
+    def script(run):
+        claims, age = (Claim("watch", KeyRange(b"k")),), 200
+        failure = Failure.of("no-recovery", "a", f"fails after {run.faults}", claims=claims, age=age)
+        # The second failure shows while the control run for the first one is under way.
+        wait = 100.0 if run.faults == ["expire"] and not run.mode.confirms else 0.0
+        return run.faults and {"failure": failure, "is_unconfirmed": True, "longest_wait": wait}
+
+    world = World(script, faults="break-watch,expire", workers=2)
+    assert "  68.0  start default (control run of 240 s)" in world.log
+    assert " 111.0  start a.idle.1=expire (confirms no-recovery)" in world.log
+    assert world.confirmations[-1] == ("no-recovery: a fails after ['expire']", 68 + 240 - 111)
+
+
 def test_a_search_in_overtime_says_what_it_confirms_and_for_how_long(monkeypatch):
     world, stream = World(lambda _run: None), io.StringIO()
     first = world.play(Plan(), Mode())

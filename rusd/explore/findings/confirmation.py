@@ -136,7 +136,7 @@ class Confirmation:
         seconds, text = wait + outcome.seconds, f"a rerun in which it gets {wait:.0f} s to recover"
         if failure.claims and (left := control.seconds_left):  # it also needs the long control run
             seconds = max(seconds, left) if control.is_long_under_way else seconds + left
-            text += f", and for a {control.long_seconds:.0f} s run without faults"
+            text += f", and for a {control.awaited_seconds:.0f} s run without faults"
         return seconds, text
 
     def _announce(self, failure: Failure, seconds: float) -> None:

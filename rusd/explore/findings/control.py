@@ -56,6 +56,8 @@ class Control:
     def __init__(self, driver: Driver, note: Callable[[str], None], patience: float) -> None:
         self.long_seconds = OBSERVATION * patience
         """The length of the long control run."""
+        self.awaited_seconds = self.long_seconds
+        """The length of the run that :attr:`seconds_left` is about.  A failure or a replay can raise it."""
 
         # What is known about the program so far
         self.reference: Reference | None = None
@@ -140,7 +142,7 @@ class Control:
     def seconds_left(self) -> float:
         """The estimated time until a long control run is available."""
         if self.is_long_under_way:
-            return max(0.0, self._long_began + self.long_seconds - self._driver.clock())
+            return max(0.0, self._long_began + self.awaited_seconds - self._driver.clock())
         return self.long_seconds if self.seconds < self.long_seconds else 0.0
 
     @property
@@ -159,8 +161,7 @@ class Control:
         if with_first:
             self._driver.start(self._observe_in_background(self.first_seconds, Purpose.FIRST_CONTROL_RUN))
         if self.seconds < self.long_seconds and not self._ends_early:
-            self._driver.start(self._observe_in_background(self.long_seconds, Purpose.LONG_CONTROL_RUN))
-            self._long_began = self._driver.clock()
+            self._start_long(self.long_seconds)
 
     def start_for(self, failures: Sequence[Failure]) -> float:
         """Start a control run in the background if ``failures`` outlast the long one.  Return its length."""
@@ -168,7 +169,7 @@ class Control:
             return 0.0
         seconds = max(map(self.length_needed_for, failures), default=0.0)
         if seconds and not self.is_long_under_way:
-            self._driver.start(self._observe_in_background(seconds, Purpose.LONG_CONTROL_RUN))
+            self._start_long(seconds)
         return seconds
 
     def start_for_replay(self, plan: Plan) -> None:
@@ -181,7 +182,11 @@ class Control:
         longest_pause = max((each.pause for each in activities if each.is_frequent), default=0)
         seconds = max(self.long_seconds, (long_wait + 1 + slow_faults) * self._patience + 3 * longest_pause)
         if self.seconds < seconds and not self._ends_early:
-            self._driver.start(self._observe_in_background(seconds, Purpose.LONG_CONTROL_RUN))
+            self._start_long(seconds)
+
+    def _start_long(self, seconds: float) -> None:
+        self._driver.start(self._observe_in_background(seconds, Purpose.LONG_CONTROL_RUN))
+        self._long_began, self.awaited_seconds = self._driver.clock(), seconds
 
     def succeeds_beside_copy(self, head_start: float) -> bool:
         """Perform the first control run alongside a second copy of the program.  Return whether both work.
