@@ -212,6 +212,39 @@ def a_bug_that_needs_two_faults(run):
     return no_recovery() if run.faults == ["break-watch", "lost"] else None
 
 
+def slow(run, brief):
+    """Return the outcome of a service that recovers after 8 s, and until then shows ``brief``."""
+    return {"longest_wait": 8.0} if run.mode.confirms or run.mode.grace else brief
+
+
+@scenario("no-recovery ✗✗", faults="lost,break-watch", depth=2)
+@scenario("no-recovery ✗✗", faults="lost,break-watch", depth=2, workers=2)
+def a_bug_that_needs_two_faults_of_which_one_alone_is_slow(run):
+    if run.faults == ["lost"]:
+        return slow(run, no_recovery())
+    return a_bug_that_needs_two_faults(run)
+
+
+@scenario("✓✓", faults="lost,break-watch", depth=2)
+def a_slow_recovery_with_a_needless_fault(run):
+    return slow(run, no_recovery()) if "lost" in run.faults else None
+
+
+@scenario("no-recovery! !!", faults="lost,break-watch", depth=2)
+def a_warning_that_needs_two_faults_of_which_one_alone_is_slow(run):
+    missing = warning("no-recovery", has_claim=True)
+    if run.faults == ["lost"]:
+        return slow(run, missing)
+    return missing if run.faults == ["break-watch", "lost"] else None
+
+
+@scenario("no-recovery ✗✗✗", faults=THREE_FAULTS)
+def a_bug_that_needs_earlier_faults_of_which_fewer_are_slow(run):
+    if run.faults != ["expire"] or not run.earlier:
+        return None
+    return {"longest_wait": 8.0} if len(run.earlier) == 1 and run.mode.confirms else no_recovery()
+
+
 @scenario("no-recovery ✗✓", faults="lost,break-watch", depth=2, workers=1)
 def an_unconfirmed_failure_with_a_needless_fault(run):
     return unconfirmed("no-recovery") if "lost" in run.faults else None

@@ -24,7 +24,14 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FORMS, traits_of
-from rusd.explore.findings.confirmation import UNSETTLED, Confirmation, fails_alike, may_overlap, shows
+from rusd.explore.findings.confirmation import (
+    UNSETTLED,
+    Confirmation,
+    fails_alike,
+    may_overlap,
+    shows,
+    was_oversimplified,
+)
 from rusd.explore.findings.control import Control
 from rusd.explore.findings.data_harm import DataHarm
 from rusd.explore.findings.driver import Case, Driver, Purpose, Work
@@ -210,6 +217,8 @@ class FailureChecker:
             # The verdict is recorded for the original plan, which a run of a simpler one has not followed.
             return verdict if simpler.plan == case.plan else attrs.evolve(verdict, outcome=case.outcome)
         rerun = yield from self._rerun(simpler, suspected, early_run)
+        if was_oversimplified(case, rerun, suspected):
+            rerun = yield from self._rerun(case, suspected, None)
         rerun = yield from self._try_other_explanations(rerun, suspected, context.joined)
         if (pending := self.reporter.pending_confirmation(suspected)) is not None:
             pending.has_had_rerun = True
@@ -352,6 +361,8 @@ class FailureChecker:
         rerun = case
         if self._is_new_warning(warning, case.plan):  # another schedule may have been confirmed meanwhile
             rerun = Case(simpler.plan, (yield from confirmation.run_again(simpler, warning, early_run)))
+            if warning.is_missing_activity and was_oversimplified(case, rerun, warning):
+                rerun = Case(case.plan, (yield from confirmation.run_again(case, warning)))
         if not self._is_new_warning(warning, case.plan):  # it was known before the rerun, or is known now
             self._mark_known_warning(case, warning)
             return None

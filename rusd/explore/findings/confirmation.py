@@ -7,7 +7,8 @@ injects three faults, and 3 s after the last one, a service still has not reopen
 2. :meth:`~Confirmation.run_again` makes the *confirmation run*, in which the service gets 45 s, and compares
    it with a control run.  :meth:`~Confirmation.run_in_background` can make that run in advance.
 3. If the service recovers after 8 s, it was only slow, and later search runs wait longer.  That is why this
-   module also has the search's :attr:`~Confirmation.mode`.
+   module also has the search's :attr:`~Confirmation.mode`.  The original plan then needs its own
+   confirmation run, because all three faults together may do more harm.
 4. Otherwise the failure is real.  :meth:`~Confirmation.repeat` and :meth:`~Confirmation.try_on_etcd` add to
    its report whether it happens every time, and on a real etcd.
 
@@ -341,7 +342,10 @@ class Confirmation:
         if whole is None:
             return None
         smallest = yield from self.shrink(whole, suspected)
-        return Case(smallest.plan, (yield from self.run_again(smallest, suspected)))
+        rerun = Case(smallest.plan, (yield from self.run_again(smallest, suspected)))
+        if was_oversimplified(whole, rerun, suspected):
+            return Case(whole.plan, (yield from self.run_again(whole, suspected)))
+        return rerun
 
     # -- after a failure is confirmed
 
@@ -418,6 +422,17 @@ def may_overlap(failure: Failure) -> bool:
     may have run into a lock held by another copy.
     """
     return failure.rule.is_slow and not failure.keeps_exiting
+
+
+def was_oversimplified(original: Case, rerun: Case, suspected: Failure) -> bool:
+    """Return whether a simpler plan has passed its ``rerun``, which says nothing about the ``original``.
+
+    Example: a service is slow after a failed write, but stops for good if its watch broke earlier.  Both
+    look the same in the brief runs that shrink a plan, so those remove the broken watch.
+    """
+    outcome = rerun.outcome
+    has_passed = outcome.failure is None and not outcome.doubt and not shows(outcome, suspected)
+    return has_passed and rerun.plan != original.plan
 
 
 def shows(outcome: Outcome, failure: Failure) -> bool:
