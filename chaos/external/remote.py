@@ -15,6 +15,7 @@ from rusd.config import Url
 from rusd.environment import Environment
 from rusd.member.peers.http import get
 from rusd.member.replica.peers import PeerError
+from rusd.rpc.net.certificates import LibraryError
 
 from ..clients.client import CALL_SECONDS, Address, CallError, Client, Credentials, NotSent, opened
 from ..clients.confinement import Confinement
@@ -100,6 +101,8 @@ class Remote:
         if self.credentials.dialer is not None:
             try:
                 await self.credentials.dialer.load()
+            except LibraryError as error:
+                raise NotStartedError(str(error)) from error
             except OSError as error:
                 raise NotStartedError(f"--cacert, --cert or --key cannot be used: {error}") from error
         first, voters = await self._reach(0)

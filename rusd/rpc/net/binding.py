@@ -13,6 +13,8 @@ from typing import Any, Final
 import cryptography
 from cryptography.hazmat.bindings.openssl.binding import Binding
 
+from rusd.rpc.net.certificates import LibraryError
+
 lib: Final[Any] = Binding().lib
 ffi: Final[Any] = Binding().ffi
 
@@ -32,10 +34,10 @@ _KNOWN_TO_WORK: Final = "cryptography<52"
 
 
 def check() -> None:
-    """Raise :class:`OSError` if OpenSSL's binding lacks a function or a constant that rusd needs."""
+    """Raise :class:`LibraryError` if OpenSSL's binding lacks a function or a constant that rusd needs."""
     if missing := [name for name in NEEDED if not hasattr(lib, name)]:
         command = shlex.join([sys.executable, "-m", "pip", "install", _KNOWN_TO_WORK, "pyOpenSSL"])
-        raise OSError(
+        raise LibraryError(
             f"cryptography {cryptography.__version__} lacks {', '.join(missing)}, which rusd needs for TLS; "
             f"upgrade rusd, or run: {command}"
         )

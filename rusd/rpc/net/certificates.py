@@ -123,6 +123,10 @@ class TlsSettings:
         return bool(self.cert_file or self.key_file)
 
 
+class LibraryError(OSError):
+    """The installed ``cryptography`` lacks a function that TLS needs.  The certificates may be fine."""
+
+
 class Credentials:
     """Provides the certificates for new connections, and reloads them when their files change.
 

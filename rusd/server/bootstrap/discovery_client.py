@@ -14,10 +14,11 @@ from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2
 from rusd.base.tasks.timeouts import finish_by
+from rusd.config.errors import failed_start
 from rusd.member.peers import PeerError
 from rusd.member.peers.address import PeerAddress, address_of
 from rusd.rpc.grpc import Code, StatusError
-from rusd.rpc.net.certificates import TlsSettings
+from rusd.rpc.net.certificates import LibraryError, TlsSettings
 from rusd.rpc.net.client import DEFAULT_LIMITS, Client, over
 from rusd.rpc.net.tls import HTTP2, TlsDialer
 
@@ -118,6 +119,8 @@ class DiscoveryClient:
             self._tls.check()
             if any(address.secure for address in self._addresses):
                 await self._dialer.load()
+        except LibraryError as error:  # not a DiscoveryError, whose log would blame the discovery token
+            raise failed_start(str(error)) from None
         except (ValueError, OSError) as error:
             advice = "check --discovery-cert, --discovery-key and --discovery-cacert"
             raise DiscoveryError(str(error), advice) from None

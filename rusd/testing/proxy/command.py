@@ -27,7 +27,7 @@ from rusd.control.declarations import Target
 from rusd.control.routes import Routes, commands_of
 from rusd.control.status import Status
 from rusd.environment import Environment, real_environment
-from rusd.rpc.net.certificates import TlsSettings
+from rusd.rpc.net.certificates import LibraryError, TlsSettings
 from rusd.rpc.net.tls import TlsDialer
 from rusd.server.listeners import StartError, open_listener
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
@@ -88,6 +88,8 @@ async def _serve(
     if any(upstream.is_tls for upstream in upstreams):
         try:
             await dialer.load()
+        except LibraryError as error:
+            log.warn("calls to an https --upstream will fail", error=str(error))
         except OSError as error:  # not fatal, because a script may write the files later
             log.warn("calls will fail; check --cacert, --cert and --key", error=str(error))
     elif options.cacert or options.cert:

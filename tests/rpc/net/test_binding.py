@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from rusd.rpc.net import binding
+from rusd.testing.ports import free_port
+from tests.support.processes import started
 
 WITHOUT_FUNCTION = """
 import runpy, sys, types
@@ -42,3 +44,27 @@ def test_a_server_with_tls_says_what_to_install(name, flags, tmp_path):
     assert f"lacks {name}, which rusd needs for TLS" in done.stderr
     assert "pip install 'cryptography<" in done.stderr
     assert "Traceback" not in done.stderr
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "fault-proxy --listen http://127.0.0.1:0 --upstream https://127.0.0.1:1 --ready-file -",
+        "chaos --endpoints https://127.0.0.1:1",
+        "--listen-client-urls http://127.0.0.1:0 --advertise-client-urls http://127.0.0.1:0 "
+        "--listen-peer-urls http://127.0.0.1:PORT --initial-advertise-peer-urls http://127.0.0.1:PORT "
+        "--discovery-token token --discovery-endpoints https://127.0.0.1:1",
+    ],
+    ids=["fault-proxy", "chaos", "discovery"],
+)
+def test_a_client_with_tls_does_not_blame_the_flags(arguments, tmp_path):
+    words = arguments.replace("PORT", str(free_port())).split()
+    command = [sys.executable, "-c", WITHOUT_FUNCTION, "SSL_read", *words]
+    with started(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        if words[0] == "fault-proxy":  # it keeps running, because its other upstreams may work
+            process.stdout.readline()
+            process.terminate()
+        output = "".join(process.communicate(timeout=60))
+    assert "lacks SSL_read, which rusd needs for TLS" in output
+    assert not re.search("--cacert|--discovery-cacert|already used|Traceback", output)
