@@ -10,7 +10,7 @@ import pytest
 
 from chaos.__main__ import PASSED, main
 from etcdpb import rpc_pb2
-from tests.chaos.shell.harness import ROOT, RUSD, Shell
+from tests.chaos.shell.harness import ROOT, RUSD, Shell, write_program
 from tests.support.client import Client
 from tests.support.tools import etcd_binary
 from tests.support.waiting import eventually
@@ -50,6 +50,13 @@ def test_a_wiped_member_is_replaced_and_gets_the_data_back(shell: Shell, server:
         put = client.call("KV/Put", rpc_pb2.PutRequest(key=b"key", value=b"value")).message
     old_file = shell.folder / "n0/data/member/old"
     old_file.touch()
+
+    # If etcdctl fails, the member keeps its data, and can start again.
+    write_program(shell.home / "broken/etcdctl", "exit 1")
+    path = f"{shell.home}/broken:{shell.variables['PATH']}"
+    assert "keeps its data" in shell.run("cluster.sh", "wipe", "n0", status=2, PATH=path)
+    assert old_file.exists()
+    shell.run("cluster.sh", "restart", "n0")
 
     shell.run("cluster.sh", "wipe", "n0")
     assert not old_file.exists()
