@@ -6,7 +6,7 @@ Each command and condition is a pattern.  The words in capitals stand for names,
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from difflib import get_close_matches
 from functools import cached_property
 from typing import Generic, TypeVar
@@ -41,6 +41,10 @@ _COMMON_WORDS = frozenset(
 )
 _LAB_WORDS = {"kill": "crash", "cut": "disconnect", "heal": "reconnect", "put": "write", "get": "read"}
 GIVEN, START = "given", "start"
+_BEFORE_FREE_WORD = re.compile(
+    r"write|add|(expect|deliver until)( \S+ (answers|lacks|has|has committed|has not committed))?"
+)
+"""The beginnings of a line after which a value or a new server's name follows, which may start with #."""
 
 
 class CommandError(Exception):
@@ -322,6 +326,19 @@ PLAYER_COMMANDS = (
     (GO_BACK, "return to the state at the last `remember`"),
 )
 """Commands handled by :class:`rusd.teaching.learn.player.Player` itself, because they replace the cluster."""
+
+
+def without_comment(line: str, servers: Container[str]) -> str:
+    """Return the words of a command before its comment, which begins with a word that starts with #.
+
+    A value or the name of one of the ``servers`` is not a comment, as in ``write #1 to a``.
+    """
+    kept: list[str] = []
+    for word in line.split():
+        if word.startswith("#") and word not in servers and not _BEFORE_FREE_WORD.fullmatch(" ".join(kept)):
+            break
+        kept.append(word)
+    return " ".join(kept)
 
 
 def starts_cluster(line: str) -> bool:

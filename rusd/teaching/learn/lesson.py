@@ -10,7 +10,7 @@ A script begins with a title and a few lines about its rule::
     Mutant: CommitsOldTerms
 
 Then paragraphs of text alternate with commands, which are indented by any amount.  The commands are listed in
-:mod:`rusd.teaching.learn.commands`.  ``expect`` checks a condition::
+:mod:`rusd.teaching.learn.commands`.  ``expect`` checks a condition, and ``#`` begins a comment::
 
     a's election timeout expires first.
 
@@ -137,7 +137,8 @@ def parse(name: str, text: str) -> Lesson:
             _check_step(name, number, paragraph)
         else:
             _check_text(name, number, paragraph)
-        parts[part].append(paragraph)
+        if kept := [line for line in paragraph.lines if line]:  # a line with only a comment is empty
+            parts[part].append(attrs.evolve(paragraph, lines=kept))
     return Lesson(name, title, rule, parts[""], parts[WITH], parts[WITHOUT])
 
 
@@ -175,8 +176,9 @@ def _read_rule(name: str, header: dict[str, str]) -> Rule:
 def _paragraphs(lines: Sequence[str], start: int) -> Iterator[tuple[int, Paragraph]]:
     """Yield each block of prose, commands or headings, with the number of its first line."""
     number = start + 1
+    added = {found[1] for line in lines[start:] if (found := re.match(r"\s+add\s+(\S+)\s+at\s", line))}
     for kind, run in itertools.groupby(lines[start:], _kind):
-        found = [" ".join(line.split()) if kind == "command" else line.strip() for line in run]
+        found = [commands.without_comment(line, added) if kind == "command" else line.strip() for line in run]
         if kind != "empty":
             yield number, Paragraph(found, is_step=kind == "command")
         number += len(found)
@@ -211,7 +213,8 @@ def _is_command(line: str) -> bool:
 def _check_step(name: str, number: int, paragraph: Paragraph) -> None:
     for at, line in enumerate(paragraph.lines, number):
         try:
-            check(line)
+            if line:
+                check(line)
         except (CommandError, StepError) as error:
             raise LessonError(f"{name}, line {at}: {error}") from None
 

@@ -64,7 +64,10 @@ class Prompt:
 
     def run(self, line: str) -> str:
         """Execute a line that the reader typed, and return the output."""
-        match line.split():
+        cluster = self._player.cluster
+        assert cluster is not None
+        command = commands.without_comment(line, cluster.servers)
+        match command.split():
             case []:
                 return ""
             case ["quit" | "exit" | "q"]:
@@ -81,7 +84,7 @@ class Prompt:
                 return _text(wrap(self._save(line.strip().removeprefix("save").strip())))
         before = tuple(self._player.lines)
         try:
-            report = self._player.run(line)
+            report = self._player.run(command)
         except (CommandError, StepError) as error:
             self._player.replay(
                 before

@@ -16,7 +16,7 @@ import pytest
 
 from rusd.raft import Node
 from rusd.teaching.learn.command import TOPICS, main
-from rusd.teaching.learn.lesson import all_mutants, lessons, parse
+from rusd.teaching.learn.lesson import LessonError, all_mutants, lessons, parse
 from rusd.teaching.learn.mutants import CommitsOldTerms, VotesTwice
 from rusd.teaching.learn.prompt import Prompt
 from rusd.teaching.learn.terminal import Painter, has_colours
@@ -130,6 +130,42 @@ def test_a_lesson_that_goes_wrong_is_reported_with_and_without_a_page(
         assert main([str(lesson), *flags, "--without", "may_commit"]) == 0
         assert report in capsys.readouterr().out
     assert "My lesson" in page.read_text(encoding="utf-8")
+
+
+EVERY_FORM = (
+    "servers a b c; given a b c log 1:x; start; timeout a; deliver until a leads; deliver; remember; "
+    "disconnect b c; reconnect; disconnect a from b; go back; write y to a; deliver; "
+    "expect a has 1:x; expect a has committed 1:x; expect a b have the same log"
+)
+WITH_HASHES = (
+    "servers a; timeout a; deliver; write # to a; write #1 as p1 to a; write #2 to a; "
+    "deliver until #2 is committed; read from a; add #b at a; deliver; disconnect a #b; timeout #b; "
+    "expect # is committed; expect a answers #2; expect a lacks #3; expect a has not committed #3; "
+    "expect a has 1:#; expect a #b have the same log"
+)
+
+
+@pytest.mark.parametrize("script", [EVERY_FORM, WITH_HASHES], ids=["every form", "# in values and names"])
+@pytest.mark.parametrize("comment", ["  # a comment", " #comment # b", "\t#", "\n    # on its own line"])
+def test_a_comment_changes_nothing(
+    script: str, comment: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    lines, outputs = script.split("; "), []
+    for ending in ("", comment):
+        text = "My lesson\n\nText keeps its # sign.\n\n" + "".join(f"    {line}{ending}\n" for line in lines)
+        (lesson := tmp_path / "mine.txt").write_text(f"{text}\n    {ending}\n")
+        assert main([str(lesson)]) == 0
+        prompt = Prompt(Node, PLAIN)
+        typed = "\n".join(line + ending for line in lines if not line.startswith("expect "))
+        outputs.append((capsys.readouterr().out, "".join(map(prompt.run, typed.splitlines()))))
+    assert outputs[0] == outputs[1]
+    assert "Text keeps its # sign." in outputs[0][0]
+    assert all(f" {line.removeprefix('expect ')}\n" in outputs[0][0] for line in lines)
+
+
+def test_lines_with_only_a_comment_count_in_the_line_number() -> None:
+    with pytest.raises(LessonError, match="line 5: `timout a` is not a command"):
+        parse("mine", "My lesson\n\n    # first\n    servers a\n    timout a  # a typo\n")
 
 
 def test_a_failed_expectation_counts_if_the_reader_stops_early(
