@@ -218,6 +218,7 @@ class FailureChecker:
             return verdict if simpler.plan == case.plan else attrs.evolve(verdict, outcome=case.outcome)
         rerun = yield from self._rerun(simpler, suspected, early_run)
         if was_oversimplified(case, rerun, suspected):
+            self.confirmation.unshrunk.add(case.plan)
             rerun = yield from self._rerun(case, suspected, None)
         rerun = yield from self._try_other_explanations(rerun, suspected, context.joined)
         if (pending := self.reporter.pending_confirmation(suspected)) is not None:
@@ -362,6 +363,7 @@ class FailureChecker:
         if self._is_new_warning(warning, case.plan):  # another schedule may have been confirmed meanwhile
             rerun = Case(simpler.plan, (yield from confirmation.run_again(simpler, warning, early_run)))
             if warning.is_missing_activity and was_oversimplified(case, rerun, warning):
+                confirmation.unshrunk.add(case.plan)
                 rerun = Case(case.plan, (yield from confirmation.run_again(case, warning)))
         if not self._is_new_warning(warning, case.plan):  # it was known before the rerun, or is known now
             self._mark_known_warning(case, warning)

@@ -77,6 +77,8 @@ class Confirmation:
         self._in_background: set[tuple[Plan, str]] = set()  # (plan, rule) of each confirmation run
         self.partly_shrunk: set[Plan] = set()
         """The plans that may have unnecessary deviations, because time ran out while they were shrunk."""
+        self.unshrunk: set[Plan] = set()
+        """The plans that were confirmed as they are, because their shrunk form passed with a longer wait."""
 
     # -- the settings of runs
 
@@ -344,6 +346,7 @@ class Confirmation:
         smallest = yield from self.shrink(whole, suspected)
         rerun = Case(smallest.plan, (yield from self.run_again(smallest, suspected)))
         if was_oversimplified(whole, rerun, suspected):
+            self.unshrunk.add(whole.plan)
             return Case(whole.plan, (yield from self.run_again(whole, suspected)))
         return rerun
 

@@ -160,6 +160,8 @@ class Reporter:
             notes.append("It does not fail every time with this schedule, so something else matters too.")
         if case.plan in self._confirmation.partly_shrunk:
             notes.append("Time ran out while the schedule was shrunk, so it may be longer than necessary.")
+        elif case.plan in self._confirmation.unshrunk:
+            notes.append("A shorter schedule was only slow. This one may still be longer than necessary.")
         if self._has_etcd and self._is_bug(failure) and origin is not Origin.CONTROL_RUN:
             on_etcd, note = yield from self._confirmation.try_on_etcd(case, failure)
             notes.append(note)
