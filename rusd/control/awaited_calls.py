@@ -106,7 +106,7 @@ class _ImmediateArrivals(_Arrivals):
     """Treats each call as served when it arrives, for :attr:`Counting.ARRIVED`."""
 
     def update(self) -> None:
-        """Count the new calls, and the watch requests whose watch now exists."""
+        """Count each new call, served or not.  A watch request still counts only when its watch exists."""
         new, self._checked_until = self._log.after(self._checked_until), self._log.total
         since = max(self._since, self._log.last_cleared)  # a call that is listed again has not arrived again
         self.pending |= {call.number: call for call in new if call.number > since and self._is_selected(call)}

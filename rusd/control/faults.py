@@ -53,19 +53,23 @@ _ENDING_SECONDS = 1.0
 """How long to wait for a broken stream to close.  It usually takes one event loop iteration."""
 
 
-def _call_log(max_calls: int, max_bytes: int) -> CallLog:
-    """Return a log with these limits, or with proportionally higher ones if ``RUSD_MAX_CALLS`` is higher."""
+def _wanted_calls() -> int:
     wanted = os.environ.get("RUSD_MAX_CALLS") or "0"
     if not wanted.isdecimal():
         raise ValueError(f"RUSD_MAX_CALLS must be a whole number, such as 100000, not {wanted!r}")
-    if 0 < max_calls < int(wanted):
-        return CallLog(int(wanted), max_bytes * int(wanted) // max_calls)
+    return int(wanted)
+
+
+def _call_log(max_calls: int, max_bytes: int) -> CallLog:
+    """Return a log with these limits, or with proportionally higher ones if ``RUSD_MAX_CALLS`` is higher."""
+    if max_calls > 0 and (wanted := _wanted_calls()) > max_calls:
+        return CallLog(wanted, max_bytes * wanted // max_calls)
     return CallLog(max_calls, max_bytes)
 
 
 def check_environment() -> None:
     """Raise :class:`ValueError` if :class:`Faults` would reject the value of an environment variable."""
-    _call_log(0, 0)
+    _wanted_calls()
     Counting.from_environment()
 
 
@@ -107,7 +111,9 @@ class Faults:
         self._is_member = shared is not None
         self._ids: Iterator[int] = itertools.count(1) if shared is None else shared._ids
         self._log = _call_log(most_calls, most_call_bytes)
-        self._counting: Counting = shared._counting if shared else Counting.from_environment()
+        self._counting: Counting = Counting.DEFAULT
+        if most_calls > 0:  # otherwise no test waits here, and a wrong variable must not cause an error
+            self._counting = shared._counting if shared else Counting.from_environment()
         self._streams: OpenStreams = OpenStreams(shared._streams if shared else None)
         self.hints: hints.Hints = shared.hints if shared else hints.Hints(self.timeline, self._streams)
         """The hints about faults that may have tested nothing."""

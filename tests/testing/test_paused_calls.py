@@ -20,11 +20,13 @@ import trio
 import trio.testing
 
 from etcdpb import rpc_pb2, v3election_pb2
-from rusd.control import SeenCall, Timeline
+from rusd.control import Faults, SeenCall, Timeline
 from rusd.control.entries import Entry
 from rusd.control.pauses import PausedCalls
+from rusd.environment import RealClock
 from rusd.testing import Cluster, TrioClock
 from rusd.testing.ports import free_port
+from rusd.testing.run.recording import Recorder
 from tests.support.tools import etcd_binary
 from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
@@ -310,6 +312,13 @@ def test_each_command_names_a_variable_with_a_wrong_value(command, name, monkeyp
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.returncode == 2
     assert f"error: {name} must be" in done.stderr
+
+
+@pytest.mark.parametrize("name", ["RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"])
+def test_recorders_that_offer_no_wait_ignore_a_wrong_value(name, monkeypatch):
+    monkeypatch.setenv(name, "wrong")
+    assert Faults(RealClock(), most_calls=0).calls == []  # as for each watch in the lab
+    assert Recorder("unused", last=1)
 
 
 def test_a_call_counts_at_once_if_the_server_has_read_it_before_it_finds_it_too_large(alone):
