@@ -176,7 +176,7 @@ def _read_rule(name: str, header: dict[str, str]) -> Rule:
 def _paragraphs(lines: Sequence[str], start: int) -> Iterator[tuple[int, Paragraph]]:
     """Yield each block of prose, commands or headings, with the number of its first line."""
     number = start + 1
-    added = {found[1] for line in lines[start:] if (found := re.match(r"\s+add\s+(\S+)\s+at\s", line))}
+    added = {match[1] for line in lines[start:] if (match := re.match(r"\s+add\s+(\S+)\s+at\s", line))}
     for kind, run in itertools.groupby(lines[start:], _kind):
         found = [commands.without_comment(line, added) if kind == "command" else line.strip() for line in run]
         if kind != "empty":
