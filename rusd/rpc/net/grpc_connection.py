@@ -242,9 +242,8 @@ class GrpcConnection:
         """Send a multi-part response.  Only a limited number of large ones are sent concurrently."""
         if answer.is_large:
             if self._long_answers is None:
-                self._long_answers = ResponseSlots(
-                    self._limits.long_answers, self._budget.limit // 2, self._clock, self._deadlines
-                )
+                count = self._limits.long_answers
+                self._long_answers = ResponseSlots(count, self._budget, self._clock, self._deadlines)
             await self._long_answers.acquire(call)
             try:
                 await answer.send(LongAnswerParts(call))

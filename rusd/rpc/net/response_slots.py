@@ -13,6 +13,7 @@ import trio
 
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Clock
+from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.grpc.deadlines import Deadlines
 from rusd.rpc.grpc.server_call import ServerCall
 from rusd.rpc.http2 import Sender
@@ -27,12 +28,12 @@ _REPEATED_PATIENCE_SECONDS: Final = 0.1
 class ResponseSlots:
     """One connection's ``count`` slots, which calls get in FIFO order.
 
-    No response loses its slot while ``max_bytes`` are unsent, because the memory budget would soon close the
-    connection for all of its clients.
+    No response loses its slot while all connections together use half of the ``budget``, because the budget
+    would soon close a connection for all of its clients.
     """
 
-    def __init__(self, count: int, max_bytes: int, clock: Clock, deadlines: Deadlines) -> None:
-        self._count, self._max_bytes, self._clock, self._deadlines = count, max_bytes, clock, deadlines
+    def __init__(self, count: int, budget: Budget, clock: Clock, deadlines: Deadlines) -> None:
+        self._count, self._budget, self._clock, self._deadlines = count, budget, clock, deadlines
         self._holders: set[int] = set()  # stream ids
         self._queue = trio.Lock()
         self._changed = Signal()
@@ -54,9 +55,11 @@ class ResponseSlots:
                     self._deadlines.cancel(timer)
             self._holders.add(call.stream_id)
             self._waiting_since = self._clock.monotonic()
+        if not self._queue.locked():  # no further call is waiting
+            self._patience = _PATIENCE_SECONDS
 
     def _drop_stalled(self, sender: Sender) -> None:
-        if sender.queued_bytes < self._max_bytes:
+        if not self._budget.exceeds(self._budget.limit // 2):
             self._holders = {holder for holder in self._holders if not sender.is_stalled(holder)}
         self._patience = _REPEATED_PATIENCE_SECONDS if len(self._holders) < self._count else _PATIENCE_SECONDS
         self._waiting_since = self._clock.monotonic()
@@ -64,5 +67,4 @@ class ResponseSlots:
     def release(self, call: ServerCall) -> None:
         """Free the slot of ``call``, unless it has lost it."""
         self._holders.discard(call.stream_id)
-        self._patience = _PATIENCE_SECONDS
         self._changed.set()

@@ -54,14 +54,17 @@ class Proxy:
         return len((await self.read())[0])
 
 
+async def connect(etcd, stream_window=1000, connection_window=PLENTY):
+    windows = FRAMES.settings((4, stream_window)) + FRAMES.window_update(0, connection_window)
+    return Proxy(etcd, await connect_without_reading(etcd, FRAMES.preface + windows + FRAMES.settings_ack()))
+
+
 @asynccontextmanager
 async def proxied(*, stream_window=1000, connection_window=PLENTY, **settings):
     async with running(**settings) as etcd:
         for key in (b"k1", b"k2", b"k3"):
             await etcd.put(key, bytes(LIST_BYTES // 3))
-        windows = FRAMES.settings((4, stream_window)) + FRAMES.window_update(0, connection_window)
-        channel = await connect_without_reading(etcd, FRAMES.preface + windows + FRAMES.settings_ack())
-        yield etcd, Proxy(etcd, channel)
+        yield etcd, await connect(etcd, stream_window, connection_window)
 
 
 async def test_another_client_gets_a_slot_after_a_second_and_the_stopped_one_can_resume():
@@ -83,6 +86,15 @@ async def test_further_stalled_responses_lose_their_slots_sooner():
         await proxy.start_lists(3 * SLOTS + 1)
         begun = [await proxy.begun_after(seconds) for seconds in (0, 1.01, 0.09, 0.02, 0.11)]
         assert begun == [SLOTS, 2 * SLOTS, 2 * SLOTS, 3 * SLOTS, 3 * SLOTS + 1]
+
+
+async def test_a_list_that_is_read_does_not_restart_the_longer_wait():
+    async with proxied() as (_, proxy):
+        await proxy.start_lists(SLOTS)
+        await proxy.start_lists(1, credit=PLENTY)
+        await proxy.start_lists(SLOTS + 1)
+        assert await proxy.begun_after(1.01) == 2 * SLOTS + 1
+        assert await proxy.begun_after(0.11) == 2 * SLOTS + 2
 
 
 async def test_calls_that_give_up_do_not_prolong_the_wait():
@@ -120,3 +132,11 @@ async def test_stalled_responses_keep_their_slots_before_the_connection_would_be
     async with proxied(max_buffered_bytes=3 * SLOTS * LIST_BYTES) as (_, proxy):
         await proxy.start_lists(4 * SLOTS)
         assert [await proxy.begun_after(1.1) for _ in range(3)] == [2 * SLOTS] * 3
+
+
+async def test_several_connections_with_stalled_responses_stay_below_the_limit_together():
+    async with proxied(max_buffered_bytes=4 * SLOTS * LIST_BYTES) as (etcd, first):
+        proxies = [first, await connect(etcd), await connect(etcd)]
+        for proxy in proxies:
+            await proxy.start_lists(3 * SLOTS)
+        assert [await proxy.begun_after(1.1) for proxy in proxies] == [SLOTS] * 3
