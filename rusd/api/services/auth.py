@@ -130,6 +130,8 @@ class AuthService:
         if request.password:
             request.hashedPassword = await self._hash(request.password)
             request.password = ""
+        elif not request.hashedPassword.isascii():
+            request.hashedPassword = "?"  # just as invalid, but it doesn't crash a member that runs 0.11.0
         await self._context.propose_and_wait(call, RequestKind.USER_CHANGE_PASSWORD, request)
         return self._context.header.now()
 

@@ -557,3 +557,10 @@ def test_a_snapshot_logs_out_only_changed_users_unless_access_control_was_disabl
     assert second.load(auth.state()) == logged_out  # while it is disabled, no token counts
     enable(auth)
     assert third.load(auth.state()) == ["root", "u", "v", "w"]
+
+
+def test_a_hash_that_is_not_ascii_is_refused_when_the_log_of_0_11_0_is_replayed():
+    auth = AuthStore()
+    add_user(auth, "u")
+    with pytest.raises(errors.NoPasswordError):
+        auth.change_password(rpc_pb2.AuthUserChangePasswordRequest(name="u", hashedPassword="é"))
