@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -116,10 +116,8 @@ class JsonGateway:
     def _begin(self, method: Method, options: _CallOptions, request: HttpRequest) -> LocalCall:
         """Create the call for ``request``.  Raises :class:`StatusError`."""
         call = self._calls.begin(method.path, options.headers, request.peer, options.timeout)
-        if call.method.open_ended or method.is_stream:
-            call.charge_connection = request.hold
         if call.method.open_ended and not method.takes_stream:
-            call.is_client_gone = request.is_abandoned
+            call.is_client_gone, call.charge_connection = request.is_abandoned, request.hold
             call.hold(_WAITING_CALL_BYTES + len(request.body))
         return call
 
@@ -236,7 +234,6 @@ class JsonGateway:
                 raise error.again()
             requests = StreamedRequests(self._reader, method, found or [b""])
         with closing(self._calls.begin(method.path, options.headers, peer, options.timeout)) as call:
-            call.charge_connection = _charger(websocket)  # ending the call wouldn't free a half-sent line
             call.start_stream(requests.receive)
             lines = Lines(self._converter, method, call)
             while text := await lines.next_text():
@@ -282,18 +279,6 @@ def _next_slice(pieces: Iterator[str]) -> str:
         if size >= _SLICE_CHARACTERS or len(slice_) >= _SLICE_PIECES:
             break
     return "".join(slice_)
-
-
-def _charger(websocket: WebSocket) -> Callable[[int], None]:
-    """Return a function that adds a number of bytes, which may be negative, to what ``websocket`` holds."""
-    total = 0
-
-    def charge(size: int) -> None:
-        nonlocal total
-        total += size
-        websocket.hold(total)
-
-    return charge
 
 
 async def _receive_all(

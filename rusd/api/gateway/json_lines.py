@@ -6,7 +6,7 @@ All streams share one time slice for that, because there can be thousands of the
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -75,16 +75,19 @@ class Lines:
         self._call = call
         self._large: Iterator[str] | None = None  # the rest of a line that is partly converted
         self._large_bytes = 0
-        self._decoded = 0  # how many of these bytes count until the line ends, because a piece stays decoded
+        self._decoded = 0  # the size of its largest piece, which stays decoded until the line ends
         self._urgent = 0  # the rest of that line's _URGENT_MICROSECONDS
         self._texts: list[str] = []
 
     async def next_text(self) -> str:
         """Return the next lines, of which the last may be incomplete, or "" at the end of the stream.
 
-        Raises :class:`~rusd.rpc.grpc.StatusError`, but never in the middle of a line.
+        Raises :class:`~rusd.rpc.grpc.StatusError`, but never in the middle of a line.  If the memory budget
+        ends the call there, this raises :class:`BrokenPipeError`.
         """
         while not self._texts:
+            if self._large is not None and self._call.is_evicted:
+                raise BrokenPipeError
             if self._large is None and not await self._call.wait_for_response():
                 return ""
             if self._large is not None and self._urgent > 0:
@@ -106,11 +109,16 @@ class Lines:
                 self._texts.append(line)
                 used += cost
             else:
-                self._large, self._large_bytes = _pieces(self._method, payload), message_size(payload)
-                self._decoded = len(payload) if isinstance(payload, bytes) else max(map(len, payload))
-                self._urgent = _URGENT_MICROSECONDS
-                self._call.hold(self._large_bytes)
+                self._begin_large(payload)
         return used + _SEND_MICROSECONDS
+
+    def _begin_large(self, payload: Payload) -> None:
+        self._large_bytes, self._urgent = message_size(payload), _URGENT_MICROSECONDS
+        self._decoded = len(payload) if isinstance(payload, bytes) else max(map(len, payload))
+        self._call.hold(self._large_bytes)
+        if not self._call.is_evicted:
+            self._large = pieces = _pieces(self._method, payload)
+            self._call.on_evicted = pieces.close  # frees the decoded copy, even if the client never reads
 
     def _continue_large(self, pieces: Iterator[str], microseconds: int) -> int:
         used = 0
@@ -123,12 +131,14 @@ class Lines:
             if used >= microseconds:
                 self._urgent -= used
                 return used
+        if self._call.is_evicted:
+            return microseconds
         self._large = None
         self._call.hold(-self._large_bytes)
         return used
 
 
-def _pieces(method: Method, payload: Payload) -> Iterator[str]:
+def _pieces(method: Method, payload: Payload) -> Generator[str, None, None]:
     yield '{"result":'
     yield from encode(parse(method.response, payload)) if isinstance(payload, bytes) else _backlog(payload)
     yield "}\n"

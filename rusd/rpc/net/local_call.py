@@ -167,6 +167,8 @@ class LocalCall(Call):
         self.is_stream_that_wants_leader = method.kind is HandlerKind.STREAM and wants_leader(headers)
         self.charge_connection: Callable[[int], None] | None = None
         """If set, :meth:`hold` charges the client's connection, where many small amounts add up."""
+        self.is_evicted = False
+        self.on_evicted: Callable[[], None] | None = None
         self._owner = owner
         self._began = 0.0
         self._is_handled = method.kind is HandlerKind.STREAM
@@ -406,8 +408,8 @@ class LocalCall(Call):
         return self._held_bytes + self._queued_bytes
 
     def largest(self) -> int:
-        """Return the size of the buffered responses, which the budget treats as a single response."""
-        return self._queued_bytes
+        """Return the size of the queued and half-sent responses, which the budget treats as a single one."""
+        return self.weigh()
 
     def _shared_buffers(self) -> Sequence[memoryview]:
         pieces = [piece for each in self._responses if isinstance(each, list) for piece in each]
@@ -420,6 +422,9 @@ class LocalCall(Call):
         self.interrupt(error)
         self._error = error  # even if the call succeeded, because its responses are lost
         self._forget_responses()
+        self.is_evicted = True
+        if self.on_evicted is not None:
+            self.on_evicted()
 
     def _report(self) -> None:
         weight = self.weigh()

@@ -13,6 +13,7 @@ import trio
 from rusd.base.logs import Logger
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Clock
+from rusd.rpc.grpc.status import Code, StatusError
 from rusd.rpc.grpc.web_call import WebCall
 from rusd.rpc.net.http import Header, HttpHandler, HttpRequest, HttpResponse
 from rusd.rpc.net.streams import LongAnswerParts
@@ -48,11 +49,14 @@ async def answer(call: WebCall, handler: HttpHandler, clock: Clock, log: Logger)
     call.begin([(b":status", b"%d" % response.status), *_allowed(headers)])
     parts = LongAnswerParts(call)
     if not isinstance(body, bytes):
-        async with aclosing(body):
-            if request.method != "HEAD":
-                async for part in body:
-                    await _send_part(call, parts, part, response.whole_lines)
-                    del part  # a watch may wait for days
+        try:
+            async with aclosing(body):
+                if request.method != "HEAD":
+                    async for part in body:
+                        await _send_part(call, parts, part, response.whole_lines)
+                        del part  # a watch may wait for days
+        except BrokenPipeError:  # the body can't be completed, so reset the stream
+            raise StatusError(Code.UNAVAILABLE, "the response is incomplete") from None
     elif request.method != "HEAD":
         for start in range(0, len(body), _PART_BYTES):
             await parts.send(body[start : start + _PART_BYTES])

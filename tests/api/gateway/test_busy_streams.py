@@ -44,6 +44,7 @@ class Client:
     def __init__(self, server, transport):
         self.server, self.transport = server, transport
         self.sockets, self.stream, self.stream_ids = [], None, []
+        self.window = WINDOW
 
     async def connect(self, protocol="h2"):
         is_secure = self.transport == "HTTP/2"
@@ -64,7 +65,7 @@ class Client:
             return
         if self.stream is None:
             await self.connect()
-            windows = FRAMES.settings((4, WINDOW)) + FRAMES.window_update(0, WINDOW)
+            windows = FRAMES.settings((4, self.window)) + FRAMES.window_update(0, WINDOW)
             await self.stream.send_all(FRAMES.preface + windows)
         headers = [field for field in request(path) if field[0].startswith(b":")]
         if self.transport == "gRPC":
@@ -82,10 +83,10 @@ class Client:
 
 
 @asynccontextmanager
-async def serving(transport, **parts):
-    environment, settings = make_environment(clock=ManualClock(), **parts), {}
+async def serving(transport, settings=(), **parts):
+    environment, settings = make_environment(clock=ManualClock(), **parts), dict(settings)
     if transport == "HTTP/2":
-        settings = {"auto_tls": True, "listen_client_urls": ("http://127.0.0.1:0", "https://127.0.0.1:0")}
+        settings |= {"auto_tls": True, "listen_client_urls": ("http://127.0.0.1:0", "https://127.0.0.1:0")}
     async with (
         rusd.serve(local_config(**settings), environment) as server,
         connected(server, environment) as etcd,

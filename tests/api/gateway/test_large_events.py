@@ -10,6 +10,8 @@ import trio.testing
 
 from etcdpb import rpc_pb2
 from rusd.testing import MemoryTransport
+from tests.api.gateway.test_busy_streams import serving
+from tests.floods.conftest import FRAMES
 from tests.floods.test_crowds import connect_without_reading
 from tests.floods.test_vanishing import post, websocket
 from tests.support.cluster import running_cluster
@@ -17,7 +19,13 @@ from tests.support.inprocess import running
 from tests.support.waiting import until
 
 WATCHERS = 40
-TRANSPORTS = {"HTTP/1.1": post, "WebSocket": websocket}
+INTERNAL_ERROR = 2
+CLOSE_FRAME = b"\x88\x02\x03\xe8"
+TRANSPORTS = {
+    "HTTP/1.0": lambda path, body: post(path, body).replace(b"HTTP/1.1", b"HTTP/1.0"),
+    "HTTP/1.1": post,
+    "WebSocket": websocket,
+}
 
 
 @contextmanager
@@ -29,11 +37,11 @@ def traced():
         tracemalloc.stop()
 
 
-async def open_watches(etcd, transport, **options):
+async def open_watches(etcd, transport, count=WATCHERS, **options):
     body = json.dumps({"create_request": {"key": "aw==", "range_end": "bA==", **options}}).encode()
     call = TRANSPORTS[transport](b"/v3/watch", body)
-    channels = [await connect_without_reading(etcd, call) for _ in range(WATCHERS)]
-    await until(lambda: etcd.server.components.context.hub.watcher_count == WATCHERS, every=0)
+    channels = [await connect_without_reading(etcd, call) for _ in range(count)]
+    await until(lambda: etcd.server.components.context.hub.watcher_count == count, every=0)
     return channels
 
 
@@ -52,7 +60,17 @@ async def read_line(channel, size):
     assert received > size
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
+async def drain(channel):
+    """Return all that the server sends before it blocks, and whether it has closed the connection."""
+    parts = []
+    while True:
+        await trio.testing.wait_all_tasks_blocked()
+        if not (data := channel.try_receive(16 << 20)):
+            return b"".join(parts), data == b""
+        parts.append(data)
+
+
+@pytest.mark.parametrize("transport", ["HTTP/1.1", "WebSocket"])
 @pytest.mark.parametrize(
     ("events", "size", "prev_kv"),
     [(1, 500_000, False), (1, 1_400_000, False), (1, 1_400_000, True), (3, 450_000, False)],
@@ -74,12 +92,48 @@ async def test_watchers_convert_a_large_response_a_few_at_a_time(
         assert peak < WATCHERS * response_bytes * 3 // 4
 
 
-async def test_paused_websockets_are_closed_if_their_half_sent_events_exceed_the_limit():
+@pytest.mark.parametrize("transport", TRANSPORTS)
+async def test_the_half_sent_events_of_paused_watchers_are_freed_above_the_limit(transport):
     limit = 10_000_000
     async with running(max_buffered_bytes=limit) as etcd:
-        await open_watches(etcd, "WebSocket")
+        channels = await open_watches(etcd, transport)
         with traced():
             await write(etcd, 1, 1_400_000)
             await trio.testing.wait_all_tasks_blocked()
             held, _ = tracemalloc.get_traced_memory()
-        assert held < 4 * limit  # one response may exceed the limit
+        assert held < 3 * limit
+        for channel in channels:
+            received, is_closed = await drain(channel)
+            if b'"events"' in received and b"]}}" not in received:  # the line was cut
+                assert is_closed or received.endswith(CLOSE_FRAME)
+                assert b'"error"' not in received
+
+
+@pytest.mark.parametrize("transport", TRANSPORTS)
+async def test_a_single_response_may_exceed_the_limit(transport):
+    async with running(max_buffered_bytes=1_000_000) as etcd:
+        for number in range(20):
+            await etcd.put(b"k%d" % number, bytes(200_000))
+        (channel,) = await open_watches(etcd, transport, count=1, prev_kv=True)
+        await etcd.call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l"))
+        received, is_closed = await drain(channel)
+        assert b"]}}" in received
+        assert not is_closed
+        assert etcd.server.components.context.hub.watcher_count == 1
+
+
+@pytest.mark.full
+async def test_a_line_that_is_cut_over_http2_resets_only_its_stream():
+    async with serving("HTTP/2", {"max_buffered_bytes": 2_000_000}) as (etcd, client):
+        client.window = 1000
+        for key in ("YQ==", "Yg=="):
+            await client.call("/v3/watch", {"create_request": {"key": key}})
+        await client.wait_for_watchers(2)
+        await etcd.put(b"a", bytes(1_500_000))
+        await etcd.put(b"b", bytes(1_000_000))
+        await until(lambda: client.server.components.context.budget.evicted, every=0)
+        await client.stream.send_all(FRAMES.settings((4, 1 << 30)))
+        received = b""
+        while b"]}}" not in received or FRAMES.rst_stream(1, INTERNAL_ERROR) not in received:
+            received += await client.stream.receive_some(1 << 20) or pytest.fail("the connection was closed")
+        await client.wait_for_watchers(1)
