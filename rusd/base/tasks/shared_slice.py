@@ -24,7 +24,7 @@ class _Waiter:
 
 
 class SharedSlice:
-    """Runs jobs in FIFO order, and lets other tasks run whenever the jobs have used ``microseconds``.
+    """Runs jobs in turn, and lets other tasks run whenever the jobs have used ``microseconds``.
 
     It has no task of its own.  One of the waiting tasks runs all jobs that fit into the next slice.
     """

@@ -39,7 +39,8 @@ def default_limit(usable_bytes: int) -> int:
     """Return the limit for a process that may use ``usable_bytes`` of memory, where 0 means unknown.
 
     The process needs about three times the limit, plus 450 MB of address space.  So the limit is an eighth of
-    the memory up to 2 GiB.  It then rises evenly to 1 GiB at 3.5 GiB, and is a quarter from 4 GiB on.
+    the memory up to 2 GiB.  It then rises evenly to 1 GiB at 3.5 GiB, and is a quarter from 4 GiB on.  It is
+    always between 64 MiB and 4 GiB.
     """
     if not usable_bytes:
         return USUAL_DEFAULT_BYTES

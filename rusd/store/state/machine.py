@@ -59,7 +59,7 @@ _ADDITIONS = frozenset(
 )
 
 _MAX_CHANGES_WITH_MISSING_LEASE: Final = 500
-"""A larger transaction can't keep a missing lease, because 0.11.0 refused that, and replays must agree."""
+"""A larger transaction can't keep a missing lease, because the logs of 0.11.0 can contain such a refusal."""
 
 
 class Observer:
