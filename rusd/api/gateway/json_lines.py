@@ -83,11 +83,11 @@ class Lines:
         """Return the next lines, of which the last may be incomplete, or "" at the end of the stream.
 
         Raises :class:`~rusd.rpc.grpc.StatusError`, but never in the middle of a line.  If the memory budget
-        ends the call there, this raises :class:`BrokenPipeError`.
+        ends the call there, this raises :class:`ConnectionAbortedError`.
         """
         while not self._texts:
             if self._large is not None and self._call.is_evicted:
-                raise BrokenPipeError
+                raise ConnectionAbortedError
             if self._large is None and not await self._call.wait_for_response():
                 return ""
             if self._large is not None and self._urgent > 0:
@@ -115,7 +115,7 @@ class Lines:
     def _begin_large(self, payload: Payload) -> None:
         self._large_bytes, self._urgent = message_size(payload), _URGENT_MICROSECONDS
         self._decoded = len(payload) if isinstance(payload, bytes) else max(map(len, payload))
-        self._call.hold(self._large_bytes)
+        self._call.hold_response(self._large_bytes)
         if not self._call.is_evicted:
             self._large = pieces = _pieces(self._method, payload)
             self._call.on_evicted = pieces.close  # frees the decoded copy, even if the client never reads
@@ -126,15 +126,15 @@ class Lines:
             self._texts.append(piece)
             handed_over = min(len(piece), self._large_bytes - self._decoded)  # the connection counts the text
             self._large_bytes -= handed_over
-            self._call.hold(-handed_over)
+            self._call.hold_response(-handed_over)
             used += _PIECE_MICROSECONDS + len(piece) // _ENCODED_PER_MICROSECOND
             if used >= microseconds:
                 self._urgent -= used
                 return used
-        if self._call.is_evicted:
+        if self._call.is_evicted:  # the line was cut, so end the slice and let next_text() raise
             return microseconds
         self._large = None
-        self._call.hold(-self._large_bytes)
+        self._call.hold_response(-self._large_bytes)
         return used
 
 

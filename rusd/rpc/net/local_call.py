@@ -169,6 +169,7 @@ class LocalCall(Call):
         """If set, :meth:`hold` charges the client's connection, where many small amounts add up."""
         self.is_evicted = False
         self.on_evicted: Callable[[], None] | None = None
+        """Called when the memory budget ends the call, so that the caller frees its half-sent response."""
         self._owner = owner
         self._began = 0.0
         self._is_handled = method.kind is HandlerKind.STREAM
@@ -179,6 +180,7 @@ class LocalCall(Call):
         self._queued_bytes = 0  # in the responses and the parts
         self._max_queued_bytes = DEFAULT_LOW_WATER_MARK
         self._held_bytes = 0
+        self._taken_bytes = 0  # of a response that the caller is still sending, even if the call has ended
         self._reported_bytes = 0
         self._wake_caller: Callable[[], None] | None = None
         self._on_writable: list[Callable[[], None]] = []
@@ -403,13 +405,18 @@ class LocalCall(Call):
             self._held_bytes += size
             self._report()
 
+    def hold_response(self, size: int) -> None:
+        """Add ``size``, which may be negative, to the bytes that the caller keeps of a response."""
+        self._taken_bytes += size
+        self._report()
+
     def weigh(self) -> int:
         """Return the number of bytes buffered for this call."""
-        return self._held_bytes + self._queued_bytes
+        return self._held_bytes + self.largest()
 
     def largest(self) -> int:
         """Return the size of the queued and half-sent responses, which the budget treats as a single one."""
-        return self.weigh()
+        return self._queued_bytes + self._taken_bytes
 
     def _shared_buffers(self) -> Sequence[memoryview]:
         pieces = [piece for each in self._responses if isinstance(each, list) for piece in each]
@@ -435,7 +442,7 @@ class LocalCall(Call):
     def _forget_responses(self) -> None:
         self._responses.clear()
         self._parts = []
-        self._queued_bytes = self._reported_bytes = 0
+        self._queued_bytes = self._taken_bytes = self._reported_bytes = 0
         self._owner.budget.forget(self)
 
     # -- closing -------------------------------------------------------------------------

@@ -55,7 +55,7 @@ async def answer(call: WebCall, handler: HttpHandler, clock: Clock, log: Logger)
                     async for part in body:
                         await _send_part(call, parts, part, response.whole_lines)
                         del part  # a watch may wait for days
-        except BrokenPipeError:  # the body can't be completed, so reset the stream
+        except ConnectionAbortedError:  # the body can't be completed, so reset the stream
             raise StatusError(Code.UNAVAILABLE, "the response is incomplete") from None
     elif request.method != "HEAD":
         for start in range(0, len(body), _PART_BYTES):

@@ -20,7 +20,6 @@ from tests.support.waiting import until
 
 WATCHERS = 40
 INTERNAL_ERROR = 2
-CLOSE_FRAME = b"\x88\x02\x03\xe8"
 TRANSPORTS = {
     "HTTP/1.0": lambda path, body: post(path, body).replace(b"HTTP/1.1", b"HTTP/1.0"),
     "HTTP/1.1": post,
@@ -37,9 +36,9 @@ def traced():
         tracemalloc.stop()
 
 
-async def open_watches(etcd, transport, count=WATCHERS, **options):
+async def open_watches(etcd, transport, count=WATCHERS, headers=b"", **options):
     body = json.dumps({"create_request": {"key": "aw==", "range_end": "bA==", **options}}).encode()
-    call = TRANSPORTS[transport](b"/v3/watch", body)
+    call = TRANSPORTS[transport](b"/v3/watch", body).replace(b"Host:", headers + b"Host:")
     channels = [await connect_without_reading(etcd, call) for _ in range(count)]
     await until(lambda: etcd.server.components.context.hub.watcher_count == count, every=0)
     return channels
@@ -105,8 +104,19 @@ async def test_the_half_sent_events_of_paused_watchers_are_freed_above_the_limit
         for channel in channels:
             received, is_closed = await drain(channel)
             if b'"events"' in received and b"]}}" not in received:  # the line was cut
-                assert is_closed or received.endswith(CLOSE_FRAME)
+                assert is_closed
                 assert b'"error"' not in received
+
+
+async def test_a_half_sent_event_still_counts_after_its_call_has_ended():
+    async with running() as etcd:
+        await open_watches(etcd, "HTTP/1.0", count=1, headers=b"Grpc-Timeout: 5S\r\n")
+        await write(etcd, 1, 1_400_000)
+        await etcd.pass_time(0)
+        await etcd.pass_time(6)
+        context = etcd.server.components.context
+        assert context.hub.watcher_count == 0
+        assert context.budget.exceeds(1_400_000)
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
