@@ -51,7 +51,8 @@ MODULE = (sys.executable, "-m", "rusd")
 
 def environment(**more: str) -> dict[str, str]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "NOTIFY_"))}
-    return kept | {"PYTHONPATH": str(ROOT)} | more
+    path = os.pathsep.join(filter(None, (str(ROOT), os.environ.get("PYTHONPATH"))))
+    return kept | {"PYTHONPATH": path} | more
 
 
 def run(*flags: str, **variables: str) -> subprocess.CompletedProcess[str]:

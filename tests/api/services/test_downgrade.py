@@ -106,10 +106,12 @@ async def test_cancelling_without_a_downgrade_is_not_an_error(autojump_clock: An
 async def test_a_downgrade_ends_when_all_members_run_the_older_version(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with running_cluster("a") as cluster:
+    async with running_cluster("a", downgrade_check_time=20) as cluster:
         await downgrade(cluster["a"], "ENABLE", "3.6")
         await trio.sleep(5)
         monkeypatch.setattr("rusd.server.background.cluster_version.ETCD_VERSION", "3.6.13")
-        await trio.sleep(6)
+        await trio.sleep(13)
+        assert await seen_by(cluster["a"]) == (True, "3.6.0", "3.6.0")
+        await trio.sleep(3)
         assert await seen_by(cluster["a"]) == (False, "", "3.6.0")
         assert cluster["a"].sink.events("the cluster has been downgraded")

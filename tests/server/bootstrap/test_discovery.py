@@ -449,3 +449,41 @@ async def test_the_service_can_use_tls(
         else:
             await assert_they_form_a_cluster([member])
         nursery.cancel_scope.cancel()
+
+
+async def test_secure_transport_needs_no_other_flag(autojump_clock, world):
+    member = registering("a", 1, world, discovery_insecure_transport=False)
+    secure = {"listen_client_urls": f"http://127.0.0.1:2479,https://{SERVICE}", "auto_tls": True}
+    async with service(world, b"1", **secure), trio.open_nursery() as nursery:
+        nursery.start_soon(member.run)
+        (line,) = await member.logged("failed to get cluster size from discovery service")
+        assert "failed to verify certificate" in line["error"]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("stage", "settings", "seconds"),
+    [
+        ("connecting", {"discovery_dial_timeout": 9}, 9),
+        ("reading", {"discovery_request_timeout": 8}, 8),
+        ("watching", {"discovery_keepalive_time": 30, "discovery_keepalive_timeout": 15}, 45),
+    ],
+    ids=["dial", "request", "keepalive"],
+)
+async def test_a_member_gives_up_on_a_silent_service_after_its_timeout(
+    stage, settings, seconds, autojump_clock, world
+):
+    network = world["transport"]
+    member = registering("a", 1, world | {"transport": network.machine("a")}, **settings)
+    cut = partial(network.part, [("a", ""), ("", "a")])
+    async with service(world, b"2"), trio.open_nursery() as nursery:
+        if stage != "watching":
+            cut()
+        nursery.start_soon(member.run)
+        if stage == "watching":
+            await member.logged(WAITING)
+            cut()
+        began, before = trio.current_time(), len(member.sink.events())
+        await until(lambda: any(each["level"] == "warn" for each in member.sink.events()[before:]), every=0.5)
+        assert seconds - 1 <= trio.current_time() - began <= 1.25 * seconds  # keepalives are not exact
+        nursery.cancel_scope.cancel()
