@@ -13,6 +13,7 @@ from chaos.history import OK
 from etcdpb import rpc_pb2
 from tests.cluster.seeded.long_jobs.access import Access
 from tests.cluster.seeded.long_jobs.oracle import first_difference
+from tests.cluster.seeded.long_jobs.run import run_with_long_jobs
 from tests.cluster.seeded.rights import ALL, HAS_ROLE, Change, Settings
 from tests.cluster.seeded.run import play, run_with_administrator, run_with_faults, run_with_operator
 from tests.support.access import READ, READWRITE, WRITE
@@ -27,14 +28,12 @@ def survive(seed: int, seconds: float):
     return play(run_with_faults, seed, 3 if seed % 4 else 5, seconds).history
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=FULL), 1, 2])
 def test_a_cluster_survives(seed: int) -> None:
     assert sum(one.outcome == OK for one in survive(seed, SHORT_SECONDS).operations) > 50
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("seed", [0, 2, 3, 4, 5])
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=FULL), 2, 3, 4, pytest.param(5, marks=FULL)])
 def test_a_cluster_survives_an_operator(seed: int) -> None:
     play(run_with_operator, seed)
 
@@ -44,6 +43,12 @@ def test_a_cluster_survives_an_operator(seed: int) -> None:
 )
 def test_no_client_sees_a_partial_change_of_permissions(seed: int) -> None:
     play(run_with_administrator, seed)
+
+
+@pytest.mark.parametrize("seed", [3, 5, 6])
+def test_long_jobs_are_safe_in_a_few_short_seeds(seed: int) -> None:
+    """These run in this process, so that they also face the mutants of ``scripts/mutants.py``."""
+    assert play(run_with_long_jobs, seed).pairs
 
 
 def run_long_jobs(seeds: str, *options: str) -> str:

@@ -39,7 +39,7 @@ def run(seeds: range, profile: str, nodes: int, additions: str = "") -> Coverage
     ("nodes", "seeds"),
     [
         (3, range(2)),
-        (5, range(100, 101)),
+        pytest.param(5, range(100, 101), marks=pytest.mark.full),
         pytest.param(3, range(2, 8), marks=pytest.mark.full),
         pytest.param(5, range(101, 102), marks=pytest.mark.full),
     ],
