@@ -1,11 +1,17 @@
-"""Plant one small mistake at a time in packages of rusd, and list those that their quick tests miss.
+"""Plant one small mistake at a time in packages of rusd, and list those that the quick tests miss.
 
 The mutants are those of mutmut and of benchmarks.course_mutants, and deleted statements.  Annotations,
 docstrings, imports, assertions and methods that check invariants are not mutated.
 
-A mutant exists only in the memory of a forked process.  That process runs the tests that cover the changed
-statement, fastest first, and a second one runs the other tests.  The mutant is killed if a test fails, or if
-it uses far more CPU time than the original.  A survivor may be harmless, so each has to be read.
+A mutant exists only in the memory of a forked process, so a server that a test starts as a subprocess doesn't
+have it.  It faces three rounds of tests, each fastest first:
+
+1. the tests in its package's folder that cover the changed statement,
+2. the tests in the server's other folders that cover it, including the simulations' quick seeds,
+3. the remaining tests in its package's folder.
+
+The mutant is killed if a test fails, or if it uses far more CPU time than the original.  A survivor may be
+harmless, so each has to be read.
 """
 
 from __future__ import annotations
@@ -38,11 +44,16 @@ import hypothesis
 import pytest
 
 PACKAGES = ("rusd/store/auth", "rusd/store/lease", "rusd/store/state")
+SERVER_TESTS = (
+    "api cluster config control etcd_files fuzz member promises raft rpc rusdutl server simulation store"
+)
+"""The folders of ``tests`` for the second round.  The tests of the tools are slow, and check less."""
 MEMORY_BYTES = 4 << 30
 PYTEST = (
     "-m",
     "not full and not long",
     "--assert=plain",
+    "--override-ini=hang_seconds=30",
     "-p",
     "no:cacheprovider",
     "-p",
@@ -178,14 +189,27 @@ class Baseline:
     tests_by_line: dict[str, dict[int, list[str]]]
     libraries: list[str]
 
-    def tests_for(self, mutant: Mutant) -> tuple[list[str], list[str]]:
-        """Return the tests that run the changed statement, and the others.  The fastest come first."""
+    def add(self, other: Baseline) -> None:
+        """Include the tests of ``other``."""
+        self.seconds_by_test.update(other.seconds_by_test)
+        self.libraries.extend(other.libraries)
+        for path, by_line in other.tests_by_line.items():
+            for line, tests in by_line.items():
+                self.tests_by_line.setdefault(path, {}).setdefault(line, []).extend(tests)
+
+    def rounds_for(self, mutant: Mutant, folders: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
+        """Return the tests of each round, fastest first.  ``folders`` are those of the mutated packages."""
         by_line = self.tests_by_line.get(mutant.path, {})
-        names = {test for line in mutant.statement_lines for test in by_line.get(line, ())}
+        covering = {test for line in mutant.statement_lines for test in by_line.get(line, ())}
+        if "" in covering:  # a constant, for example, can matter to each test that uses its file
+            covering = {test for tests in by_line.values() for test in tests}
         tests = sorted(self.seconds_by_test, key=self.seconds_by_test.__getitem__)
-        if "" in names:
-            return tests, []
-        return [test for test in tests if test in names], [test for test in tests if test not in names]
+        own = {test for test in tests if test.startswith(tuple(f"{folder}/" for folder in folders))}
+        return (
+            [test for test in tests if test in covering and test in own],
+            [test for test in tests if test in covering and test not in own],
+            [test for test in tests if test not in covering and test in own],
+        )
 
 
 @attrs.define(eq=False)
@@ -204,17 +228,17 @@ class _Recorder:
         return result
 
 
-def _record(folders: Sequence[str], paths: Sequence[str], pipe: Connection) -> None:
+def _record(folder: str, paths: Sequence[str], pipe: Connection) -> None:
     measurement = coverage.Coverage(data_file=None, config_file=False, include=paths)
     measurement.set_option("run:core", "ctrace")  # the default of Python 3.14 has no contexts
     recorder = _Recorder(measurement)
     measurement.start()
-    status = pytest.main([*PYTEST, "-q", *folders], [recorder])
+    status = pytest.main([*PYTEST, "-q", folder], [recorder])
     measurement.stop()
     data = measurement.get_data()
     lines = {path: data.contexts_by_lineno(os.path.realpath(path)) for path in paths}
     own = {name for name in sys.modules if Path(name.partition(".")[0]).is_dir()}
-    if status == 0:
+    if status in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
         pipe.send(
             Baseline(recorder.seconds_by_test, lines, [name for name in sys.modules if name not in own])
         )
@@ -281,6 +305,18 @@ def _forked(calls: Sequence[tuple[Any, ...]], jobs: int) -> Iterator[tuple[int, 
             process.kill()
 
 
+def _measure(own_folders: Sequence[str], paths: Sequence[str], jobs: int) -> Baseline:
+    """Run the tests of all rounds without a mutant, and record which of them cover the files ``paths``."""
+    wanted = {*own_folders, *(f"tests/{name}" for name in SERVER_TESTS.split())}
+    folders = sorted(each for each in wanted if os.path.isdir(each) and os.path.dirname(each) not in wanted)
+    baseline = Baseline({}, {}, [])
+    for number, part in _forked([(_record, folder, paths) for folder in folders], jobs):
+        if part is None:
+            sys.exit(f"The tests in {folders[number]} must pass without a mutant.")
+        baseline.add(part)
+    return baseline
+
+
 def killers(
     mutants: Sequence[Mutant], folders: Sequence[str], jobs: int, spare_seconds: float
 ) -> Iterator[tuple[Mutant, str]]:
@@ -294,10 +330,8 @@ def killers(
     phases = [hypothesis.Phase.explicit, hypothesis.Phase.generate]
     hypothesis.settings.register_profile("mutants", derandomize=True, database=None, phases=phases)
     hypothesis.settings.load_profile("mutants")
-    [(_, baseline)] = _forked([(_record, folders, sorted({each.path for each in mutants}))], 1)
-    if baseline is None:
-        sys.exit("The tests must pass without a mutant.")
-    for name in baseline.libraries:
+    baseline = _measure(folders, sorted({each.path for each in mutants}), jobs)
+    for name in dict.fromkeys(baseline.libraries):
         with suppress(Exception):  # not every module can be imported by its name
             importlib.import_module(name)
     gc.freeze()
@@ -309,17 +343,19 @@ def killers(
             yield cases[number][0], "a hang or a crash" if killer is None else killer
 
     unchanged = attrs.evolve(mutants[0], edit=(0, 0, ""), statement_lines=range(0))
-    [(_, killer)] = run([(unchanged, baseline.tests_for(unchanged)[1])])
+    [(_, killer)] = run([(unchanged, baseline.rounds_for(unchanged, folders)[2])])
     if killer:
         sys.exit(f"The tests must pass in any order without a mutant, but this failed: {killer}")
-    survivors = []
-    for mutant, killer in run([(each, baseline.tests_for(each)[0]) for each in mutants]):
-        if killer:
-            yield mutant, killer
-        else:
-            survivors.append(mutant)
-    # Coverage misses the code that a test runs with its own tracer, or whose result an earlier test cached.
-    yield from run([(each, baseline.tests_for(each)[1]) for each in survivors])
+    # The last round is needed because coverage misses the code that a test runs with its own tracer, or whose
+    # result an earlier test has cached.
+    for number in range(3):
+        cases, mutants = [(each, baseline.rounds_for(each, folders)[number]) for each in mutants], []
+        for mutant, killer in run(cases):
+            if killer:
+                yield mutant, killer
+            else:
+                mutants.append(mutant)
+    yield from ((mutant, "") for mutant in mutants)
 
 
 # -- the command ---------------------------------------------------------------------------------

@@ -85,6 +85,18 @@ def test_survivors_are_listed_until_a_test_kills_them(project: Path) -> None:
     )
 
 
+def test_another_folders_test_runs_only_if_it_covers_the_statement(project: Path) -> None:
+    (project / "tests/server").mkdir()
+    covering = "def test_output(capsys):\n    count([0])\n    assert capsys.readouterr().out\n"
+    hidden = (
+        "def test_rights():\n    sys.settrace(None)\n    pytest.raises(OSError, Part()._check_rights, 1)\n"
+    )
+    imports = "import sys, pytest\nfrom product.part.code import Part, count\n"
+    (project / "tests/server/test_whole.py").write_text(imports + covering + hidden)
+    assert run(project, "first").stdout.endswith("10 of 10 mutants: 7 killed, 3 survived\n")
+    assert "tests/server/test_whole.py::test_output" in killers(project / "first").values()
+
+
 def test_a_fresh_sample_has_no_mutant_of_an_earlier_one(project: Path) -> None:
     run(project, "first", "--sample=2")
     run(project, "fresh", "--sample=2", "--without=first")
