@@ -40,3 +40,13 @@ class Invariants:
             machine.state.check()
             if not machine.disk.is_stopped:
                 components.inputs.member.wal.check()
+                _check_snapshots(machine)
+
+
+def _check_snapshots(machine: Machine) -> None:
+    """Check that each snapshot records the term and the configuration that the log has at its index."""
+    node = machine.replica.core.node
+    for marker in machine.components.inputs.member.wal.markers:
+        if node.log.base_index <= marker.index <= node.commit_index:
+            expected = node.log.term(marker.index), node.configuration_at(marker.index)
+            assert (marker.term, marker.configuration) == expected, f"the snapshot at {marker.index}"

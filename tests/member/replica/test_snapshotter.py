@@ -16,6 +16,7 @@ from etcdpb.rpc_pb2 import (
     CompactionRequest,
     DefragmentRequest,
     HashKVRequest,
+    MemberAddRequest,
     StatusRequest,
     TxnRequest,
 )
@@ -31,6 +32,7 @@ from rusd.testing import FaultDisk, ManualClock, MemoryDisk
 from tests.support.cluster import running_cluster
 from tests.support.inprocess import Etcd, running
 from tests.support.scale import Scaled
+from tests.support.waiting import until
 
 SNAPSHOTS, LOG = "/data/member/snap", "/data/member/wal"
 
@@ -506,3 +508,21 @@ async def test_snapshots_from_the_leader_do_not_pile_up(autojump_clock) -> None:
             await cluster.agree()
         assert len(follower.sink.events("applied snapshot")) == 3
         assert len(snapshots(follower.disk)) == 1
+
+
+async def test_a_snapshot_records_no_change_of_members_that_can_still_be_overwritten(autojump_clock) -> None:
+    async with running_cluster("a", "b", "c", strict_reconfig_check=False) as cluster:
+        leader = await cluster.leader()
+        before = leader.replica.configuration
+        async with trio.open_nursery() as nursery:
+            add = MemberAddRequest(peerURLs=["http://127.0.0.1:9"], isLearner=True)
+            nursery.start_soon(leader.refused, "Cluster/MemberAdd", add)
+            await until(lambda: leader.replica.configuration != before, every=0)
+            cluster.isolate(leader)
+            await leader.call("Maintenance/Defragment", DefragmentRequest())
+            assert leader.replica.configuration != before
+        await cluster.stop(leader.name)
+        cluster.network.heal()
+        await cluster.start(leader.name)
+        await cluster.agree()
+        assert leader.replica.configuration == before
