@@ -191,7 +191,7 @@ class JsonGateway:
     ) -> None:
         """Serve the WebSocket opened by ``request``, until the call or the client ends it."""
         to_call, messages = trio.open_memory_channel[bytes](0)
-        is_stream = method is not None and method.is_stream
+        is_stream, is_cut = method is not None and method.is_stream, False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_receive_all, websocket, to_call, nursery.cancel_scope)
             try:
@@ -212,9 +212,11 @@ class JsonGateway:
                     await _send_all(websocket, self._text(method, payload))
             except StatusError as error:
                 await websocket.send(_error_text(error, in_stream=is_stream))
-            except BrokenPipeError:
-                pass  # in an exception group, the error would keep the unsent text until a garbage collection
+            except ConnectionError:  # in the nursery's exception group, it would be part of a reference cycle
+                is_cut = True
             nursery.cancel_scope.cancel()
+        if is_cut:
+            raise ConnectionAbortedError  # closes the connection without a Close frame
 
     async def _serve_websocket_stream(
         self,

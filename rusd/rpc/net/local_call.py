@@ -407,8 +407,9 @@ class LocalCall(Call):
 
     def hold_response(self, size: int) -> None:
         """Add ``size``, which may be negative, to the bytes that the caller keeps of a response."""
-        self._taken_bytes += size
-        self._report()
+        if not self.is_evicted:
+            self._taken_bytes += size
+            self._report()
 
     def weigh(self) -> int:
         """Return the number of bytes buffered for this call."""

@@ -1,5 +1,6 @@
 """A crowd of JSON watchers doesn't convert a large event all at once, and a paused one's copy is counted."""
 
+import gc
 import json
 import tracemalloc
 from contextlib import contextmanager
@@ -9,6 +10,7 @@ import trio
 import trio.testing
 
 from etcdpb import rpc_pb2
+from rusd.rpc.net.http1 import HttpConnection
 from rusd.testing import MemoryTransport
 from tests.api.gateway.test_busy_streams import serving
 from tests.floods.conftest import FRAMES
@@ -25,6 +27,15 @@ TRANSPORTS = {
     "HTTP/1.1": post,
     "WebSocket": websocket,
 }
+
+
+@pytest.fixture
+def no_collector():
+    gc.collect()
+    gc.freeze()
+    gc.disable()
+    yield
+    gc.enable()
 
 
 @contextmanager
@@ -91,6 +102,7 @@ async def test_watchers_convert_a_large_response_a_few_at_a_time(
         assert peak < WATCHERS * response_bytes * 3 // 4
 
 
+@pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("transport", TRANSPORTS)
 async def test_the_half_sent_events_of_paused_watchers_are_freed_above_the_limit(transport):
     limit = 10_000_000
@@ -101,22 +113,32 @@ async def test_the_half_sent_events_of_paused_watchers_are_freed_above_the_limit
             await trio.testing.wait_all_tasks_blocked()
             held, _ = tracemalloc.get_traced_memory()
         assert held < 3 * limit
+        cut = 0
         for channel in channels:
             received, is_closed = await drain(channel)
-            if b'"events"' in received and b"]}}" not in received:  # the line was cut
+            if b"]}}" not in received and b'"error"' not in received:
+                cut += 1
                 assert is_closed
-                assert b'"error"' not in received
+            assert b'"events"' not in received or b"]}}" in received or b'"error"' not in received
+            channel.close()
+        assert cut
+        await until(lambda: not etcd.server.components.context.budget.exceeds(0), every=0)
+        await trio.testing.wait_all_tasks_blocked()
+        assert not any(type(each) is HttpConnection for each in gc.get_objects()), "a reference cycle"
 
 
 async def test_a_half_sent_event_still_counts_after_its_call_has_ended():
     async with running() as etcd:
-        await open_watches(etcd, "HTTP/1.0", count=1, headers=b"Grpc-Timeout: 5S\r\n")
+        (channel,) = await open_watches(etcd, "HTTP/1.0", count=1, headers=b"Grpc-Timeout: 5S\r\n")
         await write(etcd, 1, 1_400_000)
         await etcd.pass_time(0)
         await etcd.pass_time(6)
         context = etcd.server.components.context
         assert context.hub.watcher_count == 0
         assert context.budget.exceeds(1_400_000)
+        channel.close()
+        await etcd.pass_time(0)
+        assert not context.budget.exceeds(0)
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
