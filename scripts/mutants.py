@@ -10,8 +10,8 @@ have it.  It faces three rounds of tests, each fastest first:
 2. the tests in the server's other folders that cover it, including the simulations' quick seeds,
 3. the remaining tests in its package's folder.
 
-The mutant is killed if a test fails, or if it uses far more CPU time than the original.  A survivor may be
-harmless, so each has to be read.
+The mutant is killed if a test fails or hangs, or if it uses far more CPU time than the original.  A survivor
+may be harmless, so each has to be read.
 """
 
 from __future__ import annotations
@@ -49,11 +49,14 @@ SERVER_TESTS = (
 )
 """The folders of ``tests`` for the second round.  The tests of the tools are slow, and check less."""
 MEMORY_BYTES = 4 << 30
+HANG_SECONDS = 30
+"""A test that takes this long kills its mutant.  The quick tests take a few seconds at most."""
+SECONDS_PER_FILE = 0.2
+"""The estimated CPU time for importing a file of tests."""
 PYTEST = (
     "-m",
     "not full and not long",
     "--assert=plain",
-    "--override-ini=hang_seconds=30",
     "-p",
     "no:cacheprovider",
     "-p",
@@ -197,13 +200,22 @@ class Baseline:
             for line, tests in by_line.items():
                 self.tests_by_line.setdefault(path, {}).setdefault(line, []).extend(tests)
 
+    def fastest_first(self) -> list[str]:
+        """Return all tests."""
+        return sorted(self.seconds_by_test, key=self.seconds_by_test.__getitem__)
+
+    def seconds_for(self, tests: Sequence[str]) -> float:
+        """Return the CPU time that ``tests`` need."""
+        files = {test.partition("::")[0] for test in tests}
+        return sum(map(self.seconds_by_test.__getitem__, tests)) + SECONDS_PER_FILE * len(files)
+
     def rounds_for(self, mutant: Mutant, folders: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
         """Return the tests of each round, fastest first.  ``folders`` are those of the mutated packages."""
         by_line = self.tests_by_line.get(mutant.path, {})
         covering = {test for line in mutant.statement_lines for test in by_line.get(line, ())}
-        if "" in covering:  # a constant, for example, can matter to each test that uses its file
-            covering = {test for tests in by_line.values() for test in tests}
-        tests = sorted(self.seconds_by_test, key=self.seconds_by_test.__getitem__)
+        tests = self.fastest_first()
+        if "" in covering:  # a constant matters to the tests of its file, or to all if it has no functions
+            covering = {test for users in by_line.values() for test in users if test} or set(tests)
         own = {test for test in tests if test.startswith(tuple(f"{folder}/" for folder in folders))}
         return (
             [test for test in tests if test in covering and test in own],
@@ -273,7 +285,9 @@ def _test(mutant: Mutant, tests: Sequence[str], cpu_seconds: float, pipe: Connec
         code if os.path.realpath(self.path) == path else get_code(self, name)
     )
     files = sorted({test.partition("::")[0] for test in tests})
-    failed = tests and pytest.main([*PYTEST, *files], [_Selection(tests, pipe)])
+    failed = tests and pytest.main(
+        [*PYTEST, f"--override-ini=hang_seconds={HANG_SECONDS}", *files], [_Selection(tests, pipe)]
+    )
     pipe.send("an import" if failed else "")
 
 
@@ -337,13 +351,13 @@ def killers(
     gc.freeze()
 
     def run(cases: Sequence[tuple[Mutant, list[str]]]) -> Iterator[tuple[Mutant, str]]:
-        limits = [spare_seconds + 3 * sum(map(baseline.seconds_by_test.get, tests)) for _, tests in cases]
+        limits = [spare_seconds + 3 * baseline.seconds_for(tests) for _, tests in cases]
         calls = [(_test, *case, limit) for case, limit in zip(cases, limits, strict=True)]
         for number, killer in _forked(calls, jobs):
             yield cases[number][0], "a hang or a crash" if killer is None else killer
 
     unchanged = attrs.evolve(mutants[0], edit=(0, 0, ""), statement_lines=range(0))
-    [(_, killer)] = run([(unchanged, baseline.rounds_for(unchanged, folders)[2])])
+    [(_, killer)] = run([(unchanged, baseline.fastest_first())])
     if killer:
         sys.exit(f"The tests must pass in any order without a mutant, but this failed: {killer}")
     # The last round is needed because coverage misses the code that a test runs with its own tracer, or whose
