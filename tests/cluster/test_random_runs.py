@@ -47,7 +47,10 @@ def test_no_client_sees_a_partial_change_of_permissions(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", [3, 5, 6])
 def test_long_jobs_are_safe_in_a_few_short_seeds(seed: int) -> None:
-    """These run in this process, so that they also face the mutants of ``scripts/mutants.py``."""
+    """These run in this process, so that they also face the mutants of ``scripts/mutants.py``.
+
+    A lease's keys are in sets, so the exact run depends on ``PYTHONHASHSEED``.  Each such run must pass.
+    """
     assert play(run_with_long_jobs, seed).pairs
 
 

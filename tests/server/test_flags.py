@@ -10,10 +10,11 @@ import trio
 import rusd
 from etcdpb import rpc_pb2
 from rusd.server.listeners import StartError
-from rusd.testing import MemoryDisk, local_config
+from rusd.testing import ListSink, MemoryDisk, local_config, make_environment
 from tests.floods.conftest import FRAMES, WATCH, request
 from tests.floods.test_crowds import connect_without_reading
 from tests.support import access
+from tests.support.calls import connected
 from tests.support.cluster import running_cluster
 from tests.support.http import ask
 from tests.support.inprocess import running
@@ -57,7 +58,10 @@ async def test_a_write_is_synced_unless_that_is_turned_off(is_unsafe, tmp_path, 
     syncs = []
     for name in ("sync_data", "sync_all"):
         monkeypatch.setattr(f"rusd.environment.disk.{name}", lambda *_: syncs.append(1))
-    async with rusd.serve(local_config(data_dir=str(tmp_path), unsafe_no_fsync=is_unsafe, log_level="error")):
+    config = local_config(data_dir=str(tmp_path), unsafe_no_fsync=is_unsafe, log_level="error")
+    async with rusd.serve(config) as server, connected(server, make_environment()) as etcd:
+        syncs.clear()
+        await etcd.put(b"k")
         assert bool(syncs) != is_unsafe
 
 
@@ -79,6 +83,17 @@ async def test_a_full_log_is_rotated(tmp_path):
         pass
     assert [each.stat().st_size for each in tmp_path.glob("etcd-*.log")] == [1 << 20]
     assert json.loads(log.read_text().partition("\n")[0])["level"] == "info"
+
+
+@pytest.mark.parametrize("kind", ["apply", "unary_request"])
+async def test_each_limit_on_durations_has_its_own_warning(kind):
+    limits = {"warning_apply_duration": 1000, "warning_unary_request_duration": 1000}
+    config, sink = local_config(**limits | {f"warning_{kind}_duration": 1e-9}), ListSink()
+    environment = make_environment(log_sink=sink)
+    async with rusd.serve(config, environment) as server, connected(server, environment) as etcd:
+        await etcd.put(b"k")
+    assert bool(sink.events("apply request took too long")) == (kind == "apply")
+    assert bool(sink.events("request stats")) == (kind == "unary_request")
 
 
 async def test_only_etcds_logger_is_accepted():

@@ -1,7 +1,7 @@
 """Each TLS flag applies to its own ports, and to no other.  The client is Python's ``ssl`` module."""
 
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from datetime import UTC, datetime
 
 import pytest
@@ -10,8 +10,15 @@ from cryptography import x509
 
 import rusd
 from chaos.certificates import CLIENT, SERVER, Authority
+from rusd.base.logs import make_logger
+from rusd.rpc.grpc import StatusError
+from rusd.rpc.net import connect
+from rusd.rpc.net.certificates import TlsSettings
+from rusd.rpc.net.tls import TlsDialer
 from rusd.server.listeners import StartError
-from rusd.testing import local_config
+from rusd.testing import ListSink, local_config, make_environment
+from tests.support import access
+from tests.support.calls import ConnectedCalls, connected
 from tests.support.cluster import running_cluster
 
 PORTS = {"client": "listen_client_http_urls", "metrics": "listen_metrics_urls", "peer": "listen_peer_urls"}
@@ -110,6 +117,23 @@ async def test_a_certificate_is_required_without_an_authority_too(side, pairs):
         assert await ports.admitting() == others
 
 
+@pytest.mark.parametrize("is_required", [False, True])
+async def test_a_certificate_names_the_user_only_with_client_cert_auth(is_required, authority, mutual):
+    urls = {"listen_client_urls": "http://127.0.0.1:0,https://127.0.0.1:0"}
+    config = local_config(**urls, **mutual, client_cert_auth=is_required, bcrypt_cost=4)
+    environment = make_environment(log_sink=ListSink())
+    log = make_logger(environment.log_sink, environment.clock)
+    dialer = TlsDialer(
+        TlsSettings(**pair(authority.issue("root")), trusted_ca_file=str(authority.cert)), environment, log
+    )
+    async with rusd.serve(config, environment) as server, connected(server, environment) as plain:
+        await access.enable(plain)
+        port = int(server.client_urls[1].rpartition(":")[2])
+        async with connect(environment, "127.0.0.1", port, log, dialer=dialer) as client:
+            with nullcontext() if is_required else pytest.raises(StatusError, match="user name is empty"):
+                assert await ConnectedCalls(client).put(b"k") == 2
+
+
 @pytest.mark.parametrize("rule", ["crl_file", "cert_allowed_cn", "cert_allowed_hostname"])
 @pytest.mark.parametrize("side", ["client", "peer"])
 async def test_a_rule_refuses_a_certificate_at_its_own_ports(side, rule, authority, mutual):
@@ -165,6 +189,7 @@ async def test_a_revoked_member_cannot_vote_on_the_connections_that_others_open(
         await cluster.launch("b", **pair(revoked, "peer_"))
         await trio.sleep(6)
         assert [cluster[name].latest_replica.leader_id for name in "ab"] == [0, 0]
+        assert "revoked" in cluster["a"].sink.events("rejected connection on peer endpoint")[0]["error"]
 
 
 async def test_a_member_calls_its_peers_with_its_client_certificate(autojump_clock, authority):

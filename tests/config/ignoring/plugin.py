@@ -33,6 +33,7 @@ COUNTERPARTS = (
     "client-cert-allowed-cn peer-cert-allowed-cn",
     "client-cert-allowed-hostname peer-cert-allowed-hostname",
     "auto-tls peer-auto-tls",
+    "warning-apply-duration warning-unary-request-duration",
     "raft-read-timeout raft-write-timeout",
     "grpc-keepalive-interval discovery-keepalive-time",
     "grpc-keepalive-timeout discovery-keepalive-timeout",
