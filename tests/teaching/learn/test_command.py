@@ -164,8 +164,8 @@ def test_a_comment_changes_nothing(
 
 
 def test_lines_with_only_a_comment_count_in_the_line_number() -> None:
-    with pytest.raises(LessonError, match="line 5: `timout a` is not a command"):
-        parse("mine", "My lesson\n\n    # first\n    servers a\n    timout a  # a typo\n")
+    with pytest.raises(LessonError, match="line 5: `wakeup a` is not a command"):
+        parse("mine", "My lesson\n\n    # first\n    servers a\n    wakeup a  # a typo\n")
 
 
 def test_a_failed_expectation_counts_if_the_reader_stops_early(
