@@ -10,6 +10,8 @@ have it.  It faces three rounds of tests, each fastest first:
 2. the tests in the server's other folders that cover it, including the simulations' quick seeds,
 3. the remaining tests in its package's folder.
 
+With ``--full``, it faces the tests with the mark ``full`` instead, but only those that cover the statement.
+
 The mutant is killed if a test fails or hangs, or if it uses far more CPU time than the original.  A survivor
 may be harmless, so each has to be read.
 """
@@ -50,18 +52,11 @@ SERVER_TESTS = (
 """The folders of ``tests`` for the second round.  The tests of the tools are slow, and check less."""
 MEMORY_BYTES = 4 << 30
 HANG_SECONDS = 30
-"""A test that takes this long kills its mutant.  The quick tests take a few seconds at most."""
+"""A test that takes this long, plus three times its usual CPU time, kills its mutant."""
 SECONDS_PER_FILE = 0.2
 """The estimated CPU time for importing a file of tests."""
-PYTEST = (
-    "-m",
-    "not full and not long",
-    "--assert=plain",
-    "-p",
-    "no:cacheprovider",
-    "-p",
-    "pytest_trio.plugin",
-)
+PYTEST = ("--assert=plain", "-p", "no:cacheprovider", "-p", "pytest_trio.plugin")
+QUICK, FULL = "not full and not long", "full and not long"
 
 Edit = tuple[int, int, str]
 """The start and the end of a range of bytes in a file, and the text that replaces it."""
@@ -240,12 +235,12 @@ class _Recorder:
         return result
 
 
-def _record(folder: str, paths: Sequence[str], pipe: Connection) -> None:
+def _record(folder: str, marks: str, paths: Sequence[str], pipe: Connection) -> None:
     measurement = coverage.Coverage(data_file=None, config_file=False, include=paths)
     measurement.set_option("run:core", "ctrace")  # the default of Python 3.14 has no contexts
     recorder = _Recorder(measurement)
     measurement.start()
-    status = pytest.main([*PYTEST, "-q", folder], [recorder])
+    status = pytest.main([*PYTEST, "-q", "-m", marks, folder], [recorder])
     measurement.stop()
     data = measurement.get_data()
     lines = {path: data.contexts_by_lineno(os.path.realpath(path)) for path in paths}
@@ -272,7 +267,9 @@ class _Selection:
             os._exit(0)  # saves the time to format a traceback
 
 
-def _test(mutant: Mutant, tests: Sequence[str], cpu_seconds: float, pipe: Connection) -> None:
+def _test(
+    mutant: Mutant, tests: Sequence[str], cpu_seconds: float, hang_seconds: float, pipe: Connection
+) -> None:
     """Send what kills the mutant, or an empty string if it survives."""
     signal.setitimer(signal.ITIMER_PROF, cpu_seconds)
     with suppress(ValueError):  # macOS has no such limit
@@ -286,7 +283,7 @@ def _test(mutant: Mutant, tests: Sequence[str], cpu_seconds: float, pipe: Connec
     )
     files = sorted({test.partition("::")[0] for test in tests})
     failed = tests and pytest.main(
-        [*PYTEST, f"--override-ini=hang_seconds={HANG_SECONDS}", *files], [_Selection(tests, pipe)]
+        [*PYTEST, f"--override-ini=hang_seconds={hang_seconds}", *files], [_Selection(tests, pipe)]
     )
     pipe.send("an import" if failed else "")
 
@@ -319,12 +316,12 @@ def _forked(calls: Sequence[tuple[Any, ...]], jobs: int) -> Iterator[tuple[int, 
             process.kill()
 
 
-def _measure(own_folders: Sequence[str], paths: Sequence[str], jobs: int) -> Baseline:
+def _measure(own_folders: Sequence[str], marks: str, paths: Sequence[str], jobs: int) -> Baseline:
     """Run the tests of all rounds without a mutant, and record which of them cover the files ``paths``."""
     wanted = {*own_folders, *(f"tests/{name}" for name in SERVER_TESTS.split())}
     folders = sorted(each for each in wanted if os.path.isdir(each) and os.path.dirname(each) not in wanted)
     baseline = Baseline({}, {}, [])
-    for number, part in _forked([(_record, folder, paths) for folder in folders], jobs):
+    for number, part in _forked([(_record, folder, marks, paths) for folder in folders], jobs):
         if part is None:
             sys.exit(f"The tests in {folders[number]} must pass without a mutant.")
         baseline.add(part)
@@ -332,7 +329,7 @@ def _measure(own_folders: Sequence[str], paths: Sequence[str], jobs: int) -> Bas
 
 
 def killers(
-    mutants: Sequence[Mutant], folders: Sequence[str], jobs: int, spare_seconds: float
+    mutants: Sequence[Mutant], folders: Sequence[str], marks: str, jobs: int, spare_seconds: float
 ) -> Iterator[tuple[Mutant, str]]:
     """Yield each mutant with what killed it, or with an empty string if it survived."""
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
@@ -344,15 +341,18 @@ def killers(
     phases = [hypothesis.Phase.explicit, hypothesis.Phase.generate]
     hypothesis.settings.register_profile("mutants", derandomize=True, database=None, phases=phases)
     hypothesis.settings.load_profile("mutants")
-    baseline = _measure(folders, sorted({each.path for each in mutants}), jobs)
+    baseline = _measure(folders, marks, sorted({each.path for each in mutants}), jobs)
     for name in dict.fromkeys(baseline.libraries):
         with suppress(Exception):  # not every module can be imported by its name
             importlib.import_module(name)
     gc.freeze()
 
     def run(cases: Sequence[tuple[Mutant, list[str]]]) -> Iterator[tuple[Mutant, str]]:
-        limits = [spare_seconds + 3 * baseline.seconds_for(tests) for _, tests in cases]
-        calls = [(_test, *case, limit) for case, limit in zip(cases, limits, strict=True)]
+        calls = []
+        for mutant, tests in cases:
+            cpu_seconds = spare_seconds + 3 * baseline.seconds_for(tests)
+            hang_seconds = HANG_SECONDS + 3 * baseline.seconds_for(tests[-1:])  # the last test is the slowest
+            calls.append((_test, mutant, tests, cpu_seconds, hang_seconds))
         for number, killer in _forked(calls, jobs):
             yield cases[number][0], "a hang or a crash" if killer is None else killer
 
@@ -362,7 +362,7 @@ def killers(
         sys.exit(f"The tests must pass in any order without a mutant, but this failed: {killer}")
     # The last round is needed because coverage misses the code that a test runs with its own tracer, or whose
     # result an earlier test has cached.
-    for number in range(3):
+    for number in range(3 if marks == QUICK else 2):
         cases, mutants = [(each, baseline.rounds_for(each, folders)[number]) for each in mutants], []
         for mutant, killer in run(cases):
             if killer:
@@ -393,6 +393,7 @@ def main(
     add("--seed", type=int, default=0, help="selects the sample (default: 0)")
     add("--without", type=Path, action="append", default=[], metavar="RESULTS", help="leave out its mutants")
     add("--survivors-of", type=Path, metavar="RESULTS", help="test its survivors instead of a sample")
+    add("--full", action="store_true", help="run the tests with the mark `full`, instead of the quick ones")
     add("--jobs", type=int, default=os.cpu_count(), help="the number of processes (default: one per core)")
     add("--spare-seconds", type=float, default=5, help="CPU time beyond 3 times the original's (default: 5)")
     options = parser.parse_intermixed_args(arguments)
@@ -426,7 +427,8 @@ def main(
     with options.results.open("a", encoding="utf-8") as file:
         done = results_in(options.results)
         if todo := [each for each in sample if each.name not in done]:
-            for mutant, killer in killers(todo, list(map(str, folders)), options.jobs, options.spare_seconds):
+            marks, own = FULL if options.full else QUICK, list(map(str, folders))
+            for mutant, killer in killers(todo, own, marks, options.jobs, options.spare_seconds):
                 done[mutant.name] = killer
                 print(json.dumps({"name": mutant.name, "killer": killer}), file=file, flush=True)
     survivors = sorted((each for each in sample if not done[each.name]), key=lambda m: (m.path, m.edit))

@@ -97,6 +97,14 @@ def test_another_folders_test_runs_only_if_it_covers_the_statement(project: Path
     assert "tests/server/test_whole.py::test_output" in killers(project / "first").values()
 
 
+def test_survivors_can_face_the_full_tests(project: Path) -> None:
+    (project / "pytest.ini").write_text("[pytest]\nmarkers = full\n")
+    slow = "def test_output(capsys):\n    count([0])\n    assert capsys.readouterr().out\n"
+    (project / "tests/part/test_code.py").write_text(f"{TEST}import pytest\n@pytest.mark.full\n{slow}")
+    assert run(project, "quick").stdout.endswith("6 killed, 4 survived\n")
+    assert run(project, "full", "--survivors-of=quick", "--full").stdout.endswith("1 killed, 3 survived\n")
+
+
 def test_a_fresh_sample_has_no_mutant_of_an_earlier_one(project: Path) -> None:
     run(project, "first", "--sample=2")
     run(project, "fresh", "--sample=2", "--without=first")
