@@ -159,7 +159,7 @@ def test_a_real_etcd_skips_the_tests_that_need_rusd(runner: str, project: Path, 
 def test_mocks_watch_mode_and_changing_variables(project: Path, installed: dict[str, str]) -> None:
     shutil.copy(HELPERS / "surroundings.test.cjs", project)
     command = [program("node"), "--test", "--test-reporter=tap"]
-    assert len(run(command, folder=project, extra=rusd_bin(installed))) == 4
+    assert len(run(command, folder=project, extra=rusd_bin(installed))) == 5
 
 
 def test_hooks_subtests_and_skips_under_node_test(project: Path, installed: dict[str, str]) -> None:
