@@ -55,7 +55,7 @@ HANG_SECONDS = 30
 """A test that takes this long, plus three times its usual CPU time, kills its mutant."""
 SECONDS_PER_FILE = 0.2
 """The estimated CPU time for importing a file of tests."""
-PYTEST = ("--assert=plain", "-p", "no:cacheprovider", "-p", "pytest_trio.plugin")
+PYTEST = ("--assert=plain", "--disable-plugin-autoload", "-p", "no:cacheprovider", "-p", "pytest_trio.plugin")
 QUICK, FULL = "not full and not long", "full and not long"
 
 Edit = tuple[int, int, str]
@@ -332,7 +332,6 @@ def killers(
     mutants: Sequence[Mutant], folders: Sequence[str], marks: str, jobs: int, spare_seconds: float
 ) -> Iterator[tuple[Mutant, str]]:
     """Yield each mutant with what killed it, or with an empty string if it survived."""
-    os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     sys.dont_write_bytecode = False  # each process imports rusd again
     packages = {Path(each.path).parts[0] for each in mutants}
     for name in [name for name in sys.modules if name.partition(".")[0] in packages]:
