@@ -7,7 +7,6 @@ import fcntl
 import io
 import json
 import os
-import re
 import shutil
 from pathlib import Path
 
@@ -15,16 +14,19 @@ import pytest
 import trio
 
 from etcdpb import auth_pb2, rpc_pb2
+from rusd.config import Config
 from rusd.environment import RealDisk
+from rusd.etcd_files.log import read_log
 from rusd.member.storage import DataDir
 from rusd.raft import Entry, EntryType, HardState
 from rusd.rpc.grpc import StatusError
 from rusd.rusdutl.command import main
 from rusd.rusdutl.log_dump import describe
 from rusd.rusdutl.output import readable_size
+from rusd.server.bootstrap.founding import found
 from rusd.store.state import RequestKind, StateMachine, proposal
 from rusd.version import RUSD_VERSION
-from tests.etcd_files.backend.conftest import SAMPLE, save
+from tests.etcd_files.backend.conftest import SAMPLE, buckets, save
 from tests.etcd_files.directories import everything_in, files_of, put_files
 from tests.store.state.test_replacement import FIRST, SECOND
 from tests.support.access import enable, log_in
@@ -83,7 +85,9 @@ def test_the_status_output_matches_etcdutls(rusdutl: Rusdutl) -> None:
         "totalSize": 45056,
         "version": "3.7.0",
     }
-    assert '"Keys" : 4\n' in rusdutl(*status, "--write-out=fields")
+    fields = f'"Hash" : {0x289B4754}\n"Revision" : 10\n"Keys" : 4\n"Size" : 45056\n"Version" : 3.7.0\n'
+    assert rusdutl(*status, "--write-out=fields") == fields
+    assert "protobuf not supported as output format" in rusdutl.fails(*status, "-w", "protobuf")
     assert rusdutl("-w", "table", *status) == (
         "┌──────────┬──────────┬────────────┬────────────┬─────────┐\n"
         "│   HASH   │ REVISION │ TOTAL KEYS │ TOTAL SIZE │ VERSION │\n"
@@ -97,6 +101,12 @@ def test_the_status_output_matches_etcdutls(rusdutl: Rusdutl) -> None:
 def test_the_hash_matches_etcdutls(rusdutl: Rusdutl) -> None:
     assert rusdutl("hashkv", SAMPLE) == f"{HASH_KV}, 10, 4\n"
     assert rusdutl("hashkv", SAMPLE, "--rev=6") == "1616913250, 6, 4\n"
+    for form, text in {
+        "json": f'{{"hash":{HASH_KV},"hashRevision":10,"compactRevision":4}}\n',
+        "fields": f'"Hash" : {HASH_KV}\n"Hash revision" : 10\n"Compact revision" : 4\n',
+        "table": "│    HASH    │ HASH REVISION │ COMPACT REVISION │",
+    }.items():
+        assert text in rusdutl("hashkv", SAMPLE, "-w", form)
     assert "compacted" in rusdutl.fails("hashkv", SAMPLE, "--rev", "2")
     assert "future" in rusdutl.fails("hashkv", SAMPLE, "--rev", "99")
 
@@ -194,6 +204,21 @@ async def test_a_bumped_revision_is_higher_than_all_earlier_ones(rusdutl: Rusdut
         assert response.header.revision == 1011
 
 
+@pytest.mark.parametrize("token", [{}, {"initial_cluster_token": "other"}])
+def test_a_restore_has_the_folders_and_ids_of_a_server_with_its_flags(token, rusdutl, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    flags = [f"--initial-cluster-token={value}" for value in token.values()]
+    rusdutl("snapshot", "restore", SAMPLE, "--wal-dir=logs", *flags)
+    assert sorted(os.listdir()) == ["default.etcd", "logs"]
+    ids = found(Config(initial_cluster="default=http://localhost:2380", **token)).identity
+    assert rusdutl("wal", "dump", "logs").startswith(
+        f"member {ids.member_id:x} of cluster {ids.cluster_id:x}\n"
+    )
+    assert 'wal-dir "logs" exists' in rusdutl.fails(
+        "snapshot", "restore", SAMPLE, "--wal-dir=logs", "--name=b"
+    )
+
+
 def test_restored_members_share_their_initial_state(rusdutl: Rusdutl, tmp_path: Path) -> None:
     cluster = "--initial-cluster=a=http://localhost:1,b=http://localhost:2"
     dumps = []
@@ -218,6 +243,7 @@ def test_impossible_restores_say_what_would_be_right(rusdutl: Rusdutl, tmp_path:
 
     assert "used together" in error("--bump-revision=5")
     assert "used together" in error("--mark-compacted")
+    assert "must be positive" in error("--mark-compacted", "--bump-revision=-1")
     assert 'couldn\'t find local name "x"' in error("--name=x", "--initial-cluster=y=http://localhost:1")
     urls = "--initial-cluster=default=http://localhost:1", "--initial-advertise-peer-urls=http://localhost:9"
     assert "missing from" in error(*urls)
@@ -229,6 +255,8 @@ def test_impossible_restores_say_what_would_be_right(rusdutl: Rusdutl, tmp_path:
     assert not (tmp_path / "data").exists()
     rusdutl("snapshot", "restore", damaged, "--data-dir", tmp_path / "data", "--skip-hash-check")
     assert "not empty" in error()
+    damaged.write_bytes(save(StateMachine(), storage_version="3.8.0"))
+    assert "use a newer rusd" in rusdutl.fails("hashkv", damaged)
 
 
 # -- defrag ---------------------------------------------------------------------------------------
@@ -329,24 +357,45 @@ async def test_the_log_is_shown_as_lines(rusdutl: Rusdutl, tmp_path: Path) -> No
         await etcd.put(b"greeting", b"hello", lease=0xABC)
         await etcd.put(b"\xff\0", b"x" * 10_000)
         await etcd.delete(b"greeting")
+        await etcd.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=0xABC))
         text = rusdutl("wal", "dump", tmp_path / "data")  # while the server runs
-    lines = [re.sub(r"  entry \d+, term \d+: ", "", line) for line in text.splitlines()]
-    assert lines[0].startswith("member ")
-    assert "a leader begins its term" in lines
-    assert "lease grant abc for 60 s" in lines
-    assert "put greeting = hello (lease abc)" in lines
-    assert 'delete range key: "greeting"' in lines
-    assert max(map(len, lines)) <= 210
+    server, lines = etcd.server, text.replace(f"{etcd.server.member_id:x}", "ID").splitlines()
+    assert lines[:9] == [
+        f"member ID of cluster {server.cluster_id:x}",
+        "file 0000000000000001-0000000000000001.wal",
+        "  term 1 begins",
+        "  committed up to entry 1",
+        f"  entry 1, term 1: add member ID {server.peer_urls[0]} (voters now: ID)",
+        "  term 2 begins",
+        "  voted for member ID in term 2",
+        "  entry 2, term 2: a leader begins its term",
+        "  committed up to entry 2",
+    ]
+    assert [line.partition(", term 2: ")[2] for line in lines[9:] if "committed" not in line] == [
+        "cluster version 3.7.0",
+        f"member attributes of ID: name default, clients use {server.client_urls[0]}",
+        "lease grant abc for 60 s",
+        "put greeting = hello (lease abc)",
+        "put '\\xff\\x00' = ".ljust(199, "x") + "…",
+        'delete range key: "greeting"',
+        "lease revoke abc",
+    ]
     assert "no rusd log" in rusdutl.fails("wal", "dump", tmp_path)
 
 
-async def test_the_dump_of_a_login_omits_the_token(rusdutl: Rusdutl, tmp_path: Path) -> None:
-    async with running(disk=RealDisk(fsync=False), data_dir=str(tmp_path / "data")) as etcd:
+async def test_the_dump_omits_tokens_and_passwords(rusdutl: Rusdutl, tmp_path: Path) -> None:
+    async with running(disk=RealDisk(fsync=False), data_dir=str(tmp_path / "data"), bcrypt_cost=4) as etcd:
         await enable(etcd)
-        ((_, token),) = (await log_in(etcd, "root", "r"))["metadata"]
+        root = await log_in(etcd, "root", "r")
+        await etcd.call(
+            "Auth/UserChangePassword",
+            rpc_pb2.AuthUserChangePasswordRequest(name="root", password="s"),
+            **root,
+        )
         text = rusdutl("wal", "dump", tmp_path / "data")
-    assert ": token grant root\n" in text
-    assert token.decode().partition(".")[0] not in text
+    for line in ("user add root", "token grant root", "root: user change password root"):
+        assert f": {line}\n" in text
+    assert root["metadata"][0][1].decode().partition(".")[0] not in text
 
 
 def test_entries_that_cannot_be_shown_do_not_end_the_dump() -> None:
@@ -399,6 +448,46 @@ def test_a_stopped_etcd_3_4_is_migrated_and_a_killed_one_is_not(rusdutl: Rusdutl
     output = f"--output-dir={tmp_path / 'new'}"
     assert "SIGTERM" in rusdutl.fails("migrate", "--data-dir", tmp_path / "killed", output)
     assert "start rusd" in rusdutl("migrate", "--data-dir", tmp_path / "stopped", output)
+
+
+@pytest.mark.parametrize("last_put", ["in the log", "in a snapshot"])
+async def test_a_member_is_the_same_after_a_migration_to_etcd_and_back(last_put, rusdutl, tmp_path) -> None:
+    async def state_of(etcd):
+        status, members = await etcd.status(), await etcd.members()
+        ids = status.header.cluster_id, status.header.member_id, [each.peerURLs for each in members]
+        return ids, (await etcd.get(b"\0", b"\0")).kvs, (await etcd.get(b"k", revision=2)).kvs
+
+    disk, (first, middle, last) = RealDisk(fsync=False), (tmp_path / name for name in "abc")
+    async with running(disk=disk, data_dir=str(first), wal_dir=str(tmp_path / "logs")) as etcd:
+        await etcd.put(b"k", b"old", lease=await etcd.grant(60))
+        await etcd.call("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+        await etcd.put(b"k", bytes(10_000))
+        before, status = await state_of(etcd), await etcd.status()
+    flags = f"--data-dir={first}", f"--wal-dir={tmp_path / 'logs'}"
+    if last_put == "in a snapshot":
+        rusdutl("defrag", *flags)
+    assert "not empty" in rusdutl.fails("migrate", *flags, "--output-dir", tmp_path)
+    assert "start etcd" in rusdutl("migrate", *flags, "--output-dir", middle)
+    assert {path.stat().st_mode & 0o777 for path in middle.glob("**")} == {0o700}
+    meta, log = buckets((middle / "member/snap/db").read_bytes())[b"meta"], read_log(f"{middle}/member/wal")
+    position = int.from_bytes(meta[b"consistent_index"], "big"), int.from_bytes(meta[b"term"], "big")
+    assert position == (log.last_index, log.last_term) == (status.raftIndex, status.raftTerm)
+    assert json.loads(meta[b"confState"]) == {"voters": [status.header.member_id], "auto_leave": False}
+    assert meta[b"storageVersion"] == b"3.7.0"
+    rusdutl("migrate", "--data-dir", middle, "--output-dir", last)
+    async with running(disk=disk, data_dir=str(last)) as etcd:
+        assert await state_of(etcd) == before
+
+
+def test_an_interrupted_conversion_is_left_to_the_server_and_v2_keys_cause_a_warning(
+    rusdutl, tmp_path, capsys
+):
+    put_files(RealDisk(fsync=False), tmp_path / "old", files_of("stopped") | files_of("v2-snapshot"))
+    assert main(["migrate", f"--data-dir={tmp_path / 'old'}", f"--output-dir={tmp_path / 'new'}"]) == 0
+    assert "v2 API keys" in capsys.readouterr().err
+    (tmp_path / "new/member/wal/rusd-is-converting.wal").touch()
+    for command in (["defrag"], ["migrate", "--output-dir", tmp_path / "newer"]):
+        assert "start rusd on it again" in rusdutl.fails(*command, "--data-dir", tmp_path / "new")
 
 
 async def test_the_source_is_not_modified(

@@ -26,6 +26,10 @@ def sample() -> bytes:
     return SAMPLE.read_bytes()[:-HASH_BYTES]
 
 
+def buckets(content: bytes) -> dict[bytes, dict[bytes, bytes]]:
+    return {name: dict(bucket) for name, bucket in Database(content).buckets.items()}
+
+
 def load(content: bytes, *, bump_revision: int = 0) -> StateMachine:
     """Return the state in an etcd database file."""
     machine = StateMachine()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 from typing import Any
 
@@ -20,17 +21,15 @@ from rusd.store.state import CORRUPT, Member, RequestKind, StateMachine
 from rusd.store.state import snapshot as state_snapshot
 from rusd.store.state.proposal import prepare
 from rusd.store.state.snapshot import cut
-from tests.etcd_files.backend.conftest import history_hash, load, save
+from tests.etcd_files.backend.conftest import buckets, history_hash, load, save
 from tests.etcd_files.bbolt.conftest import write_file
+from tests.fuzz import databases
+from tests.fuzz.targets import load_corpus
 
 SAMPLE_HASH_KV = 2_690_465_142
 """What ``etcdutl hashkv`` shows for the sample."""
 
 BIG_LEASE, NEGATIVE_LEASE = 1 << 62, -5
-
-
-def buckets(content: bytes) -> dict[bytes, dict[bytes, bytes]]:
-    return {name: dict(bucket) for name, bucket in Database(content).buckets.items()}
 
 
 def apply(machine: StateMachine, kind: RequestKind, request: Any) -> Any:
@@ -94,6 +93,8 @@ def test_the_whole_state_survives_a_round_trip(machine: StateMachine) -> None:
     assert again.leases.keys(7) == machine.leases.keys(7) != []
     assert again.members.all() == machine.members.all()
     assert again.members.removed() == [13]
+    configuration = {"voters": [1 << 63], "learners": [12], "auto_leave": False}
+    assert json.loads(buckets(save(machine))[b"meta"][b"confState"]) == configuration
     assert again.alarms.active() == [(12, CORRUPT)]
     assert (again.cluster_version, again.downgrade_target) == ("3.7.0", "3.6.0")
 
@@ -184,7 +185,12 @@ REVISION = (2).to_bytes(8, "big") + b"_" + bytes(8)
         (b"key", b"\xff" * 8 + b"_" + bytes(8), b"x"),
         (b"key", REVISION, b"\xff"),
         (b"key", REVISION, b"\x0a\x01k"),
+        (b"key", REVISION, b"\x10\x02\x18\x02\x20\x01"),  # no key
+        (b"key", REVISION, b"\x0a\x01k\x10\x02\x18\x02"),  # no version
+        (b"key", REVISION, b"\x0a\x01k\x18\x02\x20\x01"),  # never created
+        (b"key", REVISION, b"\x0a\x01k\x10\x03\x18\x02\x20\x01"),  # created later
         (b"lease", bytes(8), b"\xff"),
+        (b"lease", bytes(8), b"\x10\x05"),
         (b"members", b"1", b"{"),
         (b"members", b"1", b"[]"),
         (b"members", b"1", b"[" * 100_000),
@@ -198,6 +204,11 @@ REVISION = (2).to_bytes(8, "big") + b"_" + bytes(8)
 def test_damaged_data_causes_a_clear_error(bucket: bytes, key: bytes, value: bytes) -> None:
     with pytest.raises(DatabaseError, match="use another copy"):
         load(write_file({bucket: [(key, value)]}))
+
+
+def test_each_damaged_file_that_the_fuzzer_has_kept_is_refused_or_usable() -> None:
+    for data in load_corpus("databases"):
+        databases.target(data)
 
 
 @pytest.mark.parametrize(
@@ -254,3 +265,4 @@ def test_a_dry_run_computes_the_meta_pages_and_the_file_size(lengths: Iterable[i
     state.close()
     file = save(machine)
     assert finish(contents.measure_steps(ENDLESS)) == (file[:8192], len(file))
+    assert history_hash(load(file)) == history_hash(machine)

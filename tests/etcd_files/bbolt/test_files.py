@@ -10,6 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rusd.etcd_files.bbolt import Database, DatabaseError, Writer
+from rusd.etcd_files.bbolt.pages import decode_meta, encode_meta
+from tests.etcd_files.backend.conftest import SAMPLE
 from tests.etcd_files.bbolt.conftest import write_file
 
 BRANCH, LEAF = 1, 2
@@ -35,6 +37,13 @@ def pages(content: bytes, page_bytes: int = PAGE) -> Iterator[tuple[int, int, in
         offset += (1 + further_pages) * page_bytes
 
 
+def key_at(content: bytes, number: int, element: int) -> bytes:
+    """Return a key of the branch or leaf page ``number``."""
+    start = number * PAGE + 16 + 16 * element
+    position, length = struct.unpack_from("<II", content, start + 4 * (content[number * PAGE + 8] == LEAF))
+    return content[start + position : start + position + length]
+
+
 entries = st.dictionaries(st.binary(min_size=1, max_size=300), st.binary(max_size=3000), max_size=40)
 
 
@@ -52,12 +61,22 @@ def test_a_file_contains_what_was_written(buckets: dict[bytes, dict[bytes, bytes
 
 
 @pytest.mark.parametrize("count", [0, 1, 20, 21, 500, 1000, 1001, 1024, 30_000])
-def test_branch_pages_have_at_least_two_children(write: Write, count: int) -> None:
+def test_branch_pages_have_at_least_two_children_and_their_first_keys(write: Write, count: int) -> None:
     content = write({b"key": numbered(count), b"other": numbered(3)}, PAGE)
     assert read(content)[b"key"] == numbered(count)
     children = [elements for _, kind, elements in pages(content) if kind == BRANCH]
     assert all(elements >= 2 for elements in children)
     assert bool(children) == (count > 21)
+    for number, kind, elements in pages(content):  # bbolt finds a child by its first key
+        for element in range(elements if kind == BRANCH else 0):
+            (child,) = struct.unpack_from("<Q", content, number * PAGE + 16 * element + 24)
+            assert key_at(content, number, element) == key_at(content, child, 0)
+
+
+def test_the_meta_pages_are_encoded_as_in_etcd() -> None:
+    sample = SAMPLE.read_bytes()
+    for number, page in enumerate((sample[:4096], sample[4096:8192])):
+        assert encode_meta(decode_meta(page[16:80]), number) == page
 
 
 def test_a_large_value_takes_several_pages(write: Write) -> None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import itertools
 import os
 import shlex
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -204,6 +206,22 @@ def test_each_of_etcds_locks_is_respected_and_held(path: str) -> None:
     assert not any(disk.counts.values())
     start(disk)
     assert disk.counts["rename"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="etcd's locks differ on other systems")
+@pytest.mark.parametrize("path", files_of("stopped"))
+def test_any_lock_of_the_kind_that_etcd_takes_on_a_real_file_prevents_the_conversion(path, tmp_path) -> None:
+    put_files(RealDisk(fsync=False), tmp_path, files_of("stopped"))
+    with (tmp_path / path).open("rb") as file:
+        if path.endswith(".wal"):
+            fcntl.fcntl(file, fcntl.F_OFD_SETLK, fcntl.F_RDLCK.to_bytes(2, sys.byteorder) + bytes(62))
+        else:
+            fcntl.flock(file, fcntl.LOCK_SH)
+        with pytest.raises(FormatError, match="stop that process first"):
+            start(RealDisk(fsync=False), tmp_path)
+    descriptors = len(os.listdir("/dev/fd"))
+    start(RealDisk(fsync=False), tmp_path)
+    assert len(os.listdir("/dev/fd")) <= descriptors
 
 
 def test_a_conversion_that_ends_just_before_the_locks_are_taken_is_not_undone() -> None:
