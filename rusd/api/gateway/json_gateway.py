@@ -211,7 +211,8 @@ class JsonGateway:
                     websocket.hold(len(payload))
                     await _send_all(websocket, self._text(method, payload))
             except StatusError as error:
-                await websocket.send(_error_text(error, in_stream=is_stream))
+                with suppress(ConnectionError):
+                    await websocket.send(_error_text(error, in_stream=is_stream))
             except ConnectionError:  # in the nursery's exception group, it would be part of a reference cycle
                 is_cut = True
             nursery.cancel_scope.cancel()

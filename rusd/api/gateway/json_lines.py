@@ -6,6 +6,7 @@ All streams share one time slice for that, because there can be thousands of the
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Generator, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
@@ -117,7 +118,8 @@ class Lines:
         self._decoded = len(payload) if isinstance(payload, bytes) else max(map(len, payload))
         self._call.hold_response(self._large_bytes)
         if not self._call.is_evicted:
-            self._large = pieces = _pieces(self._method, payload)
+            rest = payload if isinstance(payload, bytes) else deque(payload)
+            self._large = pieces = _pieces(self._method, rest)
             self._call.on_evicted = pieces.close  # frees the decoded copy, even if the client never reads
 
     def _continue_large(self, pieces: Iterator[str], microseconds: int) -> int:
@@ -138,17 +140,20 @@ class Lines:
         return used
 
 
-def _pieces(method: Method, payload: Payload) -> Generator[str, None, None]:
+def _pieces(method: Method, payload: bytes | deque[bytes]) -> Generator[str, None, None]:
     yield '{"result":'
     yield from encode(parse(method.response, payload)) if isinstance(payload, bytes) else _backlog(payload)
     yield "}\n"
 
 
-def _backlog(pieces: list[bytes]) -> Iterator[str]:
-    """Yield the JSON for a watch response.  The first piece is its head, and the rest are whole events."""
-    yield "".join(encode(rpc_pb2.WatchResponse.FromString(pieces[0]))).removesuffix("}")
+def _backlog(pieces: deque[bytes]) -> Iterator[str]:
+    """Yield the JSON for a watch response.  The first piece is its head, and the rest are whole events.
+
+    Each piece is removed when it is converted, because the memory budget stops counting it then.
+    """
+    yield "".join(encode(rpc_pb2.WatchResponse.FromString(pieces.popleft()))).removesuffix("}")
     before = ',"events":['
-    for piece in pieces[1:]:
-        yield from encode_elements(rpc_pb2.WatchResponse.FromString(piece).events, before)
+    while pieces:
+        yield from encode_elements(rpc_pb2.WatchResponse.FromString(pieces.popleft()).events, before)
         before = ","
     yield "]}"

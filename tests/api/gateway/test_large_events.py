@@ -141,6 +141,33 @@ async def test_a_half_sent_event_still_counts_after_its_call_has_ended():
         assert not context.budget.exceeds(0)
 
 
+@pytest.mark.usefixtures("no_collector")
+async def test_nothing_is_left_of_a_websocket_that_is_lost_while_its_error_is_sent(autojump_clock):
+    async with running_cluster("a", network=MemoryTransport(buffer_bytes=150)) as cluster:
+        call = websocket(b"/v3/unknown", b"{}")  # after the handshake, the buffer has no room for the error
+        channel = await connect_without_reading(cluster["a"], call)
+        await trio.testing.wait_all_tasks_blocked()
+        channel.reset()
+        await trio.testing.wait_all_tasks_blocked()
+        assert not any(type(each) is HttpConnection for each in gc.get_objects()), "a reference cycle"
+
+
+async def test_the_sent_part_of_a_long_line_is_freed():
+    async with running() as etcd:
+        for number in range(100):
+            await etcd.put(b"k%d" % number, bytes(40_000))
+        with traced():
+            (channel,) = await open_watches(etcd, "WebSocket", count=1, start_revision=1)
+            received, held = 0, []
+            for pause_at in (500_000, 4_000_000):  # the line has 5.3 MB
+                while received < pause_at:
+                    await channel.wait_readable()
+                    received += len(channel.try_receive(100_000) or b"")
+                await trio.testing.wait_all_tasks_blocked()
+                held.append(tracemalloc.get_traced_memory()[0])
+        assert held[0] - held[1] > 1_500_000
+
+
 @pytest.mark.parametrize("transport", TRANSPORTS)
 async def test_a_single_response_may_exceed_the_limit(transport):
     async with running(max_buffered_bytes=1_000_000) as etcd:
