@@ -50,13 +50,13 @@ SERVER_TESTS = (
     "api cluster config control etcd_files fuzz member promises raft rpc rusdutl server simulation store"
 )
 """The folders of ``tests`` for the second round.  The tests of the tools are slow, and check less."""
+QUICK, FULL = "not full and not long", "full and not long"
 MEMORY_BYTES = 4 << 30
-HANG_SECONDS = 30
-"""A test that takes this long, plus three times its usual CPU time, kills its mutant."""
+HANG_SECONDS = {QUICK: 30, FULL: 120}
+"""A test that takes this long kills its mutant.  The quick tests take a few seconds at most."""
 SECONDS_PER_FILE = 0.2
 """The estimated CPU time for importing a file of tests."""
 PYTEST = ("--assert=plain", "--disable-plugin-autoload", "-p", "no:cacheprovider", "-p", "pytest_trio.plugin")
-QUICK, FULL = "not full and not long", "full and not long"
 
 Edit = tuple[int, int, str]
 """The start and the end of a range of bytes in a file, and the text that replaces it."""
@@ -347,11 +347,8 @@ def killers(
     gc.freeze()
 
     def run(cases: Sequence[tuple[Mutant, list[str]]]) -> Iterator[tuple[Mutant, str]]:
-        calls = []
-        for mutant, tests in cases:
-            cpu_seconds = spare_seconds + 3 * baseline.seconds_for(tests)
-            hang_seconds = HANG_SECONDS + 3 * baseline.seconds_for(tests[-1:])  # the last test is the slowest
-            calls.append((_test, mutant, tests, cpu_seconds, hang_seconds))
+        limits = [spare_seconds + 3 * baseline.seconds_for(tests) for _, tests in cases]
+        calls = [(_test, *case, cpu, HANG_SECONDS[marks]) for case, cpu in zip(cases, limits, strict=True)]
         for number, killer in _forked(calls, jobs):
             yield cases[number][0], "a hang or a crash" if killer is None else killer
 
@@ -361,14 +358,14 @@ def killers(
         sys.exit(f"The tests must pass in any order without a mutant, but this failed: {killer}")
     # The last round is needed because coverage misses the code that a test runs with its own tracer, or whose
     # result an earlier test has cached.
-    for number in range(3 if marks == QUICK else 2):
+    last = 2 if marks == QUICK else 1
+    for number in range(last + 1):
         cases, mutants = [(each, baseline.rounds_for(each, folders)[number]) for each in mutants], []
         for mutant, killer in run(cases):
-            if killer:
+            if killer or number == last:
                 yield mutant, killer
             else:
                 mutants.append(mutant)
-    yield from ((mutant, "") for mutant in mutants)
 
 
 # -- the command ---------------------------------------------------------------------------------
