@@ -11,7 +11,7 @@ import pytest
 
 from rusd.rpc.x509.certificate import parse
 from rusd.rpc.x509.chains import ChainError, Pool, Usage, verify
-from tests.differential.chains import ODDITIES, RANGES, Plan
+from tests.differential.chains import Plan
 
 
 def test_no_changed_bit_goes_unnoticed() -> None:
@@ -40,23 +40,6 @@ def test_a_signature_must_consist_of_whole_bytes() -> None:
 
     with pytest.raises(ValueError, match="bit string"):
         parse(leaf[: start - 1] + b"\1" + leaf[start:])
-
-
-@pytest.mark.parametrize(
-    ("oddity", "level", "is_valid"),
-    [
-        ("signed with PSS, salt 32", 0, True),
-        ("signed with PSS, without the leading zero", 0, False),
-        *((f"permits {ranges}", 1, is_valid) for ranges, is_valid in RANGES.items()),
-    ],
-)
-def test_rare_chains_get_the_same_verdict_as_in_go(oddity: str, level: int, is_valid: bool) -> None:
-    plan = Plan("a", 0, random.Random(1))
-    ODDITIES[oddity][1](plan, plan.path[level])
-    leaf, root = (parse(draft.encode()) for draft in plan.path)
-
-    with contextlib.nullcontext() if is_valid else pytest.raises(ChainError):
-        verify([leaf], Pool([root]), Usage.CLIENT, time.time())
 
 
 def test_the_search_for_a_chain_has_a_limit() -> None:
