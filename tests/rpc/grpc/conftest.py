@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import struct
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import pytest
 from google.protobuf.wrappers_pb2 import StringValue
 
 from rusd.rpc.grpc import CallFilter, Deadlines, LongAnswer, Registry
+from rusd.rpc.grpc.budget import CallLimit
 from rusd.rpc.grpc.keepalive import PingPolicy
 from rusd.rpc.grpc.server import ServerConnection
 from rusd.rpc.grpc.server_call import ServerCall
@@ -91,6 +92,7 @@ class Pair:
         self.long: list[tuple[ServerCall, LongAnswer]] = []
         self.crashes: list[Exception] = []
         self.marks = 0
+        self.flushed_marks = -1
         self.growths = 0
         self.last_growth: int | None = None
         self.goaways: list[tuple[int, int]] = []
@@ -127,8 +129,11 @@ class Pair:
 
     def exchange(self) -> None:
         """Pass bytes in both directions until neither side has more."""
+        is_flush_due = self.marks > self.flushed_marks
         while True:
             up, down = self.client.sender.data_to_send(), self.server.http2.sender.data_to_send()
+            assert is_flush_due or not down, "the server has output, but did not ask for a flush"
+            is_flush_due, self.flushed_marks = True, self.marks  # a flush follows each read
             if not up and not down:
                 break
             while self.server.receive(up):
@@ -224,16 +229,31 @@ def registry() -> Registry:
 
 
 @pytest.fixture
-def make_pair(registry: Registry) -> Callable[..., Pair]:
+def make_pair(registry: Registry) -> Iterator[Callable[..., Pair]]:
+    """Make pairs.  After the test, check that closing their connections releases all that was counted."""
+    pairs: list[Pair] = []
+
     def make(
         max_receive_bytes: int = 2097152,
         client_settings: Settings | None = None,
         web_bytes: int = 0,
         **options: Any,
     ) -> Pair:
-        return Pair(registry, max_receive_bytes, client_settings or Settings(), web_bytes, **options)
+        options.setdefault("call_limit", limit)
+        pairs.append(Pair(registry, max_receive_bytes, client_settings or Settings(), web_bytes, **options))
+        return pairs[-1]
 
-    return make
+    limit = CallLimit()
+    yield make
+    for pair in pairs:
+        awaited = [call.pending for call in pair.server.calls if call.pending]
+        pair.server.lost()
+        for pending in awaited:  # a request counts until its work has ended
+            pending.settle(b"")
+        assert (pair.server.held.partial, len(pair.deadlines), pair.server.open_calls) == (0, 0, 0)
+    assert limit.open == 0
+    for method in registry.methods.values():
+        assert method.counts.started == sum(method.counts.ended), method.path
 
 
 @pytest.fixture

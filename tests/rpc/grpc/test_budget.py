@@ -245,17 +245,26 @@ def test_unread_messages_of_a_stream_are_counted(make_pair: Callable[..., Any]) 
 
 
 def test_over_the_call_limit_only_the_connection_with_the_most_calls_is_refused(make_pair, message) -> None:
-    limit = CallLimit(1280)
-    heavy, light = make_pair(call_limit=limit), make_pair(call_limit=limit)
-    streams = [heavy.request(path=b"/test.Test/Stream", end=False) for _ in range(1281)]
-    assert heavy.streams[streams[-1]].status[0] == Code.RESOURCE_EXHAUSTED
-    assert heavy.server.open_calls == 1280
+    limit = CallLimit(20)
+    heavy, light = make_pair(call_limit=limit, web_bytes=100), make_pair(call_limit=limit)
+    streams = [heavy.request(path=b"/test.Test/Stream", end=False) for _ in range(21)]
+    refused, web = heavy.streams[streams[-1]], heavy.streams[heavy.request(content_type=b"text/plain")]
+    assert refused.status[0] == Code.RESOURCE_EXHAUSTED
+    assert (refused.fields[b":status"], web.fields[b":status"]) == (b"200", b"429")
+    assert heavy.server.open_calls == 20
     assert not heavy.server.http2.closed
-    for _ in range(15):
+    for _ in range(7):
         light.request(path=b"/test.Test/Stream", end=False)
     assert light.streams[light.request(message("other"))].values == ["other"]
     heavy.server.lost()
-    assert limit.open == 15
+    assert limit.open == 7
+
+
+@pytest.mark.parametrize("content_type", [b"application/grpc", b"text/plain"])
+def test_large_headers_are_counted_until_their_call_ends(make_pair, content_type) -> None:
+    pair = make_pair(web_bytes=100)
+    pair.request(end=False, content_type=content_type, token=b"x" * 5000)
+    assert 5000 < pair.server.held.weigh() < 6000
 
 
 def test_the_number_of_calls_is_bounded_however_they_are_spread() -> None:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from rusd.rpc.grpc import Code, Deadlines
+import contextlib
+
+import pytest
+
+from rusd.rpc.grpc import Code, Deadlines, StatusError
 from rusd.rpc.grpc.client import ClientConnection
 from rusd.rpc.http2 import Connection, Role, Settings
 
@@ -11,7 +15,6 @@ class Server:
     """The other end: a bare HTTP/2 connection."""
 
     def __init__(self) -> None:
-        self.resets: list[tuple[int, int]] = []
         self.http2 = Connection(Role.SERVER, self)
         self.http2.initiate()
 
@@ -21,9 +24,7 @@ class Server:
     def on_ping_ack(self, payload: bytes) -> None: ...
     def on_goaway(self, last_stream_id: int, error_code: int, debug: bytes) -> None: ...
     def on_closed(self, error_code: int, reason: str) -> None: ...
-
-    def on_reset(self, stream_id: int, error_code: int) -> None:
-        self.resets.append((stream_id, error_code))
+    def on_reset(self, stream_id: int, error_code: int) -> None: ...
 
 
 class IdleHost:
@@ -42,24 +43,68 @@ def exchange(client: ClientConnection, server: Server) -> None:
         assert not client.http2.receive(down)
 
 
-def test_a_call_that_the_server_ends_without_trailers_leaves_no_stream_open() -> None:
-    server = Server()
+GRPC = {":status": "200", "content-type": "application/grpc"}
+OK = {"grpc-status": "0"}
+HI = b"\0\0\0\0\2hi"
+HTTP_CODES = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 500: 2, 502: 14, 503: 14, 504: 14, 599: 2}
+RESET_CODES = {0: 13, 2: 13, 3: 8, 7: 14, 8: 1, 11: 8, 12: 7, 99: 13}
+
+
+@pytest.mark.parametrize(
+    ("frames", "messages", "code", "text"),
+    [
+        ([{":status": "103"}, GRPC, HI, HI, OK], [b"hi", b"hi"], Code.OK, ""),
+        ([GRPC, HI, {"grpc-status": "5", "grpc-message": "a%20b"}], [b"hi"], Code.NOT_FOUND, "a b"),
+        *(([GRPC | {"grpc-status": status}], [], Code.UNKNOWN, "") for status in ("", "17", "-1")),
+        ([GRPC, HI], [b"hi"], Code.INTERNAL, "server closed the stream without sending trailers"),
+        ([GRPC, b"\0\0\0\3\xe9", None], [], Code.RESOURCE_EXHAUSTED, "(1001 vs. 1000)"),
+        (
+            [GRPC | {"grpc-encoding": "zip"}, HI, OK],
+            [],
+            Code.INTERNAL,
+            'not installed for grpc-encoding "zip"',
+        ),
+        ([GRPC | {"x-bin": "#"}, HI, OK], [], Code.INTERNAL, "x-bin"),
+        ([{":status": "200", "content-type": "a/b"}, HI, OK], [], Code.UNKNOWN, "200 (OK); transport: rece"),
+        *(
+            ([{":status": str(http)}], [], code, "missing HTTP content-type")
+            for http, code in HTTP_CODES.items()
+        ),
+        *(([GRPC, HI, reset], [b"hi"], code, "RST_STREAM") for reset, code in RESET_CODES.items()),
+    ],
+)
+def test_any_response_ends_the_call_as_in_grpc_go_and_leaves_nothing(frames, messages, code, text) -> None:
+    """The server sends headers for a dict, data for bytes, and RST_STREAM for a number."""
+    server, deadlines, received, progress = Server(), Deadlines(), [], []
     client = ClientConnection(
         IdleHost(),
-        Deadlines(),
+        deadlines,
         authority="localhost",
         max_receive_bytes=1000,
         settings=Settings(),
         connection_window=65_535,
     )
     client.http2.initiate()
-    call = client.start("/test.Test/Stream")
+    call, sender = client.start("/test.Test/Stream", timeout=5), server.http2.sender
+    call.on_progress = lambda: progress.append(call.ended)
     exchange(client, server)
-    server.http2.sender.send_headers(1, [(b":status", b"200"), (b"content-type", b"application/grpc")])
-    server.http2.sender.send_data(1, b"", end_stream=True)
+    for number, frame in enumerate(frames, 1):
+        if isinstance(frame, dict):
+            headers = [(name.encode(), value.encode()) for name, value in frame.items()]
+            sender.send_headers(1, headers, end_stream=number == len(frames))
+        elif isinstance(frame, bytes):
+            sender.send_data(1, frame, end_stream=number == len(frames))
+        elif frame is not None:
+            sender.reset_stream(1, frame)
     exchange(client, server)
-    assert call.ended
-    assert call.error is not None
-    assert call.error.code is Code.INTERNAL
-    assert len(client.http2.sender.streams) == len(server.http2.sender.streams) == 0
-    assert server.resets == [(1, 0)]
+    with contextlib.suppress(StatusError):
+        received += iter(call.take, None)
+    exchange(client, server)
+
+    error = call.error or StatusError(Code.OK, "")
+    assert (received, error.code, progress[-1]) == (messages, code, True)
+    assert text in error.message
+    assert call.is_foreign == (
+        not any(isinstance(each, dict) and GRPC.items() <= each.items() for each in frames)
+    )
+    assert not (client.open_calls or deadlines or client.http2.sender.streams or sender.streams)

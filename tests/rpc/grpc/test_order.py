@@ -38,6 +38,7 @@ def test_handlers_are_called_in_the_second_half(served, pair):
     assert not pair.server.parse(pair.client.sender.data_to_send(), 256)
     assert not served
     pair.server.serve()
+    pair.wrote()  # the caller of serve() flushes
     pair.exchange()
     assert served == ["a", "b"]
     assert [pair.streams[each].status for each in calls] == [(0, "")] * 2

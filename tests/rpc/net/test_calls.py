@@ -27,24 +27,6 @@ async def client(running: Any) -> Any:
         yield client
 
 
-async def test_inline_task_and_pending_responses(
-    client: Any, service: Any, running: Any, encode: Any
-) -> None:
-    for name in ("Echo", "Task"):
-        assert await client.unary(f"/test.Test/{name}", encode("hi")) == encode("hi")
-    responses = []
-
-    async def call() -> None:
-        responses.append(await client.unary("/test.Test/Later", encode("later")))
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(call)
-        await service.pending_came.wait()
-        service.settle()
-        running.flusher.flush()
-    assert responses == [encode("later")]
-
-
 async def test_a_settled_response_is_sent_without_a_flush(client: Any, service: Any, encode: Any) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(client.unary, "/test.Test/Later", encode("later"))
@@ -65,12 +47,6 @@ async def test_metadata_reaches_the_handler_and_trailers_the_client(
     assert caught.value.code is Code.FAILED_PRECONDITION
     assert caught.value.message == "nicht möglich: 100%"
     assert dict(caught.value.trailers)["detail-bin"] == b"\0\xff"
-
-
-async def test_a_status_raised_in_a_handlers_nursery_is_preserved(client: Any, encode: Any) -> None:
-    with pytest.raises(StatusError) as caught:
-        await client.unary("/test.Test/FailTask", encode("no"))
-    assert caught.value.code is Code.FAILED_PRECONDITION
 
 
 async def test_a_crashing_handler_is_logged_with_its_traceback(
@@ -106,14 +82,6 @@ async def test_streams_of_every_kind(client: Any, encode: Any) -> None:
         assert await stream.receive() is None
 
 
-async def test_a_stream_may_fail_after_its_first_responses(client: Any, encode: Any) -> None:
-    async with client.stream("/test.Test/FailStream") as stream:
-        await stream.send(encode("why"))
-        assert await stream.receive() == encode("why")
-        with pytest.raises(StatusError, match="why"):
-            await stream.receive()
-
-
 async def test_eight_mebibytes_both_ways(serve: Any, service: Any, network: Any, encode: Any) -> None:
     from rusd.rpc.net import ConnectionLimits
 
@@ -146,15 +114,6 @@ async def test_a_deadline_cancels_the_handler(
         assert trio.current_time() - started == pytest.approx(5)
         await service.cancelled.wait()
         assert service.calls[-1].cancelled
-
-
-async def test_a_deadline_ends_a_pending_call(
-    client: Any, service: Any, encode: Any, autojump_clock: Any
-) -> None:
-    with pytest.raises(StatusError, match="context deadline exceeded"):
-        await client.unary("/test.Test/Later", encode("x"), timeout=2)
-    service.settle()
-    assert await client.unary("/test.Test/Echo", encode("on")) == encode("on")
 
 
 async def test_cancelling_a_stream_cancels_the_handler(client: Any, service: Any) -> None:

@@ -128,13 +128,6 @@ async def test_a_line_is_one_chunk_unless_memory_is_low(
     assert (b"\r\n400000\r\n" in response) is is_whole
 
 
-async def test_connection_close_is_honoured(running: Any) -> None:
-    channel = await running.connect()
-    await on(channel, get(b"/", b"connection: close"))
-    assert channel.try_receive(10) == b""
-    channel.close()
-
-
 async def test_head_gets_the_length_and_no_body(running: Any) -> None:
     response = await exchange(running, get(b"/", method=b"HEAD"))
     assert b"content-length: 7" in response.lower()
@@ -271,6 +264,44 @@ async def test_a_head_may_arrive_byte_by_byte_after_an_empty_line(running: Any) 
     channel.close()
 
 
+@pytest.mark.parametrize("is_split", [False, True])
+@pytest.mark.parametrize(
+    ("sent", "seen", "is_kept"),
+    [
+        (get(b"/\xc3\xa4", body=b"x" * 1000), ("/%C3%A4", b"x" * 1000), True),
+        (get(b"/", b"connection: x, Close", method=b"PUT", body=b"ab"), ("/", b"ab"), False),
+        (get(b"/", b"connection: Close", body=b"ab"), ("/", b"ab"), False),
+        (get(b"/", b"transfer-encoding: chunked") + b"1\r\na\r\n0\r\n\r\n", ("/", b"a"), True),
+        (get(b"/", *[b"content-length: %d" % n for n in (1, 2)]) + b"ab", None, False),
+        (get(b"/", b"content-length: -1"), None, False),
+        (b"GET / HTTP/1.1\r\n\r\n", None, False),
+        (b"GET /parts HTTP/1.0\r\n\r\n", ("/parts", b""), False),
+    ],
+    ids=range(8),
+)
+async def test_a_request_ends_where_its_headers_say(running, site, sent, seen, is_kept, is_split) -> None:
+    channel, at = await running.connect(), len(sent) - 1 if is_split and seen else 0
+    response = await on(channel, sent[:at]) + await on(channel, sent[at:] + get(b"/next"))
+
+    expected = [seen] * bool(seen) + [("/next", b"")] * is_kept
+    assert [(request.target, request.body) for request in site.requests] == expected
+    assert response.startswith(b"HTTP/1.1 200 OK\r\n" if seen else b"HTTP/1.1 400 Bad Request\r\n")
+    assert (b"Connection: close" in response, b"chunked" in response) == (not is_kept, False)
+    assert channel.try_receive(100) == (None if is_kept else b"")
+
+
+@pytest.mark.parametrize("is_real", [False, True])
+async def test_a_handler_can_tell_that_its_client_has_left(serve, site, network, is_real) -> None:
+    async with serve(None, site, transport=None if is_real else network) as running:
+        channel = await running.connect()
+        channel.try_send(get(b"/endless"))
+        await channel.wait_readable()
+        assert not site.requests[0].is_abandoned()
+        channel.close()
+        await site.parts_closed.wait()
+        assert site.requests[0].is_abandoned()
+
+
 async def test_an_absolute_url_sets_the_host(running: Any, site: Site) -> None:
     await exchange(running, get(b"http://user@other:1/a?b"))
     assert (site.requests[0].target, site.requests[0].header(b"host")) == ("/a?b", b"other:1")
@@ -281,10 +312,11 @@ async def test_an_absolute_url_sets_the_host(running: Any, site: Site) -> None:
     [
         (get(b"/", b"a: " + b"x" * 2_000_000), b"431"),
         (get(b"/", *[b"a:"] * 10_001), b"431"),
+        (get(b"/", b"upgrade: " + b"x" * 9000), b"431"),
         (get(b"/" * 70_000), b"414"),
         (get(b"/", method=b"POST", body=bytes(2_000_000)), b"413"),
     ],
-    ids=["long header", "many headers", "long URL", "long body"],
+    ids=["long header", "many headers", "long framing", "long URL", "long body"],
 )
 async def test_a_client_that_sends_too_much_can_read_why(running: Any, sent: bytes, status: bytes) -> None:
     assert (await exchange(running, sent)).split()[1] == status

@@ -118,8 +118,9 @@ def test_versions_and_cipher_suites_follow_the_flags(
     assert one.connection.get_cipher_name() == cipher
 
 
-async def test_a_full_socket_loses_and_repeats_nothing(settings: TlsSettings) -> None:
-    client, server = await secured(settings, *channel_pair(buffer_bytes=5000))
+@pytest.mark.parametrize("buffer_bytes", [500, 5000])  # the first is too small even for the handshake
+async def test_a_full_socket_loses_and_repeats_nothing(settings: TlsSettings, buffer_bytes: int) -> None:
+    client, server = await secured(settings, *channel_pair(buffer_bytes=buffer_bytes))
     data = bytes(range(251)) * 500
 
     async with trio.open_nursery() as nursery:

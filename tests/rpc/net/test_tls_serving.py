@@ -22,7 +22,7 @@ from rusd.base.logs import make_logger
 from rusd.environment import Channel
 from rusd.environment.memory_network import channel_pair
 from rusd.rpc.http2 import PREFACE
-from rusd.rpc.net import ConnectionLimits, HttpRequest, HttpResponse
+from rusd.rpc.net import ConnectionLimits, HttpRequest, HttpResponse, connect
 from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.slots import Slots
 from rusd.rpc.net.tls import TlsDialer, TlsListener
@@ -101,6 +101,51 @@ async def test_grpc_and_http_share_a_secure_port(
         assert await trio.to_thread.run_sync(call) == b"\n\2hi"
     assert response.endswith(b"GET /health")
     assert service.calls[0].identity == "alice"
+
+
+@pytest.mark.parametrize("has_grpc", [False, True])
+async def test_an_http_handler_learns_the_name_in_the_certificate(
+    serve, service, authority, mutual, alice, has_grpc
+) -> None:
+    seen = []
+
+    async def handler(request):
+        seen.append((request.path, request.secure, request.identity))
+        return HttpResponse(200)
+
+    own = attrs.evolve(mutual, cert_file=str(alice.cert), key_file=str(alice.key))
+    async with serve(service.registry if has_grpc else None, handler, tls=mutual) as running:
+        await get(running, authority, alice)
+        dialer = TlsDialer(own, running.environment, running.log)
+        async with connect(
+            running.environment, "127.0.0.1", running.port, running.log, dialer=dialer
+        ) as client:
+            headers = [(b":method", b"GET"), (b":scheme", b"https"), (b":path", b"/h2")]
+            client.engine.http2.open_stream(headers, end_stream=True)
+            client.wrote()
+            with trio.fail_after(60):
+                await until(lambda: len(seen) == 2)
+    assert seen == [("/health", True, "alice"), ("/h2", True, "alice")]
+
+
+@pytest.mark.parametrize(
+    ("reply", "reason"), [(b"", "closed the connection"), (b"HTTP/1.1", "first record"), (None, "")]
+)
+async def test_a_dialer_closes_its_channel_if_the_handshake_fails(
+    mutual, reply, reason, autojump_clock
+) -> None:
+    environment, (near, far) = make_environment(threads=InlineThreads()), channel_pair()
+    dialer = TlsDialer(mutual, environment, make_logger(ListSink(), environment.clock))
+    if reply:
+        far.try_send(reply)
+    elif reply is not None:
+        near.stop_receiving()
+
+    with pytest.raises(OSError if reason else trio.TooSlowError, match=reason or None), trio.fail_after(5):
+        await dialer.secure(near, "localhost", "h2")
+
+    assert far.try_receive(65536)
+    assert far.try_receive(65536) == b""
 
 
 async def test_the_log_says_why_a_client_was_refused(
@@ -350,6 +395,7 @@ async def test_a_client_that_answers_goes_before_new_ones(mutual: TlsSettings) -
         assert await server.compute() == "d"
 
 
+@pytest.mark.full
 async def test_any_number_of_clients_can_wait_for_the_server(mutual: TlsSettings) -> None:
     sink = ListSink()
     async with handshakes(mutual, sink) as server:
