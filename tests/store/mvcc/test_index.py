@@ -79,16 +79,6 @@ def test_many_short_runs_of_deleted_keys_count_for_the_cost_of_a_read() -> None:
     assert store.cost(RangeRequest(ALL, ALL)) > 500
 
 
-def test_reading_keys_that_the_transaction_deleted_runs_in_steps() -> None:
-    transaction = store_with(3_000).begin()
-    transaction.delete_range(ALL, ALL)
-    job = Sliced(lambda budget: transaction.range_steps(ALL, ALL, budget))
-    while not job.step(100):
-        pass
-    assert job.result.count == 0
-    assert job.pauses >= 25
-
-
 def test_a_former_store_is_freed_in_steps() -> None:
     collections = store_with(3_000, (0, 1_000)).collections()
     job = Sliced(lambda budget: discard_steps(collections, budget))

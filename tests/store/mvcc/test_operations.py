@@ -10,7 +10,6 @@ import pytest
 from etcdpb import rpc_pb2
 from etcdpb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from rusd.api.services.encoding import txn_response
-from rusd.base.sizes import SIZES
 from rusd.base.steps import TimeBudget, finish, is_steps
 from rusd.store.lease import LeaseNotFoundError
 from rusd.store.mvcc import (
@@ -23,13 +22,14 @@ from rusd.store.mvcc import (
     RangeResult,
     TxnResult,
     apply_delete,
+    apply_put,
     apply_txn,
 )
 from rusd.store.mvcc.operations import compare_holds, is_short, read_only, txn_steps
 from rusd.store.mvcc.requests import WideTxn
 from rusd.store.state import RequestKind, StateMachine
 from tests.support.requests import decoded, decoded_compare
-from tests.support.slices import Sliced, run_sliced
+from tests.support.slices import Sliced
 
 LEASES = {7, 8}
 
@@ -318,40 +318,6 @@ def test_ignore_value_after_a_delete_stores_an_empty_value(player, apply) -> Non
 # -- the rest -------------------------------------------------------------------
 
 
-def test_a_large_transaction_runs_in_steps(player) -> None:
-    player.write(lambda t: [t.put(b"k%06d" % number, b"") for number in range(3 * SIZES.page)])
-    transaction = player.store.begin()
-    request = TxnRequest(
-        compare=[Compare(key=b"k", range_end=b"l", target=Compare.VERSION, version=1)],
-        success=[
-            get(b"k", b"l", sort_order=RangeRequest.DESCEND, limit=2),
-            nested(success=[delete(b"k", b"l", prev_kv=True)]),
-            put(b"z"),
-            get(b"a", b"\0"),
-        ],
-    )
-    job = Sliced(lambda budget: txn_steps(transaction, decoded(request), LEASES.__contains__, budget))
-    while not job.step(100):
-        assert player.store.key_count == 3 * SIZES.page
-    listed, deleted, _, left = job.result.responses
-    assert [record.key for record in listed.records] == [b"k%06d" % number for number in (1499, 1498)]
-    assert deleted.responses[0].deleted == len(deleted.responses[0].previous) == 3 * SIZES.page
-    assert [record.key for record in left.records] == [b"z"]
-    assert job.result.weight == 3 * SIZES.page + 3
-    assert job.pauses >= 9  # three pages of keys are compared, read and deleted
-    changes = run_sliced(transaction.publish_steps, player.store.check)
-    assert len(changes.records) == 3 * SIZES.page + 1
-    assert player.keys() == [b"z"]
-
-
-def test_a_comparison_of_a_large_range_checks_every_key(player, apply) -> None:
-    player.write(lambda t: [t.put(b"k%06d" % number, b"v") for number in range(3 * SIZES.page)])
-    compare = {"key": b"k", "range_end": b"l", "target": "VALUE", "value": b"v"}
-    assert holds(apply, **compare)
-    player.put(b"k000777", b"other")
-    assert not holds(apply, **compare)
-
-
 @pytest.mark.parametrize(
     "operation",
     [
@@ -383,6 +349,12 @@ def test_the_functions_for_programs_work_on_a_transaction_of_the_caller(player) 
     for success in ([put(b"a")], [put(b"b"), put(b"c")]):
         assert apply_txn(transaction, decoded(TxnRequest(success=success)), LEASES.__contains__).revision == 2
     assert apply_delete(transaction, decoded(DeleteRangeRequest(key=b"b"))).deleted == 1
+    for prev_kv in (False, True):
+        result = apply_put(
+            transaction, decoded(PutRequest(key=b"c", value=b"v", lease=7, prev_kv=prev_kv)), bool
+        )
+        assert (result.revision, result.record.value, result.record.lease) == (2, b"v", 7)
+        assert (result.previous is not None) == prev_kv
     assert compare_holds(transaction, decoded_compare(Compare(key=b"a", version=1)))
     assert player.keys() == []
     transaction.publish()
@@ -395,16 +367,6 @@ def test_a_transaction_is_read_only_if_both_branches_only_have_ranges() -> None:
     assert not read_only(decoded(TxnRequest(success=[get(b"a")], failure=[put(b"b")])))
     assert not read_only(decoded(TxnRequest(success=[nested(success=[get(b"a")])])))
     assert not read_only(decoded(TxnRequest(success=[rpc_pb2.RequestOp()])))
-
-
-def test_many_comparisons_run_in_steps(player) -> None:
-    request = TxnRequest(compare=[Compare(key=b"k", target=Compare.VERSION)] * 1000, success=[put(b"k")])
-    transaction = player.store.begin()
-    job = Sliced(lambda budget: txn_steps(transaction, decoded(request), LEASES.__contains__, budget))
-    while not job.step(100):
-        pass
-    assert job.result.succeeded
-    assert job.pauses >= 9
 
 
 def test_comparisons_of_a_large_value_cost_more(player) -> None:

@@ -114,6 +114,7 @@ def test_a_replaced_store_is_complete_until_its_last_pin_is_released():
 
 READS = {
     "get": lambda store: store.get(b"once0"),
+    "put": lambda store: store.put(b"once0", b"", 0),
     "range": lambda store: store.range(b"a", b"z"),
     "old range": lambda store: store.range(b"a", b"z", revision=55),
     "count": lambda store: store.count(b"a", b"z"),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from etcdpb import rpc_pb2
-from rusd.base.sizes import SIZES
 from rusd.store.mvcc import CompactedError, FutureRevisionError, RangeRequest, evaluate, evaluate_steps
 from tests.support.slices import Sliced
 
@@ -173,22 +172,3 @@ def test_a_closed_job_does_not_stop_compactions(fruit) -> None:
     assert fruit.store.pins == 1
     job.close()
     assert fruit.store.pins == 0
-
-
-@pytest.mark.parametrize("limit", [0, 3, 2 * SIZES.page])
-@pytest.mark.parametrize("target", [KEY, MOD, VALUE])
-@pytest.mark.parametrize("order", [ASCEND, DESCEND])
-def test_many_keys_are_sorted_and_filtered_in_steps(player, order, target, limit) -> None:
-    size = 6 * SIZES.page + 3
-    for start in range(0, size, SIZES.page):
-        names = range(start, min(start + SIZES.page, size))
-        player.write(lambda t: [t.put(b"k%06d" % n, b"%03d" % (n * 7 % 101)) for n in names])  # noqa: B023
-    request = RangeRequest(
-        b"k", b"l", limit, sort_order=order, sort_target=target, min_mod_revision=3, max_mod_revision=7
-    )
-    job = job_of(player.store, request)
-    while not job.step(100):
-        pass
-    assert fields(job.result) == fields(evaluate(player.store, request))
-    if target != KEY or not limit:  # otherwise it stops early
-        assert job.pauses > 2 * size / SIZES.page

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
+from collections.abc import Iterator
 from functools import partial
 
 import pytest
@@ -11,7 +12,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcdpb import rpc_pb2
+from etcdpb.reflection import is_repeated
 from rusd.api.services import validate
+from rusd.base.steps import ENDLESS, finish
 from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint
 from rusd.rpc.grpc import StatusError
 from rusd.store.mvcc import requests
@@ -54,18 +57,91 @@ def fields_of(request: object) -> object:
     return None if request is None else {name: getattr(request, name) for name in type(request).__slots__}
 
 
+def decode_in_steps(data: bytes, max_ops: int = 1000) -> requests.TxnRequest:
+    return finish(requests.WideTxn(data).decode_steps(ENDLESS, max_ops))
+
+
+def size_and_depth(message: rpc_pb2.TxnRequest) -> tuple[int, int]:
+    operations = [*message.success, *message.failure]
+    nested = [size_and_depth(each.request_txn) for each in operations if each.HasField("request_txn")]
+    size = len(message.compare) + len(operations) + sum(size for size, _ in nested)
+    return size, max((depth + 1 for _, depth in nested), default=0)
+
+
 def check(kind: type[Message], data: bytes) -> None:
-    """Check that both decode the same fields of ``data``, or both refuse it."""
-    try:
-        expected = kind.FromString(data)
-    except DecodeError:
-        with pytest.raises(DecodeError):
-            DECODERS[kind](data)
-        return
-    request = DECODERS[kind](data)
-    assert fields_of(request) == protobuf_fields_of(expected)
-    expected.DiscardUnknownFields()
-    assert requests.as_message(request) == expected
+    """Check that each decoder finds the same fields in ``data`` as protobuf, or that all refuse it."""
+    is_txn = kind is rpc_pb2.TxnRequest
+    for decode in (DECODERS[kind], decode_in_steps) if is_txn else (DECODERS[kind],):
+        try:
+            expected = kind.FromString(data)
+        except DecodeError:
+            with pytest.raises(DecodeError):
+                decode(data)
+            continue
+        request = decode(data)
+        assert fields_of(request) == protobuf_fields_of(expected)
+        expected.DiscardUnknownFields()
+        assert requests.as_message(request) == expected
+        if is_txn:
+            assert (request.size, request.depth) == size_and_depth(expected)
+
+
+ODD_VARINTS = [varint(n) for n in (0, 127, 128, 1 << 14, (1 << 31) - 1, 1 << 31, 1 << 63, -1, -(1 << 31))]
+ODD_VARINTS += [varint(-(1 << 31) - 1), b"\x81\x80\x80\x80\x00", b"\x81\x80\x80\x80\x80\x00"]  # overlong
+ODD_VARINTS += [b"\x80" * 9 + b"\x02", b"\x80" * 10 + b"\x00"]  # 65 bits, and 11 bytes
+ODD_FIELDS = [b"\x78\x01", b"\x7a\x01x", b"\x7d1234", b"\x7912345678", b"\x7b\x78\x01\x7c", b"\x7e", b"\0\0"]
+
+
+def variants(message: Message) -> Iterator[bytes]:
+    """Yield encodings of ``message`` with one flaw or oddity each, at any level of nesting."""
+    parts = [
+        (field.number, each, type(message)(**{field.name: [each] if is_repeated(field) else each}))
+        for field, value in message.ListFields()
+        for each in (value if is_repeated(field) else [value])
+    ]
+    encoded = [alone.SerializeToString() for _, _, alone in parts]
+    yield from (b"".join(encoded) + field for field in ODD_FIELDS)
+    for position, (number, value, _) in enumerate(parts):
+        before, own, after = (
+            b"".join(encoded[:position]),
+            encoded[position],
+            b"".join(encoded[position + 1 :]),
+        )
+        as_number, as_bytes = tag(number, VARINT), tag(number, LENGTH_DELIMITED)
+        yield from (before + after + own, before + own[:-1], before + own[:1])
+        changed = [b"", own + own, own + as_number + b"\0", as_bytes + b"\0", as_bytes + b"\x02\x78\x01"]
+        if isinstance(value, Message):
+            changed += [length_delimited(as_bytes, inner) for inner in variants(value)]
+        elif isinstance(value, bytes):
+            changed += [as_bytes + length + b"x" for length in ODD_VARINTS[7:]]
+            changed += [length_delimited(as_bytes, bytes(length)) for length in (127, 128, 16383, 16384)]
+        else:
+            changed += [as_number + odd for odd in ODD_VARINTS]
+        yield from (before + each + after for each in changed)
+
+
+RANGE = rpc_pb2.RangeRequest.FromString(
+    b"\x0a\x01k\x12\x01l" + b"".join(bytes([n << 3, n]) for n in range(3, 14))
+)
+PUT = rpc_pb2.PutRequest(key=b"k", value=b"v", lease=7, prev_kv=True, ignore_value=True, ignore_lease=True)
+DELETE = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True)
+COMPARE_AND_SWAP = rpc_pb2.TxnRequest(
+    compare=[{"result": 1, "target": 2, "key": b"k", "mod_revision": 5, "range_end": b"l"}],
+    success=[{"request_put": {"key": b"k", "lease": 7}}],
+    failure=[{"request_range": {"key": b"k", "limit": 1}}],
+)
+INNER = {"compare": [{"target": 3, "value": b"v"}], "failure": [{"request_delete_range": {"prev_kv": True}}]}
+NESTED = rpc_pb2.TxnRequest(compare=[{}], success=[{"request_txn": INNER}], failure=[{"request_txn": {}}, {}])
+
+
+@pytest.mark.parametrize(
+    "message",
+    [RANGE, PUT, DELETE, COMPARE_AND_SWAP, NESTED],
+    ids=["range", "put", "delete", "swap", "nested"],
+)
+def test_each_flaw_in_each_field_is_treated_as_by_protobuf(message: Message) -> None:
+    for data in variants(message):
+        check(type(message), data)
 
 
 kinds = st.sampled_from(list(DECODERS))
@@ -199,6 +275,18 @@ def test_a_huge_tree_of_transactions_is_refused_after_few_steps() -> None:
     assert work.calls < 50_000
     with pytest.raises(StatusError, match="too many operations"):
         validate.check_txn(request, 128)
+
+
+@pytest.mark.parametrize("decode", [requests.decode_txn, decode_in_steps])
+@pytest.mark.parametrize("unknown", [b"", ODD_FIELDS[0]])
+def test_all_levels_together_may_have_40_times_the_allowed_operations(decode, unknown: bytes) -> None:
+    reads = [{"request_range": {"key": b"k"}}] * 20
+    inner = {"request_txn": {"compare": [{"key": b"k"}] * 19, "success": reads, "failure": reads}}
+    data = rpc_pb2.TxnRequest(success=[inner] * 20, failure=[inner] * 20).SerializeToString() + unknown
+    request = decode(data, 60)
+    assert (request.size, request.is_cut) == (40 * 60, False)
+    with pytest.raises(StatusError, match="too many operations"):
+        validate.check_txn(decode(b"\x0a\x03\x1a\x01k" + data, 60), 60)
 
 
 @pytest.mark.parametrize("field", [b"\x22\x00", b"\x08\x00"])

@@ -14,7 +14,7 @@ from rusd.store.watch.index import HistoryIndex
 from rusd.store.watch.matching import is_empty_range
 from rusd.store.watch.watcher import Watcher
 
-KEYS = [b"\0", *(b"k%02d" % number for number in range(30))]
+KEYS = [b"\0", *(b"k%02d" % number for number in range(45))]
 BUDGET = 1e9
 STREAM = WatchHub(Store()).open_stream(lambda: None, header_prefix=bytes)
 
@@ -65,6 +65,8 @@ def test_pages_and_counts_at_any_revision(seed):
         assert list(result.records) == expected[: limit or None]
         assert (result.count, result.more) == (len(present), 0 < limit < len(expected))
         assert store.count(key, end, revision) == len(present)
+        plain = store.range(key, end, revision=revision, limit=limit)
+        assert (plain.records, plain.more) == (present[: limit or None], 0 < limit < len(present))
 
 
 @pytest.mark.parametrize("seed", range(60))

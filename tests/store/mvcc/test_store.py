@@ -188,42 +188,6 @@ def test_readers_see_the_previous_revision_during_a_large_delete(player, budget)
     assert len(player.keys(3)) == size + 1
 
 
-def test_a_delete_in_steps_sees_earlier_changes_of_its_transaction(player) -> None:
-    player.write(lambda t: [t.put(b"k%06d" % number, b"") for number in range(0, 4 * SIZES.page, 2)])
-    transaction = player.store.begin()
-    transaction.put(b"k000001", b"")
-    transaction.delete_range(b"k000002")
-    transaction.put(b"k999999", b"")
-    transaction.put(b"l", b"")
-    deleted: list[Record] = []
-    assert finish(transaction.delete_steps(b"k", b"l", ENDLESS, deleted)) == 2 * SIZES.page + 1
-    assert len(deleted) == 2 * SIZES.page + 1
-    assert [r.key for r in deleted] == sorted(r.key for r in deleted)
-    assert deleted[1].key == b"k000001"
-    assert transaction.delete_range(b"l") != []
-    transaction.publish()
-    assert player.keys() == []
-
-
-def test_many_changes_of_a_transaction_are_read_in_steps(player) -> None:
-    player.write(lambda t: [t.put(b"k%06d" % number, b"old") for number in range(0, 3000, 3)])
-    transaction = player.store.begin()
-    for number in range(0, 3000, 2):
-        transaction.put(b"k%06d" % number, b"new")
-    transaction.delete_range(b"k000006", b"k000013")
-    expected = sorted({*range(0, 3000, 3), *range(0, 3000, 2)} - set(range(6, 13)))
-    for start, stop in [(0, 3000), (5, 14), (100, 2200), (6, 13)]:
-        wanted = [number for number in expected if start <= number < stop]
-        job = Sliced(lambda budget: transaction.range_steps(b"k%06d" % start, b"k%06d" % stop, budget))  # noqa: B023
-        while not job.step(7):
-            pass
-        assert [int(record.key[1:]) for record in job.result.records] == wanted
-        assert job.result.count == len(wanted)
-        limited = transaction.range(b"k%06d" % start, b"k%06d" % stop, limit=5)
-        assert [int(record.key[1:]) for record in limited.records] == wanted[:5]
-        assert (limited.count, limited.more) == (len(wanted), len(wanted) > 5)
-
-
 # -- ranges ---------------------------------------------------------------------
 
 

@@ -7,6 +7,7 @@ its own invariants.
 
 from __future__ import annotations
 
+import random
 from typing import NamedTuple
 
 import google_crc32c
@@ -16,8 +17,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from etcdpb import kv_pb2
-from rusd.base.sizes import SIZES
-from rusd.base.steps import ENDLESS, finish
+from rusd.base.sizes import Sizes
+from rusd.base.steps import TimeBudget, finish
 from rusd.store.mvcc import (
     CompactedError,
     Compaction,
@@ -31,7 +32,10 @@ from rusd.store.mvcc import (
     evaluate,
     evaluate_steps,
 )
+from rusd.store.mvcc.snapshot import encode_end, encode_header
 from tests.support.slices import Sliced
+
+TINY = Sizes(page=2, publish_at_once=2, sort_run=4, sample_every=2, slice_bytes=300, slice_revisions=3)
 
 
 class Entry(NamedTuple):
@@ -78,10 +82,10 @@ def entry_of(record) -> Entry:
 class Model:
     """A simple model of the store."""
 
-    def __init__(self) -> None:
-        self.current = 1
+    def __init__(self, current: int = 1) -> None:
+        self.current = current
         self.compacted = -1
-        self.states: dict[int, State] = {1: {}}
+        self.states: dict[int, State] = {revision: {} for revision in range(1, current + 1)}
         self.stored: list[Stored] = []
         self.remembered: list[HashKv] = []
 
@@ -151,9 +155,10 @@ class Model:
         return HashKv(google_crc32c.value(data), compacted, revision)
 
 
-KEYS = st.sampled_from([b"a", b"b", b"ba", b"b\x00", b"c", b"d/1", b"d/2", b"\x00", b"\xff"])
-ENDS = st.sampled_from([b"", b"\x00", b"b", b"c", b"d0", b"a", b"\xff\xff"])
-VALUES = st.sampled_from([b"", b"v", b"w", b"x" * 200])
+ALL_KEYS = [b"a", b"b", b"ba", b"b\x00", b"c", b"d/1", b"d/2", b"\x00", b"\xff"]
+ALL_ENDS = [b"", b"\x00", b"b", b"c", b"d0", b"a", b"\xff\xff"]
+ALL_VALUES = [b"", b"v", b"w", b"x" * 200]
+KEYS, ENDS, VALUES = map(st.sampled_from, (ALL_KEYS, ALL_ENDS, ALL_VALUES))
 LEASES = st.sampled_from([0, 0, 7, -1])
 WRITES = st.lists(
     st.one_of(
@@ -163,6 +168,7 @@ WRITES = st.lists(
     ),
     max_size=6,
 )
+CHANCES = st.randoms()
 BOUNDS = st.sampled_from([0, 0, 0, 2, 4, 9])
 OPTIONS = st.builds(
     RangeRequest,
@@ -183,10 +189,10 @@ OPTIONS = st.builds(
 class StoreMachine(RuleBasedStateMachine):
     """Runs the same operations on the store and on the model, and compares them."""
 
-    def __init__(self) -> None:
+    def __init__(self, revision: int = 1) -> None:
         super().__init__()
-        self.store = Store()
-        self.model = Model()
+        self.store = load([encode_header(revision, -1), encode_end(0)])
+        self.model = Model(revision)
         self.compactions: list[Compaction] = []
         self.range_jobs: list[tuple[Sliced, tuple[list[Entry], int, bool], bool]] = []
         self.hash_jobs: list[tuple[HashKvJob, HashKv]] = []
@@ -254,13 +260,15 @@ class StoreMachine(RuleBasedStateMachine):
     def publish_in_steps(self, transaction):
         """Check between the steps that readers see the revision before, until the last one."""
         self.store.publish_at_once = 0
-        job = Sliced(transaction.publish_steps)
+        job = Sliced(lambda budget: transaction.publish_steps(with_tiny_pages(budget)))
         everything = RangeRequest(b"\x00", b"\x00")
         before = self.model.states[self.model.current]
         while not job.step():
             self.store.check()
             if self.store.current_revision != self.model.current:  # the rest of the steps only free memory
                 continue
+            with pytest.raises(RuntimeError):
+                self.store.put(b"a", b"", 0)
             result = evaluate(self.store, everything)
             assert [entry_of(record) for record in result.records] == [before[key] for key in sorted(before)]
             assert self.store.key_count == result.count == len(before)
@@ -270,14 +278,14 @@ class StoreMachine(RuleBasedStateMachine):
             self.step_hash_jobs(1)
             if self.compactions:
                 self.compactions[-1].step(2)
-        self.store.publish_at_once = SIZES.publish_at_once
+        self.store.publish_at_once = TINY.publish_at_once
         return job.result
 
     # -- compacting --
 
-    @rule(data=st.data())
-    def compact(self, data) -> None:
-        revision = data.draw(st.integers(-1, self.model.current + 1))
+    @rule(chance=CHANCES)
+    def compact(self, chance) -> None:
+        revision = chance.randint(-1, self.model.current + 1)
         if revision <= self.model.compacted:
             with pytest.raises(CompactedError):
                 self.store.compact(revision)
@@ -318,9 +326,9 @@ class StoreMachine(RuleBasedStateMachine):
 
     # -- reading --
 
-    @rule(options=OPTIONS, data=st.data())
-    def read(self, options, data) -> None:
-        revision = data.draw(st.integers(-1, self.model.current + 1))
+    @rule(options=OPTIONS, chance=CHANCES)
+    def read(self, options, chance) -> None:
+        revision = chance.randint(-1, self.model.current + 1)
         options = RangeRequest(**{**fields(options), "revision": revision})
         if revision > self.model.current:
             with pytest.raises(FutureRevisionError):
@@ -340,13 +348,15 @@ class StoreMachine(RuleBasedStateMachine):
         got = self.store.get(options.key, revision)
         assert (entry_of(got) if got else None) == state.get(options.key)
 
-    @rule(data=st.data())
-    def read_changes(self, data) -> None:
-        first = data.draw(st.integers(1, self.model.current + 1))
-        last = data.draw(st.integers(first, self.model.current + 1))
+    @rule(chance=CHANCES)
+    def read_changes(self, chance) -> None:
+        first = chance.randint(1, self.model.current + 1)
+        last = chance.randint(first, self.model.current + 1)
         if first < self.model.compacted:
             with pytest.raises(CompactedError):
                 self.store.changes(first, last)
+            with pytest.raises(CompactedError):
+                self.store.changes_since(first, 0, last, 1)
             return
         expected = [item for item in self.model.stored if first <= item.main <= last]
         got = []
@@ -354,6 +364,9 @@ class StoreMachine(RuleBasedStateMachine):
             assert records
             assert {record.mod_revision for record in records} == {revision}
             got += records
+        sub, limit = chance.randint(0, 2), chance.randint(1, 9)
+        later = [record for record in got if (record.mod_revision, record.sub) >= (first, sub)]
+        assert self.store.changes_since(first, sub, last, limit) == later[:limit]
         if first == self.model.compacted and self.compactions:
             # The dropped changes of that one revision may not be removed yet.
             got = [record for record in got if self.store.retained(record, self.model.compacted)]
@@ -366,12 +379,12 @@ class StoreMachine(RuleBasedStateMachine):
 
     # -- jobs --
 
-    @rule(options=OPTIONS, data=st.data())
-    def begin_range_job(self, options, data) -> None:
-        revision = data.draw(st.integers(max(self.model.compacted, 0), self.model.current))
+    @rule(options=OPTIONS, chance=CHANCES)
+    def begin_range_job(self, options, chance) -> None:
+        revision = chance.randint(max(self.model.compacted, 0), self.model.current)
         options = RangeRequest(**{**fields(options), "revision": revision})
         expected = self.model.range(self.model.states[revision or self.model.current], options)
-        job = Sliced(lambda budget: evaluate_steps(self.store, options, budget))
+        job = Sliced(lambda budget: evaluate_steps(self.store, options, with_tiny_pages(budget)))
         job.step(0)  # the job reads the revision that is current now
         self.range_jobs.append((job, expected, options.count_only))
 
@@ -384,9 +397,9 @@ class StoreMachine(RuleBasedStateMachine):
                 assert (job.result.count, job.result.more) == (count, more)
         self.range_jobs = [item for item in self.range_jobs if not item[0].done]
 
-    @rule(data=st.data())
-    def begin_hash_job(self, data) -> None:
-        revision = data.draw(st.integers(0, self.model.current + 1))
+    @rule(chance=CHANCES)
+    def begin_hash_job(self, chance) -> None:
+        revision = chance.randint(0, self.model.current + 1)
         pending = any(not job.done for job in self.compactions)
         if pending:  # whether the hash of a compaction is remembered yet depends on its progress
             self.end_jobs()
@@ -486,12 +499,61 @@ def fields(options: RangeRequest) -> dict:
     return {name: getattr(options, name) for name in RangeRequest.__slots__ if not name.startswith("__")}
 
 
+def with_tiny_pages(budget: TimeBudget) -> TimeBudget:
+    budget.sizes, budget.page = TINY, TINY.page
+    return budget
+
+
 def load(chunks: list[bytes]) -> Store:
-    loader = Loader()
+    loader = Loader(TINY)
     for chunk in chunks:
         loader.feed(chunk)
-    return finish(loader.finish_steps(ENDLESS))
+    return finish(loader.finish_steps(TimeBudget(0, TINY)))
 
 
-TestStoreMachine = StoreMachine.TestCase
+TestStoreMachine = pytest.mark.full(StoreMachine.TestCase)
 TestStoreMachine.settings = settings(max_examples=60, stateful_step_count=40)
+
+
+def random_step(machine: StoreMachine, chance: random.Random) -> None:
+    def write():
+        key, kind = chance.choice(ALL_KEYS), chance.choice(["put"] * 4 + ["delete", "read"])
+        if kind == "put":
+            return kind, key, chance.choice(ALL_VALUES), chance.choice([0, 7, -1])
+        return kind, key, chance.choice([b"", chance.choice(ALL_ENDS)])
+
+    budget, order = chance.randint(1, 4), chance.randrange(3)
+    options = RangeRequest(chance.choice(ALL_KEYS), chance.choice(ALL_ENDS), chance.randrange(4), 0, order)
+    options.count_only = chance.random() < 0.2
+    weights = {
+        lambda: machine.write([write() for _ in range(chance.choice([1, 1, 2, 6]))], budget == 1): 12,
+        lambda: machine.read(options, chance): 3,
+        lambda: machine.read_changes(chance): 3,
+        lambda: machine.compact(chance): 3,
+        lambda: machine.compactions and machine.step_compaction(budget): 6,
+        lambda: machine.compactions and machine.finish_jobs_and_compactions(): 1,
+        lambda: machine.begin_range_job(options, chance): 3,
+        lambda: machine.begin_hash_job(chance): 2,
+        lambda: [machine.step_range_jobs(budget), machine.step_hash_jobs(budget), machine.step_dumps(9)]: 6,
+        machine.begin_dump: 0.5,
+        machine.go_on_with_a_loaded_copy: 0.5,
+    }
+    chance.choices(list(weights), list(weights.values()))[0]()
+
+
+class Recent(random.Random):
+    """Chooses among the last 20 numbers of a range, because only the recent revisions have changes."""
+
+    def randint(self, a: int, b: int) -> int:
+        return super().randint(max(a, b - 20), b)
+
+
+@pytest.mark.parametrize("revision", [1, 1000, 2030], ids="from revision {}".format)
+@pytest.mark.parametrize("seed", range(4))
+def test_the_same_holds_on_long_walks(seed: int, revision: int) -> None:
+    """These are deeper than Hypothesis' runs, and some cross a boundary between chunks of 1024 revisions."""
+    machine, chance = StoreMachine(revision), Recent(seed + revision)
+    for _ in range(200):
+        random_step(machine, chance)
+        machine.the_store_is_sound()
+    machine.teardown()
