@@ -67,6 +67,7 @@ class ModelWatch:
         self.last_header = 0
         self.filters = filters
         self.prev_kv = prev_kv
+        self.notify = self.fragment = False
         self.fragments: list[kv_pb2.Event] = []  # the events of an incomplete response
         self.created = False
         self.over = False
@@ -94,7 +95,10 @@ class Client:
         for number, watcher in self.end.stream.watchers.items():
             if watcher.state is WatcherState.CATCHING_UP:
                 self.watches[number].reads_history = True
-        for response in self.end.pull(budget):
+        counted = self.machine.world.hub.events_sent
+        responses = self.end.pull(budget)
+        assert self.machine.world.hub.events_sent - counted == sum(len(each.events) for each in responses)
+        for response in responses:
             self._take(response)
         assert not any(watch.fragments for watch in self.watches.values())
         if not self.end.stream.has_output:
@@ -129,11 +133,14 @@ class Client:
         if response.canceled:
             self._take_overtaken(response, watch)
         elif not response.events:
+            assert watch.notify
             self._take_progress(response, [watch])
         elif response.fragment:
+            assert watch.fragment
             assert response.ByteSize() < FRAGMENT_BYTES or len(response.events) == 1
             watch.fragments += response.events
         else:
+            assert not watch.fragment or response.ByteSize() < FRAGMENT_BYTES or len(response.events) == 1
             self._take_events(response, watch)
 
     def _take_overtaken(self, response: rpc_pb2.WatchResponse, watch: ModelWatch) -> None:
@@ -163,6 +170,7 @@ class Client:
             by_revision.setdefault(event.kv.mod_revision, []).append(event)
         watch.fragments.clear()
         assert list(by_revision) == sorted(by_revision)
+        assert len(by_revision) <= self.machine.world.hub.sizes.batch_revisions
         assert list(by_revision) == list(expected)[: len(by_revision)]
         for revision, events in by_revision.items():
             received = [(e.kv.key, None if e.type == DELETE else e.kv.value) for e in events]
@@ -342,6 +350,7 @@ class WatchMachine(RuleBasedStateMachine):
         if made == -1:
             return multiple()
         client.watches[made] = ModelWatch(key, end, start or current + 1, filters, prev_kv)
+        client.watches[made].notify, client.watches[made].fragment = notify, fragment
         return (client, made)
 
     @rule(client=clients, key=KEYS, end=ENDS, count=st.integers(min_value=2, max_value=8))
@@ -390,13 +399,28 @@ class WatchMachine(RuleBasedStateMachine):
         self.world.hub.check()
 
     def teardown(self) -> None:
-        for stream in list(self.world.hub.streams):
-            while stream.has_output:
-                stream.pull(100)
-        assert self.world.hub.slow_watcher_count == 0
-        assert self.world.hub.pending_count == 0
+        """Check that each stream catches up and can report progress, and that closing leaves nothing."""
+        hub = self.world.hub
+        for client in self.all_clients:
+            self.drain(client)
+            watchers = client.end.stream.watchers.values()
+            is_synced = all(
+                w.state is WatcherState.LIVE and w.start <= hub.current_revision for w in watchers
+            )
+            client.end.stream.request_progress()
+            progress = [(each.watch_id, each.header.revision) for each in client.end.drain()]
+            assert progress == ([(-1, hub.current_revision)] if watchers and is_synced else [])
+        assert (hub.slow_watcher_count, hub.pending_count) == (0, 0)
+        self.write([dict.fromkeys(ALL_KEYS, True)])
+        for client in self.all_clients:
+            while not client.end.stream.close_some(2):
+                pass
+            assert (client.end.stream.held_bytes, client.end.stream.has_output) == (0, False)
+        assert (hub.stream_count, hub.watcher_count, hub.pending_count) == (0, 0, 0)
+        hub.check()
 
 
+@pytest.mark.full
 def test_every_watcher_gets_each_event_once_or_is_cancelled() -> None:
     run_state_machine_as_test(
         WatchMachine,
@@ -423,7 +447,7 @@ WEIGHTS = {
 }
 
 
-def walk(seed: int) -> None:
+def walk(seed: int, steps: int) -> None:
     """Take random steps.  Each seed leaves out some kinds, because one kind can hide another's bug."""
     chance = random.Random(seed)
     machine = WatchMachine()
@@ -431,20 +455,22 @@ def walk(seed: int) -> None:
     for _ in range(chance.choice([0, 0, 2])):
         machine.connect()
     weights = WEIGHTS | dict.fromkeys(chance.sample(list(WEIGHTS)[4:], 3), 0)
-    for kind in chance.choices(list(weights), list(weights.values()), k=300):
+    for kind in chance.choices(list(weights), list(weights.values()), k=steps):
         _step(machine, chance, kind)
         machine.world.hub.check()
-    for client in machine.all_clients:
-        machine.drain(client)
     machine.teardown()
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(10, 40))]
-)
+@pytest.mark.parametrize("seed", range(100, 130))
+def test_the_same_holds_on_short_walks(seed: int) -> None:
+    walk(seed, 60)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", range(40))
 def test_the_same_holds_on_long_busy_walks(seed: int) -> None:
     """Hypothesis shrinks well but wanders little; these walks are deep, and repeat by their seed."""
-    walk(seed)
+    walk(seed, 300)
 
 
 def interrupt_a_fall(seed: int) -> None:
@@ -468,12 +494,11 @@ def interrupt_a_fall(seed: int) -> None:
         machine.pull(client, 1, pulls)
         machine.write_in_steps(dict.fromkeys(ALL_KEYS[:3], True), client, "nothing", b"", b"")
         machine.pull(client, chance.choice([1, 1000]), chance.randint(0, 30))
-    machine.drain(client)
     machine.teardown()
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(60), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(60, 200))]
+    "seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(20, 200))]
 )
 def test_the_same_holds_for_a_large_revision_while_a_stream_falls_behind(seed: int) -> None:
     interrupt_a_fall(seed)
