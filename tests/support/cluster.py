@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import contextvars
 import random
-from collections.abc import AsyncIterator, Callable
+import re
+import traceback
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import ExitStack, asynccontextmanager
 from typing import Any
 
@@ -49,6 +51,18 @@ from tests.support.waiting import until
 
 NEVER = 300.0
 """A test fails as hanging after this many simulated seconds."""
+
+_BUG = re.compile(r"(Type|Attribute|Name|Index|UnboundLocal)Error: ")
+
+
+def assert_no_bug(texts: Iterable[str]) -> None:
+    """Fail if a log line or a traceback shows an exception that only a programming mistake raises.
+
+    A server logs such an exception and continues, and a cluster continues without a server that crashed.  A
+    retry then often hides the mistake from the test.
+    """
+    bugs = [text for text in texts if "Error: " in text and _BUG.search(text)]
+    assert not bugs, bugs[0]
 
 
 class _MachineClock(TrioClock):
@@ -133,6 +147,7 @@ class Machine(BareMachine, Calls):
         self.thread_seconds: Callable[[], float] = lambda: 0.0
         self.apply_seconds: Callable[[], float] | None = None
         self.latest_replica: Replica | None = None
+        self.tracebacks: list[str] = []  # of all servers that failed on this machine
         self.client = None
         self._network = network
         self._peer_scheme = peer_scheme
@@ -182,6 +197,8 @@ class Machine(BareMachine, Calls):
                 self.client = None
 
     def _after_end(self) -> None:
+        if self.failure is not None:
+            self.tracebacks.append("".join(traceback.format_exception(self.failure)))
         if self.disk.is_stopped:
             if self.failure is not None and _comes_from_disk(self.failure):
                 self.failure = None
@@ -386,3 +403,5 @@ async def running_cluster(
             await cluster.found(*names)
             yield cluster
             nursery.cancel_scope.cancel()
+    for machine in cluster.machines.values():
+        assert_no_bug([*machine.tracebacks, *machine.sink.lines])

@@ -20,6 +20,7 @@ from rusd.raft import Entry, Message, MessageType
 from rusd.rpc.grpc import Registry
 from rusd.rpc.net import Flusher, HttpHandler, Server
 from rusd.testing import ListSink, MemoryDisk, MemoryTransport, TrioClock
+from tests.support.cluster import assert_no_bug
 from tests.support.waiting import until
 
 CLUSTER = 0xC1
@@ -137,6 +138,7 @@ class PeerCluster:
 
     def __init__(self, network: PeerNetwork, nursery: trio.Nursery) -> None:
         self.network = network
+        self.sinks: list[ListSink] = []
         self._nursery = nursery
 
     async def start(
@@ -154,6 +156,7 @@ class PeerCluster:
     ) -> Node:
         name = f"n{number}"
         sink = ListSink()
+        self.sinks.append(sink)
         clock = TrioClock()
         environment = Environment(
             clock=clock,
@@ -213,8 +216,10 @@ def introduce(*nodes: Node) -> None:
 async def running(**options: Any) -> AsyncIterator[PeerCluster]:
     with trio.fail_after(1000):
         async with trio.open_nursery() as nursery:
-            yield PeerCluster(PeerNetwork(**options), nursery)
+            cluster = PeerCluster(PeerNetwork(**options), nursery)
+            yield cluster
             nursery.cancel_scope.cancel()
+    assert_no_bug(line for sink in cluster.sinks for line in sink.lines)
 
 
 def heartbeat(from_: int, to: int, index: int = 0, **fields: Any) -> Message:
