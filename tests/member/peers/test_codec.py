@@ -10,7 +10,15 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from rusd.member.peers.codec import Encoder, MalformedError, decode, decode_head, encode_forward
+from rusd.member.peers.codec import (
+    Encoder,
+    MalformedError,
+    decode,
+    decode_answer,
+    decode_head,
+    encode_answer,
+    encode_forward,
+)
 from rusd.member.replica.forwarding import Forward
 from rusd.raft import Configuration, Entry, EntryType, Message, MessageType, Snapshot, encode_configuration
 
@@ -59,7 +67,6 @@ def messages(draw: Any) -> Message:
     )
 
 
-@pytest.mark.full
 @given(st.lists(messages(), max_size=5))
 def test_messages_survive_a_round_trip(sent: list[Message]) -> None:
     assert decode(Encoder().messages(sent), 1, 2) == sent
@@ -77,6 +84,16 @@ def test_snapshot_heads_survive_a_round_trip(snapshot: Snapshot | None, header: 
         type=MessageType.INSTALL_SNAPSHOT, from_=1, to=2, term=3, index=index, snapshot=snapshot
     )
     assert decode_head(Encoder().head(message, header), 1, 2) == (message, header)
+
+
+@pytest.mark.parametrize("is_blank", [False, True])
+@pytest.mark.parametrize("payload", [b"", b"payload"])
+def test_responses_survive_a_round_trip_unless_their_head_is_damaged(payload, is_blank):
+    answer = encode_answer(payload, is_blank=is_blank, uses=2, reads=3)
+    assert decode_answer(answer) == (payload, is_blank, 2, 3)
+    for damaged in (b"", answer[:3], b"\xff" + answer[1:]):
+        with pytest.raises(MalformedError):
+            decode_answer(damaged)
 
 
 def test_sender_and_receiver_come_from_the_stream_and_not_the_message() -> None:

@@ -1,11 +1,12 @@
-"""Snapshots for a member that the leader can't call at its first URL, or not at all."""
+"""Messages and snapshots for a member that the leader can't call at its first URL, or not at all."""
 
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
-from rusd.member.peers import PeerError
+from rusd.member.formats import FormatAgreement
+from rusd.member.peers import DataLoss, PeerError
 from rusd.member.peers.context import FETCH_PATH
 from rusd.raft import Configuration, Message, MessageType, Snapshot
 
@@ -36,17 +37,17 @@ class Chunks:
 
 
 @asynccontextmanager
-async def behind_a_firewall(kit, *, leader_is_old=False):
+async def behind_a_firewall(kit, *, leader_is_old=False, **leader_options):
     """Yield a leader, and a member that gets its messages only as responses."""
     async with kit.running() as cluster:
-        leader, member = await cluster.start(1), await cluster.start(2, urls=[CLOSED])
+        leader, member = await cluster.start(1, **leader_options), await cluster.start(2, urls=[CLOSED])
         if leader_is_old:
             del leader.server.registry.methods[FETCH_PATH.encode()]
         leader.transport.set_members({2: [CLOSED]})
         member.transport.set_members({1: [leader.url]})
         await trio.sleep(1)
         leader.transport.send([kit.heartbeat(1, 2)])
-        await trio.sleep(60)
+        await trio.sleep(15)
         assert member.inbox.messages
         yield leader, member
 
@@ -59,6 +60,7 @@ async def test_a_member_that_cannot_be_called_gets_one_snapshot_after_the_other(
         assert member.inbox.snapshots == [(INSTALL, b"header", [bytes(1_000_000)] * 10)] * 2
 
 
+@pytest.mark.full
 async def test_the_leader_buffers_little_and_waits_for_a_slow_member(kit, autojump_clock):
     chunks, ahead = Chunks(40), []
 
@@ -101,6 +103,51 @@ async def test_a_member_that_dies_during_the_snapshot_does_not_count_as_having_i
         member.inbox.take_snapshot = die
         with pytest.raises(PeerError):
             await leader.transport.send_snapshot(INSTALL, b"", Chunks(2))
+
+
+async def test_the_leader_forgets_the_call_of_a_member_that_has_gone(kit, autojump_clock):
+    async with behind_a_firewall(kit) as (leader, member):
+        member.stop()
+        await trio.sleep(1)
+        with pytest.raises(PeerError, match="refused"):
+            await leader.transport.send_snapshot(INSTALL, b"", Chunks(1))
+
+
+@pytest.mark.parametrize(
+    ("is_blank", "uses", "is_delivered"), [(False, 2, True), (False, 3, False), (True, 1, False)]
+)
+async def test_a_response_is_checked_like_a_call(kit, autojump_clock, is_blank, uses, is_delivered):
+    ours, theirs = FormatAgreement(newest=2), FormatAgreement(newest=3)
+    lost = []
+    async with kit.running() as cluster:
+        leader = await cluster.start(1, formats=theirs, data_loss=DataLoss(is_blank=lambda: bool(lost)))
+        member = await cluster.start(
+            2, urls=[CLOSED], formats=ours, data_loss=DataLoss(has_started=lambda peer: peer == 1)
+        )
+        member.transport.set_members({1: [leader.url]})
+        await trio.sleep(1)
+        theirs.use(uses)
+        lost += [True] * is_blank
+        for index in range(3):
+            leader.transport.send([kit.heartbeat(1, 2, index)])
+        await trio.sleep(1)
+        assert len(member.inbox.messages) == (3 if is_delivered else 0)
+        assert member.logged("rejected a peer") == (0 if is_delivered else 1)
+        assert member.transport.can_talk_to(1) == is_delivered
+        assert ours.in_use == (2 if is_delivered else 1)
+        assert ours.peers_without(3, [1]) == ([] if is_delivered else [1])
+        leader.stop()
+        await trio.sleep(1)
+        assert ours.peers_without(3, [1]) == [1]  # it may come back with an older release
+
+
+async def test_a_malformed_response_ends_the_stream(kit, autojump_clock):
+    async with behind_a_firewall(kit) as (leader, member):
+        leader.transport.channels[2].best_stream(for_entries=False).send(b"\x01garbage")
+        await trio.sleep(1)
+        assert member.transport.channels[1].disconnections == 1
+        assert "incomplete" in member.transport.channels[1].heartbeats.last_error
+        assert len(member.inbox.messages) == 1
 
 
 async def test_with_an_older_leader_the_member_logs_advice_once(kit, autojump_clock):

@@ -13,6 +13,7 @@ import trio
 from rusd.environment import real_environment
 from rusd.environment.memory_network import channel_pair
 from rusd.member.peers import PeerError, fetch_members, fetch_version
+from rusd.member.peers.http import fetch_downgrade_enabled, fetch_removed
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.state.members import Member
 from rusd.testing import make_environment
@@ -109,6 +110,27 @@ async def test_an_invalid_version_response_is_an_error(kit: Any, autojump_clock:
         a = await cluster.start(1, http=answering(body))
         with pytest.raises(PeerError, match="no version"):
             await fetch_version(a.environment, a.url)
+
+
+@pytest.mark.parametrize(
+    ("fetch", "path", "valid", "invalid"),
+    [
+        (fetch_removed, "/members/removed", {b"[]": [], b"[1,7]": [1, 7]}, [b"{}", b"7", b'[1,"7"]']),
+        (fetch_downgrade_enabled, "/downgrade/enabled", {b"true": True, b"false": False}, [b"", b"1"]),
+    ],
+)
+async def test_a_value_is_returned_only_if_it_is_valid(kit, autojump_clock, fetch, path, valid, invalid):
+    bodies = iter([*valid, *invalid])
+
+    async def answer(request):
+        return HttpResponse(200 if request.target == path else 404, [], next(bodies))
+
+    async with kit.running() as cluster:
+        a = await cluster.start(1, http=answer)
+        assert [await fetch(a.environment, a.url) for _ in valid] == list(valid.values())
+        for _ in invalid:
+            with pytest.raises(PeerError, match="the response is"):
+                await fetch(a.environment, a.url)
 
 
 async def test_a_request_to_a_silent_peer_times_out(kit: Any, autojump_clock: Any) -> None:

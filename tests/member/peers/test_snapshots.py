@@ -11,8 +11,11 @@ import trio
 import trio.testing
 
 from rusd.member.peers import DataLoss, PeerError, snapshots
+from rusd.member.peers.codec import Encoder
+from rusd.member.peers.context import SNAPSHOT_PATH
 from rusd.member.peers.snapshots import PIECE_BYTES
 from rusd.raft import Configuration, Message, MessageType, Snapshot
+from rusd.rpc.grpc import Code, StatusError
 
 INSTALL = Message(
     type=MessageType.INSTALL_SNAPSHOT,
@@ -270,6 +273,46 @@ async def test_only_a_few_snapshots_are_received_at_a_time(kit: Any, autojump_cl
             for node in (nodes[0], nodes[2], nodes[3]):
                 nursery.start_soon(send, node)
         assert errors == ["too many snapshots are being received"]
+
+
+async def test_a_piece_may_take_longer_than_all_timeouts_while_it_is_arriving(kit, autojump_clock):
+    sent = [bytes(PIECE_BYTES), b"x", b"y"]
+    async with kit.running(bandwidth=lambda: 30_000) as cluster:
+        a, b = await cluster.join(1, 2)
+        await a.transport.send_snapshot(INSTALL, b"", Chunks(*sent))
+        assert b.inbox.snapshots == [(INSTALL, b"", sent)]
+
+
+HEAD = Encoder().head(INSTALL, b"")
+PIECE, _ = snapshots.Pieces(HEAD, piece_bytes=1).of(b"xy")
+
+
+@pytest.mark.parametrize(
+    ("payloads", "code", "problem"),
+    [
+        ([PIECE], Code.INVALID_ARGUMENT, "does not begin with its head"),
+        ([HEAD[:5]], Code.INVALID_ARGUMENT, "incomplete"),
+        ([Encoder().head(INSTALL.replace(type=MessageType.HEARTBEAT), b"")], Code.INVALID_ARGUMENT, ""),
+        ([HEAD, b""], Code.ABORTED, "malformed"),
+        ([HEAD, PIECE[:5]], Code.ABORTED, "malformed"),
+        ([HEAD, b"\x07" + PIECE[1:]], Code.ABORTED, "malformed"),
+        ([HEAD, PIECE, snapshots.Pieces(HEAD).end()], Code.ABORTED, "malformed"),
+        ([HEAD, snapshots.Pieces(b"other").end()], Code.ABORTED, "was lost"),
+        ([HEAD, PIECE], Code.ABORTED, "stopped sending"),
+    ],
+)
+async def test_a_malformed_or_unfinished_snapshot_is_refused(kit, autojump_clock, payloads, code, problem):
+    async with kit.running() as cluster:
+        a, b = await cluster.join(1, 2)
+        channel = a.transport.channels[2].heartbeats
+        async with channel.connect() as client, client.stream(SNAPSHOT_PATH, channel.metadata) as stream:
+            for payload in payloads:
+                await stream.send(payload)
+            with pytest.raises(StatusError) as caught, trio.fail_after(15):
+                await stream.receive()
+        assert caught.value.code is code
+        assert problem in caught.value.message
+        assert not b.inbox.snapshots
 
 
 async def test_sending_to_an_unreachable_peer_fails_immediately(kit: Any, autojump_clock: Any) -> None:

@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 import trio
 
+from rusd.member.formats import FormatAgreement
 from rusd.member.peers import PeerError
 from rusd.member.replica.forwarding import Forward
 from rusd.raft import EntryType, Message, MessageType
 from rusd.rpc.grpc import Code, StatusError
+from rusd.store.state import Member
 from tests.support.task_order import seed_task_order
 
 
@@ -302,6 +304,46 @@ async def test_an_unknown_peer_is_reached_at_its_advertised_url(kit: Any, autoju
         attempts = len(cluster.network.attempts)
         await trio.sleep(60)
         assert len(cluster.network.attempts) == attempts  # forgotten with its last stream
+
+
+async def test_a_member_advertises_its_listed_url_if_its_flag_is_outdated(kit, autojump_clock):
+    listed = {2: Member(2, ("http://127.0.0.1:40000",))}
+    async with kit.running() as cluster:
+        a = await cluster.start(1)
+        b = await cluster.start(2, port=40000, urls=["http://127.0.0.1:1"], member_of=listed.get)
+        b.transport.set_members({1: [a.url]})
+        with trio.fail_after(1):
+            await a.until_active(b)
+
+
+async def test_entries_use_the_stream_for_heartbeats_while_their_own_cannot_be_opened(kit, autojump_clock):
+    async with kit.running() as cluster:
+        a, b = await cluster.start(1), await cluster.start(2)
+        a.transport.set_members({2: [b.url]})
+        cluster.network.swallow_connects("n2", a.port)
+        await a.until_active(b)
+        cluster.network.swallow_connects("n1", b.port)
+        a.transport.channels[2].entries.send(b"malformed")
+        await trio.sleep(10)
+        a.transport.send([kit.append(1, 2)])
+        await trio.sleep(0.1)
+        assert b.inbox.messages == [kit.append(1, 2)]
+
+
+@pytest.mark.parametrize("reads", [1, 2])
+async def test_after_a_new_format_is_used_only_peers_that_read_it_get_messages(kit, autojump_clock, reads):
+    ours, theirs = FormatAgreement(newest=2), FormatAgreement(newest=reads)
+    async with kit.running() as cluster:
+        a, b = await cluster.start(1, formats=ours), await cluster.start(2, formats=theirs)
+        kit.introduce(a, b)
+        await a.until_active(b)
+        ours.use(2)
+        for index in range(2):
+            a.transport.send([kit.append(1, 2, index)])
+            await trio.sleep(1)
+        assert 2 in a.inbox.lost  # the first append, because its stream named the old format
+        assert b.inbox.messages == ([kit.append(1, 2, 1)] if reads == 2 else [])
+        assert theirs.in_use == reads
 
 
 async def test_goaway_makes_a_peer_close_its_connection(kit: Any, autojump_clock: Any) -> None:
