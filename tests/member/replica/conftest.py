@@ -23,7 +23,8 @@ MEMBER = 7
 class Scripted:
     """A state machine that records what it applies.  A put of ``refuse`` is refused, and ``bug`` raises.
 
-    A put whose key begins with ``slow`` takes four steps.
+    A put whose key begins with ``slow`` takes four steps.  So does a revocation from such a role.  It
+    is recorded as the role's name with ``-``, and a grant with ``+``.
     """
 
     def __init__(self) -> None:
@@ -33,8 +34,13 @@ class Scripted:
     def apply(
         self, kind: RequestKind, request: Message, turn: TimeBudget, identity: Identity | None = None
     ) -> object:
-        assert kind is RequestKind.PUT
-        key: bytes = request.key  # type: ignore[attr-defined]
+        if kind is RequestKind.ROLE_REVOKE_PERMISSION:
+            key = request.role.encode() + b"-"
+        elif kind is RequestKind.ROLE_GRANT_PERMISSION:
+            self.applied.append(request.name.encode() + b"+")
+            return None
+        else:
+            key = request.key
         if key == b"refuse":
             raise CompactedError(1, 2)
         if key.startswith(b"slow"):

@@ -13,6 +13,7 @@ from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.steps import TimeBudget
 from rusd.member.replica import (
     ChangeRefusedError,
+    ConnectionLostError,
     Core,
     Forward,
     LeaderChangedError,
@@ -450,7 +451,9 @@ def test_a_member_is_promoted_and_removed(cluster: CoreCluster) -> None:
 
 
 def test_a_change_is_refused_while_another_is_in_progress(cluster: CoreCluster) -> None:
+    assert not cluster.cores[1].change_under_way
     cluster.change(1, rusd_pb2.ConfigurationChange.ADD_LEARNER, 8)
+    assert cluster.cores[1].change_under_way
     with pytest.raises(ChangeRefusedError):
         cluster.change(1, rusd_pb2.ConfigurationChange.ADD_LEARNER, 9)
 
@@ -474,6 +477,7 @@ def test_a_change_waits_until_the_one_before_is_applied(cluster: CoreCluster) ->
     core.apply = lambda limit: 0  # type: ignore[method-assign]
     cluster.settle()
     assert core.node.commit_index == core.node.configuration_index > core.applied_index
+    assert core.change_under_way
     with pytest.raises(ChangeRefusedError):
         cluster.change(1, rusd_pb2.ConfigurationChange.PROMOTE_LEARNER, 9)
 
@@ -488,6 +492,47 @@ def test_a_change_without_a_leader_waits_for_one(cluster: CoreCluster) -> None:
     cluster.settle()
     assert [error for _, error in outcomes] == [None]
     assert cluster.cores[1].node.configuration.learners == {9}
+
+
+@pytest.mark.parametrize(("refuses", "error"), [(set(), ChangeRefusedError), ({9}, MemberExistsError)])
+def test_a_change_that_waited_for_a_leader_can_still_be_refused(cluster, refuses, error):
+    cluster.machines[2].refuses = refuses
+    node = cluster.cores[2].node
+    node.leader_id = 0
+    outcomes = cluster.change(2, rusd_pb2.ConfigurationChange.ADD_LEARNER, 9)
+    node.step(Message(type=MessageType.TIMEOUT_NOW, from_=1, to=2, term=node.term))
+    cluster.settle()
+    assert [type(each) for _, each in outcomes] == [error]
+    assert cluster.cores[2].pending_calls == 0
+
+
+def test_proposals_that_could_not_be_sent_are_forwarded_at_the_next_tick(cluster):
+    cluster.lost = lambda thing: thing.to == 9
+    outcomes = [cluster.put(2, b"k"), cluster.change(2, rusd_pb2.ConfigurationChange.ADD_LEARNER, 9)]
+    cluster.cores[2].return_forwards(cluster.cores[2].take_forwards())
+    cluster.tick(2)
+    cluster.settle()
+    assert outcomes == [[(b"k", None)], [(9, None)]]
+
+
+# -- timeouts -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("me", "broken", "error"),
+    [
+        (1, [2], RequestTimeoutError),
+        (1, [2, 3], ConnectionLostError),
+        (2, [3], RequestTimeoutError),
+        (2, [1], ConnectionLostError),
+    ],
+)
+def test_a_timeout_is_blamed_on_a_connection_only_if_the_write_needed_it(cluster, me, broken, error):
+    causes = cluster.cores[me].timeout_causes
+    for peer in broken:
+        causes.unreachable(peer, 100.0)
+    assert type(causes.error(since=100.0)) is error
+    assert type(causes.error(since=100.1)) is RequestTimeoutError
 
 
 # -- snapshots ------------------------------------------------------------------------------------

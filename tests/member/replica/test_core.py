@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
@@ -22,9 +23,9 @@ from rusd.member.replica import (
     forwarding,
 )
 from rusd.member.replica.core import ENTRY_COST, MAX_UNAPPLIED_ENTRIES
-from rusd.raft import Message, MessageType, ReplicationLimits, Role
+from rusd.raft import Configuration, Entry, Message, MessageType, ReplicationLimits, Role, Snapshot
 from rusd.store.mvcc import CompactedError
-from rusd.store.state import RequestKind, proposal
+from rusd.store.state import RequestKind, proposal, replacement
 
 Make = Callable[..., Any]
 
@@ -283,6 +284,9 @@ def test_a_timeout_of_a_call_from_before_the_election_is_blamed_on_the_former_le
         ConnectionLostError,
         ConnectionLostError,
     ]
+    # It was elected after 100.2 s, and the former leader may have failed two election timeouts before.
+    errors = [type(replica.core.timeout_causes.error(since)) for since in (98.1, 98.3)]
+    assert errors == [ConnectionLostError, LeaderFailedError]
 
 
 # -- bounds ------------------------------------------------------------------------------------------
@@ -515,3 +519,64 @@ def test_the_caller_of_an_entry_in_progress_fails_on_timeout_or_stop(make: Make)
     replica.core.fail_all(StoppedError())
     assert isinstance(last.error, StoppedError)
     replica.run()
+
+
+@pytest.mark.parametrize("key", [b"k", b"slow", b"refuse", b"slow refuse"])
+def test_a_second_callback_gets_the_result_although_the_proposal_has_timed_out(make, key):
+    replica, errors, late = make().lead(), [], []
+    request = proposal.prepare(RequestKind.PUT, rpc_pb2.PutRequest(key=key))
+    replica.core.propose(RequestKind.PUT, request, lambda _, error: errors.append(error), replica.now)
+    replica.core.also_call(request, lambda result, error: late.append(result or type(error)))
+    replica.core.also_call(rpc_pb2.PutRequest(key=key), lambda *_: late.append("of another request"))
+    replica.tick(8.0)
+    replica.run()
+    assert [type(error) for error in errors] == [RequestTimeoutError]
+    assert late == [CompactedError if b"refuse" in key else key]
+
+
+@pytest.mark.parametrize("role", ["r", "slow"])
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_no_time_slice_ends_between_the_two_entries_that_replace_a_permission(make, role, is_awaited):
+    replica = make().lead()
+    grant = replacement.marked(rpc_pb2.AuthRoleGrantPermissionRequest(name=role))
+    replica.core.propose(RequestKind.ROLE_GRANT_PERMISSION, grant, lambda *_: None, replica.now)
+    replica.put(b"k")
+    replica.persist()
+    replica.core.apply(1)
+    with replica.core.pausing_between_entries() if is_awaited else contextlib.nullcontext():
+        while not replica.core.between_entries:
+            replica.core.apply(1)
+    assert replica.machine.applied == [role.encode() + b"-", role.encode() + b"+"]
+
+
+def test_a_snapshot_replaces_the_entry_in_progress_and_those_behind_it(make):
+    replica = make().lead()
+    core, slow = replica.core, replica.put(b"slow")
+    replica.put(b"behind")
+    request = rpc_pb2.AuthRoleGrantPermissionRequest()
+    grant = proposal.encode(RequestKind.ROLE_GRANT_PERMISSION, 8, 1, 1, request)
+    replica.node.propose(replacement.first_half(grant))  # it waits for its second half
+    replica.persist()
+    core.apply(100)
+    snapshot = Snapshot(50, 9, Configuration(frozenset({MEMBER, 8})))
+    replica.node.step(
+        Message(type=MessageType.INSTALL_SNAPSHOT, from_=8, to=MEMBER, term=9, snapshot=snapshot)
+    )
+    replica.persist()
+    core.installed()
+    assert type(slow.error) is RequestTimeoutError
+    assert (core.applied_index, core.unapplied, core.is_removed) == (50, 0, False)
+    after = [Entry(9, 51, data=proposal.encode(RequestKind.PUT, 8, 1, 2, rpc_pb2.PutRequest(key=b"after")))]
+    append = {"index": 50, "log_term": 9, "entries": after, "commit": 51}
+    replica.node.step(Message(type=MessageType.APPEND_ENTRIES, from_=8, to=MEMBER, term=9, **append))
+    replica.run()
+    assert replica.machine.applied == [b"after"]
+
+
+def test_no_entry_overtakes_a_configuration_change_that_takes_several_steps(make):
+    replica = make()
+    replica.machine.apply_configuration = lambda _data: (None for _ in range(3))
+    caller = replica.put(b"k")
+    replica.lead()
+    assert caller.outcome == (b"k", None)
+    assert replica.core.applied_configurations == 1

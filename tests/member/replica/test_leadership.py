@@ -90,3 +90,16 @@ async def test_a_member_that_stops_refuses_to_take_over(autojump_clock: MockCloc
         followers[0].replica.refuse_leadership()
         assert await leader.replica.hand_over(TIMEOUT_SECONDS)
         assert leader.replica.leader_id == followers[1].id
+
+
+@pytest.mark.parametrize(("timeout", "seconds"), [(TIMEOUT_SECONDS, 2.0), (1.5, 1.5)])
+async def test_a_leader_tries_each_successor_once_and_only_until_the_timeout(
+    autojump_clock, timeout, seconds
+):
+    async with running_cluster("a", "b", "c") as cluster:
+        leader, followers = await leader_and_followers(cluster)
+        for follower in followers:
+            follower.replica.refuse_leadership()
+        began = trio.current_time()
+        assert not await leader.replica.hand_over(timeout)
+        assert trio.current_time() - began == pytest.approx(seconds)

@@ -88,3 +88,18 @@ def test_nothing_is_logged_twice() -> None:
     logged.hear(11, MessageType.HEARTBEAT, 1)
     logged.node.tick()
     assert logged.new() == []
+
+
+def test_each_role_of_an_election_is_logged_with_etcds_name() -> None:
+    logged = LoggedNode()
+    logged.node.campaign()
+    lines = logged.new()
+    for response in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
+        logged.hear(11, response, 2)
+        logged.node.persisted(*logged.node.ready().mark)
+        lines += logged.new()
+    assert [line for line in lines if " became " in line] == [
+        "a became pre-candidate at term 1",
+        "a became candidate at term 2",
+        "a became leader at term 2",
+    ]

@@ -16,7 +16,15 @@ from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.config import validate
 from rusd.environment import Hooks, RealDisk, RealFile, real_environment
-from rusd.member.replica import Core, Replica, RequestTimeoutError, StoppedError, SyncPolicy, WalFailedError
+from rusd.member.replica import (
+    Core,
+    Replica,
+    RequestTimeoutError,
+    StoppedError,
+    SupersededError,
+    SyncPolicy,
+    WalFailedError,
+)
 from rusd.server.bootstrap.opening import open_member
 from rusd.store.lease import LeaseNotFoundError
 from rusd.store.state import RequestKind, StateMachine
@@ -29,6 +37,7 @@ from rusd.testing import (
     local_config,
     make_environment,
 )
+from tests.support.disks import SmallDisk
 from tests.support.waiting import until
 
 NEVER = 120.0
@@ -317,6 +326,17 @@ async def test_propose_and_wait_returns_the_result_or_raises_the_error() -> None
         assert result.revision == 2
         with pytest.raises(LeaseNotFoundError):
             await run.replica.propose_and_wait(RequestKind.PUT, rpc_pb2.PutRequest(key=b"k", lease=5))
+        with pytest.raises(SupersededError):
+            await run.replica.propose_and_wait(RequestKind.PUT, rpc_pb2.PutRequest(key=b"k"), term=99)
+
+
+async def test_a_disk_without_room_to_prepare_space_still_accepts_writes() -> None:
+    disk = SmallDisk(MemoryDisk(), capacity=100_000)
+    async with running(disk) as run:
+        run.put(1)
+        await run.until(1)
+        assert run.answered == [1]
+        assert "No space" in run.sink.events("failed to prepare space for the write-ahead log")[0]["error"]
 
 
 @unwaited_paths

@@ -484,6 +484,16 @@ async def test_a_defragmentation_frees_the_entries_of_a_sole_member() -> None:
         assert await picture(etcd) == expected
 
 
+async def test_a_defragmentation_keeps_the_entries_that_another_member_needs(autojump_clock) -> None:
+    async with running_cluster("a") as cluster:
+        leader, learner = cluster["a"], cluster.add_machine("b")
+        await leader.call("Cluster/MemberAdd", MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True))
+        await leader.call("Maintenance/Defragment", DefragmentRequest())
+        await cluster.join("b")
+        await cluster.agree()
+        assert not learner.sink.events("applied snapshot")
+
+
 @pytest.mark.parametrize("count", [5000, 10_000])
 async def test_a_few_large_entries_cause_a_snapshot_once_most_of_them_are_compacted(count) -> None:
     disk = MemoryDisk()

@@ -115,10 +115,16 @@ def refuses_byte(log: Log, disk: MemoryDisk, name: str, at: int, value: int) -> 
     file.write_at(at, bytes((value,)))
     try:
         wal.open(disk, DIRECTORY, is_usable=lambda marker: False, segment_bytes=LIMIT)
-    except (CorruptionError, FormatError):
-        file.write_at(at, log.files[name][at : at + 1])
-        return True
-    return False
+    except CorruptionError as error:
+        path, offset = error.path, error.offset
+    except FormatError:
+        path, offset = f"{DIRECTORY}/{name}", 0
+    else:
+        return False
+    assert path == f"{DIRECTORY}/{name}"
+    assert 0 <= offset <= at, "the error must point at the damage, or before it"
+    file.write_at(at, log.files[name][at : at + 1])
+    return True
 
 
 def disk_with(files: dict[str, bytes]) -> MemoryDisk:

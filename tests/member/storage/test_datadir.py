@@ -447,10 +447,13 @@ def test_a_temporary_file_begins_empty_and_has_no_name(tmp_path: Path, *, has_le
             assert file.read_at(0, file.size()) == b"new"
 
 
-def test_pruning_before_the_first_snapshot_keeps_the_whole_log() -> None:
+@pytest.mark.parametrize("has_unrecorded_file", [False, True])
+def test_pruning_before_the_first_snapshot_keeps_the_whole_log(has_unrecorded_file) -> None:
     disk = MemoryDisk()
     member, log = new_member(disk)
     fill(log, 1, 40)
+    if has_unrecorded_file:
+        snapshot(member, log, 30, is_noted=False)
     segments = disk.list_directory(member.wal_directory)
     member.prune(log)
     assert len(segments) > 1

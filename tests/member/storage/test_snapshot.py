@@ -70,6 +70,7 @@ def test_a_flipped_bit_anywhere_is_refused(mask: int) -> None:
         with pytest.raises((CorruptionError, FormatError)) as caught:
             read(disk)
         assert path in str(caught.value)
+        assert isinstance(caught.value, FormatError) or 0 <= caught.value.offset <= len(data)
         file.write_at(at, data[at : at + 1])
     assert read(disk) == (b"header", [b"a" * 50, bytes(50), b"c"])
 

@@ -70,12 +70,11 @@ def test_a_second_log_in_the_same_directory_is_refused() -> None:
 
 def test_nothing_is_written_if_nothing_has_changed() -> None:
     log = wal.create(MemoryDisk(), DIRECTORY, b"id")
-    number = log.batch_number
     log.write(None, ())
     log.write(log.hard_state, ())
-    assert log.batch_number == number
+    assert log.batch_number == 1  # the one that opens the segment
     log.write(HardState(1, 0, 0), ())
-    assert log.batch_number == number + 1
+    assert log.batch_number == 2
 
 
 def test_a_batch_can_only_be_written_after_the_sync_of_the_last_one() -> None:
