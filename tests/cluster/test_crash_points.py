@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 import trio
+import trio.testing
 
 from etcdpb import rpc_pb2
-from rusd.control.crash_points import CrashPoints
+from rusd.control.crash_points import POINTS, CrashPoints
 from tests.support import http
 from tests.support.cluster import running_cluster
 
@@ -188,6 +191,7 @@ async def test_return_drops_messages_and_fails_a_defragmentation(autojump_clock)
         await cluster.agree()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "point", ["raftBeforeApplySnap", "applyBeforeOpenSnapshot", "applyAfterOpenSnapshot"]
 )
@@ -205,6 +209,50 @@ async def test_a_member_that_sleeps_with_a_received_snapshot_serves_and_catches_
         assert await took(behind.status) < 1
         await put(leader)
         await cluster.agree()
+
+
+LOGGING = "raftBeforeSave walBeforeSync walAfterSync raftAfterSave raftBeforeAdvance"
+APPLYING = "beforeApplyOneEntryNormal afterApplyOneEntryNormal"
+RECEIVING = """
+    snapshotAfterChunk snapshotBeforeSync snapshotBeforeRename snapshotBeforeDirSync
+    snapDBRenameBeforeDirSync snapDBDirSyncError raftBeforeSaveSnap raftBeforeWALSaveSnaphot raftAfterSaveSnap
+    raftBeforeApplySnap raftAfterApplySnap raftAfterWALRelease applyBeforeOpenSnapshot applyAfterOpenSnapshot
+"""
+DEFRAGMENTING = """
+    defragOpenFileError defragBeforeCopy defragdbFail snapshotBeforeWrite snapshotAfterChunk
+    snapshotBeforeSync snapshotBeforeRename defragBeforeRename snapshotBeforeDirSync
+    raftBeforeWALSaveSnaphot snapshotBeforeRelease raftAfterWALRelease
+"""
+
+
+async def test_each_kind_of_work_reaches_its_points_in_order(autojump_clock):
+    reached = {"a": [], "b": []}
+    points = {name: SimpleNamespace(reach=seen.append) for name, seen in reached.items()}
+
+    def check(name, expected):
+        """Check the order in which the ``expected`` points were first reached since the last check."""
+        expected = expected.split()
+        assert [point for point in dict.fromkeys(reached[name]) if point in expected] == expected
+        assert set(reached[name]) <= POINTS.keys()
+        reached[name].clear()
+
+    async with running_cluster("a", points=points, snapshot_catchup_entries=1) as cluster:
+        leader, learner = cluster["a"], cluster.add_machine("b")
+        add = rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True)
+        await leader.call("Cluster/MemberAdd", add)
+        await cluster.join("b")
+        await cluster.agree()
+        check("a", "snapshotBeforeSend snapshotAfterSend")
+        check("b", RECEIVING)
+
+        await put(leader)
+        await trio.testing.wait_all_tasks_blocked()
+        assert not set(RECEIVING.split()) & {*reached["a"], *reached["b"]}
+        check("a", f"raftBeforeLeaderSend raftAfterLeaderSend {LOGGING} {APPLYING} beforeAnswer afterAnswer")
+        check("b", f"raftDropHeartbeat {LOGGING} raftBeforeFollowerSend raftAfterFollowerSend {APPLYING}")
+
+        await defragment(leader)
+        check("a", DEFRAGMENTING)
 
 
 PROBES = {  # what etcd 3.7.4 responds while a sync hangs

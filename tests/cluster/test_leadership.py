@@ -14,7 +14,8 @@ from etcdpb.rpc_pb2 import (
     PutRequest,
     RangeRequest,
 )
-from rusd.member.replica import ReplicaError, TransferTimeoutError
+from etcdpb.rusd_pb2 import ConfigurationChange
+from rusd.member.replica import BadTransfereeError, NotLeaderError, StoppedError, TransferTimeoutError
 from rusd.store.state import RequestKind
 from rusd.testing import MemoryTransport
 from tests.support.cluster import Cluster, Machine, running_cluster
@@ -31,6 +32,7 @@ async def roles(cluster: Cluster) -> tuple[Machine, list[Machine]]:
 # -- writes and reads ----------------------------------------------------------------------------
 
 
+@pytest.mark.full
 async def test_followers_may_have_a_write_on_disk_before_their_leader(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         for machine in list(cluster.machines.values()):
@@ -168,6 +170,33 @@ async def test_a_deposed_leader_does_not_wait_for_a_confirmation(autojump_clock:
             assert not await leader.replica.leadership.confirm()
 
 
+async def test_a_leader_that_gets_no_confirmation_is_not_confirmed(autojump_clock):
+    async with running_cluster("a", "b") as cluster:
+        leader = await cluster.leader()
+        cluster.isolate(leader)
+        leader.pause(1.0)
+        assert not await leader.replica.leadership.confirm()
+
+
+async def test_a_leader_that_steps_down_before_its_confirmation_is_applied_is_not_confirmed(autojump_clock):
+    def prepare(machine):
+        machine.apply_seconds = lambda: 0.0
+
+    async with running_cluster("a", "b", prepare=prepare) as cluster, trio.open_nursery() as nursery:
+        leader = await cluster.leader()
+        leader.apply_seconds = lambda: 4.0
+        nursery.start_soon(leader.put, b"k")
+        await cluster.until(lambda: leader.replica.commit_index > leader.replica.applied_index)
+
+        async def isolate():
+            await trio.sleep(0.01)
+            cluster.isolate(leader)
+
+        nursery.start_soon(isolate)
+        leader.pause(0.5)
+        assert not await leader.replica.leadership.confirm()
+
+
 async def test_the_only_member_is_always_certain(autojump_clock: MockClock) -> None:
     async with running_cluster("a") as cluster:
         cluster["a"].pause(100.0)
@@ -181,12 +210,18 @@ async def test_the_only_member_is_always_certain(autojump_clock: MockClock) -> N
 async def test_a_transfer_to_a_stopped_member_fails_and_writes_continue(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, (gone, _) = await roles(cluster)
+        with pytest.raises(NotLeaderError):
+            await gone.replica.leadership.transfer(gone.id)
+        with pytest.raises(BadTransfereeError):
+            await leader.replica.leadership.transfer(99)
         await cluster.stop(gone.name)
+        began = trio.current_time()
         async with trio.open_nursery() as nursery:
 
             async def transfer() -> None:
                 with pytest.raises(TransferTimeoutError):
                     await leader.replica.leadership.transfer(gone.id, 3.0)
+                assert trio.current_time() - began == pytest.approx(3.0)
 
             nursery.start_soon(transfer)
             await trio.sleep(0)
@@ -197,6 +232,7 @@ async def test_a_transfer_to_a_stopped_member_fails_and_writes_continue(autojump
 # -- members ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 async def test_a_single_member_grows_to_three_and_can_be_lost(autojump_clock: MockClock) -> None:
     async with running_cluster("a", snapshot_count=60, snapshot_catchup_entries=40) as cluster:
         for number in range(100):
@@ -234,6 +270,13 @@ async def test_a_cluster_shrinks_to_one_member_that_continues_alone(autojump_clo
 
 async def test_requests_to_a_stopped_replica_are_refused(autojump_clock: MockClock) -> None:
     async with running_cluster("a") as cluster:
-        cluster["a"].replica.stop()
-        with pytest.raises(ReplicaError):
-            await cluster["a"].replica.wait_linearizable()
+        replica = cluster["a"].replica
+        replica.stop()
+        with pytest.raises(StoppedError):
+            await replica.wait_linearizable()
+        with pytest.raises(StoppedError):
+            replica.may_read_now()
+        with pytest.raises(StoppedError):
+            await replica.propose_and_wait(RequestKind.PUT, PutRequest(key=b"k"))
+        with pytest.raises(StoppedError):
+            await replica.change_configuration(ConfigurationChange())

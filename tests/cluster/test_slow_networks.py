@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 from contextlib import closing, suppress
+from functools import partial
 
 import pytest
 import trio
@@ -19,6 +20,8 @@ from tests.support.cluster import running_cluster
 MBIT = 125_000
 LARGE_BUFFERS = 4 * 1024 * 1024
 """Linux lets a socket's buffer grow to this size."""
+
+full = partial(pytest.param, marks=pytest.mark.full)
 
 
 class Links(MemoryTransport):
@@ -87,6 +90,7 @@ def complaints(cluster):
     return [event for one in cluster.machines.values() for line in lines for event in one.sink.events(line)]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("buffer_bytes", [64 * 1024, LARGE_BUFFERS])
 @pytest.mark.parametrize("through", ["leader", "follower"])
 async def test_large_values_cause_no_election(autojump_clock, through, buffer_bytes):
@@ -109,6 +113,7 @@ async def test_a_read_does_not_wait_behind_a_large_value(autojump_clock):
             await leader.replica.wait_linearizable()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("buffer_bytes", [64 * 1024, LARGE_BUFFERS])
 async def test_a_member_that_catches_up_gets_each_entry_once(autojump_clock, buffer_bytes):
     links = Links(buffer_bytes)
@@ -157,7 +162,7 @@ async def test_entries_are_not_sent_again_because_the_heartbeats_have_lost_their
         assert sent_bytes(leader, follower) < 900_000
 
 
-@pytest.mark.parametrize("names", ["abc", "abcde"])
+@pytest.mark.parametrize("names", ["abc", full("abcde")])
 async def test_a_leader_whose_large_packets_are_lost_steps_down(autojump_clock, names):
     links = Links()
     async with running_cluster(*names, network=links) as cluster, trio.open_nursery() as nursery:
@@ -170,7 +175,7 @@ async def test_a_leader_whose_large_packets_are_lost_steps_down(autojump_clock, 
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("trouble", ["slow links", "slow disks", "no successor"])
+@pytest.mark.parametrize("trouble", [full("slow links"), "slow disks", "no successor"])
 async def test_a_leader_whose_entries_are_slow_stays_leader(autojump_clock, trouble):
     links = Links(LARGE_BUFFERS)
     async with running_cluster("a", "b", "c", network=links) as cluster, trio.open_nursery() as nursery:
@@ -197,6 +202,7 @@ async def test_a_leader_whose_entries_are_slow_stays_leader(autojump_clock, trou
         assert (leader.replica.is_leader, leader.replica.term) == (True, term)
 
 
+@pytest.mark.full
 async def test_a_loss_that_a_new_connection_has_repaired_does_not_count_later(autojump_clock):
     links = Links()
     async with running_cluster("a", "b", "c", network=links) as cluster, trio.open_nursery() as nursery:
@@ -214,6 +220,7 @@ async def test_a_loss_that_a_new_connection_has_repaired_does_not_count_later(au
         assert (leader.replica.is_leader, leader.replica.term) == (True, term)
 
 
+@pytest.mark.full
 async def test_a_silent_follower_is_redialed_about_once_a_second(autojump_clock, peer_tls):
     links = Links()
     async with running_cluster("a", "b", "c", network=links, **peer_tls) as cluster:
@@ -225,6 +232,7 @@ async def test_a_silent_follower_is_redialed_about_once_a_second(autojump_clock,
         assert 8 <= links.calls <= 14
 
 
+@pytest.mark.full
 async def test_a_follower_whose_bytes_were_dropped_reconnects_to_both_peers(autojump_clock, peer_tls):
     links = Links()
     async with running_cluster("a", "b", "c", network=links, **peer_tls) as cluster:
@@ -238,8 +246,8 @@ async def test_a_follower_whose_bytes_were_dropped_reconnects_to_both_peers(auto
             assert all(channel.is_accepted for channel in peer(one, another).channels)
 
 
-@pytest.mark.parametrize("one_way", [False, True])
-@pytest.mark.parametrize("seconds", [7, 9])
+@pytest.mark.parametrize("one_way", [full(False), True])
+@pytest.mark.parametrize("seconds", [7, full(9)])
 async def test_a_dropped_handshake_does_not_delay_the_next(autojump_clock, peer_tls, seconds, one_way):
     links = Links()
     async with running_cluster("a", "b", network=links, **peer_tls) as cluster:
@@ -259,6 +267,7 @@ def peer_tls(tmp_path):
     return {name: str(path) for name, path in tls.items()}
 
 
+@pytest.mark.full
 async def test_members_that_are_far_apart_connect_with_tls(autojump_clock, peer_tls):
     links = Links()
     links.delay = 0.6
@@ -271,8 +280,8 @@ async def test_members_that_are_far_apart_connect_with_tls(autojump_clock, peer_
 @pytest.mark.parametrize(
     "barred",
     [
-        pytest.param({("a", "c"), ("b", "c")}, id="c can't be called"),
-        pytest.param({("c", "a"), ("c", "b")}, id="c can't call"),
+        full({("a", "c"), ("b", "c")}, id="c can't be called"),
+        full({("c", "a"), ("c", "b")}, id="c can't call"),
         pytest.param({("a", "b"), ("b", "c"), ("c", "a")}, id="calls go in a circle"),
     ],
 )
@@ -288,6 +297,7 @@ async def test_two_members_work_together_if_one_can_connect_to_the_other(autojum
         await cluster.agree()
 
 
+@pytest.mark.full
 async def test_a_firewall_causes_no_election_when_the_peer_opens_a_stream_again(autojump_clock):
     links = Links()
     links.barred, links.drops = {("a", peer_port("b"))}, True
@@ -319,6 +329,7 @@ async def test_a_late_member_gets_a_snapshot_whichever_side_can_connect(autojump
         assert 1 <= len(leader.sink.events("sending merged snapshot")) < 10
 
 
+@pytest.mark.full
 async def test_large_values_pass_each_other_on_one_connection(autojump_clock):
     links = Links()
     links.barred = {("a", peer_port("b"))}

@@ -13,10 +13,11 @@ import trio
 from trio.testing import MockClock
 
 from etcdpb import rusd_pb2
-from etcdpb.rpc_pb2 import CompactionRequest, DefragmentRequest, MemberAddRequest
+from etcdpb.rpc_pb2 import CompactionRequest, DefragmentRequest, MemberAddRequest, PutRequest
 from rusd.base.sizes import SIZES
 from rusd.environment.memory import disk_error
 from rusd.member.replica import PeerError
+from rusd.member.replica.transfers import NEAR_ENTRIES, STALL_TIMEOUT_SECONDS
 from rusd.member.storage.snapshot import SnapshotName
 from rusd.raft import Message
 from rusd.store.state import RequestKind
@@ -59,6 +60,7 @@ def installed(machine: Machine) -> int:
     return len(machine.sink.events("applied snapshot"))
 
 
+@pytest.mark.full
 async def test_the_members_log_what_etcds_own_tests_wait_for(autojump_clock: MockClock) -> None:
     async with forgetful_cluster("a", "b", "c") as cluster:
         leader, absent = await leave_behind(cluster)
@@ -109,6 +111,7 @@ async def test_a_member_that_returns_need_not_wait_for_the_next_heartbeat(autoju
         assert trio.current_time() - began < 1
 
 
+@pytest.mark.full
 async def test_the_log_in_memory_is_bounded_while_a_member_is_away(autojump_clock: MockClock) -> None:
     async with forgetful_cluster("a", "b", "c") as cluster:
         await leave_behind(cluster)
@@ -166,6 +169,44 @@ async def test_a_transfer_that_breaks_is_restarted(autojump_clock: MockClock) ->
         assert installed(absent) == 1
         assert len(leader.sink.events("failed to send database snapshot")) == 3
         assert leader.state.store.pins == 0
+        sent, received = (machine.components.replication.transfers for machine in (leader, absent))
+        await cluster.until(lambda: sent.sent[absent.id].succeeded)
+        for counts in (sent.sent[absent.id], received.received[leader.id]):
+            assert (counts.under_way, counts.succeeded, counts.failed) == (0, 1, 3)
+            assert sum(counts.seconds.counts) == 1
+
+
+@pytest.mark.parametrize("stalls", [False, True])
+async def test_the_leader_keeps_the_entries_after_a_snapshot_unless_the_member_stalls(autojump_clock, stalls):
+    async with forgetful_cluster("a") as cluster:
+        leader, learner = cluster["a"], cluster.add_machine("b")
+        await write(leader, 2 * LOG_ENTRIES)
+        await leader.call("Cluster/MemberAdd", MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True))
+        network, log = leader.components.replication.network, leader.replica.core.node.log
+        send = network.send_snapshot
+
+        async def send_during_writes(*snapshot):
+            await send(*snapshot)
+            cluster.isolate(learner)
+            for _ in range(NEAR_ENTRIES + 1):
+                leader.replica.propose(RequestKind.PUT, PutRequest(key=b"k"), lambda *_: None)
+            await trio.sleep(0.01)
+
+        network.send_snapshot = send_during_writes
+        await cluster.launch(
+            "b", initial_cluster=cluster.initial_cluster(*"ab"), initial_cluster_state="existing"
+        )
+        await cluster.until(lambda: log.entries_held > NEAR_ENTRIES)
+        await trio.sleep(STALL_TIMEOUT_SECONDS - 1 if stalls else 3)
+        await leader.put(b"k")
+        assert log.entries_held > NEAR_ENTRIES
+        if not stalls:
+            cluster.network.heal()
+        await trio.sleep(2)
+        await leader.put(b"k")
+        await trio.sleep(0.2)
+        assert log.entries_held <= LOG_ENTRIES + 1
+        assert installed(learner) == 1
 
 
 async def test_transfers_that_fail_again_and_again_do_not_stop_compactions(autojump_clock: MockClock) -> None:
@@ -220,6 +261,7 @@ async def test_a_disk_error_in_one_batch_of_a_large_snapshot_fails_the_transfer(
         assert installed(absent) == 1
 
 
+@pytest.mark.full
 async def test_the_leader_needs_no_snapshot_file_to_send_its_state(autojump_clock: MockClock) -> None:
     async with forgetful_cluster("a", "b", "c") as cluster:
         leader, absent = await leave_behind(cluster)
@@ -281,14 +323,18 @@ async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock:
             return message.replace(snapshot=attrs.evolve(snapshot, **fields))
 
         before = absent.replica.applied_index
+        with_learner = attrs.evolve(snapshot.configuration, learners=frozenset({9}))
         for wrong_message, wrong_header in (
             (with_snapshot(index=snapshot.index + 1), header),
             (with_snapshot(term=snapshot.term + 1), header),
+            (with_snapshot(configuration=with_learner), header),
             (message, header + b"\xff"),
             (message, b""),
         ):
             with pytest.raises(PeerError):
                 await offer(wrong_message, wrong_header)
+        with pytest.raises(PeerError, match="the term is now"):
+            await offer(with_snapshot(term=1).replace(term=message.term - 1), header)
         future = rusd_pb2.SnapshotHeader.FromString(header)
         future.term = message.term + 1
         with pytest.raises(PeerError, match="no valid snapshot"):
@@ -307,7 +353,7 @@ async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock:
 
 
 @pytest.mark.parametrize(  # from the snapshot's file to the new log
-    "operation", [pytest.param(n, marks=pytest.mark.full) if n % 3 else n for n in range(10, 23)]
+    "operation", [n if n in (11, 18, 21) else pytest.param(n, marks=pytest.mark.full) for n in range(10, 23)]
 )
 async def test_a_disk_that_stops_during_an_installation_harms_nothing(
     operation: int, autojump_clock: MockClock
