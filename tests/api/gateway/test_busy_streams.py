@@ -28,14 +28,14 @@ from tests.floods.test_vanishing import post, websocket
 from tests.support.calls import connected
 from tests.support.iterations import counted_iterations
 
-pytestmark = pytest.mark.full  # the poller needs Linux, and TLS needs a new certificate
-
 LEADER = b"name/1"
 OBSERVE = "/v3/election/observe", {"name": b64encode(b"name").decode()}
 WATCH = "/v3/watch", {"create_request": {"key": b64encode(LEADER).decode()}}
 LOCK = "/v3/lock/lock", OBSERVE[1]
 CAMPAIGN = "/v3/election/campaign", OBSERVE[1]
 WINDOW = 1 << 30
+
+full = pytest.mark.full  # the poller needs Linux, and TLS needs a new certificate
 
 
 class Client:
@@ -108,6 +108,7 @@ def framed(transport, line):
     )
 
 
+@full
 @pytest.mark.parametrize("call", [WATCH, OBSERVE], ids=["Watch", "Observe"])
 @pytest.mark.parametrize("transport", ["HTTP/1.1", "HTTP/2", "WebSocket"])
 async def test_a_stream_keeps_up_and_sends_each_response_separately(transport, call):
@@ -128,6 +129,7 @@ async def test_a_stream_keeps_up_and_sends_each_response_separately(transport, c
         assert all(framed(transport, line) in data for line in lines)
 
 
+@full
 @pytest.mark.parametrize(
     ("transport", "call", "resets"),
     [
@@ -153,6 +155,7 @@ async def test_abandoned_calls_end_a_few_at_a_time(transport, call, resets):
         assert max(iterations.steps) < 200
 
 
+@full
 @pytest.mark.parametrize(
     ("transport", "call", "is_held"),
     [
@@ -194,6 +197,7 @@ async def test_a_client_that_closes_its_sending_side_gets_the_rest_of_a_large_re
         assert b"".join([data async for data in client.stream])[-19:] == b'"count":"3"}\r\n0\r\n\r\n'
 
 
+@full
 async def test_the_end_of_a_tls_stream_cancels_pipelined_calls_too():
     async with serving("HTTP/2") as (_, client):
         await client.connect("http/1.1")
@@ -206,6 +210,7 @@ async def test_the_end_of_a_tls_stream_cancels_pipelined_calls_too():
         await client.wait_for_watchers(0)
 
 
+@full
 async def test_watchers_inside_the_server_catch_up_a_few_at_a_time():
     async def follow(pacer):
         async with Followed(client.server.components.context, LEADER, b"", 1, pacer) as events:
@@ -222,7 +227,9 @@ async def test_watchers_inside_the_server_catch_up_a_few_at_a_time():
 
 
 @pytest.mark.parametrize("call", [LOCK, CAMPAIGN, OBSERVE], ids=["Lock", "Campaign", "Observe"])
-@pytest.mark.parametrize(("transport", "bytes_each"), [("gRPC", 10_000), ("HTTP/2", 20_000)])
+@pytest.mark.parametrize(
+    ("transport", "bytes_each"), [("gRPC", 10_000), pytest.param("HTTP/2", 20_000, marks=full)]
+)
 async def test_waiting_calls_count_towards_the_memory_limit_until_they_end(transport, bytes_each, call):
     async with serving(transport) as (etcd, client):
         await etcd.put(LEADER, b"")

@@ -171,6 +171,17 @@ async def test_a_call_whose_deadline_has_passed_is_not_made(gateway):
     assert (await gateway.post("kv/put", headers=[(b"grpc-timeout", b"1n")])).status == 504
 
 
+async def test_each_error_code_has_the_http_status_that_etcd_gives_it(gateway):
+    def fail(_call, request):
+        raise StatusError(Code(request.lease), "")
+
+    gateway.on_put(fail)
+    statuses = [499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401]
+    for code, status in enumerate(statuses, 1):
+        response = await gateway.post("kv/put", b'{"lease":%d}' % code)
+        assert (response.status, response.body) == (status, b'{"code":%d}' % code)
+
+
 async def test_a_bug_in_a_handler_is_logged_and_ends_only_its_call(gateway):
     gateway.on_put(lambda _call, _request: 1 / 0)
     response = await gateway.post("kv/put")

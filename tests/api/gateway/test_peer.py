@@ -10,11 +10,15 @@ import pytest
 import trio
 
 from etcdpb import rpc_pb2, rusd_pb2
+from rusd.testing import ApplyGate
+from tests.api.metrics.test_metrics import scrape_machine
 from tests.support.access import enable, log_in
 from tests.support.cluster import Cluster, Machine, running_cluster
 from tests.support.http import Answer, ask
+from tests.support.inprocess import running
 
 TEXT = "text/plain; charset=utf-8"
+TIMED_OUT = "etcdserver: request timed out"
 
 
 async def peer(
@@ -124,6 +128,25 @@ async def test_malformed_lease_requests_are_refused(autojump_clock: Any) -> None
         ]
 
 
+async def test_a_lease_request_that_waits_too_long_says_why() -> None:
+    gate = ApplyGate()
+    async with running(hooks=gate) as etcd, trio.open_nursery() as nursery:
+
+        async def check(target: str, body: bytes, status: int, text: str) -> None:
+            response = await ask(etcd.environment, etcd.server.peer_urls[0], target, "POST", body)
+            assert (response.status, response.body) == (status, f"{text}\n")
+
+        gate.close()
+        nursery.start_soon(etcd.refused, "KV/Put", rpc_pb2.PutRequest(key=b"k"))
+        await gate.waiting.wait()
+        lagging = "waiting for node to catch up its applied index has timed out"
+        nursery.start_soon(check, "/leases", renewal(1), 408, lagging)
+        nursery.start_soon(check, "/leases/internal", time_to_live_request(1), 500, TIMED_OUT)
+        for _ in range(10):
+            await etcd.pass_time(1.0)
+        gate.open()
+
+
 # -- members --------------------------------------------------------------------------------------
 
 
@@ -136,6 +159,8 @@ async def test_any_member_can_be_asked_to_promote_a_learner(through: str, autoju
         machine = cluster.add_machine("d")
         request = rpc_pb2.MemberAddRequest(peerURLs=[machine.peer_url], isLearner=True)
         learner = (await asked.call("Cluster/MemberAdd", request)).member.ID
+        listed = json.loads((await peer(asked, "/members")).body)
+        assert {"id": learner, "peerURLs": [machine.peer_url], "isLearner": True} in listed
         target = f"/members/promote/{learner}"
         assert await status_and_text(cluster, (asked, target, "POST", b"")) == [
             (412, "etcdserver: can only promote a learner member which is in sync with leader\n")
@@ -143,6 +168,14 @@ async def test_any_member_can_be_asked_to_promote_a_learner(through: str, autoju
         await cluster.start(
             "d", initial_cluster=cluster.initial_cluster(*"abcd"), initial_cluster_state="existing"
         )
+        readiness = await ask(machine.environment, f"http://127.0.0.1:{machine.port}", "/readyz/non_learner")
+        assert readiness.body == "[-]non_learner failed: not supported for learner\n\n"
+        assert (await machine.status()).isLearner
+        refusal = await machine.refused("KV/Range", rpc_pb2.RangeRequest(key=b"k"))
+        assert refusal == ("FAILED_PRECONDITION", "etcdserver: rpc not supported for learner")
+        await machine.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"))
+        found = await scrape_machine(machine)
+        assert found.of("grpc_server_handled_total", "Put", "FailedPrecondition") == 1
         response = await peer(asked, target, "POST")
         assert (response.status, response.headers["content-type"]) == (200, "application/json")
         assert response.headers["x-etcd-cluster-id"] == cluster_of(asked)
@@ -162,6 +195,9 @@ async def test_any_member_can_be_asked_to_promote_a_learner(through: str, autoju
             (404, "member x not found in cluster\n"),
             (404, f"member {2**64} not found in cluster\n"),
         ]
+        found = await scrape_machine(leader)
+        assert found["etcd_server_learner_promote_successes"] == 1
+        assert list(found.all("etcd_server_learner_promote_failures").values()) == [1, 1, 1]
 
 
 async def test_any_other_promotion_failure_is_an_internal_server_error(autojump_clock: Any) -> None:

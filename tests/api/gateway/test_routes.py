@@ -170,10 +170,12 @@ async def test_unknown_paths_get_gos_not_found_response(target: str) -> None:
         assert response.headers["content-type"] == TEXT
 
 
-@pytest.mark.parametrize("target", ["/health", "/livez", "/readyz/non_learner", "/version"])
+@pytest.mark.parametrize(
+    "target", ["/health", "/livez", "/readyz/non_learner", "/version", "/debug/vars", "/debug/tasks"]
+)
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "HEAD"])
 async def test_other_methods_are_not_allowed(target: str, method: str) -> None:
-    async with running() as etcd:
+    async with running(enable_pprof=True) as etcd:
         response = await ask(etcd, target, method)
         assert response.status == 405
         assert response.headers["allow"] == "GET"
@@ -219,6 +221,7 @@ async def test_an_embedded_server_does_not_show_its_programs_command_line() -> N
 async def test_debug_vars_show_the_raft_state(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await trio.sleep(1)
         shown = []
         for machine in (leader, follower):
             response = await http.ask(machine.environment, f"http://127.0.0.1:{machine.port}", "/debug/vars")
@@ -229,4 +232,13 @@ async def test_debug_vars_show_the_raft_state(autojump_clock: MockClock) -> None
         assert {status["lead"] for status in shown} == {f"{leader.id:x}"}
         assert [status["raftState"] for status in shown] == ["StateLeader", "StateFollower"]
         assert [set(status["progress"]) for status in shown] == [ids, set()]
-        assert {peer["state"] for peer in shown[0]["progress"].values()} == {"StateReplicate"}
+        status = await leader.status()
+        progress = {"match": status.raftIndex, "next": status.raftIndex + 1, "state": "StateReplicate"}
+        assert shown[0] == {
+            **dict.fromkeys(("id", "vote", "lead"), f"{leader.id:x}"),
+            **dict.fromkeys(("commit", "applied"), status.raftIndex),
+            "term": status.raftTerm,
+            "raftState": "StateLeader",
+            "progress": dict.fromkeys(ids, progress),
+            "leadtransferee": "0",
+        }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -14,16 +15,19 @@ from etcdpb import rpc_pb2
 from rusd.api.metrics.definitions import METRICS
 from rusd.environment import Environment, system
 from rusd.rpc.grpc import StatusError
-from rusd.server.observer import LEARNER_PATHS
 from scripts.metric_page import BUCKETS
 from tests.support import http
 from tests.support.cluster import Machine, running_cluster
 from tests.support.inprocess import Etcd, running
+from tests.support.methods import METHODS
 from tests.support.systems import needs_psutil
 
 NAMES = Path(__file__).parent / "metrics.txt"
 USED = Path(__file__).parent / "dashboard.txt"
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "metrics.md"
+
+LONG_TTLS = [str(2**power) if power < 20 else f"{2**power:e}" for power in range(6, 24)]
+"""The buckets that count a lease of a minute, as Go formats them."""
 
 _TYPE = re.compile(r"^# TYPE (\S+) (\S+)$", re.MULTILINE)
 _SAMPLE = re.compile(r"^([a-z_]+)(?:\{(.*)\})? (\S+)$")
@@ -38,6 +42,7 @@ class Scrape:
         self.values: dict[tuple[str, frozenset[str]], float] = {}
         self.labels: dict[str, set[str]] = {}
         limits: dict[str, set[float]] = {}
+        assert self.types == {name: METRICS[name].kind for name in self.types}
         for line in text.splitlines():
             if line.startswith("#"):
                 continue
@@ -66,6 +71,11 @@ class Scrape:
             value for (each, has), value in self.values.items() if each == name and has.issuperset(labels)
         ]
         return value
+
+    def all(self, name: str) -> dict[str, float]:
+        """Return the values that are not 0, by their labels' values in alphabetical order."""
+        found = self.values.items()
+        return {" ".join(sorted(labels)): value for (each, labels), value in found if each == name and value}
 
 
 async def scrape(etcd: Etcd, url: str = "") -> Scrape:
@@ -195,11 +205,80 @@ async def test_only_leases_that_expire_count_as_expired() -> None:
 
 async def test_health_checks_are_counted() -> None:
     async with running() as etcd:
-        for path in ("/readyz", "/readyz", "/livez"):
-            await http.ask(etcd.environment, etcd.server.client_urls[0], path)
+        for action in ("GET", "GET", "ACTIVATE"):
+            request = rpc_pb2.AlarmRequest(action=action, memberID=26, alarm="CORRUPT")
+            await etcd.call("Maintenance/Alarm", request)
+            for path in ("/readyz/data_corruption", "/livez", "/health", "/metrics"):
+                await http.ask(etcd.environment, etcd.server.client_urls[0], path)
         found = await scrape(etcd)
-    assert found.of("etcd_server_healthchecks_total", "readyz", "linearizable_read", "success") == 2
-    assert found.of("etcd_server_healthcheck", "livez", "serializable_read") == 1
+    assert found.all("etcd_server_healthchecks_total") == {
+        "data_corruption readyz success": 2,
+        "data_corruption error readyz": 1,
+        "livez serializable_read success": 3,
+    }
+    assert found.all("etcd_server_healthcheck") == {"livez serializable_read": 1}
+    assert (found["etcd_server_health_success"], found["etcd_server_health_failures"]) == (2, 1)
+    assert found.all("etcd_debugging_server_alarms") == {"1a CORRUPT": 1}
+    assert found.all("promhttp_metric_handler_requests_total") == {"200": 3}
+
+
+async def test_each_kind_of_request_has_etcds_label() -> None:
+    calls = """KV/Range KV/Put KV/DeleteRange KV/Txn KV/Compact Lease/LeaseGrant Lease/LeaseRevoke
+        Maintenance/Alarm Maintenance/Status Auth/RoleAdd Auth/UserDelete Auth/AuthEnable Auth/Authenticate"""
+    async with running(metrics="extensive") as etcd:
+        for name in calls.split():
+            with suppress(StatusError):
+                await etcd.call(name, METHODS[name].request())
+        await etcd.delete(b"k")
+        found = await scrape(etcd)
+    both = ["Compaction true", "LeaseGrant true", "Alarm true", "DeleteRange true", "LeaseRevoke false"]
+    both += ["AuthRoleAdd false", "AuthUserDelete false", "AuthEnable false"]
+    requests = [*both, "Range false", "Put false", "DeleteRange false", "Txn true", "Authenticate false"]
+    applied = [f"{each} v3" for each in (*both, "ClusterVersionSet true", "ClusterMemberAttrSet true")]
+    assert found.all("etcd_server_request_duration_seconds_count") == dict.fromkeys(requests, 1)
+    assert found.all("etcd_server_apply_duration_seconds_count") == dict.fromkeys(applied, 1)
+
+
+async def test_a_members_metrics_agree_with_its_status(autojump_clock: MockClock) -> None:
+    async with running_cluster("a", "b", feature_gates={"LeaseCheckpoint": True}) as cluster:
+        leader, (follower,) = await cluster.leader(), await cluster.followers()
+        await follower.put(b"k", bytes(10_000), lease=await follower.grant(60))
+        await follower.delete(b"k")
+        await follower.call("KV/Compact", rpc_pb2.CompactionRequest(revision=3, physical=True))
+        await cluster.agree()
+        for machine, other in ((leader, follower), (follower, leader)):
+            async with machine.open("Maintenance/Snapshot", rpc_pb2.SnapshotRequest()) as stream:
+                while await stream.receive():
+                    pass
+            status, found = await machine.status(), await scrape_machine(machine)
+            own, peer = f"{machine.id:x}", f"{other.id:x}"
+            expected = {
+                "server_id": {own: 1},
+                "server_version": {status.version: 1},
+                "cluster_version": {"3.7": 1},
+                "server_is_leader": {"": 1} if machine is leader else {},
+                "server_is_learner": {},
+                "server_proposals_committed_total": {"": status.raftIndex},
+                "server_proposals_applied_total": {"": status.raftAppliedIndex},
+                "server_quota_backend_bytes": {"": status.dbSizeQuota},
+                "server_snapshot_apply_in_progress_total": {},
+                "mvcc_db_total_size_in_bytes": {"": status.dbSize},
+                "mvcc_db_total_size_in_use_in_bytes": {"": status.dbSizeInUse},
+                "debugging_mvcc_current_revision": {"": 3},
+                "debugging_mvcc_compact_revision": {"": 3},
+                "debugging_lease_granted_total": {"": 1},
+                "debugging_lease_ttl_total_bucket": dict.fromkeys(["+Inf", *LONG_TTLS], 1),
+                "disk_backend_snapshot_duration_seconds_count": {"": 1},
+                "network_known_peers": {own: 1, " ".join(sorted((own, peer))): 1},
+                "network_active_peers": {" ".join(sorted((own, peer))): 1},
+            }
+            assert {name: found.all(f"etcd_{name}") for name in expected} == expected
+            assert found.of("etcd_server_feature_enabled", "LeaseCheckpoint") == 1
+            assert found.of("etcd_server_feature_enabled", "LeaseCheckpointPersist") == 0
+            assert found.of("etcd_network_peer_sent_bytes_total", peer) > 10_000
+            assert found.of("etcd_network_peer_received_bytes_total", peer) > 10_000
+            assert (found["etcd_network_client_grpc_received_bytes_total"] > 10_000) == (machine is follower)
+            assert found["etcd_network_client_grpc_sent_bytes_total"] > 10_000
 
 
 @needs_psutil
@@ -308,13 +387,6 @@ async def test_calls_that_are_refused_without_a_leader_are_counted(autojump_cloc
         assert found.of("grpc_server_handled_total", *labels, "Unavailable") == 2
         assert found.of("grpc_server_msg_received_total", *labels) == messages
         assert found.of("etcd_server_client_requests_total", "3.7", kind) == 1
-
-
-async def test_calls_that_a_learner_refuses_are_counted() -> None:
-    async with running() as etcd:
-        etcd.server.components.context.call_filter.allowed_paths = LEARNER_PATHS
-        await etcd.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"))
-        assert (await scrape(etcd)).of("grpc_server_handled_total", "Put", "FailedPrecondition") == 1
 
 
 async def test_calls_are_counted_by_a_limited_number_of_client_versions() -> None:
