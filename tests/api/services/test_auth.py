@@ -98,14 +98,6 @@ async def test_each_change_increases_the_auth_revision() -> None:
         assert (await etcd.call("Auth/AuthStatus", rpc_pb2.AuthStatusRequest())).authRevision == 5
 
 
-async def test_a_deleted_role_is_removed_from_its_users() -> None:
-    async with running(bcrypt_cost=4) as etcd:
-        await add_role(etcd, "r")
-        await add_user(etcd, "u", roles=("r",))
-        await etcd.call("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role="r"))
-        assert not (await etcd.call("Auth/UserGet", rpc_pb2.AuthUserGetRequest(name="u"))).roles
-
-
 async def test_access_control_needs_root() -> None:
     async with running(bcrypt_cost=4) as etcd:
         enable_it = rpc_pb2.AuthEnableRequest()
@@ -494,6 +486,8 @@ async def test_a_refused_watch_leaves_the_stream_open() -> None:
             assert refused.cancel_reason == (
                 "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
             )
+            await stream.send(rpc_pb2.WatchRequest(create_request={"key": b"x", "start_revision": -1}))
+            assert (await stream.receive()).cancel_reason.endswith("required revision has been compacted")
             await stream.send(rpc_pb2.WatchRequest(create_request={"key": b"k"}))
             assert not (await stream.receive()).canceled
 

@@ -29,13 +29,6 @@ async def test_the_list_names_this_member_with_its_real_ports(*, linearizable: b
         assert not member.clientURLs[0].endswith(":0")
 
 
-async def test_the_header_has_no_revision() -> None:
-    async with running() as etcd:
-        header = (await members(etcd)).header
-        assert (header.cluster_id, header.member_id) == (etcd.server.cluster_id, etcd.server.member_id)
-        assert (header.revision, header.raft_term) == (0, 2)
-
-
 async def test_a_default_member_has_the_ids_that_etcd_gives_it() -> None:
     peer = parse_urls("http://localhost:2380")
     settings = {

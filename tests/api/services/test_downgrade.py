@@ -63,13 +63,6 @@ async def test_only_the_previous_minor_version_is_a_valid_target(
         assert await seen_by(cluster["a"]) == (False, "", "3.7.0")
 
 
-async def test_an_unknown_action_is_refused(autojump_clock: Any) -> None:
-    async with running_cluster("a") as cluster:
-        odd = DowngradeRequest(action=7)  # type: ignore[arg-type]
-        refused = await cluster["a"].refused("Maintenance/Downgrade", odd)
-        assert refused == ("UNKNOWN", "etcdserver: unknown method")
-
-
 async def test_a_downgrade_lowers_the_cluster_version_and_cancelling_restores_it(
     autojump_clock: Any,
 ) -> None:

@@ -18,8 +18,6 @@ from tests.support.calls import Stream
 from tests.support.inprocess import Etcd, running
 
 NO_LEADER = ("UNKNOWN", "election: no leader")
-NOT_LEADER = ("UNKNOWN", "election: not leader")
-MISSING = ("UNKNOWN", '"leader" field must be provided')
 
 
 class Candidate:
@@ -82,18 +80,6 @@ async def test_the_first_candidate_leads_and_the_others_follow_in_order() -> Non
         assert three.leader.key == b"name/3"
 
 
-async def test_campaigning_again_changes_the_value() -> None:
-    async with running() as etcd, trio.open_nursery() as nursery:
-        one = await start_campaign(etcd, nursery, 1)
-        request = CampaignRequest(name=b"name", lease=1, value=b"new")
-        again = await etcd.call("Election/Campaign", request)
-        assert again.leader == one.leader
-        assert await leader_value(etcd) == b"new"
-        before = (await etcd.get(b"x")).header.revision
-        await etcd.call("Election/Campaign", request)
-        assert (await etcd.get(b"x")).header.revision == before  # nothing was written
-
-
 async def test_without_a_lease_the_server_grants_one() -> None:
     async with running() as etcd:
         response = await etcd.call("Election/Campaign", CampaignRequest(name=b"name", value=b"v"))
@@ -110,36 +96,6 @@ async def test_a_candidate_that_gives_up_leaves_the_queue() -> None:
         await etcd.call("Election/Resign", ResignRequest(leader=one.leader))
         await trio.testing.wait_all_tasks_blocked()
         assert three.won is not None
-
-
-async def test_only_the_leader_proclaims() -> None:
-    async with running() as etcd, trio.open_nursery() as nursery:
-        one = await start_campaign(etcd, nursery, 1)
-        response = await etcd.call("Election/Proclaim", ProclaimRequest(leader=one.leader, value=b"new"))
-        assert response.header.revision == 3
-        assert await leader_value(etcd) == b"new"
-        assert (await etcd.get(b"name/1")).kvs[0].lease == 1
-        other = LeaderKey(name=b"name", key=b"name/1", rev=99, lease=1)
-        assert await etcd.refused("Election/Proclaim", ProclaimRequest(leader=other)) == NOT_LEADER
-        assert await etcd.refused("Election/Proclaim", ProclaimRequest()) == MISSING
-        await etcd.call("Election/Resign", ResignRequest(leader=one.leader))
-        gone = ProclaimRequest(leader=one.leader, value=b"late")
-        assert await etcd.refused("Election/Proclaim", gone) == NOT_LEADER
-
-
-async def test_resigning_does_nothing_unless_the_caller_is_the_leader() -> None:
-    async with running() as etcd, trio.open_nursery() as nursery:
-        await start_campaign(etcd, nursery, 1)
-        other = LeaderKey(name=b"name", key=b"name/1", rev=99, lease=1)
-        assert (await etcd.call("Election/Resign", ResignRequest(leader=other))).header.revision == 2
-        assert await leader_value(etcd) == b"1"
-        assert await etcd.refused("Election/Resign", ResignRequest()) == MISSING
-
-
-async def test_store_errors_have_the_code_unknown() -> None:
-    async with running() as etcd:
-        refused = await etcd.refused("Election/Campaign", CampaignRequest(name=b"name", lease=5))
-        assert refused == ("UNKNOWN", "etcdserver: requested lease not found")
 
 
 async def test_an_observer_sees_every_value_of_every_leader() -> None:

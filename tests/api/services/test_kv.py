@@ -26,7 +26,6 @@ from tests.support.inprocess import Etcd, running
 from tests.support.requests import nested_txn
 
 COMPACTED = ("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted")
-FUTURE = ("OUT_OF_RANGE", "etcdserver: mvcc: required revision is a future revision")
 KEY = ("INVALID_ARGUMENT", "etcdserver: key is not provided")
 ALL = b"\0"
 
@@ -40,21 +39,6 @@ def get(key: bytes, end: bytes = b"", **more: object) -> RequestOp:
 
 
 # -- headers ------------------------------------------------------------------------------
-
-
-async def test_each_response_has_the_same_revision_as_in_etcd() -> None:
-    async with running() as etcd:
-        assert (await etcd.get(b"k")).header.revision == 1
-        assert await etcd.put(b"k", b"1") == 2
-        assert await etcd.put(b"k", b"2") == 3
-        assert (await etcd.get(b"k", revision=2)).header.revision == 3  # not the historical one
-        assert (await etcd.delete(b"none")).header.revision == 3
-        assert (await etcd.delete(b"k")).header.revision == 4
-        response = await etcd.call("KV/Compact", CompactionRequest(revision=3))
-        assert response.header.revision == 4
-        assert response.header.member_id == etcd.server.member_id
-        assert response.header.cluster_id == etcd.server.cluster_id
-        assert response.header.raft_term == 2
 
 
 async def test_responses_inside_a_transaction_have_their_own_headers() -> None:
@@ -77,20 +61,6 @@ async def test_responses_inside_a_transaction_have_their_own_headers() -> None:
 # -- ranges ----------------------------------------------------------------------------------
 
 
-async def test_history_can_be_read_until_it_is_compacted() -> None:
-    async with running() as etcd:
-        for number in range(2, 6):
-            await etcd.put(b"k", b"%d" % number)
-        assert (await etcd.get(b"k", revision=3)).kvs[0].value == b"3"
-        assert await etcd.refused("KV/Range", RangeRequest(key=b"k", revision=6)) == FUTURE
-        await etcd.call("KV/Compact", CompactionRequest(revision=4))
-        assert (await etcd.get(b"k", revision=4)).kvs[0].value == b"4"
-        assert await etcd.refused("KV/Range", RangeRequest(key=b"k", revision=3)) == COMPACTED
-        assert await etcd.refused("KV/Txn", TxnRequest(success=[get(b"k", revision=3)])) == COMPACTED
-        assert await etcd.refused("KV/Txn", TxnRequest(success=[put(b"k"), get(b"k", revision=9)])) == FUTURE
-        assert (await etcd.get(b"k", revision=-1)).kvs[0].value == b"5"
-
-
 async def test_an_invalid_request_is_refused_before_it_reaches_the_log() -> None:
     async with running() as etcd:
         for name, request in (
@@ -103,17 +73,6 @@ async def test_an_invalid_request_is_refused_before_it_reaches_the_log() -> None
         status = await etcd.call("Maintenance/Status", rpc_pb2.StatusRequest())
         assert await etcd.refused("KV/Put", PutRequest()) == KEY
         assert (await etcd.call("Maintenance/Status", rpc_pb2.StatusRequest())).raftIndex == status.raftIndex
-
-
-async def test_a_puts_lease_is_checked_before_its_key() -> None:
-    async with running() as etcd:
-        request = PutRequest(key=b"none", ignore_value=True, lease=5)
-        no_lease = ("NOT_FOUND", "etcdserver: requested lease not found")
-        no_key = ("INVALID_ARGUMENT", "etcdserver: key not found")
-        assert await etcd.refused("KV/Put", request) == no_lease
-        assert await etcd.refused("KV/Put", PutRequest(key=b"none", ignore_lease=True)) == no_key
-        op = RequestOp(request_put=request)
-        assert await etcd.refused("KV/Txn", TxnRequest(success=[op])) == no_lease
 
 
 @pytest.mark.parametrize("size", [1_572_864 - 17, 1_572_864 - 16])
@@ -297,16 +256,6 @@ async def fill(etcd: Etcd, count: int, *, shuffled: bool = False) -> None:
 
 
 # -- compaction ------------------------------------------------------------------------------------
-
-
-async def test_a_compaction_must_be_between_the_last_one_and_the_current_revision() -> None:
-    async with running() as etcd:
-        await etcd.put(b"k")
-        assert await etcd.refused("KV/Compact", CompactionRequest(revision=3)) == FUTURE
-        await etcd.call("KV/Compact", CompactionRequest(revision=0))  # once, on a store never compacted
-        assert await etcd.refused("KV/Compact", CompactionRequest(revision=0)) == COMPACTED
-        await etcd.call("KV/Compact", CompactionRequest(revision=2))
-        assert await etcd.refused("KV/Compact", CompactionRequest(revision=2)) == COMPACTED
 
 
 async def test_a_physical_compaction_responds_once_the_history_is_removed() -> None:

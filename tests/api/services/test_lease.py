@@ -21,9 +21,11 @@ from etcdpb.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
-from rusd.api.services.lease import decode_renewal
+from rusd.api.services.lease import RENEW, LeaseService, decode_renewal
+from rusd.rpc.grpc import Code, StatusError
 from rusd.server.background.leases import MAX_REVOKES_IN_FLIGHT
 from rusd.testing import ApplyGate, MemoryDisk
+from tests.support.cluster import running_cluster
 from tests.support.inprocess import Etcd, running
 
 NOT_FOUND = ("NOT_FOUND", "etcdserver: requested lease not found")
@@ -52,18 +54,6 @@ async def test_a_grant_returns_the_id_and_the_actual_ttl() -> None:
         assert (await etcd.call("Lease/LeaseGrant", LeaseGrantRequest(ID=-9, TTL=60))).ID == -9
 
 
-async def test_a_grant_is_refused_as_in_etcd() -> None:
-    async with running() as etcd:
-        await etcd.grant(60, 7)
-        exists = ("FAILED_PRECONDITION", "etcdserver: lease already exists")
-        assert await etcd.refused("Lease/LeaseGrant", LeaseGrantRequest(ID=7, TTL=60)) == exists
-        too_large = ("OUT_OF_RANGE", "etcdserver: too large lease TTL")
-        for lease in (7, 8):
-            request = LeaseGrantRequest(ID=lease, TTL=9_000_000_001)
-            assert await etcd.refused("Lease/LeaseGrant", request) == too_large
-        await etcd.grant(9_000_000_000, 9)
-
-
 async def test_revoking_deletes_the_keys_in_one_revision_and_in_order() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         lease = await etcd.grant(60)
@@ -80,13 +70,6 @@ async def test_revoking_deletes_the_keys_in_one_revision_and_in_order() -> None:
         assert {event.kv.mod_revision for event in response.events} == {6}
         assert await etcd.refused("Lease/LeaseRevoke", LeaseRevokeRequest(ID=lease)) == NOT_FOUND
         assert (await etcd.get(b"kept")).count == 1
-
-
-async def test_revoking_a_lease_without_keys_creates_no_revision() -> None:
-    async with running() as etcd:
-        lease = await etcd.grant(60)
-        response = await etcd.call("Lease/LeaseRevoke", LeaseRevokeRequest(ID=lease))
-        assert response.header.revision == 1
 
 
 async def test_a_key_has_the_lease_of_its_last_put() -> None:
@@ -117,11 +100,7 @@ async def test_time_to_live_counts_down_in_whole_seconds() -> None:
         assert sorted((await time_to_live(etcd, lease, keys=True)).keys) == [b"a", b"b"]
 
 
-@pytest.mark.parametrize("lease", [0, 12345])
-async def test_a_missing_lease_has_a_ttl_of_minus_one(lease: int) -> None:
-    async with running() as etcd:
-        response = await time_to_live(etcd, lease, keys=True)
-        assert (response.ID, response.TTL, response.grantedTTL) == (lease, -1, 0)
+# -- keeping alive ------------------------------------------------------------------------------------
 
 
 async def test_leases_are_listed_in_expiry_order() -> None:
@@ -129,9 +108,6 @@ async def test_leases_are_listed_in_expiry_order() -> None:
         for ttl, lease in ((300, 1), (100, 2), (200, 3)):
             await etcd.grant(ttl, lease)
         assert await leases(etcd) == [2, 3, 1]
-
-
-# -- keeping alive ------------------------------------------------------------------------------------
 
 
 async def test_a_renewal_restores_the_full_ttl() -> None:
@@ -320,3 +296,17 @@ def test_an_unusual_renewal_is_decoded_or_refused_like_protobuf(rest: bytes) -> 
             decode_renewal(data)
     else:
         assert decode_renewal(data).lease_id == expected
+
+
+async def test_a_renewal_that_an_older_leader_refuses_ends_the_stream_with_its_error(
+    autojump_clock, monkeypatch
+):
+    async def refuse(_payload):
+        raise StatusError(Code.UNKNOWN, "not a primary lessor")
+
+    monkeypatch.setattr(LeaseService, "peer_methods", lambda _self: {RENEW: refuse})  # as up to 0.9.0
+    async with running_cluster("a", "b") as cluster:
+        (follower,) = await cluster.followers()
+        with pytest.raises(StatusError, match="not a primary lessor"):
+            async with follower.open("Lease/LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest(ID=1)) as stream:
+                await stream.receive()

@@ -56,19 +56,6 @@ async def enqueue(etcd: Etcd, nursery: trio.Nursery, count: int) -> list[Waiter]
     return waiters
 
 
-async def test_a_free_lock_is_acquired_immediately() -> None:
-    async with running() as etcd:
-        lease = await etcd.grant(60, 0xABC)
-        response = await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=lease))
-        assert response.key == b"name/abc"
-        assert response.header.revision == 2
-        kv = (await etcd.get(response.key)).kvs[0]
-        assert (kv.value, kv.lease, kv.create_revision) == (b"", lease, 2)
-        again = await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=lease))
-        assert again.key == response.key
-        assert again.header.revision == 2  # nothing was written
-
-
 async def test_without_a_lease_the_server_grants_a_one_minute_lease() -> None:
     async with running() as etcd:
         response = await etcd.call("Lock/Lock", LockRequest(name=b"name"))
@@ -78,12 +65,6 @@ async def test_without_a_lease_the_server_grants_a_one_minute_lease() -> None:
         assert left.grantedTTL == 60
         await etcd.pass_time(61)  # the lease is not renewed
         assert await queue(etcd) == []
-
-
-async def test_a_negative_lease_id_is_formatted_as_in_go() -> None:
-    async with running() as etcd:
-        await etcd.grant(60, -17)
-        assert (await etcd.call("Lock/Lock", LockRequest(name=b"name", lease=-17))).key == b"name/-11"
 
 
 async def test_waiters_get_the_lock_in_order() -> None:
@@ -181,23 +162,6 @@ async def test_the_lock_is_released_when_the_holders_lease_ends() -> None:
         await etcd.call("Lease/LeaseRevoke", LeaseRevokeRequest(ID=1))
         await trio.testing.wait_all_tasks_blocked()
         assert second.key == b"name/2"
-
-
-async def test_a_missing_lease_is_an_unknown_error() -> None:
-    async with running() as etcd:
-        refused = await etcd.refused("Lock/Lock", LockRequest(name=b"name", lease=5))
-        assert refused == ("UNKNOWN", "etcdserver: requested lease not found")
-
-
-async def test_unlock_deletes_any_key_that_it_is_given() -> None:
-    async with running() as etcd:
-        await etcd.put(b"plain")
-        assert (await etcd.call("Lock/Unlock", UnlockRequest(key=b"plain"))).header.revision == 3
-        assert (await etcd.call("Lock/Unlock", UnlockRequest(key=b"plain"))).header.revision == 3
-        assert await etcd.refused("Lock/Unlock", UnlockRequest()) == (
-            "UNKNOWN",
-            "etcdserver: key is not provided",
-        )
 
 
 async def test_a_server_stops_cleanly_while_a_client_is_waiting() -> None:

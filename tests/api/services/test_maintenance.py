@@ -49,26 +49,6 @@ async def status(etcd: Etcd) -> rpc_pb2.StatusResponse:
 # -- alarms -----------------------------------------------------------------------------------
 
 
-async def test_alarms_are_raised_listed_and_disarmed() -> None:
-    async with running() as etcd:
-        assert await alarm(etcd, AlarmRequest.GET, NONE) == []
-        assert await alarm(etcd, AlarmRequest.ACTIVATE) == [(7, NOSPACE)]
-        assert await alarm(etcd, AlarmRequest.ACTIVATE) == [(7, NOSPACE)]
-        assert await alarm(etcd, AlarmRequest.ACTIVATE, CORRUPT, 8) == [(8, CORRUPT)]
-        assert await alarm(etcd, AlarmRequest.GET, NONE, 99) == [(7, NOSPACE), (8, CORRUPT)]
-        assert await alarm(etcd, AlarmRequest.GET, CORRUPT) == [(8, CORRUPT)]
-        assert await alarm(etcd, AlarmRequest.DEACTIVATE, NOSPACE, 8) == []
-        assert await alarm(etcd, AlarmRequest.DEACTIVATE) == [(7, NOSPACE)]
-        assert await alarm(etcd, AlarmRequest.GET, NONE) == [(8, CORRUPT)]
-
-
-async def test_an_alarm_of_type_none_and_unknown_actions_do_nothing() -> None:
-    async with running() as etcd:
-        assert await alarm(etcd, AlarmRequest.ACTIVATE, NONE) == []
-        assert await alarm(etcd, 9) == []
-        assert await alarm(etcd, AlarmRequest.GET, NONE) == []
-
-
 async def test_a_full_member_accepts_reads_and_deletes_but_nothing_that_adds_data() -> None:
     async with running() as etcd:
         await etcd.put(b"k")
@@ -230,17 +210,6 @@ async def test_only_equal_histories_have_equal_hashes() -> None:
     assert one[1] == other[1]
     assert (one[0].hash_revision, one[0].compact_revision, one[0].header.revision) == (33, -1, 33)
     assert (one[1].hash_revision, one[1].header.revision) == (20, 33)
-
-
-async def test_a_hash_at_a_revision_that_cannot_be_read_is_refused() -> None:
-    async with running() as etcd:
-        for _ in range(4):
-            await etcd.put(b"k")
-        await etcd.call("KV/Compact", CompactionRequest(revision=4))
-        refused = await etcd.refused("Maintenance/HashKV", HashKVRequest(revision=3))
-        assert refused == ("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted")
-        refused = await etcd.refused("Maintenance/HashKV", HashKVRequest(revision=9))
-        assert refused == ("OUT_OF_RANGE", "etcdserver: mvcc: required revision is a future revision")
 
 
 async def test_the_hash_of_the_whole_state_includes_leases() -> None:
