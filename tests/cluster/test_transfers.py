@@ -14,7 +14,7 @@ from trio.testing import MockClock
 
 from etcdpb import rusd_pb2
 from etcdpb.rpc_pb2 import CompactionRequest, DefragmentRequest, MemberAddRequest, PutRequest
-from rusd.base.sizes import SIZES
+from rusd.base.sizes import Sizes
 from rusd.environment.memory import disk_error
 from rusd.member.replica import PeerError
 from rusd.member.replica.transfers import NEAR_ENTRIES, STALL_TIMEOUT_SECONDS
@@ -241,20 +241,20 @@ async def test_a_member_with_a_full_disk_makes_room_for_the_next_try(autojump_cl
         assert installed(absent) == 1
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("operation", ["write", "sync"])
 async def test_a_disk_error_in_one_batch_of_a_large_snapshot_fails_the_transfer(
     operation: Operation, autojump_clock: MockClock
 ) -> None:
-    value = bytes(SIZES.received_batch_bytes // 4)
-    async with forgetful_cluster("a", "b", "c") as cluster:
+    def prepare(machine: Machine) -> None:
+        machine.sizes = Sizes(chunk_records=4, received_batch_bytes=100)
+
+    async with forgetful_cluster("a", "b", "c", prepare=prepare) as cluster:
         leader, absent = await leave_behind(cluster, running=True)
-        for number in range(9):
-            await leader.put(b"large%d" % number, value)
         absent.disk.fail(operation, nth=2)
         cluster.network.heal()
         await cluster.agree()
         assert len(leader.sink.events("failed to send database snapshot")) == 1
+        assert sum(absent.components.replication.transfers.sync_seconds.counts) > 4  # one for each batch
         await cluster.crash(absent.name, survival=0.0)
         await cluster.start(absent.name)
         await cluster.agree()

@@ -243,6 +243,12 @@ class Machine(BareMachine, Calls):
         return clock, lease_clock, environment
 
 
+def _contents(state: StateMachine) -> object:
+    records = state.store.range(b"\0", b"\0").records
+    keys = tuple((each.key, each.value, each.mod_revision, each.version, each.lease) for each in records)
+    return keys, frozenset(state.leases.ids())
+
+
 def _comes_from_disk(error: Exception) -> bool:
     return all(isinstance(each, WalFailedError | DiskStoppedError | StartError) for each in leaves(error))
 
@@ -372,6 +378,7 @@ class Cluster(Machines[Machine]):
         )
         assert len({machine.state.store.current_revision for machine in serving}) == 1
         assert len({tuple(machine.state.members.all()) for machine in serving}) == 1
+        assert len({_contents(machine.state) for machine in serving}) == 1, "the keys or leases differ"
         for machine in serving:
             machine.replica.core.check()
             machine.state.check()

@@ -37,10 +37,10 @@ class Chunks:
 
 
 @asynccontextmanager
-async def behind_a_firewall(kit, *, leader_is_old=False, **leader_options):
+async def behind_a_firewall(kit, *, leader_is_old=False, **network):
     """Yield a leader, and a member that gets its messages only as responses."""
-    async with kit.running() as cluster:
-        leader, member = await cluster.start(1, **leader_options), await cluster.start(2, urls=[CLOSED])
+    async with kit.running(**network) as cluster:
+        leader, member = await cluster.start(1), await cluster.start(2, urls=[CLOSED])
         if leader_is_old:
             del leader.server.registry.methods[FETCH_PATH.encode()]
         leader.transport.set_members({2: [CLOSED]})
@@ -76,6 +76,12 @@ async def test_the_leader_buffers_little_and_waits_for_a_slow_member(kit, autoju
         await leader.transport.send_snapshot(INSTALL, b"", chunks)
     assert len(ahead) == 40
     assert max(ahead) <= 8
+
+
+async def test_a_piece_may_take_longer_than_all_timeouts_while_it_is_arriving(kit, autojump_clock):
+    async with behind_a_firewall(kit, bandwidth=lambda: 30_000) as (leader, member):
+        await leader.transport.send_snapshot(INSTALL, b"", Chunks(1))
+        assert len(member.inbox.snapshots) == 1
 
 
 async def test_the_leader_learns_why_the_member_refuses_a_snapshot(kit, autojump_clock):

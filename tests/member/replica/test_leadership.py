@@ -88,8 +88,10 @@ async def test_a_member_that_stops_refuses_to_take_over(autojump_clock: MockCloc
     async with running_cluster("a", "b", "c") as cluster:
         leader, followers = await leader_and_followers(cluster)
         followers[0].replica.refuse_leadership()
+        seen = leader.replica.leadership.leaders_seen
         assert await leader.replica.hand_over(TIMEOUT_SECONDS)
         assert leader.replica.leader_id == followers[1].id
+        assert leader.replica.leadership.leaders_seen == seen + 1
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [(TIMEOUT_SECONDS, 2.0), (1.5, 1.5)])
