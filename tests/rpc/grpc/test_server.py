@@ -611,11 +611,31 @@ def test_a_client_may_finish_its_request_after_the_response(pair: Any, message: 
     assert len(pair.server.http2.sender.streams) == 0
 
 
-def test_a_client_that_never_stops_sending_is_reset(pair: Any) -> None:
-    stream_id = pair.request(path=b"/no.Such/Method", end=False)
-    for _ in range(BOUNDS.lingering_bytes // 10_000 + 1):
-        pair.send(stream_id, bytes(10_000))
+@pytest.mark.parametrize("ending", ["refused", "answered", "finished", "failed", "web"])
+def test_a_client_that_never_stops_sending_is_reset(make_pair: Any, message: Any, ending: str) -> None:
+    pair, method = make_pair(web_bytes=1), {"refused": b"No", "answered": b"Echo"}.get(ending, b"Stream")
+    drop = [b"content-type"] if ending == "web" else []
+    body = None if ending == "refused" else message("a")
+    stream_id = pair.request(body, path=b"/test.Test/" + method, end=False, drop=drop)
+    if ending == "finished":
+        pair.server.finish(pair.started[0])
+    elif ending == "failed":
+        pair.server.fail(pair.started[0], StatusError(Code.ABORTED, ""))
+    elif ending == "web":
+        pair.started[0].begin([(b":status", b"413")])
+        pair.started[0].end()
+    for _ in range(4):
+        pair.send(stream_id, bytes(BOUNDS.lingering_bytes // 4))
+    assert pair.streams[stream_id].reset is None
+    pair.send(stream_id, b"x")
     assert pair.streams[stream_id].reset == ErrorCode.NO_ERROR
+
+
+def test_trailers_end_the_requests_of_any_open_stream(pair: Any) -> None:
+    for stream_id in [pair.request(path=b"/test.Test/Stream", end=False) for _ in range(2)]:
+        pair.client.sender.send_headers(stream_id, [(b"x", b"y")], end_stream=True)
+    pair.exchange()
+    assert [call.ended for call in pair.started] == [True, True]
 
 
 def test_the_number_of_lingering_streams_is_limited(pair: Any) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
@@ -44,6 +45,44 @@ def test_no_frame_is_larger_than_the_peer_allows(make_server: Any, frames: Any) 
     server.feed(frames.settings((FRAME, 30_000)))
     server.connection.sender.send_data(1, bytes(40_000), end_stream=True)
     assert sizes(server.output()) == [30_000, 10_000]
+
+
+@pytest.mark.parametrize("way", ["data", "chunks", "message"])
+@pytest.mark.parametrize("size", [1, 1024, 16_384, 16_385])
+@pytest.mark.parametrize("limit", ["stream", "connection", "output"])
+@pytest.mark.parametrize("spare", [-1, 0])
+def test_each_way_of_sending_keeps_each_limit(make_server, frames, way, size, limit, spare) -> None:
+    """Two responses just fit, or miss by a byte."""
+    window = size + spare if limit == "stream" else 1 << 20
+    server = make_server(
+        peer=[(WINDOW, window)], output_limit=2 * size + spare if limit == "output" else None
+    )
+    sender, data = server.connection.sender, random.Random(1).randbytes(size)
+    server.feed(*(frames.headers(stream_id, end=True) for stream_id in (1, 3, 5)))
+    if limit == "connection":
+        sender.send_data(5, bytes(65_535 - 2 * size - spare))
+        server.output()
+    for stream_id, head, tail in (1, b"h" * 127, b"t"), (3, b"h", b"t" * (128 if size == 1 else 127)):
+        if way == "message":
+            assert sender.send_message(stream_id, head, data, tail) == sender.queued(stream_id)
+            continue
+        sender.send_encoded_headers(stream_id, head)
+        sender.send_data(stream_id, data) if way == "data" else sender.send_chunks(stream_id, [data])
+        sender.send_encoded_headers(stream_id, tail, end_stream=True)
+
+    out = server.output()
+    assert sum(sizes(out)) + sender.queued_bytes == 2 * size and bool(sender.queued_bytes) == bool(spare)
+    out += server.feed(*(frames.window_update(stream_id, 1) for stream_id in (0, 1, 3)))
+    assert max(sizes(out)) <= 16_384 and list(sender.streams) == [5]
+    for stream_id in (1, 3):
+        first, *middle, last = (frame for frame in out if frame.stream_id == stream_id)
+        assert (first[:2], first.payload[-1:], last[:2], last.payload[-1:]) == (
+            ("HEADERS", 4),
+            b"h",
+            ("HEADERS", 5),
+            b"t",
+        )
+        assert b"".join(frame.payload for frame in middle) == data
 
 
 def test_a_long_header_block_is_continued(make_server: Any, frames: Any) -> None:
