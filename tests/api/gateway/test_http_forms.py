@@ -12,8 +12,6 @@ from tests.support.access import enable, log_in
 from tests.support.http import ask
 from tests.support.inprocess import running
 
-HTML = (b"Content-Type", b"text/html; charset=utf-8")
-
 
 async def echo(request):
     return HttpResponse(200, (), request.target.encode())
@@ -49,7 +47,7 @@ async def test_a_path_is_cleaned(target, status, result):
 )
 async def test_a_redirect_for_a_browser_has_an_escaped_link(method, body):
     response = await CleanPaths(echo)(HttpRequest(method, "//<>&\"'", (), b"", "client"))
-    assert (response.headers[1], response.body) == (HTML, body)
+    assert (response.headers[1], response.body) == ((b"Content-Type", b"text/html; charset=utf-8"), body)
 
 
 @pytest.mark.parametrize(
@@ -111,11 +109,8 @@ async def test_the_status_and_headers_fit_the_response():
             return response.status, [response.headers.get(name) for name in shown], response.body
 
         failed, succeeded = ["application/json", None, None], ["application/json", "application/grpc", None]
-        assert await post("/v3/kv/put", method="GET") == (
-            501,
-            failed,
-            '{"code":12,"message":"Method Not Allowed"}',
-        )
+        not_allowed = '{"code":12,"message":"Method Not Allowed"}'
+        assert await post("/v3/kv/put", method="GET") == (501, failed, not_allowed)
         assert await post("/v3/lease/keepalive") == (200, [None] * 3, "")
         assert await post("/v3/maintenance/defragment") == (200, succeeded, "{}")
         *head, lines = await post("/v3/lease/keepalive", b'{"ID":1}{"ID":2}x{"ID":3}')
@@ -123,11 +118,9 @@ async def test_the_status_and_headers_fit_the_response():
         assert [json.loads(line)["result"]["ID"] for line in lines.splitlines()] == ["1", "2"]
         await enable(etcd)
         invalid = "etcdserver: invalid auth token"
-        assert await post("/v3/maintenance/snapshot", b"", ("Authorization", "x")) == (
-            401,
-            ["application/json", None, invalid],
-            f'{{"error":{{"code":16,"message":"{invalid}"}}}}\n',
-        )
+        *head, line = await post("/v3/maintenance/snapshot", b"", ("Authorization", "x"))
+        assert head == [401, ["application/json", None, invalid]]
+        assert line == f'{{"error":{{"code":16,"message":"{invalid}"}}}}\n'
 
 
 @pytest.mark.parametrize(
@@ -155,7 +148,6 @@ async def test_where_a_client_may_put_its_token(header, over_websocket, is_accep
         ((_, token),) = (await log_in(etcd, "root", "r"))["metadata"]
         call = etcd.server.client_urls[0], "/v3/auth/user/list", b"{}", header.format(token.decode())
         head, response = await first_response(etcd.environment, *call, over_websocket=over_websocket)
-    assert response.get("users", response) == (
-        ["root"] if is_accepted else error(3, "etcdserver: user name is empty")
-    )
+    no_user = error(3, "etcdserver: user name is empty")
+    assert response.get("users", response) == (["root"] if is_accepted else no_user)
     assert ("sec-websocket-protocol: bearer" in head.lower()) == header.startswith("Sec-")

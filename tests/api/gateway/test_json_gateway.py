@@ -21,6 +21,7 @@ from rusd.base.tasks.long_work import LongWork
 from rusd.rpc.grpc import Code, EndOfRequests, PendingAnswer, Registry, StatusError
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpRequest, Server
 from rusd.testing import ListSink, make_environment
+from tests.api.gateway.json_client import first_response
 from tests.support.http import ask
 from tests.support.inprocess import running
 
@@ -67,11 +68,12 @@ async def test_transactions_may_be_as_deep_as_over_grpc(levels: int, status: int
 async def test_large_requests_are_read_like_small_ones() -> None:
     async with running() as etcd:
         url = etcd.server.client_urls[0]
-        key, value = b64encode(b"k").decode(), b64encode(b"v" * 100 * SMALL_REQUEST_BYTES).decode()
+        key, value = b64encode(b"k").decode(), b64encode(b"v" * 300 * SMALL_REQUEST_BYTES).decode()
         put = json.dumps({"key": key, "value": value}).encode()
         assert (await ask(etcd.environment, url, "/v3/kv/put", "POST", put)).status == 200
-        response = await ask(etcd.environment, url, "/v3/kv/range", "POST", b'{"key":"%s"}' % key.encode())
-        assert json.loads(response.body)["kvs"][0]["value"] == value
+        for over_websocket in (False, True):
+            call = etcd.environment, url, "/v3/kv/range", b'{"key":"%s"}' % key.encode()
+            assert (await first_response(*call, over_websocket=over_websocket))[1]["kvs"][0]["value"] == value
         wrong = await ask(etcd.environment, url, "/v3/kv/put", "POST", put[:-1] + b',"lease":"x"}')
         assert wrong.status == 400
         assert "invalid value for int64 field lease" in wrong.body

@@ -30,7 +30,7 @@ LONG_TTLS = [str(2**power) if power < 20 else f"{2**power:e}" for power in range
 """The buckets that count a lease of a minute, as Go formats them."""
 
 _TYPE = re.compile(r"^# TYPE (\S+) (\S+)$", re.MULTILINE)
-_SAMPLE = re.compile(r"^([a-z_]+)(?:\{(.*)\})? (\S+)$")
+_SAMPLE = re.compile(r'^([a-z_]+)(?:\{(\w+="[^"]*"(?:,\w+="[^"]*")*)\})? (\S+)$')
 _LABEL = re.compile(r'(\w+)="([^"]*)"(?:,|$)')
 
 
