@@ -90,6 +90,7 @@ ODD_VARINTS = [varint(n) for n in (0, 127, 128, 1 << 14, (1 << 31) - 1, 1 << 31,
 ODD_VARINTS += [varint(-(1 << 31) - 1), b"\x81\x80\x80\x80\x00", b"\x81\x80\x80\x80\x80\x00"]  # overlong
 ODD_VARINTS += [b"\x80" * 9 + b"\x02", b"\x80" * 10 + b"\x00"]  # 65 bits, and 11 bytes
 ODD_FIELDS = [b"\x78\x01", b"\x7a\x01x", b"\x7d1234", b"\x7912345678", b"\x7b\x78\x01\x7c", b"\x7e", b"\0\0"]
+ODD_FIELDS += [b"\x78" + varint(-1), b"\x7c", b"\x92\x80\x80\x80\0\0", b"\x92\x80\x80\x80\x80\0\0"]
 
 
 def variants(message: Message) -> Iterator[bytes]:

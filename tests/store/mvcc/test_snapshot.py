@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 from rusd.base.sizes import SIZES
 from rusd.base.steps import ENDLESS, finish
 from rusd.store.mvcc import Loader, SnapshotFormatError, Store
+from rusd.store.mvcc.record import tombstone_record
+from rusd.store.mvcc.snapshot import encode_end, encode_header, encode_records
 
 
 def dump(store: Store, budget: int = 1000) -> list[bytes]:
@@ -142,6 +144,17 @@ def test_chunks_of_one_large_transaction_are_limited_too(player) -> None:
     assert sizes == [3, 2] * 4, "what did not fit goes first the next time"
 
 
+def test_the_format_is_the_one_that_earlier_releases_wrote(player) -> None:
+    player.put(b"k", b"v", -1)
+    stored = [
+        "48 01 0200000000000000 ffffffffffffffff",
+        "52 0200000000000000 0200000000000000 0100000000000000 ffffffffffffffff 00000000 01000000 19000000 04"
+        "1217 0a016b 1002 1802 2001 2a0176 30ffffffffffffffffff01",
+        "45 0100000000000000",
+    ]
+    assert dump(player.store) == list(map(bytes.fromhex, stored))
+
+
 # -- bad input ------------------------------------------------------------------
 
 
@@ -171,6 +184,13 @@ def chunks(player):
         lambda chunks: [chunks[0], b"?", *chunks[1:]],
         lambda chunks: [chunks[0], b"", *chunks[1:]],
         lambda chunks: [*chunks[:-1], chunks[-1] + b"\x00"],
+        lambda chunks: [b"H\x00" + chunks[0][2:], *chunks[1:]],
+        lambda chunks: [*chunks[:-1], b"X" + chunks[-1][1:]],
+        lambda chunks: [*chunks[:-1], b"A" + chunks[-1][1:]],
+        lambda chunks: [encode_header(5, 6), encode_end(0)],
+        lambda chunks: [encode_header(5, -2), encode_end(0)],
+        lambda chunks: [encode_header(2, -1), encode_records([tombstone_record(b"k", 3, 0)]), encode_end(1)],
+        lambda chunks: [chunks[0], encode_records([tombstone_record(b"k", 2, 1)] * 2), encode_end(2)],
     ],
 )
 def test_a_damaged_dump_is_refused(chunks, damage) -> None:

@@ -490,6 +490,8 @@ class StoreMachine(RuleBasedStateMachine):
         assert self.store.current_revision == self.model.current
         assert self.store.compact_revision == self.model.compacted
         assert self.store.key_count == len(self.model.states[self.model.current])
+        uncompacted = self.model.current - self.store.history.base_revision
+        assert sum(map(len, self.store.history.chunks())) <= uncompacted + 1024, "memory for old revisions"
 
     def teardown(self) -> None:
         self.end_jobs()

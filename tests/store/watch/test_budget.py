@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import weakref
+
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 
 
@@ -39,6 +41,19 @@ def test_a_huge_watcher_evicts_no_smaller_ones() -> None:
     streams = Streams(a=30, b=0)
     assert not streams.ask("b", 80)
     assert streams.evicted == []
+
+
+def test_both_ends_of_a_range_count() -> None:
+    assert watcher_bytes(bytes(1000), bytes(200)) == watcher_bytes(b"", b"") + 1200
+
+
+def test_a_stream_that_has_ended_is_forgotten() -> None:
+    budget, share = WatchBudget(), Share("a", lambda: None)
+    callback = weakref.ref(share.evict)
+    budget.report(share, 10)
+    budget.report(share, 0)
+    del share
+    assert callback() is None
 
 
 def test_zero_means_no_limit() -> None:

@@ -192,3 +192,13 @@ def test_a_paused_stream_holds_no_more_memory_than_the_limit(write, filters):
         assert most - tracemalloc.get_traced_memory()[0] < 1.1 * limit
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("at_pause", [None, lambda: None], ids=["at once", "in steps"])
+def test_changes_that_no_watcher_matches_do_not_count_against_the_limit(make_world, at_pause):
+    world = make_world(max_bytes=10_000)
+    client = world.client()
+    client.watch(b"k")
+    revisions = [world.write([(b"k", b"", 0), (b"other", bytes(10_000), 0)], at_pause) for _ in range(3)]
+    world.compact(revisions[-1])
+    assert [event.kv.mod_revision for response in client.drain() for event in response.events] == revisions
