@@ -530,6 +530,13 @@ def test_the_version_has_three_spellings(word: str, rusdutl: Rusdutl) -> None:
     assert rusdutl(word) == f"rusdutl version: {RUSD_VERSION}\nAPI version: 3.7\n"
 
 
+def test_the_process_arguments_are_the_default_and_can_ask_for_a_completion(monkeypatch, capsys) -> None:
+    monkeypatch.setattr("sys.argv", ["rusdutl", "completion", "bash"])
+    monkeypatch.setattr("rusd.rusdutl.command.quiet_endings", contextlib.nullcontext)  # it takes over SIGINT
+    assert main() == 0
+    assert "--skip-hash-check" in capsys.readouterr().out
+
+
 def test_the_output_can_be_redirected_to_a_string() -> None:
     with contextlib.redirect_stdout(io.StringIO()) as output:
         assert main(["version"]) == 0

@@ -258,20 +258,6 @@ async def test_the_leaders_check_finds_the_member_that_differs_and_alerts_all_me
         assert f"memberID:{victim.id} alarm:CORRUPT" in list((await other.status()).errors)
 
 
-async def test_a_member_that_sends_a_malformed_response_is_skipped(autojump_clock: Any) -> None:
-    async with running_cluster("a", "b", "c", corrupt_check_time=5.0) as cluster:
-        leader = await cluster.leader()
-
-        async def nonsense(*_: object) -> bytes:
-            return b"\xff"
-
-        leader.server.components.replication.network.call = nonsense  # type: ignore[union-attr, method-assign]
-        await trio.sleep(6)
-        assert len(leader.sink.events("failed hash kv request")) == 2
-        assert leader.sink.events("finished peer corruption check")[-1]["number-of-peers-checked"] == 0
-        await leader.put(b"k")
-
-
 async def test_compaction_hashes_identify_the_member_that_differs(autojump_clock: Any) -> None:
     settings = {"feature_gates": {"CompactHashCheck": True}, "compact_hash_check_time": 5.0}
     async with running_cluster("a", "b", "c", **settings) as cluster:

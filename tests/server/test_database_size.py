@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 
 import pytest
+import trio
 
 from etcdpb import rpc_pb2
 from rusd.api.services.quota import Quota
@@ -12,6 +13,7 @@ from rusd.environment import RealDisk
 from rusd.rpc.grpc import StatusError
 from rusd.rusdutl.defrag import defragment
 from rusd.testing import MemoryDisk
+from tests.support.cluster import running_cluster
 from tests.support.inprocess import running
 from tests.support.scale import Scaled
 
@@ -50,6 +52,23 @@ async def test_a_full_database_stays_full_until_it_is_defragmented():
     async with running(disk=disk.crash(), quota_backend_bytes=QUOTA_BYTES) as etcd:
         await disarm(etcd)
         await etcd.put(b"k", VALUE)
+
+
+async def test_a_snapshot_from_the_leader_defragments_a_follower(autojump_clock):
+    async with running_cluster("a", "b", "c", snapshot_count=5, snapshot_catchup_entries=1) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await leader.put(b"k", 10 * VALUE)
+        await cluster.agree()
+        assert (await follower.status()).dbSize > 10 * len(VALUE)
+        cluster.isolate(follower)
+        await trio.sleep(10)  # the leader keeps no entries for a member that is gone
+        for _ in range(20):
+            await leader.put(b"k")
+            await compact(leader)
+        cluster.network.reset_connections(leader.name, follower.name)
+        cluster.heal()
+        await cluster.agree()
+        assert (await follower.status()).dbSize < 10 * len(VALUE)
 
 
 @pytest.mark.parametrize("cause", ["rusdutl defrag", "missing", "truncated", "flipped bit"])

@@ -21,7 +21,7 @@ from rusd.member.storage import WalFailedError
 from rusd.raft import InvariantViolation
 from rusd.rpc.grpc import StatusError
 from rusd.server import RemovedError, StartError
-from rusd.server.process import run
+from rusd.server.process import MODULES_FOR_LATER, import_modules_for_later, run
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file
 from rusd.testing import local_config, make_environment
 from tests.support.calls import connected
@@ -34,8 +34,8 @@ SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.
 @pytest.fixture
 def kills(monkeypatch):
     """The signals that this process sends to itself with ``os.kill``.  They are not delivered."""
-    sent, own, kill = [], os.getpid(), os.kill
-    monkeypatch.setattr(os, "kill", lambda pid, number: sent.append(number) if pid == own else kill(pid, 0))
+    sent = []
+    monkeypatch.setattr(os, "kill", lambda pid, number: sent.append(number if pid == os.getpid() else None))
     return sent
 
 
@@ -178,17 +178,22 @@ def test_the_control_api_needs_its_token_and_restarts_the_server_with_its_ports_
     monkeypatch.setenv("GOFAIL_FAILPOINTS", 'onlyInEtcd=panic;defragOpenFileError=return("x")')
 
     async def scenario(ready, etcd):
-        async def post(path, body=b"", token="chosen"):
+        async def request(method, path, token="chosen"):
             headers = [("Authorization", f"Bearer {token}")]
-            url, environment = ready.control_url, make_environment()
-            return (await ask(environment, url, path, "POST", body, headers, host="localhost")).status
+            return await ask(
+                make_environment(), ready.control_url, path, method, b"", headers, host="localhost"
+            )
 
         assert (ready.control_token, Path("ready").stat().st_mode & 0o777) == ("chosen", 0o600)
         await etcd.refused("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
         assert await etcd.remaining(await etcd.grant(60)) == 60  # no time passes
         await etcd.put(b"k", b"v")
-        assert [await post("/restart", token="other"), await post("/restart")] == [401, 200]
+        assert [(await request("POST", "/restart", token)).status for token in ("other", "chosen")] == [
+            401,
+            200,
+        ]
         await etcd.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"))
+        assert "restart" in (await request("GET", "/timeline.txt")).body
         async with connected(ready, make_environment()) as again:
             assert await again.value(b"k") == b"v"
         signal.raise_signal(signal.SIGTERM)
@@ -196,12 +201,15 @@ def test_the_control_api_needs_its_token_and_restarts_the_server_with_its_ports_
     assert main(scenario, control="127.0.0.1:0", control_token="chosen", frozen_time=True) == 0
 
 
-@pytest.mark.parametrize(
-    ("pid", "is_kept"), [("own", False), ("exited", False), ("running", True), ("none", True)]
-)
-def test_only_the_ready_file_of_a_process_that_has_exited_is_removed(pid, is_kept, tmp_path):
-    pids = {"own": os.getpid(), "exited": 2**31 - 1, "running": os.getppid(), "none": None}
-    (tmp_path / "ready").write_text(json.dumps({"pid": pids[pid]}))
+@pytest.mark.parametrize(("offset", "is_kept"), [(0, False), (2, False), (-1, True), (1, True), (None, True)])
+def test_only_the_ready_file_of_a_process_that_has_exited_is_removed(offset, is_kept, tmp_path, monkeypatch):
+    def kill(pid, number):
+        assert number == 0
+        if pid - os.getpid() > 1:
+            raise ProcessLookupError
+
+    monkeypatch.setattr(os, "kill", kill)
+    (tmp_path / "ready").write_text(json.dumps({} if offset is None else {"pid": os.getpid() + offset}))
     remove_stale_ready_file(str(tmp_path / "ready"))
     assert (tmp_path / "ready").exists() == is_kept
 
@@ -218,3 +226,8 @@ async def test_a_server_can_end_with_its_parent(
     monkeypatch.setattr(os, "getppid", lambda: -1)
     await trio.sleep(5)
     assert kills == [signal.SIGTERM] * ends
+
+
+async def test_the_modules_of_rare_features_are_loaded_before_an_upgrade_can_replace_them():
+    await import_modules_for_later(delay=0)
+    assert {name for name in MODULES_FOR_LATER if name != "psutil"} <= set(sys.modules)  # psutil is optional

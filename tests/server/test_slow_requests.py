@@ -47,16 +47,18 @@ class SlowMachine:
         self, kind: RequestKind, request: Any, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
         if kind is RequestKind.TXN:
-            return self._steps()
+            return self._steps(is_refused=bool(request.success))
         self._clock.advance(request.lease)
         if request.value == b"refused":
             raise NoSpaceError
         return "done"
 
-    def _steps(self) -> Steps[str]:
+    def _steps(self, is_refused: bool) -> Steps[str]:
         for _ in range(3):
             self._clock.advance(1)
             yield
+        if is_refused:
+            raise NoSpaceError
         return "done in steps"
 
     def check_configuration(self, data: bytes) -> None:
@@ -119,6 +121,10 @@ def test_a_request_that_is_applied_in_steps_is_timed_until_its_last_step(
     assert finish(steps) == "done in steps"
     (line,) = sink.events(MESSAGE)
     assert (line["took"], line["request"]) == ("3s", "txn:{}")
+    refused = decoded(TxnRequest(success=[{"request_put": {"key": b"k"}}]))
+    with pytest.raises(NoSpaceError):
+        finish(machine.apply(RequestKind.TXN, refused, TimeBudget()))
+    assert (machine.slow, set(machine.seconds)) == (2, {(RequestKind.TXN, True), (RequestKind.TXN, False)})
 
 
 def test_a_write_between_the_two_limits_is_not_formatted(clock: ManualClock, sink: ListSink) -> None:

@@ -150,6 +150,17 @@ def test_pages_that_overlap_are_refused(write: Write) -> None:
         read(content)
 
 
+@pytest.mark.parametrize(
+    ("offset", "data", "problem"),
+    [(10, b"\0", "0 child pages"), (20, b"\x09", "overlap"), (22, b"\x01", "truncated")],
+)
+def test_a_damaged_branch_page_is_refused(write: Write, offset: int, data: bytes, problem: str) -> None:
+    content = write({b"key": numbered(100)}, PAGE)
+    branch = next(number for number, kind, _ in pages(content) if kind == BRANCH)
+    with pytest.raises(DatabaseError, match=f"page {branch}: .*{problem}"):
+        read(changed(content, branch * PAGE + offset, data))
+
+
 def test_a_page_that_appears_twice_is_refused(write: Write) -> None:
     content = write({b"key": numbered(100)}, PAGE)
     branch = next(number for number, kind, _ in pages(content) if kind == BRANCH)

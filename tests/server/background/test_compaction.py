@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
 from etcdpb import rpc_pb2
 from rusd.store.mvcc import Store
 from rusd.testing import MemoryDisk
+from tests.support.cluster import running_cluster
 from tests.support.inprocess import running
 from tests.support.scale import Scaled
 
@@ -34,6 +37,30 @@ async def test_no_key_is_lost_if_another_task_advances_a_compaction(other, batch
             await etcd.call("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
     async with running(disk=disk.crash()) as etcd:
         assert (await etcd.get(b"\0", b"\0", count_only=True)).count == KEYS
+
+
+@pytest.mark.parametrize(("batch", "batches"), [(0, 1), (4, 3)])
+async def test_a_compaction_pauses_between_batches_and_reaches_each_crash_point(
+    batch, batches, autojump_clock
+):
+    reached = []
+    points = {"a": SimpleNamespace(reach=reached.append)}
+    async with running_cluster(
+        "a", points=points, compaction_batch_limit=batch, compaction_sleep_interval=1
+    ) as cluster:
+        for _ in range(10):
+            revision = await cluster["a"].put(b"k")
+        began = trio.current_time()
+        await cluster["a"].call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
+        assert round(trio.current_time() - began) == batches - 1
+    assert [point.removeprefix("compact") for point in reached if point.startswith("compact")] == [
+        *("BeforeCommitScheduledCompact", "AfterCommitScheduledCompact"),
+        *("AfterAcquiredBatchTxLock", "BeforeCommitBatch", "AfterCommitBatch") * batches,
+        *("BeforeSetFinishedCompact", "AfterSetFinishedCompact"),
+    ]
+    for kind, count in ("ConfChange", 1), ("EntryNormal", 13):  # with the version and the member's name
+        applies = [point for point in reached if point.endswith(kind)]
+        assert applies == [f"beforeApplyOne{kind}", f"afterApplyOne{kind}"] * count
 
 
 @pytest.mark.parametrize("budget", [0, -3])

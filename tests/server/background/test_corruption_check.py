@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 
 import pytest
+from google.protobuf.message import DecodeError
 
 from etcdpb.rpc_pb2 import CORRUPT, AlarmRequest, CompactionRequest, HashKVResponse
 from rusd.api.services.maintenance import HASH_KV
@@ -17,6 +18,7 @@ CASES = [
     # blames, and whom the check of compactions blames.  "*" is the whole cluster.
     (SAME, SAME, False, "", ""),
     (SAME, DOWN, False, "", ""),
+    (SAME, {"error": DecodeError()}, False, "", ""),
     (SAME, WRONG, True, "c", "c"),
     (DOWN, WRONG, True, "c", "*"),
     (WRONG, DOWN, True, "b", "*"),

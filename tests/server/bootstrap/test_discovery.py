@@ -21,7 +21,7 @@ from chaos.certificates import Authority
 from chaos.ports import free_ports
 from rusd.base.logs import make_logger
 from rusd.base.tasks.together import gather
-from rusd.config import Config
+from rusd.config import Config, UsageError
 from rusd.environment import DnsServiceRecords, Environment
 from rusd.server.bootstrap.dns_discovery import discover
 from rusd.server.server import StartError
@@ -233,6 +233,9 @@ async def test_a_member_finds_its_record_by_any_of_its_addresses(advertised: str
     members = await discover(config, environment, make_logger(ListSink(), environment.clock))
 
     assert sorted(members.split(",")) == ["0=http://south:2380", "a=http://north:2380"]
+    stranger = attrs.evolve(config, initial_advertise_peer_urls="http://10.0.0.5:2380")
+    with pytest.raises(UsageError, match="cannot find local etcd member"):
+        await discover(stranger, environment, make_logger(ListSink(), environment.clock))
 
 
 async def test_a_restart_needs_no_dns(autojump_clock: Any, world: dict[str, Any]) -> None:
@@ -262,13 +265,15 @@ async def test_https_and_http_members_bootstrap_one_cluster(
     await assert_they_form_a_cluster([founder(name, url, world, **settings) for name, url in urls.items()])
 
 
-async def test_without_a_ca_of_their_own_new_peers_must_have_a_certificate_for_the_domain(
-    autojump_clock: Any, world: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("has_ca", [False, True])
+async def test_only_without_a_ca_of_their_own_new_peers_must_have_a_certificate_for_the_domain(
+    has_ca: bool, autojump_clock: Any, world: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     authority = Authority(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.cert))
-    issued = authority.issue("member", hosts=[DOMAIN])  # not valid for localhost
+    issued = authority.issue("member", hosts=["localhost", "127.0.0.1"] if has_ca else [DOMAIN])
     settings = {"discovery_srv": DOMAIN, "peer_cert_file": str(issued.cert), "peer_key_file": str(issued.key)}
+    settings["peer_trusted_ca_file"] = str(authority.cert) if has_ca else ""
     world["service_records"] = Records({"_etcd-server-ssl": [1, 2]})
 
     await assert_they_form_a_cluster(

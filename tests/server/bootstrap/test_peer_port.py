@@ -30,7 +30,8 @@ async def member_without_cluster() -> AsyncIterator[Environment]:
 
 
 async def ends(channel: Channel) -> None:
-    while channel.try_receive(1024) != b"":
+    while (received := channel.try_receive(1024)) != b"":
+        assert received is None
         await channel.wait_readable()
 
 
