@@ -123,6 +123,7 @@ def test_entries_without_an_effect_are_skipped() -> None:
     reads = (3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301)
     entries = [request(field, pb.RangeRequest()) for field in reads]
     entries += [change(UPDATE, 7, "http://b:1"), change(ADD, 8, "http://b:1"), change(REMOVE, 8)]
+    entries.append(change(UPDATE, MEMBER, "http://localhost:2380"))
     entries += [request(9, REVOKE, "u"), request(PUT, LEASED, "u")]
     for name in ("stopped", "auth"):
         before, after = read_with(name=name), read_with(*entries, name=name)

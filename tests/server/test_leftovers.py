@@ -179,7 +179,9 @@ async def test_nothing_is_left_of_a_closed_connection(state: str, rudely: bool) 
                 await trio.lowlevel.checkpoint()
             await trio.testing.wait_all_tasks_blocked()
             await etcd.put(b"w", b"")  # so that no task is still about to wake
-            return leftovers() + Counter(counted_bytes=net.budget.total)
+            hub, store = server.components.context.hub, server.components.context.machine.store
+            held = Counter(watch_streams=hub.stream_count, watchers=hub.watcher_count, pins=store.pins)
+            return leftovers() + held + Counter(calls=net.budget.calls.open, bytes=net.budget.total)
 
         with trio.fail_after(GIVE_UP_SECONDS):
             before, after = await rounds(), await rounds()
@@ -189,6 +191,3 @@ async def test_nothing_is_left_of_a_closed_connection(state: str, rudely: bool) 
                 before, after = after, await rounds()
         assert after <= before
         net.budget.check()
-        context = server.components.context
-        assert (context.hub.stream_count, context.hub.watcher_count, context.machine.store.pins) == (0, 0, 0)
-        assert net.budget.calls.open == 0

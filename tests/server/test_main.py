@@ -43,19 +43,16 @@ def kills(monkeypatch):
 def main(monkeypatch, tmp_path, kills):
     """A function that runs a server and returns its exit status.  The test's process keeps its settings.
 
-    Once the server has notified systemd, ``scenario`` is called with the ready file's fields and a client.
+    Once the server is ready, ``scenario`` is called with the ready file's fields and a client.
     """
     connect, handlers = socket.socket.connect, {number: signal.getsignal(number) for number in SIGNALS}
 
-    def connect_without_default_route(self, address):
-        if self.type == socket.SOCK_DGRAM:
-            raise OSError("no route")
-        connect(self, address)
+    def connect_or_choose_loopback(self, address):  # the server looks for the route to other networks
+        return self.bind(("127.0.0.1", 0)) if self.type == socket.SOCK_DGRAM else connect(self, address)
 
-    def run_server(scenario=None, hooks=None, **settings):
+    def run_server(scenario=None, hooks=None, listening=None, **settings):
         async def act():
-            with trio.socket.fromfd(systemd.fileno(), systemd.family, systemd.type) as notifications:
-                assert await notifications.recv(100) == b"READY=1"
+            await until(Path("ready").exists)
             ready = SimpleNamespace(**json.loads(Path("ready").read_text()))
             with trio.CancelScope(shield=True):  # it may outlast the server
                 async with connected(ready, make_environment()) as etcd:
@@ -67,19 +64,17 @@ def main(monkeypatch, tmp_path, kills):
         )
         config = local_config(**{"ready_file": "ready", "log_outputs": "log"} | settings)
         with pytest.raises(SystemExit) as end:
-            run(Parsed(config, ()), ["rusd", "--control-token=secret"], hooks=hooks)
+            run(Parsed(config, ()), ["rusd", "--control-token=secret"], listening, hooks)
         return end.value.code
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("NOTIFY_SOCKET", "systemd")
-    monkeypatch.setattr(socket.socket, "connect", connect_without_default_route)
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    monkeypatch.setattr(socket.socket, "connect", connect_or_choose_loopback)
     monkeypatch.setattr(warnings, "showwarning", warnings.showwarning)
     monkeypatch.setattr(sys, "unraisablehook", sys.unraisablehook)
     for name in ("gc.freeze", "sys.setswitchinterval", "resource.setrlimit"):
         monkeypatch.setattr(name, lambda *_: None)
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.bind("systemd")
-        yield run_server
+    yield run_server
     gc.enable()
     for number, handler in handlers.items():
         signal.signal(number, handler)
@@ -114,6 +109,21 @@ def test_the_ready_file_describes_the_server_and_signals_change_the_log_level(ma
         main(scenario, **advertised, **listening, initial_cluster="default=unix://a:2", log_level="info") == 0
     )
     assert "secret" not in Path("log").read_text()
+
+
+def test_the_server_adopts_an_early_port_and_notifies_systemd(main, monkeypatch):
+    async def scenario(ready, _etcd):
+        assert (ready.client_urls, systemd.recv(100, socket.MSG_DONTWAIT)) == ([url], b"READY=1")
+        signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setenv("NOTIFY_SOCKET", "systemd")
+    with (
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd,
+        socket.create_server(("127.0.0.1", 0)) as early,
+    ):
+        systemd.bind("systemd")
+        url = f"http://127.0.0.1:{early.getsockname()[1]}"
+        assert main(scenario, listening={early.getsockname(): early}, listen_client_urls=url) == 0
 
 
 @pytest.mark.parametrize(("first", "second"), [(signal.SIGTERM, None), (signal.SIGINT, signal.SIGTERM)])
@@ -178,10 +188,10 @@ def test_the_control_api_needs_its_token_and_restarts_the_server_with_its_ports_
     monkeypatch.setenv("GOFAIL_FAILPOINTS", 'onlyInEtcd=panic;defragOpenFileError=return("x")')
 
     async def scenario(ready, etcd):
-        async def request(method, path, token="chosen"):
+        async def request(method, path, token="chosen", body=b""):
             headers = [("Authorization", f"Bearer {token}")]
             return await ask(
-                make_environment(), ready.control_url, path, method, b"", headers, host="localhost"
+                make_environment(), ready.control_url, path, method, body, headers, host="localhost"
             )
 
         assert (ready.control_token, Path("ready").stat().st_mode & 0o777) == ("chosen", 0o600)
@@ -194,6 +204,12 @@ def test_the_control_api_needs_its_token_and_restarts_the_server_with_its_ports_
         ]
         await etcd.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"))
         assert "restart" in (await request("GET", "/timeline.txt")).body
+        assert (await request("POST", "/outage", body=b'{"kind": "down"}')).status == 200
+        assert (await request("POST", "/restart")).status != 200
+        await request("POST", "/clear-faults")
+        assert (
+            await ask(make_environment(), *ready.client_urls, "/debug/tasks", host="localhost")
+        ).status == 200
         async with connected(ready, make_environment()) as again:
             assert await again.value(b"k") == b"v"
         signal.raise_signal(signal.SIGTERM)

@@ -1,8 +1,9 @@
 """A server that is stopped and started again within its process."""
 
+import socket
+
 import pytest
 import trio
-import trio.testing
 
 from rusd.base.logs import make_logger
 from rusd.server.restarts import serve_restartable
@@ -16,9 +17,9 @@ async def test_a_server_keeps_its_port_and_its_data_in_memory_however_it_is_rest
 
     async def kill_and_start():
         await running.kill()
-        await trio.testing.wait_all_tasks_blocked()
-        with pytest.raises(OSError, match="connect"):
-            await environment.transport.connect("127.0.0.1", int(first.client_urls[0].rpartition(":")[2]))
+        for url in (*first.client_urls, *first.peer_urls):
+            with socket.socket() as client, pytest.raises(ConnectionRefusedError):
+                client.connect(("127.0.0.1", int(url.rpartition(":")[2])))
         await running.drain()  # there is nothing to wait for
         await running.start()
 

@@ -39,7 +39,7 @@ async def test_no_key_is_lost_if_another_task_advances_a_compaction(other, batch
         assert (await etcd.get(b"\0", b"\0", count_only=True)).count == KEYS
 
 
-@pytest.mark.parametrize(("batch", "batches"), [(0, 1), (4, 3)])
+@pytest.mark.parametrize(("batch", "batches"), [(-1, 1), (4, 3)])
 async def test_a_compaction_pauses_between_batches_and_reaches_each_crash_point(
     batch, batches, autojump_clock
 ):
