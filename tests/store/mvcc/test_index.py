@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from rusd.base.steps import discard_steps
 from rusd.store.mvcc import RangeRequest, Store
+from rusd.store.mvcc.index import prefix_end
 from tests.support.slices import Sliced, run_sliced
 from tests.support.work import counted
 
@@ -103,3 +104,10 @@ def test_shrinking_frees_the_space_of_compacted_keys() -> None:
     assert [record.key for record in store.range(b"0", ALL).records] == [
         name(number) for number in (*range(1, 5), *range(1995, 2000))
     ]
+
+
+def test_the_end_of_a_prefix_is_the_first_key_without_it() -> None:
+    for last in range(255):
+        for rest in (b"", b"\xff\xff"):
+            assert prefix_end(bytes([0xFF, last]) + rest) == bytes([0xFF, last + 1])
+    assert prefix_end(b"") == prefix_end(b"\xff") == ALL

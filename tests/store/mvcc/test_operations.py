@@ -192,7 +192,8 @@ def test_unknown_targets_and_operators_are_accepted(player, apply) -> None:
     player.put(b"a", b"1")
     assert holds(apply, key=b"a", result=9, version=77)
     assert holds(apply, key=b"a", target=9, version=77)
-    assert not holds(apply, key=b"a", target=9, result="NOT_EQUAL")
+    for result in ("NOT_EQUAL", "GREATER", "LESS"):
+        assert not holds(apply, key=b"a", target=9, result=result)
     assert holds(apply, key=b"missing", target=9)
 
 

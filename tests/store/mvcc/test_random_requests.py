@@ -53,7 +53,7 @@ def random_txn(chance: random.Random, revision: int, depth: int = 0) -> TxnReque
             return RequestOp(request_txn=random_txn(chance, revision, depth + 1))
         bounds = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
         options = {name: some_revision() for name in ("revision", chance.choice(bounds))}
-        options |= {"sort_order": chance.randrange(3), "sort_target": chance.choice([0, chance.randrange(5)])}
+        options |= {"sort_order": chance.randrange(3), "sort_target": chance.choice([0, chance.randrange(6)])}
         options |= {"limit": chance.randint(-1, 4), "keys_only": rarely(True), "count_only": rarely(True)}
         return RequestOp(request_range=keys() | options)
 

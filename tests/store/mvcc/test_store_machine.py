@@ -111,7 +111,7 @@ class Model:
             entries = [entry for entry in entries if entry.create <= high_create]
         if low_create:
             entries = [entry for entry in entries if entry.create >= low_create]
-        target = {0: "key", 1: "version", 2: "create", 3: "mod", 4: "value"}[options.sort_target]
+        target = {1: "version", 2: "create", 3: "mod", 4: "value"}.get(options.sort_target, "key")
         if options.sort_order == 2:
             # Grouped by value, because entries with equal values stay in the order of their keys.
             wanted = sorted({getattr(entry, target) for entry in entries}, reverse=True)
@@ -157,7 +157,7 @@ class Model:
 
 ALL_KEYS = [b"a", b"b", b"ba", b"b\x00", b"c", b"d/1", b"d/2", b"\x00", b"\xff"]
 ALL_ENDS = [b"", b"\x00", b"b", b"c", b"d0", b"a", b"\xff\xff"]
-ALL_VALUES = [b"", b"v", b"w", b"x" * 200]
+ALL_VALUES = [b"", b"v", b"w", b"x" * 200, b"y" * 17_000]  # lengths of one to three bytes
 KEYS, ENDS, VALUES = map(st.sampled_from, (ALL_KEYS, ALL_ENDS, ALL_VALUES))
 LEASES = st.sampled_from([0, 0, 7, -1])
 WRITES = st.lists(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -60,6 +62,19 @@ def test_a_thousand_sorted_ranges_make_a_shallow_tree() -> None:
     found: list[int] = []
     tree.find_into(b"0500x", found)
     assert found == [500]
+
+
+def test_ranges_that_come_and_go_in_any_order_leave_the_tree_balanced() -> None:
+    chance, tree, present = random.Random(0), IntervalTree(), set()
+    for _ in range(1000):
+        start = chance.randrange(40)
+        where = bytes([start]), bytes([start + chance.choice([1, 9])])
+        (tree.remove if where in present else tree.add)(*where, where)
+        present ^= {where}
+        tree.check()
+        key, found = bytes([chance.randrange(50)]), []
+        tree.find_into(key, found)
+        assert sorted(found) == sorted(each for each in present if holds(*each, key))
 
 
 def test_an_empty_range_is_one_that_ends_before_it_begins() -> None:
