@@ -56,15 +56,14 @@ def read_with(*entries: bytes, name="stopped", overwrite=False, force_new_cluste
     disk, files = MemoryDisk(), files_of(name)
     put_files(disk, "/data", files)
     log = read_log(LOGS, disk=disk)
-    index, records, checksum = log.last_index + 1, b"", 0
+    first, records, checksum = log.last_index + 1, b"", 0
     for count, fields in enumerate(entries):
-        entry = (
-            number(2, log.last_term + count * overwrite) + number(3, index + count * (not overwrite)) + fields
-        )
+        term, index = (log.last_term + count, first) if overwrite else (log.last_term, first + count)
+        entry = number(2, term) + number(3, index) + fields
         checksum = google_crc32c.extend(checksum, entry)
         record = number(1, ENTRY) + number(2, checksum) + content(3, entry)
         records += len(record).to_bytes(8, "little") + record
-    put_files(disk, LOGS, {f"{1:016x}-{index:016x}.wal": records})
+    put_files(disk, LOGS, {f"{1:016x}-{first:016x}.wal": records})
     return read_member(Database(files["member/snap/db"]), disk, LOGS, force_new_cluster=force_new_cluster)
 
 

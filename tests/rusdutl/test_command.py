@@ -468,7 +468,7 @@ async def test_a_member_is_the_same_after_a_migration_to_etcd_and_back(last_put,
         rusdutl("defrag", *flags)
     assert "not empty" in rusdutl.fails("migrate", *flags, "--output-dir", tmp_path)
     assert "start etcd" in rusdutl("migrate", *flags, "--output-dir", middle)
-    assert {path.stat().st_mode & 0o777 for path in middle.glob("**")} == {0o700}
+    assert {path.stat().st_mode & 0o777 for path in middle.glob("**/")} == {0o700}
     meta, log = buckets((middle / "member/snap/db").read_bytes())[b"meta"], read_log(f"{middle}/member/wal")
     position = int.from_bytes(meta[b"consistent_index"], "big"), int.from_bytes(meta[b"term"], "big")
     assert position == (log.last_index, log.last_term) == (status.raftIndex, status.raftTerm)

@@ -8,6 +8,7 @@ import socket
 import sys
 import warnings
 from contextlib import nullcontext
+from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -28,7 +29,7 @@ from tests.support.calls import connected
 from tests.support.http import ask
 from tests.support.waiting import until
 
-SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
 
 
 @pytest.fixture
@@ -54,7 +55,7 @@ def main(monkeypatch, tmp_path, kills):
         async def act():
             await until(Path("ready").exists)
             ready = SimpleNamespace(**json.loads(Path("ready").read_text()))
-            with trio.CancelScope(shield=True):  # it may outlast the server
+            with trio.CancelScope(shield=True):  # the scenario may outlast the server
                 async with connected(ready, make_environment()) as etcd:
                     await scenario(ready, etcd)
 
@@ -68,16 +69,24 @@ def main(monkeypatch, tmp_path, kills):
         return end.value.code
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    for name in ("NOTIFY_SOCKET", "GOFAIL_HTTP", "GOFAIL_FAILPOINTS"):
+        monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(socket.socket, "connect", connect_or_choose_loopback)
     monkeypatch.setattr(warnings, "showwarning", warnings.showwarning)
     monkeypatch.setattr(sys, "unraisablehook", sys.unraisablehook)
     for name in ("gc.freeze", "sys.setswitchinterval", "resource.setrlimit"):
         monkeypatch.setattr(name, lambda *_: None)
+    # If the server ends too early, a scenario's signal must fail the test instead of killing pytest.
+    for name in ("end_at", "use_default_actions"):
+        monkeypatch.setattr(f"rusd.server.process.{name}", lambda *_, **__: None)
+    missed = []
+    for number in SIGNALS:
+        signal.signal(number, lambda number, _: missed.append(number))
     yield run_server
     gc.enable()
     for number, handler in handlers.items():
         signal.signal(number, handler)
+    assert not missed, "the server was not listening for these signals"
 
 
 def logged(field):
@@ -105,9 +114,8 @@ def test_the_ready_file_describes_the_server_and_signals_change_the_log_level(ma
         assert await until(lambda: len(levels := logged("log-level")) == 2 and levels) == ["debug", "info"]
         signal.raise_signal(signal.SIGTERM)
 
-    assert (
-        main(scenario, **advertised, **listening, initial_cluster="default=unix://a:2", log_level="info") == 0
-    )
+    settings = {**advertised, **listening, "initial_cluster": "default=unix://a:2", "log_level": "info"}
+    assert main(scenario, **settings) == 0
     assert "secret" not in Path("log").read_text()
 
 
@@ -126,6 +134,7 @@ def test_the_server_adopts_an_early_port_and_notifies_systemd(main, monkeypatch)
         assert main(scenario, listening={early.getsockname(): early}, listen_client_urls=url) == 0
 
 
+@pytest.mark.skipif(os.getpid() == 1, reason="PID 1 can't kill itself with a signal")
 @pytest.mark.parametrize(("first", "second"), [(signal.SIGTERM, None), (signal.SIGINT, signal.SIGTERM)])
 def test_a_signal_ends_the_process_after_its_open_calls_unless_another_follows(main, kills, first, second):
     async def scenario(_ready, etcd):
@@ -143,7 +152,7 @@ def test_a_signal_ends_the_process_after_its_open_calls_unless_another_follows(m
                 put.end()
                 assert (await put.receive()).header.revision == 2
 
-    assert main(scenario, election_timeout=50_000) == 0  # a call may take longer than the test
+    assert main(scenario, election_timeout=50_000) == 0  # so that the shutdown waits 105 s for open calls
     assert (kills, signal.getsignal(first)) == ([first], signal.SIG_DFL)
 
 
@@ -198,18 +207,15 @@ def test_the_control_api_needs_its_token_and_restarts_the_server_with_its_ports_
         await etcd.refused("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
         assert await etcd.remaining(await etcd.grant(60)) == 60  # no time passes
         await etcd.put(b"k", b"v")
-        assert [(await request("POST", "/restart", token)).status for token in ("other", "chosen")] == [
-            401,
-            200,
-        ]
-        await etcd.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"))
+        assert (await request("POST", "/restart", token="other")).status == 401
+        assert (await request("POST", "/restart")).status == 200
+        await etcd.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"))  # the restart dropped the connection
         assert "restart" in (await request("GET", "/timeline.txt")).body
         assert (await request("POST", "/outage", body=b'{"kind": "down"}')).status == 200
         assert (await request("POST", "/restart")).status != 200
         await request("POST", "/clear-faults")
-        assert (
-            await ask(make_environment(), *ready.client_urls, "/debug/tasks", host="localhost")
-        ).status == 200
+        tasks = await ask(make_environment(), *ready.client_urls, "/debug/tasks", host="localhost")
+        assert tasks.status == 200
         async with connected(ready, make_environment()) as again:
             assert await again.value(b"k") == b"v"
         signal.raise_signal(signal.SIGTERM)
@@ -219,6 +225,8 @@ def test_the_control_api_needs_its_token_and_restarts_the_server_with_its_ports_
 
 @pytest.mark.parametrize(("offset", "is_kept"), [(0, False), (2, False), (-1, True), (1, True), (None, True)])
 def test_only_the_ready_file_of_a_process_that_has_exited_is_removed(offset, is_kept, tmp_path, monkeypatch):
+    """The file's pid is ours plus ``offset``.  Ours may have been reused, and only offset 2 has exited."""
+
     def kill(pid, number):
         assert number == 0
         if pid - os.getpid() > 1:
@@ -244,6 +252,8 @@ async def test_a_server_can_end_with_its_parent(
     assert kills == [signal.SIGTERM] * ends
 
 
-async def test_the_modules_of_rare_features_are_loaded_before_an_upgrade_can_replace_them():
+async def test_the_modules_of_rare_features_are_loaded_before_an_upgrade_can_replace_them(monkeypatch):
+    loaded = set()  # sys.modules would also have what other tests imported
+    monkeypatch.setattr("rusd.server.process.import_module", lambda name: loaded.add(import_module(name)))
     await import_modules_for_later(delay=0)
-    assert {name for name in MODULES_FOR_LATER if name != "psutil"} <= set(sys.modules)  # psutil is optional
+    assert {each.__name__ for each in loaded} | {"psutil"} == set(MODULES_FOR_LATER)  # psutil is optional

@@ -21,8 +21,9 @@ async def members(etcd: Etcd, *, linearizable: bool = False) -> Any:
 async def test_the_list_names_this_member_with_its_real_ports(*, linearizable: bool) -> None:
     async with running(name="me", initial_cluster="me=http://127.0.0.1:0") as etcd:
         response = await members(etcd, linearizable=linearizable)
-        (member,) = response.members
-        assert member.ID == etcd.server.member_id
+        header, (member,) = response.header, response.members
+        assert (header.cluster_id, header.revision, header.raft_term) == (etcd.server.cluster_id, 0, 2)
+        assert member.ID == header.member_id == etcd.server.member_id
         assert (member.name, member.isLearner) == ("me", False)
         assert list(member.peerURLs) == etcd.server.advertised_peer_urls
         assert list(member.clientURLs) == etcd.server.advertised_client_urls

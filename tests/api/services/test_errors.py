@@ -1,4 +1,4 @@
-"""The errors that only a fault can cause have the codes and messages by which etcd's clients know them."""
+"""Errors that only a fault can cause have the codes and messages that etcd's clients expect."""
 
 import pytest
 
@@ -29,5 +29,5 @@ TIMED_OUT = "etcdserver: request timed out"
     ],
 )
 def test_an_error_is_translated(error, code, message):
-    status = from_state(error.__new__(error, "its own text"))
+    status = from_state(error.__new__(error, "its own text"))  # skips __init__, whose parameters vary
     assert (status.code.name, status.message) == (code, message)

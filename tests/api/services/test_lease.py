@@ -98,9 +98,7 @@ async def test_time_to_live_counts_down_in_whole_seconds() -> None:
         assert (response.ID, response.TTL, response.grantedTTL, list(response.keys)) == (lease, 49, 60, [])
         assert response.header.revision == 3
         assert sorted((await time_to_live(etcd, lease, keys=True)).keys) == [b"a", b"b"]
-
-
-# -- keeping alive ------------------------------------------------------------------------------------
+        assert (await time_to_live(etcd, 0, keys=True)).TTL == -1  # no lease has the id 0
 
 
 async def test_leases_are_listed_in_expiry_order() -> None:
@@ -108,6 +106,9 @@ async def test_leases_are_listed_in_expiry_order() -> None:
         for ttl, lease in ((300, 1), (100, 2), (200, 3)):
             await etcd.grant(ttl, lease)
         assert await leases(etcd) == [2, 3, 1]
+
+
+# -- keeping alive ------------------------------------------------------------------------------------
 
 
 async def test_a_renewal_restores_the_full_ttl() -> None:

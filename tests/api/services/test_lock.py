@@ -164,6 +164,13 @@ async def test_the_lock_is_released_when_the_holders_lease_ends() -> None:
         assert second.key == b"name/2"
 
 
+async def test_unlock_deletes_any_key_that_it_is_given() -> None:
+    async with running() as etcd:
+        await etcd.put(b"plain")
+        await etcd.call("Lock/Unlock", UnlockRequest(key=b"plain"))
+        assert not (await etcd.get(b"plain")).kvs
+
+
 async def test_a_server_stops_cleanly_while_a_client_is_waiting() -> None:
     async with trio.open_nursery() as nursery:
         async with running() as etcd:

@@ -41,17 +41,14 @@ async def test_a_lease_never_shows_a_forbidden_key_whenever_it_is_attached(sizes
         await attach(b"b")
         for machine in cluster.machines.values():
             outcomes = set()
-            for step in range(-4, 7):
+            for step in range(-4, 7):  # the put starts this many latencies after the query, or before it
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(attach, b"secret", max(0, step * LATENCY_SECONDS))
                     await trio.sleep(max(0, -step * LATENCY_SECONDS) + LATENCY_SECONDS / 2)
                     request = rpc_pb2.LeaseTimeToLiveRequest(ID=1, keys=True)
                     try:
-                        outcomes.add(
-                            b" ".join(
-                                sorted((await machine.call("Lease/LeaseTimeToLive", request, **user)).keys)
-                            )
-                        )
+                        response = await machine.call("Lease/LeaseTimeToLive", request, **user)
+                        outcomes.add(b" ".join(sorted(response.keys)))
                     except StatusError as error:
                         outcomes.add(error.message)
                 await leader.call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"secret"), **root)

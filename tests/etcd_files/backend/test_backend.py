@@ -207,7 +207,9 @@ def test_damaged_data_causes_a_clear_error(bucket: bytes, key: bytes, value: byt
 
 
 def test_each_damaged_file_that_the_fuzzer_has_kept_is_refused_or_usable() -> None:
-    for data in load_corpus("databases"):
+    corpus = load_corpus("databases")
+    assert corpus
+    for data in corpus:
         databases.target(data)
 
 

@@ -1,9 +1,8 @@
-"""Whom the corruption checks blame for each kind of response from the two followers."""
+"""Which member the corruption checks blame for each kind of response from the two followers."""
 
 from contextlib import nullcontext
 
 import pytest
-from google.protobuf.message import DecodeError
 
 from etcdpb.rpc_pb2 import CORRUPT, AlarmRequest, CompactionRequest, HashKVResponse
 from rusd.api.services.maintenance import HASH_KV
@@ -14,11 +13,12 @@ from tests.support.cluster import running_cluster
 
 SAME, WRONG, DOWN = {}, {"hash": 1}, {"error": PeerError("down")}
 CASES = [
-    # What differs in the responses of b and c.  Then whether a start is refused, whom the periodic check
-    # blames, and whom the check of compactions blames.  "*" is the whole cluster.
+    # The columns: how b's and c's responses differ, whether a start is refused, and which member the periodic
+    # check and the compaction check blame.  "*" is the whole cluster.  "only_at" limits a difference to the
+    # hash at that revision.
     (SAME, SAME, False, "", ""),
     (SAME, DOWN, False, "", ""),
-    (SAME, {"error": DecodeError()}, False, "", ""),
+    (SAME, {"encoded": b"\xff"}, False, "", ""),
     (SAME, WRONG, True, "c", "c"),
     (DOWN, WRONG, True, "c", "*"),
     (WRONG, DOWN, True, "b", "*"),
@@ -50,6 +50,8 @@ async def test_the_checks_blame_the_member_that_differs_and_skip_what_they_canno
         async def call_with_differences(member, method, request, timeout):
             response = HashKVResponse.FromString(await call(member, method, request, timeout))
             fields = dict(differences[member])
+            if "encoded" in fields:
+                return fields["encoded"]
             if fields.pop("only_at", response.hash_revision) == response.hash_revision:
                 if (error := fields.pop("error", None)) and method == HASH_KV:
                     raise error
@@ -70,7 +72,7 @@ async def test_the_checks_blame_the_member_that_differs_and_skip_what_they_canno
             checker = CorruptionChecker(leader.components.context)
             with pytest.raises(InconsistentError) if is_refused else nullcontext():
                 await checker.check_at_start()
-            assert [await blamed_by(checker.check), await blamed_by(checker.check_compactions)] == blamed, (
-                b,
-                c,
-            )
+            found = [await blamed_by(checker.check), await blamed_by(checker.check_compactions)]
+            assert found == blamed, (b, c)
+        failures = leader.sink.events("failed hash kv request")
+        assert {"down", "compacted"} < {line["error"] for line in failures}  # and the decoding error
