@@ -180,7 +180,7 @@ async def test_a_leader_that_gets_no_confirmation_is_not_confirmed(autojump_cloc
 
 async def test_a_leader_that_steps_down_before_its_confirmation_is_applied_is_not_confirmed(autojump_clock):
     def prepare(machine):
-        machine.apply_seconds = lambda: 0.0
+        machine.apply_seconds = lambda: 0.0  # it can be changed later only if it is set at the start
 
     async with running_cluster("a", "b", prepare=prepare) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.leader()
@@ -189,7 +189,7 @@ async def test_a_leader_that_steps_down_before_its_confirmation_is_applied_is_no
         await cluster.until(lambda: leader.replica.commit_index > leader.replica.applied_index)
 
         async def isolate():
-            await trio.sleep(0.01)
+            await trio.sleep(0.01)  # the follower confirms first
             cluster.isolate(leader)
 
         nursery.start_soon(isolate)

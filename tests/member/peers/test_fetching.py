@@ -111,7 +111,7 @@ async def test_a_member_that_dies_during_the_snapshot_does_not_count_as_having_i
             await leader.transport.send_snapshot(INSTALL, b"", Chunks(2))
 
 
-async def test_the_leader_forgets_the_call_of_a_member_that_has_gone(kit, autojump_clock):
+async def test_the_leader_forgets_the_call_of_a_member_that_has_stopped(kit, autojump_clock):
     async with behind_a_firewall(kit) as (leader, member):
         member.stop()
         await trio.sleep(1)
@@ -124,16 +124,16 @@ async def test_the_leader_forgets_the_call_of_a_member_that_has_gone(kit, autoju
 )
 async def test_a_response_is_checked_like_a_call(kit, autojump_clock, is_blank, uses, is_delivered):
     ours, theirs = FormatAgreement(newest=2), FormatAgreement(newest=3)
-    lost = []
+    has_lost_data = False  # until the stream is open
     async with kit.running() as cluster:
-        leader = await cluster.start(1, formats=theirs, data_loss=DataLoss(is_blank=lambda: bool(lost)))
+        leader = await cluster.start(1, formats=theirs, data_loss=DataLoss(is_blank=lambda: has_lost_data))
         member = await cluster.start(
             2, urls=[CLOSED], formats=ours, data_loss=DataLoss(has_started=lambda peer: peer == 1)
         )
         member.transport.set_members({1: [leader.url]})
         await trio.sleep(1)
         theirs.use(uses)
-        lost += [True] * is_blank
+        has_lost_data = is_blank
         for index in range(3):
             leader.transport.send([kit.heartbeat(1, 2, index)])
         await trio.sleep(1)

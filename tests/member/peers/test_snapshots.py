@@ -284,6 +284,7 @@ async def test_a_piece_may_take_longer_than_all_timeouts_while_it_is_arriving(ki
 
 
 HEAD = Encoder().head(INSTALL, b"")
+HEAD_WITH_HEARTBEAT = Encoder().head(INSTALL.replace(type=MessageType.HEARTBEAT), b"")
 PIECE, _ = snapshots.Pieces(HEAD, piece_bytes=1).of(b"xy")
 
 
@@ -292,7 +293,7 @@ PIECE, _ = snapshots.Pieces(HEAD, piece_bytes=1).of(b"xy")
     [
         ([PIECE], Code.INVALID_ARGUMENT, "does not begin with its head"),
         ([HEAD[:5]], Code.INVALID_ARGUMENT, "incomplete"),
-        ([Encoder().head(INSTALL.replace(type=MessageType.HEARTBEAT), b"")], Code.INVALID_ARGUMENT, ""),
+        ([HEAD_WITH_HEARTBEAT], Code.INVALID_ARGUMENT, "no INSTALL_SNAPSHOT"),
         ([HEAD, b""], Code.ABORTED, "malformed"),
         ([HEAD, PIECE[:5]], Code.ABORTED, "malformed"),
         ([HEAD, b"\x07" + PIECE[1:]], Code.ABORTED, "malformed"),

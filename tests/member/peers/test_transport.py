@@ -323,7 +323,7 @@ async def test_entries_use_the_stream_for_heartbeats_while_their_own_cannot_be_o
         cluster.network.swallow_connects("n2", a.port)
         await a.until_active(b)
         cluster.network.swallow_connects("n1", b.port)
-        a.transport.channels[2].entries.send(b"malformed")
+        a.transport.channels[2].entries.send(b"malformed")  # so that the peer ends this stream
         await trio.sleep(10)
         a.transport.send([kit.append(1, 2)])
         await trio.sleep(0.1)

@@ -23,8 +23,8 @@ MEMBER = 7
 class Scripted:
     """A state machine that records what it applies.  A put of ``refuse`` is refused, and ``bug`` raises.
 
-    A put whose key begins with ``slow`` takes four steps.  So does a revocation from such a role.  It
-    is recorded as the role's name with ``-``, and a grant with ``+``.
+    A put whose key begins with ``slow`` takes four steps.  So does a revocation from a role whose name
+    begins with ``slow``.  For the role ``r``, a revocation is recorded as ``r-``, and a grant as ``r+``.
     """
 
     def __init__(self) -> None:

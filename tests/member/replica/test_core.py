@@ -284,7 +284,7 @@ def test_a_timeout_of_a_call_from_before_the_election_is_blamed_on_the_former_le
         ConnectionLostError,
         ConnectionLostError,
     ]
-    # It was elected after 100.2 s, and the former leader may have failed two election timeouts before.
+    # The election was at 100.2 s.  The former leader may have failed up to two election timeouts earlier.
     errors = [type(replica.core.timeout_causes.error(since)) for since in (98.1, 98.3)]
     assert errors == [ConnectionLostError, LeaderFailedError]
 

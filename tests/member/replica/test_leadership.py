@@ -98,6 +98,7 @@ async def test_a_member_that_stops_refuses_to_take_over(autojump_clock: MockCloc
 async def test_a_leader_tries_each_successor_once_and_only_until_the_timeout(
     autojump_clock, timeout, seconds
 ):
+    """Each of the two followers gets one election timeout, which is a second."""
     async with running_cluster("a", "b", "c") as cluster:
         leader, followers = await leader_and_followers(cluster)
         for follower in followers:

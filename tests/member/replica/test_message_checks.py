@@ -72,7 +72,7 @@ def test_a_message_is_valid_up_to_each_limit(valid, invalid):
     ],
 )
 def test_a_member_stops_only_if_it_lacks_an_entry_that_it_confirmed_to_this_leader(earlier, last, commit):
-    """``commit`` is the commit index that Raft gets to see, or None if the member must stop."""
+    """``commit`` is the commit index that is passed on to Raft, or None if the member must stop."""
     log = Log([Entry(3, index) for index in range(1, 5)])
     confirmed = ConfirmedEntries(Node(2, log, HardState(5, 0, 2), VOTERS, applied=0, random=random.Random(1)))
     for each in earlier:

@@ -12,7 +12,7 @@ from rusd.store.watch import WatchHub
 from tests.store.pauses import TINY, longest_step
 from tests.support.requests import decoded
 
-KEYS = [b"k%03d" % (number * 7 % 400) for number in range(400)]
+KEYS = [b"k%03d" % (number * 7 % 400) for number in range(400)]  # not in sorted order
 ALL = {"key": b"k", "range_end": b"l"}
 PUTS = [{"request_put": {"key": key + b"+"}} for key in KEYS]
 READ = {"request_range": ALL}
@@ -29,8 +29,8 @@ def transact(store, **fields):
     return steps
 
 
-def read(store, rewritten=0, **fields):
-    for key in KEYS * rewritten:
+def read(store, rewrites=0, **fields):
+    for key in KEYS * rewrites:
         store.put(key, b"", 0)
     return lambda budget: evaluate_steps(store, RangeRequest(**ALL, **fields), budget)
 
@@ -64,8 +64,8 @@ JOBS = {
     "range": read,
     "filtered": lambda store: read(store, min_mod_revision=2),
     "sorted": lambda store: read(store, sort_target=SORT_BY_MOD, sort_order=ORDER_DESCEND, limit=1),
-    "count before some changes": lambda store: read(store, 1, revision=2, count_only=True),
-    "count before many changes": lambda store: read(store, 3, revision=2, count_only=True),
+    "count before some changes": lambda store: read(store, rewrites=1, revision=2, count_only=True),
+    "count before many changes": lambda store: read(store, rewrites=3, revision=2, count_only=True),
     "compare a range": lambda store: transact(store, compare=[ALL | {"version": 1}]),
     "compare keys": lambda store: transact(store, compare=[{"key": key, "version": 1} for key in KEYS]),
     "nested": lambda store: transact(store, success=[{"request_txn": {}}] * len(KEYS)),
@@ -78,6 +78,7 @@ JOBS = {
     "decode and free": decode_and_free,
     "publish to watchers": publish,
 }
+"""Each function takes a store with the ``KEYS``, and returns a job that takes a time budget."""
 
 
 @pytest.mark.parametrize("prepare", JOBS.values(), ids=JOBS)

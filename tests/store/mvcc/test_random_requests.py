@@ -27,6 +27,7 @@ OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")  # i
 
 def random_txn(chance: random.Random, revision: int, depth: int = 0) -> TxnRequest:
     def rarely(*values):
+        """Return one of ``values`` or, usually, None, which leaves a field unset."""
         return chance.choice(values) if chance.random() < 0.15 else None
 
     def some_revision():
@@ -93,8 +94,9 @@ class TxnModel(Model):
         responses = []
         for operation in request.success if succeeded else request.failure:
             kind = operation.WhichOneof("request")
-            run = {"request_put": self.put, "request_range": self.read, "request_txn": self.txn}
-            responses.append(run.get(kind, self.delete)(getattr(operation, kind)))
+            run = {"put": self.put, "range": self.read, "delete_range": self.delete, "txn": self.txn}
+            responses.append(run[kind.removeprefix("request_")](getattr(operation, kind)))
+        # The weight is the number of records in all responses, including those of nested transactions.
         weights = [each[-1] if isinstance(each[-1], int) else len(each[-1]) for each in responses]
         return 0, succeeded, responses, sum(weights)
 
@@ -127,7 +129,7 @@ class TxnModel(Model):
 
 
 def described(result):
-    """Return the fields of a result.  Its records come last, or their number if it is a transaction."""
+    """Return the fields of a result.  The last is the list of records, or a transaction's weight."""
     match result:
         case mvcc.PutResult():
             return result.revision, [entry_of(result.previous)] if result.previous else []

@@ -114,14 +114,14 @@ def variants(message: Message) -> Iterator[bytes]:
         if isinstance(value, Message):
             changed += [length_delimited(as_bytes, inner) for inner in variants(value)]
         elif isinstance(value, bytes):
-            changed += [as_bytes + length + b"x" for length in ODD_VARINTS[7:]]
+            changed += [as_bytes + length + b"x" for length in ODD_VARINTS[7:]]  # negative or too long
             changed += [length_delimited(as_bytes, bytes(length)) for length in (127, 128, 16383, 16384)]
         else:
             changed += [as_number + odd for odd in ODD_VARINTS]
         yield from (before + each + after for each in changed)
 
 
-RANGE = rpc_pb2.RangeRequest.FromString(
+RANGE = rpc_pb2.RangeRequest.FromString(  # with every field set
     b"\x0a\x01k\x12\x01l" + b"".join(bytes([n << 3, n]) for n in range(3, 14))
 )
 PUT = rpc_pb2.PutRequest(key=b"k", value=b"v", lease=7, prev_kv=True, ignore_value=True, ignore_lease=True)
@@ -140,7 +140,7 @@ NESTED = rpc_pb2.TxnRequest(compare=[{}], success=[{"request_txn": INNER}], fail
     [RANGE, PUT, DELETE, COMPARE_AND_SWAP, NESTED],
     ids=["range", "put", "delete", "swap", "nested"],
 )
-def test_each_flaw_in_each_field_is_treated_as_by_protobuf(message: Message) -> None:
+def test_each_flaw_in_each_field_is_handled_as_protobuf_handles_it(message: Message) -> None:
     for data in variants(message):
         check(type(message), data)
 

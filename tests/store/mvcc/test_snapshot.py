@@ -147,10 +147,10 @@ def test_chunks_of_one_large_transaction_are_limited_too(player) -> None:
 def test_the_format_is_the_one_that_earlier_releases_wrote(player) -> None:
     player.put(b"k", b"v", -1)
     stored = [
-        "48 01 0200000000000000 ffffffffffffffff",
+        "48 01 0200000000000000 ffffffffffffffff",  # the header
         "52 0200000000000000 0200000000000000 0100000000000000 ffffffffffffffff 00000000 01000000 19000000 04"
-        "1217 0a016b 1002 1802 2001 2a0176 30ffffffffffffffffff01",
-        "45 0100000000000000",
+        "1217 0a016b 1002 1802 2001 2a0176 30ffffffffffffffffff01",  # the record's KeyValue
+        "45 0100000000000000",  # the end
     ]
     assert dump(player.store) == list(map(bytes.fromhex, stored))
 

@@ -168,7 +168,7 @@ WRITES = st.lists(
     ),
     max_size=6,
 )
-CHANCES = st.randoms()
+CHANCES = st.randoms(note_method_calls=True)  # so that a failure shows the chosen revisions
 BOUNDS = st.sampled_from([0, 0, 0, 2, 4, 9])
 OPTIONS = st.builds(
     RangeRequest,
@@ -518,6 +518,8 @@ TestStoreMachine.settings = settings(max_examples=60, stateful_step_count=40)
 
 
 def random_step(machine: StoreMachine, chance: random.Random) -> None:
+    """Run one of the machine's rules, with random arguments."""
+
     def write():
         key, kind = chance.choice(ALL_KEYS), chance.choice(["put"] * 4 + ["delete", "read"])
         if kind == "put":
@@ -525,10 +527,11 @@ def random_step(machine: StoreMachine, chance: random.Random) -> None:
         return kind, key, chance.choice([b"", chance.choice(ALL_ENDS)])
 
     budget, order = chance.randint(1, 4), chance.randrange(3)
+    stepwise = budget == 1  # a quarter of the writes
     options = RangeRequest(chance.choice(ALL_KEYS), chance.choice(ALL_ENDS), chance.randrange(4), 0, order)
     options.count_only = chance.random() < 0.2
-    weights = {
-        lambda: machine.write([write() for _ in range(chance.choice([1, 1, 2, 6]))], budget == 1): 12,
+    weight_by_step = {
+        lambda: machine.write([write() for _ in range(chance.choice([1, 1, 2, 6]))], stepwise): 12,
         lambda: machine.read(options, chance): 3,
         lambda: machine.read_changes(chance): 3,
         lambda: machine.compact(chance): 3,
@@ -540,7 +543,8 @@ def random_step(machine: StoreMachine, chance: random.Random) -> None:
         machine.begin_dump: 0.5,
         machine.go_on_with_a_loaded_copy: 0.5,
     }
-    chance.choices(list(weights), list(weights.values()))[0]()
+    (step,) = chance.choices(list(weight_by_step), list(weight_by_step.values()))
+    step()
 
 
 class Recent(random.Random):
