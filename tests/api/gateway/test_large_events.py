@@ -162,7 +162,9 @@ async def test_the_sent_part_of_a_long_line_is_freed():
             for pause_at in (500_000, 4_000_000):  # the line has 5.3 MB
                 while received < pause_at:
                     await channel.wait_readable()
-                    received += len(channel.try_receive(100_000) or b"")
+                    data = channel.try_receive(100_000)
+                    assert data != b""
+                    received += len(data or b"")
                 await trio.testing.wait_all_tasks_blocked()
                 held.append(tracemalloc.get_traced_memory()[0])
         assert held[0] - held[1] > 1_500_000
