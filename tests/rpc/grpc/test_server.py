@@ -671,6 +671,11 @@ def test_draining_warns_first_and_then_names_the_last_stream(
     assert pair.server.drained
 
 
+def test_an_unexpected_ping_ack_does_not_start_a_shutdown(pair: Any, message: Any) -> None:
+    pair.client.sender.out.append(b"\0\0\x08\6\1\0\0\0\0rusd-bye")
+    assert (pair.streams[pair.request(message("hi"))].status, pair.goaways) == (OK, [])
+
+
 def test_draining_ends_open_ended_calls(pair: Any, registry: Registry, message: Any) -> None:
     registry.stream("/test.Test/Watch", StringValue, lambda *_: None, open_ended=True)
     registry.task("/test.Test/Wait", StringValue, lambda *_: None, open_ended=True)
@@ -744,3 +749,25 @@ def test_a_read_callback_ends_after_decompressing_a_lot_of_data(
         data = b""
     assert not pair.server.receive(data)
     assert pair.server.open_calls == 0
+
+
+@pytest.mark.parametrize(
+    ("path", "more", "code"),
+    [
+        (b"/\xff/Echo", [], Code.UNIMPLEMENTED),
+        (b"/test.Test/\xff", [], Code.UNIMPLEMENTED),
+        (b"/test.Test/Task", [(b"host", b"a"), (b"host", b"b")], Code.INTERNAL),
+        (b"/test.Test/Task", [(b"grpc-timeout", b"0m")], Code.DEADLINE_EXCEEDED),
+        (b"/test.Test/Task", [(b"grpc-timeout", b"x")], Code.INTERNAL),
+    ],
+)
+def test_a_refused_request_starts_no_call(pair: Any, path: bytes, more: Any, code: Code) -> None:
+    headers = [
+        (b":method", b"POST"),
+        (b":scheme", b"http"),
+        (b":path", path),
+        (b"content-type", b"application/grpc"),
+    ]
+    stream_id = pair.client.open_stream(headers + more)
+    pair.exchange()
+    assert (pair.streams[stream_id].status[0], pair.server.open_calls) == (code, 0)

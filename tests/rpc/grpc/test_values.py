@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rusd.rpc.grpc import Code, Metadata, Registry, StatusError
+from rusd.rpc.grpc import Call, Code, Metadata, Registry, StatusError
 from rusd.rpc.grpc.metadata import (
     decode_binary,
     decode_timeout,
@@ -18,7 +18,7 @@ from rusd.rpc.grpc.metadata import (
     to_headers,
 )
 from rusd.rpc.grpc.quote import quote
-from rusd.rpc.grpc.status import decode_message, encode_message
+from rusd.rpc.grpc.status import GO_NAMES, decode_message, encode_message
 
 
 def test_printable_ascii_stays_as_it_is_in_a_message() -> None:
@@ -169,3 +169,15 @@ def test_a_path_must_be_valid_and_can_be_registered_only_once() -> None:
     for path in ("a.B/C", "/a.B", "/a.B/", "//C"):
         with pytest.raises(ValueError, match=r"path must have the form /package\.Service/Method"):
             registry.inline(path, Empty, lambda *_: b"")
+
+
+def test_a_call_is_abandoned_once_it_is_cancelled_or_its_client_is_gone() -> None:
+    staying, cancelled, left = Call(), Call(), Call()
+    cancelled.drop()
+    staying.is_client_gone, left.is_client_gone = lambda: False, lambda: True
+    assert [call.is_abandoned() for call in (Call(), staying, cancelled, left)] == [False, False, True, True]
+
+
+def test_the_metrics_name_each_code_as_go_does() -> None:
+    names = [code.name.title().replace("_", "").replace("Cancelled", "Canceled") for code in Code]
+    assert list(GO_NAMES) == ["OK", *names[1:]]

@@ -117,6 +117,7 @@ def test_an_empty_end_needs_no_window_but_keeps_its_place(make_server: Any, fram
     server.feed(frames.headers(1), frames.headers(3))
     server.connection.sender.send_data(1, b"", end_stream=True)
     assert [(frame.kind, frame.flags) for frame in server.output()] == [("DATA", 1)]
+    assert not server.feed(frames.window_update(1, 100))
     server.connection.sender.send_data(3, b"x")
     server.connection.sender.send_data(3, b"", end_stream=True)
     assert server.output() == []
@@ -187,6 +188,17 @@ def test_a_stream_without_window_does_not_stop_the_others(make_server: Any, fram
     server.connection.sender.send_data(1, bytes(50))
     server.connection.sender.send_data(3, bytes(5))
     assert sizes(server.output()) == [10, 5]
+
+
+def test_a_connection_window_reaches_the_stream_behind_blocked_ones(make_server: Any, frames: Any) -> None:
+    server = make_server(peer=[(WINDOW, 0)])
+    server.feed(
+        *map(frames.headers, (1, 3, 5, 7)), frames.window_update(1, 65_535), frames.window_update(7, 9)
+    )
+    for stream_id in (1, 3, 5, 7):
+        server.connection.sender.send_data(stream_id, bytes(65_535))
+    server.output()
+    assert sizes(server.feed(frames.window_update(0, 100))) == [9]
 
 
 def test_the_caller_is_told_when_the_queue_is_short_again(make_server: Any, frames: Any) -> None:

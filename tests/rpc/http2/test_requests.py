@@ -244,3 +244,9 @@ def test_nothing_is_parsed_once_the_connection_is_closed(make_server: Any, frame
     server.connection.goaway(0)
     assert server.output() == []
     assert server.events == []
+
+
+def test_a_field_may_have_an_index_of_two_bytes(make_server: Any, frames: Any) -> None:
+    server, added = make_server(), b"".join(b"\x40\1x\2%02d" % number for number in range(70))
+    server.feed(frames.block(1, frames.headers(1)[9:] + added + b"\xfe\xff\0\xff\1"))
+    assert server.take()[0][2][-3:] == [(b"x", b"05"), (b"x", b"04"), (b"x", b"03")]

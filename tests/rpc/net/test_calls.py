@@ -63,6 +63,7 @@ async def test_a_crashing_handler_is_logged_with_its_traceback(
 
 
 async def test_streams_of_every_kind(client: Any, encode: Any) -> None:
+    assert await client.unary("/test.Test/Up", encode("x")) == encode("1"), "a unary call half-closes"
     async with client.stream("/test.Test/Up") as stream:
         for _ in range(5):
             await stream.send(encode("x"))

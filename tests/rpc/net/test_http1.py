@@ -29,6 +29,8 @@ class Site:
             return HttpResponse(200, (), self.lines(), whole_lines=True)
         if request.target == "/endless":
             return HttpResponse(200, (), self.endless())
+        if request.target == "/odd":
+            return HttpResponse(499, [(b"x", b"a\r\nb: c")])
         if request.target == "/half":
             return HttpResponse(200, (), self.half())
         return HttpResponse(200, [(b"x-kind", b"echo")], request.body or b"nothing")
@@ -300,6 +302,21 @@ async def test_a_handler_can_tell_that_its_client_has_left(serve, site, network,
         channel.close()
         await site.parts_closed.wait()
         assert site.requests[0].is_abandoned()
+
+
+async def test_a_header_cannot_add_lines_and_any_status_has_a_reason(running: Any) -> None:
+    assert (await exchange(running, get(b"/odd"))).startswith(
+        b"HTTP/1.1 499 status code 499\r\nx: a  b: c\r\n"
+    )
+
+
+async def test_draining_closes_a_connection_after_its_current_request(running: Any, nursery: Any) -> None:
+    channel = await running.connect()
+    await on(channel, get(b"/", body=b"ab")[:-1])
+    nursery.start_soon(running.server.drain, running.environment.clock.monotonic() + 5)
+    await trio.testing.wait_all_tasks_blocked()
+    assert (await on(channel, b"b")).endswith(b"Connection: close\r\n\r\nab")
+    assert running.server.connections == 0
 
 
 async def test_an_absolute_url_sets_the_host(running: Any, site: Site) -> None:

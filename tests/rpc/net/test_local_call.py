@@ -221,3 +221,21 @@ async def test_a_refused_call_does_not_reach_its_handler(world, autojump_clock):
     for counts, calls, received in (world.counts("Echo"), 2, 2), (world.counts("Both"), 1, 0):
         assert (counts.started, counts.ended[Code.UNAVAILABLE], counts.received) == (calls, calls, received)
         assert counts.versions == {b"3.7": calls}
+
+
+@pytest.mark.parametrize("world", ["local"], indirect=True)
+async def test_unread_responses_count_until_their_call_is_evicted(world, autojump_clock):
+    budget, evicted = world.server.budget, []
+    budget.limit = 250_000
+    calls = [world.local.begin("/test.Test/Echo", [], "client:1", None) for _ in range(4)]
+    for call in calls:
+        call.on_evicted = partial(evicted.append, call)
+        call.start_unary(MANY)
+
+    assert evicted and evicted == [call for call in calls if call.is_evicted]
+    assert budget.total == len(MANY) * (4 - len(evicted))
+    with pytest.raises(StatusError, match="too much data"):
+        await evicted[0].next_response()
+    for call in calls:
+        call.close()
+    assert budget.total == 0

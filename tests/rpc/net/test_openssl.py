@@ -262,6 +262,21 @@ def test_a_key_that_go_clients_cannot_verify_is_refused_with_advice(authority: A
         make_context(settings(issued, authority), True, [])
 
 
+@pytest.mark.parametrize("key", ["RSA 2048", "P-384", "P-521", "Ed25519"])
+def test_a_server_without_a_ca_serves_any_client_with_any_usable_key(tmp_path: Path, key: str) -> None:
+    plan = Plan("a", 0, random.Random(1))
+    ODDITIES[key][1](plan, plan.leaf)
+    chain, own, trusted = plan.finish([]), tmp_path / "own", tmp_path / "trusted"
+    own.write_text(chain.sent + chain.key)
+    trusted.write_text(chain.trusted)
+    sessions = pair(
+        TlsSettings(trusted_ca_file=str(trusted)), TlsSettings(cert_file=str(own), key_file=str(own))
+    )
+
+    assert shake_hands(*sessions) == ["", ""]
+    assert (sessions[1].certificate, sessions[1].server_name) == (None, "")
+
+
 def test_a_server_names_the_cas_that_it_accepts(authority: Authority, tmp_path: Path) -> None:
     own = authority.issue("member")
     server = settings(own, Authority(tmp_path, "CA of the clients"), max_version="TLS1.2")  # not encrypted

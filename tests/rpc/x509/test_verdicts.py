@@ -142,6 +142,9 @@ def test_constraints_are_strict_about_unclear_names(check, constraint, name, if_
 
 
 ONE, OTHER, ANY = map(chains.policies, (chains.POLICY, chains.OTHER_POLICY, chains.ANY_POLICY))
+MAPS_ONE = chains.extension(
+    chains.MAPPINGS, chains.sequence(chains.sequence(chains.POLICY, chains.OTHER_POLICY))
+)
 SELF_ISSUED = ODDITIES["subject of its issuer"][1]
 
 
@@ -173,6 +176,12 @@ def with_rsa_key(bits, exponent=65537):
         ([ONE, ANY, requires(0, ANY, inhibits(1)), None], ""),
         ([ANY, chains.both(ANY, inhibits(9)), requires(0, ANY, inhibits(1)), None], POLICIES),
         ([ONE, chains.both(ANY, SELF_ISSUED), requires(0, ANY, inhibits(0)), None], ""),
+        ([ONE, chains.both(OTHER, MAPS_ONE), requires(0, ANY), None], POLICIES),
+        (
+            [None, chains.extension(chains.CRL, chains.sequence(chains.sequence(b"\xa0\2\5\0"))), None],
+            MALFORMED,
+        ),
+        ([ODDITIES["damaged signature"][1], None], 'possibly because of .* authority certificate "a ca 0"'),
         ([None, None, None, ODDITIES["path length 1"][1]], "too many intermediates"),
         ([with_rsa_key(8192), None], ""),
         ([with_rsa_key(8193), None], "larger than 8192"),
