@@ -445,6 +445,13 @@ def test_consuming_more_than_was_delivered_is_a_caller_error(make_server: Any, f
     server.connection.check()
 
 
+def test_our_larger_window_applies_before_it_is_acknowledged(make_endpoint: Any, frames: Any) -> None:
+    server = make_endpoint(Role.SERVER, Settings(initial_window_size=80_000), connection_window=1 << 20)
+    server.connection.initiate()
+    server.feed(PREFACE, frames.settings(), frames.headers(1), *[frames.data(1, bytes(16_000))] * 5)
+    assert [event[0] for event in server.take()] == ["headers"] + ["data"] * 5
+
+
 def test_our_smaller_window_applies_only_once_acknowledged(make_endpoint: Any, frames: Any) -> None:
     server = make_endpoint(Role.SERVER, Settings(initial_window_size=1000))
     server.connection.initiate()

@@ -227,10 +227,11 @@ async def test_a_refused_call_does_not_reach_its_handler(world, autojump_clock):
 async def test_unread_responses_count_until_their_call_is_evicted(world, autojump_clock):
     budget, evicted = world.server.budget, []
     budget.limit = 250_000
-    calls = [world.local.begin("/test.Test/Echo", [], "client:1", None) for _ in range(4)]
+    world.pending.settle(MANY)
+    calls = [world.local.begin("/test.Test/Pending", [], "client:1", None) for _ in range(4)]
     for call in calls:
         call.on_evicted = partial(evicted.append, call)
-        call.start_unary(MANY)
+        call.start_unary(HI)
 
     assert evicted and evicted == [call for call in calls if call.is_evicted]
     assert budget.total == len(MANY) * (4 - len(evicted))

@@ -63,3 +63,8 @@ def test_unique_ids_do_not_hide_the_extensions():
     extensions = element(0xA3, sequence(sequence(oid("1.2.3"), b"\1\1\xff", element(4))))
     more = element(0x81, b"\0a"), element(0x82, b"\0b"), extensions
     assert certificate(more=more).extensions.has_unknown_critical
+
+
+def test_the_signed_algorithm_must_match_the_outer_one():
+    with pytest.raises(ValueError, match="algorithms differ"):
+        parse(certificate().data.replace(ED25519, sequence(oid("1.3.101.113")), 1))
