@@ -773,5 +773,6 @@ def test_a_refused_request_starts_no_call(pair: Any, path: bytes, more: Any, cod
     assert (pair.streams[stream_id].status[0], pair.server.open_calls) == (code, 0)
     if len(more) == 2:
         assert pair.streams[stream_id].status[1] == (
-            "num values of :authority: 0, num values of host: 2, both must only have 1 value as per HTTP/2 spec"
+            "num values of :authority: 0, num values of host: 2, "
+            "both must only have 1 value as per HTTP/2 spec"
         )
