@@ -169,6 +169,20 @@ async def test_a_leader_that_removes_itself_first_gives_a_waiting_member_its_vot
         await accept_writes(await join(cluster, "d", survivor, other), survivor)
 
 
+async def test_a_leader_that_removes_itself_gives_a_vote_to_a_waiting_member_that_has_run(autojump_clock):
+    async with running("a", "b", "c", "d") as cluster:
+        leader, survivor, other, waiting = await roles(cluster)
+        await waiting.stop()
+        # As if it had stopped right after it published its URLs, before it got its vote.
+        member = rusd_pb2.Member(id=waiting.id, peer_urls=[waiting.peer_url], is_learner=True)
+        change = rusd_pb2.ConfigurationChange(type=rusd_pb2.ConfigurationChange.ADD_CANDIDATE, member=member)
+        await leader.replica.change_configuration(change)
+        await remove(leader, leader)
+        await leader.stop()
+        await other.stop()
+        await accept_writes(await cluster.launch(waiting.name), survivor)
+
+
 async def test_a_leader_that_removes_itself_grants_no_vote_that_would_stall_the_others(autojump_clock):
     async with running("a", "b") as cluster:
         leader, rest = await roles(cluster)
