@@ -8,11 +8,10 @@ from tests.fuzz.seeds import SEEDS
 from tests.fuzz.targets import CORPUS, TARGETS, load_corpus
 
 MAX_BYTES = 200_000
-SLOW = {"requests"}
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.full] * (name in SLOW)) for name in TARGETS]
+    "name", [pytest.param(name, marks=pytest.mark.full) if name == "requests" else name for name in TARGETS]
 )
 def test_every_input_of_the_corpus_passes_and_every_seed(name: str) -> None:
     inputs = load_corpus(name)

@@ -232,6 +232,7 @@ def registry() -> Registry:
 def make_pair(registry: Registry) -> Iterator[Callable[..., Pair]]:
     """Make pairs.  After the test, check that closing their connections releases all that was counted."""
     pairs: list[Pair] = []
+    limit = CallLimit()
 
     def make(
         max_receive_bytes: int = 2097152,
@@ -243,7 +244,6 @@ def make_pair(registry: Registry) -> Iterator[Callable[..., Pair]]:
         pairs.append(Pair(registry, max_receive_bytes, client_settings or Settings(), web_bytes, **options))
         return pairs[-1]
 
-    limit = CallLimit()
     yield make
     for pair in pairs:
         awaited = [call.pending for call in pair.server.calls if call.pending]

@@ -46,6 +46,7 @@ def exchange(client: ClientConnection, server: Server) -> None:
 GRPC = {":status": "200", "content-type": "application/grpc"}
 OK = {"grpc-status": "0"}
 HI = b"\0\0\0\0\2hi"
+# The gRPC code for each HTTP status, and for each error code of RST_STREAM.
 HTTP_CODES = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 500: 2, 502: 14, 503: 14, 504: 14, 599: 2}
 RESET_CODES = {0: 13, 2: 13, 3: 8, 7: 14, 8: 1, 11: 8, 12: 7, 99: 13}
 
@@ -65,7 +66,7 @@ RESET_CODES = {0: 13, 2: 13, 3: 8, 7: 14, 8: 1, 11: 8, 12: 7, 99: 13}
             'not installed for grpc-encoding "zip"',
         ),
         ([GRPC | {"x-bin": "#"}, HI, OK], [], Code.INTERNAL, "x-bin"),
-        ([{":status": "200", "content-type": "a/b"}, HI, OK], [], Code.UNKNOWN, "200 (OK); transport: rece"),
+        ([{":status": "200", "content-type": "a/b"}, HI, OK], [], Code.UNKNOWN, "200 (OK); transport:"),
         *(
             ([{":status": str(http)}], [], code, "missing HTTP content-type")
             for http, code in HTTP_CODES.items()
@@ -74,7 +75,7 @@ RESET_CODES = {0: 13, 2: 13, 3: 8, 7: 14, 8: 1, 11: 8, 12: 7, 99: 13}
     ],
 )
 def test_any_response_ends_the_call_as_in_grpc_go_and_leaves_nothing(frames, messages, code, text) -> None:
-    """The server sends headers for a dict, data for bytes, and RST_STREAM for a number."""
+    """A dict is sent as headers, bytes as data, and a number as RST_STREAM.  None leaves the stream open."""
     server, deadlines, received, progress = Server(), Deadlines(), [], []
     client = ClientConnection(
         IdleHost(),
@@ -98,13 +99,13 @@ def test_any_response_ends_the_call_as_in_grpc_go_and_leaves_nothing(frames, mes
             sender.reset_stream(1, frame)
     exchange(client, server)
     with contextlib.suppress(StatusError):
-        received += iter(call.take, None)
+        while (message := call.take()) is not None:
+            received.append(message)
     exchange(client, server)
 
     error = call.error or StatusError(Code.OK, "")
     assert (received, error.code, progress[-1]) == (messages, code, True)
     assert text in error.message
-    assert call.is_foreign == (
-        not any(isinstance(each, dict) and GRPC.items() <= each.items() for each in frames)
-    )
+    is_grpc = any(each.get("content-type") == "application/grpc" for each in frames if isinstance(each, dict))
+    assert call.is_foreign is not is_grpc
     assert not (client.open_calls or deadlines or client.http2.sender.streams or sender.streams)

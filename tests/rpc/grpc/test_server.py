@@ -613,7 +613,8 @@ def test_a_client_may_finish_its_request_after_the_response(pair: Any, message: 
 
 @pytest.mark.parametrize("ending", ["refused", "answered", "finished", "failed", "web"])
 def test_a_client_that_never_stops_sending_is_reset(make_pair: Any, message: Any, ending: str) -> None:
-    pair, method = make_pair(web_bytes=1), {"refused": b"No", "answered": b"Echo"}.get(ending, b"Stream")
+    pair = make_pair(web_bytes=1)
+    method = {"refused": b"No", "answered": b"Echo"}.get(ending, b"Stream")
     drop = [b"content-type"] if ending == "web" else []
     body = None if ending == "refused" else message("a")
     stream_id = pair.request(body, path=b"/test.Test/" + method, end=False, drop=drop)
@@ -771,7 +772,7 @@ def test_a_refused_request_starts_no_call(pair: Any, path: bytes, more: Any, cod
     stream_id = pair.client.open_stream(headers + more)
     pair.exchange()
     assert (pair.streams[stream_id].status[0], pair.server.open_calls) == (code, 0)
-    if len(more) == 2:
+    if (b"host", b"b") in more:
         assert pair.streams[stream_id].status[1] == (
             "num values of :authority: 0, num values of host: 2, "
             "both must only have 1 value as per HTTP/2 spec"

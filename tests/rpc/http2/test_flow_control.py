@@ -51,7 +51,7 @@ def test_no_frame_is_larger_than_the_peer_allows(make_server: Any, frames: Any) 
 @pytest.mark.parametrize("size", [1, 1024, 16_384, 16_385])
 @pytest.mark.parametrize("limit", ["stream", "connection", "output"])
 @pytest.mark.parametrize("spare", [-1, 0])
-def test_each_way_of_sending_keeps_each_limit(make_server, frames, way, size, limit, spare) -> None:
+def test_each_way_of_sending_obeys_each_limit(make_server, frames, way, size, limit, spare) -> None:
     """Two responses just fit, or miss by a byte."""
     window = size + spare if limit == "stream" else 1 << 20
     server = make_server(
@@ -67,7 +67,10 @@ def test_each_way_of_sending_keeps_each_limit(make_server, frames, way, size, li
             assert sender.send_message(stream_id, head, data, tail) == sender.queued(stream_id)
             continue
         sender.send_encoded_headers(stream_id, head)
-        sender.send_data(stream_id, data) if way == "data" else sender.send_chunks(stream_id, [data])
+        if way == "data":
+            sender.send_data(stream_id, data)
+        else:
+            sender.send_chunks(stream_id, [data])
         sender.send_encoded_headers(stream_id, tail, end_stream=True)
 
     out = server.output()
@@ -76,12 +79,8 @@ def test_each_way_of_sending_keeps_each_limit(make_server, frames, way, size, li
     assert max(sizes(out)) <= 16_384 and list(sender.streams) == [5]
     for stream_id in (1, 3):
         first, *middle, last = (frame for frame in out if frame.stream_id == stream_id)
-        assert (first[:2], first.payload[-1:], last[:2], last.payload[-1:]) == (
-            ("HEADERS", 4),
-            b"h",
-            ("HEADERS", 5),
-            b"t",
-        )
+        assert (first.kind, first.flags, first.payload[-1:]) == ("HEADERS", 4, b"h")
+        assert (last.kind, last.flags, last.payload[-1:]) == ("HEADERS", 5, b"t")
         assert b"".join(frame.payload for frame in middle) == data
 
 

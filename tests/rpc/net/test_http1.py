@@ -9,6 +9,7 @@ import trio
 import trio.testing
 
 from rusd.rpc.net import ConnectionLimits, HttpRequest, HttpResponse
+from rusd.rpc.net.slots import Slots
 from rusd.testing.clock import ManualClock
 
 
@@ -134,12 +135,6 @@ async def test_head_gets_the_length_and_no_body(running: Any) -> None:
     response = await exchange(running, get(b"/", method=b"HEAD"))
     assert b"content-length: 7" in response.lower()
     assert response.endswith(b"\r\n\r\n")
-
-
-async def test_a_body_may_be_chunked(running: Any, site: Site) -> None:
-    body = b"3\r\nabc\r\n4\r\ndefg\r\n0\r\n\r\n"
-    await exchange(running, get(b"/", b"transfer-encoding: chunked", method=b"POST") + body)
-    assert site.requests[0].body == b"abcdefg"
 
 
 async def test_a_client_that_waits_for_100_continue_gets_it(running: Any) -> None:
@@ -273,19 +268,20 @@ async def test_a_head_may_arrive_byte_by_byte_after_an_empty_line(running: Any) 
         (get(b"/\xc3\xa4", body=b"x" * 1000), ("/%C3%A4", b"x" * 1000), True),
         (get(b"/", b"connection: x, Close", method=b"PUT", body=b"ab"), ("/", b"ab"), False),
         (get(b"/", b"connection: Close", body=b"ab"), ("/", b"ab"), False),
-        (get(b"/", b"transfer-encoding: chunked") + b"1\r\na\r\n0\r\n\r\n", ("/", b"a"), True),
+        (get(b"/", b"transfer-encoding: chunked") + b"1\r\na\r\n1\r\nb\r\n0\r\n\r\n", ("/", b"ab"), True),
         (get(b"/", *[b"content-length: %d" % n for n in (1, 2)]) + b"ab", None, False),
         (get(b"/", b"content-length: -1"), None, False),
         (b"GET / HTTP/1.1\r\n\r\n", None, False),
         (b"GET /parts HTTP/1.0\r\n\r\n", ("/parts", b""), False),
     ],
-    ids=range(8),
+    ids=["full", "close in a list", "close", "chunked", "two lengths", "negative", "no host", "HTTP 1.0"],
 )
 async def test_a_request_ends_where_its_headers_say(running, site, sent, seen, is_kept, is_split) -> None:
-    channel, at = await running.connect(), len(sent) - 1 if is_split and seen else 0
+    channel = await running.connect()
+    at = len(sent) - 1 if is_split and seen else 0
     response = await on(channel, sent[:at]) + await on(channel, sent[at:] + get(b"/next"))
 
-    expected = [seen] * bool(seen) + [("/next", b"")] * is_kept
+    expected = ([seen] if seen else []) + ([("/next", b"")] if is_kept else [])
     assert [(request.target, request.body) for request in site.requests] == expected
     assert response.startswith(b"HTTP/1.1 200 OK\r\n" if seen else b"HTTP/1.1 400 Bad Request\r\n")
     assert (b"Connection: close" in response, b"chunked" in response) == (not is_kept, False)
@@ -298,10 +294,24 @@ async def test_a_handler_can_tell_that_its_client_has_left(serve, site, network,
         channel = await running.connect()
         channel.try_send(get(b"/endless"))
         await channel.wait_readable()
+        await trio.testing.wait_all_tasks_blocked()  # the body may start later than the head
         assert not site.requests[0].is_abandoned()
         channel.close()
         await site.parts_closed.wait()
         assert site.requests[0].is_abandoned()
+
+
+async def test_a_client_keeps_its_slot_while_it_sends_requests(serve, site, network) -> None:
+    slots = Slots(10, closes_idle=True, grace_seconds=0, spares_active=True)
+    async with serve(None, site, transport=network, slots=slots) as running:
+        channel = await running.connect()
+        await on(channel, get(b"/"))
+        for _ in range(2):
+            assert await on(channel, get(b"/"))
+            slots.make_room(running.environment.clock.monotonic())
+            assert channel.try_receive(1) is None
+        slots.make_room(running.environment.clock.monotonic())
+        assert channel.try_receive(1) == b""
 
 
 async def test_a_header_cannot_add_lines_and_any_status_has_a_reason(running: Any) -> None:

@@ -17,9 +17,9 @@ from rusd.rpc.net import ConnectionLimits, connect
 from rusd.rpc.net.local_call import LocalCalls
 
 LIMITS = ConnectionLimits(max_request_bytes=0)  # which allows 512 KiB
-HI, CRASH, MANY = (
-    StringValue(value=text).SerializeToString() for text in ("hi", "crash", "30 " + "x" * 99_999)
-)
+HI = StringValue(value="hi").SerializeToString()
+CRASH = StringValue(value="crash").SerializeToString()
+MANY = StringValue(value="30 " + "x" * 99_999).SerializeToString()  # "Down" repeats this 30 times
 HEADERS = [(b"client-api-version", b"3.7"), (b"hasleader", b"true")]
 BAD = "proto: cannot parse invalid wire-format data"
 
@@ -64,7 +64,10 @@ class World:
         return self.service.registry.methods[f"/test.Test/{name}".encode()].counts
 
     async def call(self, name, requests, timeout=None, meanwhile=lambda: None):
-        """Return the responses and the status.  After two seconds, run ``meanwhile`` and begin to read."""
+        """Return the responses and the status.  After two seconds, run ``meanwhile`` and begin to read.
+
+        ``requests`` is bytes for a unary call, and a list for a stream.
+        """
         start, responses = self._local if self.is_local else self._remote, []
         try:
             async with start(f"/test.Test/{name}", requests, timeout) as receive:
@@ -148,15 +151,13 @@ async def test_a_call_gets_its_responses_and_is_counted(
     assert (counts.received, counts.received_bytes) == (2 * len(sent), 2 * len(b"".join(sent)))
     if name != "Long":
         prefixes = 0 if isinstance(requests, bytes) else 5 * len(responses)
-        assert (counts.sent, counts.sent_bytes) == (
-            2 * len(responses),
-            2 * (len(b"".join(responses)) + prefixes),
-        )
+        assert counts.sent == 2 * len(responses)
+        assert counts.sent_bytes == 2 * (len(b"".join(responses)) + prefixes)
     is_unread = requests == b"\xff"
     timed = 2 if isinstance(requests, bytes) and not is_unread else 0
     assert [sum(each.counts) for each in counts.seconds] == ([timed, 0] if code else [0, timed])
-    assert world.slow == [("", 2, len(HI), b"")] * 2 * (name == "Long")
-    assert world.unread == [("/test.Test/Echo", code)] * 2 * is_unread
+    assert world.slow == ([("", 2, len(HI), b"")] * 2 if name == "Long" else [])
+    assert world.unread == ([("/test.Test/Echo", code)] * 2 if is_unread else [])
 
 
 @pytest.mark.parametrize("is_early", [False, True])
@@ -193,12 +194,10 @@ async def test_streams_that_need_a_leader_end_without_one(world, autojump_clock)
 
 
 async def test_a_stopping_server_ends_open_ended_calls_and_refuses_new_ones(world, nursery, autojump_clock):
-    drain = world.local.drain if world.is_local else partial(nursery.start_soon, world.server.drain, 99)
-    assert await world.call("Watch", [], meanwhile=drain) == (
-        [],
-        Code.UNAVAILABLE,
-        "etcdserver: server stopped",
-    )
+    deadline = trio.current_time() + 60
+    drain = world.local.drain if world.is_local else partial(nursery.start_soon, world.server.drain, deadline)
+    outcome = await world.call("Watch", [], meanwhile=drain)
+    assert outcome == ([], Code.UNAVAILABLE, "etcdserver: server stopped")
     assert world.service.cancelled.is_set()
     assert (await world.call("Echo", HI))[1] is Code.UNAVAILABLE
 

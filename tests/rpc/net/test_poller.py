@@ -9,6 +9,7 @@ import socket
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
+from itertools import pairwise
 
 import pytest
 import trio
@@ -275,6 +276,7 @@ async def test_the_poller_blocks_in_its_epoll_only_while_no_other_task_has_work(
         await trio.lowlevel.checkpoint()
     await done.wait()
     assert ("sleep" in events) is not has_busy_task
+    assert has_busy_task or ("sleep", "read") in pairwise(events), "input is read in the same pass"
     assert events.count("end of pass") >= 10
 
 

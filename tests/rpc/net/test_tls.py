@@ -118,6 +118,20 @@ def test_versions_and_cipher_suites_follow_the_flags(
     assert one.connection.get_cipher_name() == cipher
 
 
+async def test_unread_replies_to_key_updates_are_buffered_up_to_a_limit(settings: TlsSettings) -> None:
+    client, server = await secured(settings, *channel_pair(buffer_bytes=5000))
+
+    def receive_and_reply() -> bytes | None:
+        client.try_send(b"x")
+        server.session.encrypt(bytes(600_000))  # stands in for replies, because pyOpenSSL can't update keys
+        server.session.has_output = True
+        return server.try_receive(100)
+
+    assert receive_and_reply() == b"x"
+    with pytest.raises(OSError, match="keeps requesting key updates"):
+        receive_and_reply()
+
+
 @pytest.mark.parametrize("buffer_bytes", [500, 5000])  # the first is too small even for the handshake
 async def test_a_full_socket_loses_and_repeats_nothing(settings: TlsSettings, buffer_bytes: int) -> None:
     client, server = await secured(settings, *channel_pair(buffer_bytes=buffer_bytes))

@@ -129,7 +129,12 @@ async def test_an_http_handler_learns_the_name_in_the_certificate(
 
 
 @pytest.mark.parametrize(
-    ("reply", "reason"), [(b"", "closed the connection"), (b"HTTP/1.1", "first record"), (None, "")]
+    ("reply", "reason"),
+    [
+        (b"", "closed the connection"),
+        (b"HTTP/1.1", "first record|packet length too long"),  # the second with cryptography 42
+        (None, ""),  # the server stays silent
+    ],
 )
 async def test_a_dialer_closes_its_channel_if_the_handshake_fails(
     mutual, reply, reason, autojump_clock

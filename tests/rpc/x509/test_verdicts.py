@@ -89,10 +89,9 @@ def test_each_oddity_is_accepted_or_refused_as_in_etcd(check, place):
     constraints = {f"{verb} {pair}" for verb in ("permits", "excludes") for pair in chains.NAME_PAIRS}
     for oddity, (places, change) in ODDITIES.items():
         if place in places and oddity not in constraints:
-            print(oddity)
-            check(
-                changed(*(change if each == place else None for each in chains.ANYWHERE)), reasons.get(oddity)
-            )
+            print(oddity)  # the last line of the output names the oddity that failed
+            changes = (change if each == place else None for each in chains.ANYWHERE)
+            check(changed(*changes), reasons.get(oddity))
 
 
 @pytest.mark.parametrize(
