@@ -351,24 +351,24 @@ def test_a_cleared_call_is_listed_again_once_when_it_is_served(alone, is_member)
 
 
 @with_setting("", "arrived")
-def test_a_wait_counts_a_call_once_although_it_was_listed_twice(setting, worker):
-    cluster = worker.cluster
+def test_a_wait_counts_a_call_once_although_it_was_listed_twice(setting, worker, monkeypatch):
+    cluster, waits, wait_until = worker.cluster, queue.Queue(), Timeline.wait_until
+
+    async def report_and_wait(timeline, condition, seconds):
+        waits.put(seconds)
+        return await wait_until(timeline, condition, seconds)
+
     cluster.pause(worker.index)
     first = worker.put("first")
-
-    async def main():
-        async def wait():
-            assert (await cluster.wait_for_call_async(count=2, timeout=SECONDS)).request.key == b"second"
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(wait)
-            await trio.testing.wait_all_tasks_blocked()
-            cluster.clear_calls()
-            cluster.resume(worker.index)
-            first.result()
-            worker.put("second")
-
-    trio.run(main)
+    monkeypatch.setattr(Timeline, "wait_until", report_and_wait)
+    with ThreadPoolExecutor() as threads:
+        waiting = threads.submit(cluster.wait_for_call, count=2, timeout=SECONDS)
+        assert waits.get(timeout=SECONDS) == SECONDS  # a wait that began later would miss the cleared call
+        cluster.clear_calls()
+        cluster.resume(worker.index)
+        first.result()
+        worker.put("second")
+        assert waiting.result().request.key == b"second"
 
 
 # -- resuming
