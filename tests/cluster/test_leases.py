@@ -103,6 +103,20 @@ async def test_a_new_leader_reports_no_ttl_before_it_has_applied_a_renewal(
         assert await third.remaining(lease) >= 45
 
 
+async def test_leases_expire_on_time_if_a_new_leader_starts_their_timers_in_steps(autojump_clock):
+    def prepare(machine):
+        machine.sizes = Sizes(turn_records=1)
+
+    async with running_cluster("a", "b", prepare=prepare) as cluster:
+        leader, successor = await cluster.leader(), *await cluster.followers()
+        for _ in range(10):
+            await leader.grant(3)
+        await elect(leader, successor)
+        for seconds, count in ((3, 10), (2, 0)):
+            await trio.sleep(seconds)
+            assert len((await leader.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())).leases) == count
+
+
 async def test_a_restarted_member_applies_its_log_before_its_leases_run(autojump_clock):
     def prepare(machine):
         machine.apply_seconds = lambda: 0.0

@@ -52,16 +52,17 @@ from tests.support.waiting import until
 NEVER = 300.0
 """A test fails as hanging after this many simulated seconds."""
 
-_BUG = re.compile(r"(Type|Attribute|Name|Index|UnboundLocal)Error: ")
+_BUG = re.compile(r"(Type|Attribute|Name|Index|Key|UnboundLocal)Error: ")
+_NO_MESSAGE = '"msg":null'  # with --log-format=console, the same call raises an exception
 
 
 def assert_no_bug(texts: Iterable[str]) -> None:
     """Fail if a log line or a traceback shows an exception that only a programming mistake raises.
 
     A server logs such an exception and continues, and a cluster continues without a server that crashed.  A
-    retry then often hides the mistake from the test.
+    retry then often hides the mistake from the test.  A log line without a message fails too.
     """
-    bugs = [text for text in texts if "Error: " in text and _BUG.search(text)]
+    bugs = [text for text in texts if _NO_MESSAGE in text or ("Error: " in text and _BUG.search(text))]
     assert not bugs, bugs[0]
 
 

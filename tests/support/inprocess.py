@@ -20,6 +20,7 @@ from rusd.environment import Disk, Environment, Hooks, Threads
 from rusd.rpc.net import Client
 from rusd.testing import ListSink, ManualClock, MemoryTransport, local_config, make_environment
 from tests.support.calls import Calls, connected
+from tests.support.cluster import assert_no_bug
 from tests.support.invariants import check_nothing_is_left
 from tests.support.waiting import until
 
@@ -82,7 +83,7 @@ async def running(
     """Run a server with ``settings``, which are ``Config`` fields.
 
     It keeps its data on ``disk`` if one is passed, and otherwise in memory.  The block fails with
-    ``trio.TooSlowError`` after ``seconds``, and with ``AssertionError`` if the server has leaked something.
+    ``trio.TooSlowError`` after ``seconds``, and with ``AssertionError`` after a leak or a logged bug.
     """
     clock, sink = clock or ManualClock(), ListSink()
     if disk is not None:
@@ -103,3 +104,4 @@ async def running(
         ):
             yield Etcd(server, calls.client, environment, clock, sink, len(sink.lines))
     check_nothing_is_left(server.components)
+    assert_no_bug(sink.lines)

@@ -12,9 +12,8 @@ from hypothesis import strategies as st
 from rusd.etcd_files.bbolt import Database, DatabaseError, Writer
 from rusd.etcd_files.bbolt.pages import decode_meta, encode_meta
 from tests.etcd_files.backend.conftest import SAMPLE
-from tests.etcd_files.bbolt.conftest import write_file
+from tests.etcd_files.bbolt.conftest import BRANCH, LEAF, write_file
 
-BRANCH, LEAF = 1, 2
 PAGE = 1024
 
 Write = Callable[..., bytes]

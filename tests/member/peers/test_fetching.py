@@ -1,12 +1,15 @@
 """Messages and snapshots for a member that the leader can't call at its first URL, or not at all."""
 
+import gc
+from collections import Counter
 from contextlib import asynccontextmanager
 
+import attrs
 import pytest
 import trio
 
 from rusd.member.formats import FormatAgreement
-from rusd.member.peers import DataLoss, PeerError
+from rusd.member.peers import DataLoss, PeerError, peer_limits
 from rusd.member.peers.context import FETCH_PATH
 from rusd.raft import Configuration, Message, MessageType, Snapshot
 
@@ -37,27 +40,30 @@ class Chunks:
 
 
 @asynccontextmanager
-async def behind_a_firewall(kit, *, leader_is_old=False, **network):
-    """Yield a leader, and a member that gets its messages only as responses."""
+async def behind_a_firewall(kit, *, closed="member", leader_is_old=False, limits=None, **network):
+    """Yield a leader and a member.  The one that is ``closed`` gets its messages only as responses."""
     async with kit.running(**network) as cluster:
-        leader, member = await cluster.start(1), await cluster.start(2, urls=[CLOSED])
+        options = {"limits": limits, "data_loss": DataLoss(has_started=lambda _member: True)}
+        leader = await cluster.start(1, urls=[CLOSED] if closed == "leader" else None, **options)
+        member = await cluster.start(2, urls=[CLOSED] if closed == "member" else None, **options)
         if leader_is_old:
             del leader.server.registry.methods[FETCH_PATH.encode()]
-        leader.transport.set_members({2: [CLOSED]})
-        member.transport.set_members({1: [leader.url]})
-        await trio.sleep(1)
+        leader.transport.set_members({2: [CLOSED if closed == "member" else member.url]})
+        member.transport.set_members({1: [CLOSED if closed == "leader" else leader.url]})
+        await trio.sleep(2)
         leader.transport.send([kit.heartbeat(1, 2)])
         await trio.sleep(15)
         assert member.inbox.messages
         yield leader, member
 
 
-async def test_a_member_that_cannot_be_called_gets_one_snapshot_after_the_other(kit, autojump_clock):
-    async with behind_a_firewall(kit) as (leader, member):
+@pytest.mark.parametrize("closed", ["member", "leader"])
+async def test_a_member_gets_several_snapshots_if_only_one_side_can_call(kit, autojump_clock, closed):
+    async with behind_a_firewall(kit, closed=closed) as (leader, member):
         for _ in range(2):
-            await leader.transport.send_snapshot(INSTALL, b"header", Chunks(10))
+            await leader.transport.send_snapshot(INSTALL, b"header", Chunks(5))
             await trio.sleep(1)
-        assert member.inbox.snapshots == [(INSTALL, b"header", [bytes(1_000_000)] * 10)] * 2
+        assert member.inbox.snapshots == [(INSTALL, b"header", [bytes(1_000_000)] * 5)] * 2
 
 
 @pytest.mark.full
@@ -78,10 +84,63 @@ async def test_the_leader_buffers_little_and_waits_for_a_slow_member(kit, autoju
     assert max(ahead) <= 8
 
 
-async def test_a_piece_may_take_longer_than_all_timeouts_while_it_is_arriving(kit, autojump_clock):
-    async with behind_a_firewall(kit, bandwidth=lambda: 30_000) as (leader, member):
+@pytest.mark.parametrize("closed", ["member", "neither"])
+@pytest.mark.parametrize(
+    "link",
+    [
+        {"bandwidth": lambda: 30_000},
+        {"latency": lambda: 0.2, "limits": attrs.evolve(peer_limits(0), stream_window=16_384)},
+    ],
+    ids=["waits inside a frame", "waits between frames"],
+)
+async def test_a_piece_that_is_arriving_may_take_longer_than_all_timeouts(kit, autojump_clock, closed, link):
+    async with behind_a_firewall(kit, closed=closed, **link) as (leader, member):
+        began = trio.current_time()
         await leader.transport.send_snapshot(INSTALL, b"", Chunks(1))
-        assert len(member.inbox.snapshots) == 1
+        assert trio.current_time() - began > 15
+        assert member.inbox.snapshots == [(INSTALL, b"", [bytes(1_000_000)])]
+
+
+async def test_a_second_call_to_fetch_a_snapshot_replaces_the_first(kit, autojump_clock):
+    async with behind_a_firewall(kit) as (leader, member):
+        channel = member.transport.channels[1].heartbeats
+        async with channel.connect() as client, client.stream(FETCH_PATH, channel.metadata) as second:
+            await trio.sleep(0.01)  # too short for the member to replace this call in turn
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(leader.transport.send_snapshot, INSTALL, b"header", Chunks(0))
+                assert b"header" in await second.receive()
+                nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+@pytest.mark.parametrize("is_member", [False, True])
+async def test_nothing_is_left_of_a_peer_that_is_gone(kit, autojump_clock, is_member, is_closed):
+    """This runs without the garbage collector, because a server never frees old reference cycles."""
+
+    def objects():
+        kinds = Counter(type(each).__name__ for each in gc.get_objects(generation=0))
+        return [kinds[name] for name in ("Peer", "PeerChannel", "FetchCall", "_MessageFeed")]
+
+    async with kit.running() as cluster:
+        leader = await cluster.start(1)
+        gc.disable()
+        try:
+            before = objects()
+            other = await cluster.start(2, urls=[CLOSED] if is_closed else None)
+            leader.transport.set_members({2: [CLOSED if is_closed else other.url]} if is_member else {})
+            other.transport.set_members({1: [leader.url]})
+            await trio.sleep(1)
+            leader.transport.send([kit.heartbeat(1, 2)])
+            await trio.sleep(1)
+            assert other.inbox.messages
+            assert objects() != before
+            for node in (leader, other):
+                node.transport.set_members({})
+            cluster.network.reset_connections("n1", "n2")
+            await trio.sleep(10)
+            assert objects() == before
+        finally:
+            gc.enable()
 
 
 async def test_the_leader_learns_why_the_member_refuses_a_snapshot(kit, autojump_clock):

@@ -160,7 +160,7 @@ async def test_a_bug_in_the_inbox_ends_only_that_stream(kit: Any, autojump_clock
 
         def fail(_: object) -> None:
             b.inbox.on_messages = lambda _: None
-            raise KeyError("defect")
+            raise RuntimeError("defect")
 
         b.inbox.on_messages = fail
         a.transport.send([kit.heartbeat(1, 2)])

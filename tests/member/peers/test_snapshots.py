@@ -160,12 +160,12 @@ async def test_a_bug_in_the_receiver_fails_the_send_but_stops_neither_member(
     kit: Any, autojump_clock: Any
 ) -> None:
     async def take(*_: object) -> None:
-        raise KeyError("defect")
+        raise RuntimeError("defect")
 
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         b.inbox.take_snapshot = take
-        assert "KeyError" in await refused(a, Chunks(b"x"))
+        assert "RuntimeError" in await refused(a, Chunks(b"x"))
         b.inbox.take_snapshot = None
         await a.transport.send_snapshot(INSTALL, b"", Chunks(b"x"))
 
@@ -273,14 +273,6 @@ async def test_only_a_few_snapshots_are_received_at_a_time(kit: Any, autojump_cl
             for node in (nodes[0], nodes[2], nodes[3]):
                 nursery.start_soon(send, node)
         assert errors == ["too many snapshots are being received"]
-
-
-async def test_a_piece_may_take_longer_than_all_timeouts_while_it_is_arriving(kit, autojump_clock):
-    sent = [bytes(PIECE_BYTES), b"x", b"y"]
-    async with kit.running(bandwidth=lambda: 30_000) as cluster:
-        a, b = await cluster.join(1, 2)
-        await a.transport.send_snapshot(INSTALL, b"", Chunks(*sent))
-        assert b.inbox.snapshots == [(INSTALL, b"", sent)]
 
 
 HEAD = Encoder().head(INSTALL, b"")

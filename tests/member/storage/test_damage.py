@@ -212,6 +212,19 @@ def test_an_empty_sector_before_a_later_batch_is_refused(kind: str) -> None:
                 assert refuses(log, name, gone), f"{name}: sector at {at}"
 
 
+@pytest.mark.parametrize("sector", [0, 1, 2])
+def test_a_batch_without_its_header_is_dropped_only_if_its_sectors_begin_like_a_torn_write(sector):
+    log = LOGS["zeros"]
+    start, kept = log.batch_ends[-2]
+    data = bytearray(log.files[log.last])
+    data[start : start + SECTOR_BYTES] = bytes(SECTOR_BYTES)
+    mark = (CONTINUATION if sector else MAGIC)[0]
+    for value in (1, mark - 1, mark + 1, 0xFF, mark):
+        data[start + sector * SECTOR_BYTES] = value
+        assert refuses(log, log.last, bytes(data)) == (value != mark), value
+    assert recover(log, log.last, bytes(data)) == log.rows[:kept]
+
+
 def swap(data: bytes) -> bytes:
     return (
         data[:SECTOR_BYTES]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -19,9 +20,11 @@ PORT = 2380
 
 
 @asynccontextmanager
-async def member_without_cluster() -> AsyncIterator[Environment]:
+async def member_without_cluster(failed_accepts: int = 0) -> AsyncIterator[Environment]:
     environment = make_environment(clock=TrioClock(), transport=MemoryTransport())
     listener = await environment.transport.listen("127.0.0.1", PORT)
+    for _ in range(failed_accepts):
+        listener.fail_next_accept(OSError(errno.EMFILE, "Too many open files"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer_before_founding, [listener], environment.clock)
         yield environment
@@ -59,3 +62,11 @@ async def test_silent_connections_do_not_keep_others_waiting_for_long(autojump_c
             await fetch_members(environment, [f"http://127.0.0.1:{PORT}"], timeout=REQUEST_SECONDS + 1)
         for channel in silent:
             await ends(channel)
+
+
+async def test_it_pauses_after_a_failed_accept_and_responds_later(autojump_clock):
+    async with member_without_cluster(failed_accepts=MAX_CONNECTIONS) as environment:
+        start = trio.current_time()
+        with pytest.raises(PeerError, match="503"):
+            await fetch_members(environment, [f"http://127.0.0.1:{PORT}"], timeout=10)
+        assert trio.current_time() > start
