@@ -76,12 +76,49 @@ def test_each_way_of_sending_obeys_each_limit(make_server, frames, way, size, li
     out = server.output()
     assert sum(sizes(out)) + sender.queued_bytes == 2 * size and bool(sender.queued_bytes) == bool(spare)
     out += server.feed(*(frames.window_update(stream_id, 1) for stream_id in (0, 1, 3)))
+    assert sender.flow.send_window == (1 + spare if limit == "connection" else 65_536 - 2 * size)
     assert max(sizes(out)) <= 16_384 and list(sender.streams) == [5]
     for stream_id in (1, 3):
         first, *middle, last = (frame for frame in out if frame.stream_id == stream_id)
         assert (first.kind, first.flags, first.payload[-1:]) == ("HEADERS", 4, b"h")
         assert (last.kind, last.flags, last.payload[-1:]) == ("HEADERS", 5, b"t")
         assert b"".join(frame.payload for frame in middle) == data
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_strict_peer_gets_exactly_what_its_windows_allow(make_server, frames, seed) -> None:
+    rng, initial, unsent = random.Random(seed), 3000, {1: b"", 3: b"", 5: b""}
+    server = make_server(peer=[(WINDOW, initial)], output_limit=(None, 5000)[seed % 2])
+    server.feed(*map(frames.headers, unsent))
+    sender, windows = server.connection.sender, {0: 65_535} | dict.fromkeys(unsent, initial)
+    for _ in range(150):
+        stream_id, size, out = rng.choice((1, 3, 5)), rng.choice((1, 700, 9000, 40_000)), []
+        chunks = [rng.randbytes(rng.choice((0, 1, 100, 1024, size))) for _ in range(rng.randrange(1, 5))]
+        match rng.choice(("data", "chunks", "stream", "connection", "settings")):
+            case "data":
+                sender.send_data(stream_id, chunks[0])
+                unsent[stream_id] += chunks[0]
+            case "chunks":
+                sender.send_chunks(stream_id, chunks)
+                unsent[stream_id] += b"".join(chunks)
+            case "settings":
+                windows |= {each: windows[each] + size - initial for each in unsent}
+                out = server.feed(frames.settings((WINDOW, initial := size)))
+            case kind:
+                windows[updated := stream_id if kind == "stream" else 0] += size
+                out = server.feed(frames.window_update(updated, size))
+        while out := out or server.output():
+            assert sum(sizes(out)) <= (5000 if seed % 2 else windows[0])
+            for _, _, stream_id, payload in (frame for frame in out if frame.kind == "DATA"):
+                assert 0 < len(payload) <= min(windows[0], windows[stream_id], 16_384)
+                assert unsent[stream_id].startswith(payload)
+                unsent[stream_id] = unsent[stream_id][len(payload) :]
+                windows[0] -= len(payload)
+                windows[stream_id] -= len(payload)
+            out = []
+        for stream_id, data in unsent.items():
+            assert sender.queued(stream_id) == len(data)
+            assert not data or min(windows[0], windows[stream_id]) <= 0
 
 
 def test_a_long_header_block_is_continued(make_server: Any, frames: Any) -> None:
@@ -131,20 +168,6 @@ def test_empty_data_without_an_end_is_not_sent(make_server: Any, frames: Any) ->
     assert server.output() == []
 
 
-def test_a_smaller_initial_window_makes_windows_negative(make_server: Any, frames: Any) -> None:
-    server = make_server(peer=[(WINDOW, 100)])
-    server.feed(frames.headers(1))
-    server.connection.sender.send_data(1, bytes(80))
-    server.output()
-    server.feed(frames.settings((WINDOW, 30)))  # the window is 20 - 70 = -50
-    server.connection.sender.send_data(1, bytes(10))
-    assert server.output() == []
-    assert sizes(server.feed(frames.window_update(1, 50))) == []
-    assert sizes(server.feed(frames.window_update(1, 1))) == [1]
-    assert sizes(server.feed(frames.settings((WINDOW, 35)))) == [5]
-    assert sizes(server.feed(frames.settings((WINDOW, 100)))) == [4]
-
-
 def test_a_bare_end_stream_is_sent_despite_a_negative_window(make_server: Any, frames: Any) -> None:
     server = make_server(peer=[(WINDOW, 100)])
     server.feed(frames.headers(1))
@@ -179,25 +202,6 @@ def test_streams_share_the_connection_window_round_robin(make_server: Any, frame
     ]
     out = server.feed(frames.window_update(0, 1 << 20))
     assert sum(sizes(out)) == 10_000
-
-
-def test_a_stream_without_window_does_not_stop_the_others(make_server: Any, frames: Any) -> None:
-    server = make_server(peer=[(WINDOW, 10)])
-    server.feed(frames.headers(1), frames.headers(3))
-    server.connection.sender.send_data(1, bytes(50))
-    server.connection.sender.send_data(3, bytes(5))
-    assert sizes(server.output()) == [10, 5]
-
-
-def test_a_connection_window_reaches_the_stream_behind_blocked_ones(make_server: Any, frames: Any) -> None:
-    server = make_server(peer=[(WINDOW, 0)])
-    server.feed(
-        *map(frames.headers, (1, 3, 5, 7)), frames.window_update(1, 65_535), frames.window_update(7, 9)
-    )
-    for stream_id in (1, 3, 5, 7):
-        server.connection.sender.send_data(stream_id, bytes(65_535))
-    server.output()
-    assert sizes(server.feed(frames.window_update(0, 100))) == [9]
 
 
 def test_the_caller_is_told_when_the_queue_is_short_again(make_server: Any, frames: Any) -> None:
