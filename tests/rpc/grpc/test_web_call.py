@@ -75,16 +75,21 @@ def test_a_response_without_content_has_its_headers(make_pair: Callable[..., Any
     assert pair.streams[stream_id].ended
 
 
-def test_memory_held_for_a_response_counts_until_the_call_ends(make_pair: Callable[..., Any]) -> None:
-    pair = make_pair(web_bytes=100)
-    pair.request(b"body", drop=PLAIN)
-    call = started(pair)
-    before = pair.server.held.weigh()
-    call.hold(1_000_000)
-    assert pair.server.held.weigh() == before + 1_000_000
-    call.begin([(b":status", b"200")])
-    call.end()
-    pair.exchange()
+@pytest.mark.parametrize("is_streamed", [False, True])
+async def test_a_response_counts_until_its_client_has_read_it(make_pair, nursery, is_streamed) -> None:
+    pair, clock, body = make_pair(web_bytes=100), TrioClock(), bytes(1_000_000)
+
+    async def handler(_request):
+        streamed = HttpResponse(200, (), parts(*[body[:50_000]] * 20), held_bytes=len(body))
+        return streamed if is_streamed else HttpResponse(200, (), body)
+
+    stream = pair.streams[pair.request(b"body", drop=PLAIN)]
+    nursery.start_soon(web.answer, started(pair), handler, clock, make_logger(ListSink(), clock))
+    await trio.testing.wait_all_tasks_blocked()
+    assert len(body) < pair.server.held.weigh() < 1.5 * len(body)
+    while not stream.ended:
+        await trio.testing.wait_all_tasks_blocked()
+        pair.exchange()
     assert pair.server.held.weigh() == 0
 
 
