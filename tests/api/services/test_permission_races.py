@@ -1,9 +1,11 @@
 """A change that is made while a call waits for other members does not let that call see too much."""
 
 from base64 import b64encode
+from contextlib import AsyncExitStack
 
 import pytest
 import trio
+import trio.testing
 
 from etcdpb import rpc_pb2
 from rusd.base.sizes import SIZES
@@ -12,8 +14,10 @@ from rusd.testing import MemoryTransport
 from tests.fuzz.scale import TINY
 from tests.support.access import READ, add_role, add_user, enable, log_in
 from tests.support.cluster import running_cluster
+from tests.support.inprocess import running
 
 LATENCY_SECONDS = 0.004
+DENIED = "etcdserver: permission denied"
 
 
 async def add_reader(machine):
@@ -52,7 +56,7 @@ async def test_a_lease_never_shows_a_forbidden_key_whenever_it_is_attached(sizes
                     except StatusError as error:
                         outcomes.add(error.message)
                 await leader.call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"secret"), **root)
-            assert outcomes == {b"a b", "etcdserver: permission denied"}
+            assert outcomes == {b"a b", DENIED}
 
 
 @pytest.mark.parametrize("new_hash", [b"!", b"~"])
@@ -73,3 +77,46 @@ async def test_a_watch_on_a_lagging_member_ends_when_it_learns_of_a_new_password
             response = await stream.receive()
         assert not response.events
         assert response.cancel_reason.endswith("etcdserver: invalid auth token")
+
+
+async def test_no_call_with_a_newer_token_uses_a_lagging_members_permissions(tmp_path, autojump_clock):
+    async def is_denied(method, request):
+        assert await follower.refused(method, request, **user) == ("PERMISSION_DENIED", DENIED)
+
+    (secret := tmp_path / "secret").write_text("s" * 32)
+    tokens = f"jwt,priv-key={secret},sign-method=HS256"
+    async with running_cluster("a", "b", "c", bcrypt_cost=4, auth_token=tokens) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        root, _ = await add_reader(leader)
+        await cluster.agree()
+        cluster.isolate(follower)
+        await leader.call("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role="reader"), **root)
+        user, read = await log_in(leader, "u"), rpc_pb2.RangeRequest(key=b"a", serializable=True)
+        async with trio.open_nursery() as nursery:
+            for _ in range(2):  # the second time, the member has already verified the token
+                nursery.start_soon(is_denied, "KV/Range", read)
+                nursery.start_soon(is_denied, "KV/Txn", rpc_pb2.TxnRequest(success=[{"request_range": read}]))
+                await trio.sleep(0.01)
+            cluster.heal()
+
+
+async def test_a_snapshot_that_waits_for_its_turn_is_refused_to_a_former_administrator():
+    async def download():
+        async with etcd.open("Maintenance/Snapshot", rpc_pb2.SnapshotRequest(), **user) as stream:
+            with pytest.raises(StatusError, match=DENIED):
+                await stream.receive()
+
+    async with running(bcrypt_cost=4) as etcd, trio.open_nursery() as nursery, AsyncExitStack() as unread:
+        for _ in range(6):  # more than the server queues for a client that doesn't read
+            await etcd.put(b"k", bytes(1_000_000))
+        await add_user(etcd, "u", roles=("root",))
+        await enable(etcd)
+        user = await log_in(etcd, "u")
+        for _ in range(4):
+            other = etcd.open("Maintenance/Snapshot", rpc_pb2.SnapshotRequest(), **user)
+            await (await unread.enter_async_context(other)).receive()
+        nursery.start_soon(download)
+        await trio.testing.wait_all_tasks_blocked()
+        await etcd.call(
+            "Auth/UserRevokeRole", rpc_pb2.AuthUserRevokeRoleRequest(name="u", role="root"), **user
+        )
