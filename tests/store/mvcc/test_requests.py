@@ -290,6 +290,17 @@ def test_all_levels_together_may_have_40_times_the_allowed_operations(decode, un
         validate.check_txn(decode(b"\x0a\x03\x1a\x01k" + data, 60), 60)
 
 
+def test_each_operation_of_a_nearly_full_transaction_may_have_an_unknown_field() -> None:
+    def in_both_branches(operation):
+        return length_delimited(b"\x12", operation) + length_delimited(b"\x1a", operation)
+
+    # Newlines look like tags, so protobuf can't take over if the limit on fields is reached.
+    put = rpc_pb2.RequestOp(request_put={"key": b"k", "value": b"\n" * 20}).SerializeToString()
+    inner = length_delimited(b"\x22", in_both_branches(put + ODD_FIELDS[0]) * 19)
+    request = requests.decode_txn(in_both_branches(inner) * 20, 40)
+    assert (request.size, request.is_cut) == (39 * 40, False)
+
+
 @pytest.mark.parametrize("field", [b"\x22\x00", b"\x08\x00"])
 def test_unknown_fields_do_not_count_as_operations(field: bytes) -> None:
     request = requests.decode_txn(field * 9, 3)
