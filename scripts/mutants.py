@@ -47,9 +47,10 @@ import pytest
 
 PACKAGES = ("rusd/store/auth", "rusd/store/lease", "rusd/store/state")
 SERVER_TESTS = (
-    "api cluster config control etcd_files fuzz member promises raft rpc rusdutl server simulation store"
+    "api cluster config control etcd_files fuzz member promises raft rpc rusdutl server simulation store "
+    "testing"
 )
-"""The folders of ``tests`` for the second round.  The tests of the tools are slow, and check less."""
+"""The folders of ``tests`` for the second round.  The tests of the judges are slow, and check less."""
 QUICK, FULL = "not full and not long", "full and not long"
 MEMORY_BYTES = 4 << 30
 HANG_SECONDS = {QUICK: 30, FULL: 120}
