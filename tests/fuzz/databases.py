@@ -18,6 +18,7 @@ from rusd.store.state import Member, RequestKind, StateMachine
 from tests.etcd_files.backend.conftest import history_hash, save
 from tests.etcd_files.bbolt.conftest import write_file
 from tests.fuzz.source import Source
+from tests.support.requests import decoded
 
 PAGE_BYTES: Final = 1024
 
@@ -31,8 +32,8 @@ def good_buckets() -> Buckets:
     machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=60))
     for number in range(12):
         put = rpc_pb2.PutRequest(key=b"k%d" % (number % 4), value=b"v" * 40, lease=number % 2)
-        machine.apply(RequestKind.PUT, put)
-    machine.apply(RequestKind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"k1"))
+        machine.apply(RequestKind.PUT, decoded(put))
+    machine.apply(RequestKind.DELETE_RANGE, decoded(rpc_pb2.DeleteRangeRequest(key=b"k1")))
     job = machine.store.compact(5)
     while not job.step():
         pass
