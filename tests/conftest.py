@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 pytest_plugins = [
@@ -48,4 +49,14 @@ def pytest_collection_finish():
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
+    gc.enable()
+
+
+@pytest.fixture
+def no_collector():
+    """Disable the garbage collector, so that a reference cycle stays for the test to find."""
+    gc.collect()
+    gc.freeze()  # so that gc.get_objects() leaves out what earlier tests created
+    gc.disable()
+    yield
     gc.enable()

@@ -11,7 +11,7 @@ import gc
 import os
 import struct
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -126,15 +126,6 @@ STATES: dict[str, tuple[bytes, bytes]] = {
 }
 
 
-@pytest.fixture(autouse=True)
-def no_collector() -> Iterator[None]:
-    gc.collect()
-    gc.freeze()  # so that leftovers() need not scan what earlier tests created
-    gc.disable()
-    yield
-    gc.enable()
-
-
 def leftovers() -> Counter[str]:
     """Count the objects and file descriptors that must not remain."""
     kinds = Counter(map(type, gc.get_objects()))
@@ -158,6 +149,7 @@ async def connect_and_close(port: int, said: bytes, awaited: bytes, *, rudely: b
     sock.close()
 
 
+@pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("state", STATES)
 @pytest.mark.parametrize(
     "rudely", [pytest.param(False, marks=pytest.mark.full), True], ids=["closed", "reset"]

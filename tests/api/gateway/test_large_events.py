@@ -29,15 +29,6 @@ TRANSPORTS = {
 }
 
 
-@pytest.fixture
-def no_collector():
-    gc.collect()
-    gc.freeze()
-    gc.disable()
-    yield
-    gc.enable()
-
-
 @contextmanager
 def traced():
     tracemalloc.start()

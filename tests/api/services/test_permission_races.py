@@ -21,7 +21,7 @@ DENIED = "etcdserver: permission denied"
 
 
 async def add_reader(machine):
-    """Enable access control.  Return the logins of root, and of a user who may read the keys a and b."""
+    """Enable access control.  Return root's login, and a login that can read the keys a and b."""
     await add_role(machine, "reader", (READ, b"a", b"c"))
     await add_user(machine, "u", roles=("reader",))
     await enable(machine)
