@@ -63,7 +63,15 @@ class WriteInterceptor:
         self._races = Races()
 
     async def run(self) -> NoReturn:
-        """Handle intercepted writes until cancelled."""
+        """Handle intercepted writes until cancelled.
+
+        The loop calls ``follow_tests`` before the new writes are served, because a test's first write would
+        otherwise be recorded under the previous test.  The order of ``note_reads`` and ``follow_tests``
+        doesn't matter: the first acts only while a window is open, and the second only while none is.
+
+        Each write gets its own task, because one write may have to wait for another.  A call stays in
+        ``hold.calls`` until it is released, so ``seen`` keeps it from being served twice.
+        """
         hold, timeline = self._faults.hold("write", times=None, prefix=ROOT), self._faults.timeline
         seen: set[HeldCall] = set()
         try:
@@ -88,6 +96,23 @@ class WriteInterceptor:
         return {resource_of(keys.key.decode(errors="replace")) for keys in reads} - IGNORED
 
     async def _serve(self, held: HeldCall, nursery: trio.Nursery) -> None:
+        """Make one write wait as the plan requires, and then apply or reject it.
+
+        1. An unreadable write is released first, because the later steps need its object.
+        2. ``wait_until_due`` can move on to the next test, so it precedes every step that depends on the
+           current test or phase.
+        3. ``stop_if_planned`` comes before the write is applied.  A dump must show the sender still waiting,
+           and a pause must extend the phase that this write ends.  Its order relative to the races doesn't
+           matter, because no plan has both.
+        4. ``let_land_first`` precedes ``_land_late``, because :class:`Races` can hold only one write per key.
+        5. The lock is taken after all these waits, because they wait for other writes, which need the lock
+           too.  For example, ``let_land_first`` would deadlock.
+        6. The write is decoded again under the lock.  If another write has changed the object, this one is
+           released unrecorded, and fails etcd's comparison of revisions.
+        7. The API server's own writes are applied without an author, because they must not open a window or
+           get a fault.  The author of any other write is decided last, because a window may have opened or
+           closed during the waits.
+        """
         write = self._change_by(held)
         if write and write.verb is Verb.UNREADABLE:
             self._windows.follow_tests()
@@ -118,7 +143,22 @@ class WriteInterceptor:
         return write and attrs.evolve(write, is_stale=bool(self._lags.resources))
 
     async def _apply_or_reject(self, held: HeldCall, write: KubeStep, nursery: trio.Nursery) -> None:
-        """Apply or reject a write, once its author has been determined."""
+        """Apply or reject a write, once its author has been determined.
+
+        1. A test's write first starts its phase and its window, in either order.  Otherwise ``count`` would
+           add it to the previous phase, and ``hold_event`` would use the previous window.
+        2. ``choose`` precedes ``count``, because the recorded step must show its fault, and a refused write
+           must not count as progress.
+        3. ``count`` precedes ``hold_event``, which needs to know whether this write repeats itself.
+           :class:`~.history.KubeHistory` also expects the ``HOLD`` step after the write that starts the lag.
+           ``Authors.note`` affects only later writes, so its position doesn't matter.
+        4. ``hold_event`` precedes ``apply``, because the watch event would otherwise already be on its way.
+        5. ``note_write`` and ``note_retry_within`` follow ``apply`` or ``refuse``, so that the controller's
+           time to react starts when it can see the result.  Their own order doesn't matter, because each only
+           extends that time.
+        6. ``_keep_window`` starts last.  If it ran before ``note_write``, it could find the controller idle
+           and unblock the test at once.
+        """
         may_respond = None
         if write.writer is Writer.TEST:
             self._test.begin_phase(write)
@@ -142,13 +182,25 @@ class WriteInterceptor:
             nursery.start_soon(self._keep_window)
 
     async def _keep_window(self) -> None:
+        """Keep the test blocked until the controller has reacted, and during any extra passes.
+
+        The extra passes follow the reaction, because they rewrite the objects that it wrote, and because the
+        search for write loops ignores everything after they begin.  They precede the end of the window, so
+        that the writes they cause are known to be the controller's.
+        """
         async with self._windows.closing():
             await self._windows.wait_for_reaction()
             if self._plan.fault is KubeFault.ECHO and self._test.gets_fault:
                 await self._extra_passes.start()
 
     async def _land_late(self, held: HeldCall, write: KubeStep, seconds: float) -> None:
-        """Delay a controller's update until just before the test updates the same object."""
+        """Delay a controller's update until just before the test updates the same object.
+
+        The update is counted before the wait, because the next one with the same signature would otherwise
+        match the same race.  The lock is taken after the wait, so that other writes can continue meanwhile.
+        The update is applied inside ``just_before_rival``, which holds the test's write back.  Otherwise the
+        test's write could land first, and would not get its conflict.
+        """
         self._test.phase.updates[write.signature] += 1
         test_resumed = self._windows.latest.may_respond
         async with self._races.just_before_rival(write.key, test_resumed, seconds), self._stored.one_write:
