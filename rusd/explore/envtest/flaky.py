@@ -13,7 +13,12 @@ from rusd.explore.rules.failure import Advice, Failure
 
 _GAVE_UP = re.compile(r"timed out|timeout|never satisfied|deadline exceeded", re.IGNORECASE)
 _CONFLICT = "the object has been modified"
-_AT_ONCE_SECONDS = 0.3  # the output is read every 0.06 s, and the machine may be busy
+_AT_ONCE_SECONDS = 0.3
+"""A test that fails this soon after a write or a sleep has checked only once.
+
+A shorter time misses flaky tests, because the output is read every 0.06 s and the machine may be busy.  A
+longer one calls a test flaky although it polled briefly.  The value is a guess.
+"""
 
 
 def flaky(history: KubeHistory, fault_free: KubeHistory, fault: KubeFault) -> KubeFailure | None:

@@ -30,10 +30,36 @@ _LOG = re.compile(
 _SKIPPED_IN_ORDER = "Spec skipped because an earlier spec in an ordered container failed"
 _PANIC = re.compile(r"Observed a panic.*?(nil pointer dereference|out of range|nil map|interface conversion)")
 _MOCK = re.compile(r"Unexpected call to|missing call\(s\) to|\bmock: ")
-_NAME_LINES = 20  # a spec's text can be a whole paragraph
+_NAME_LINES = 20
+"""The number of lines after which the parser gives up on a spec's name.
+
+A spec's text can be a whole paragraph, and a spec with a longer name is not recognized.  A higher value risks
+taking other output for a name.  The value is a guess.
+"""
 _MESSAGE_LINES = 12
-_EARLIER_LINES = 3  # log lines kept before a Go test's last message
+"""The number of lines that are kept of a failure message.
+
+The ``flaky`` rule sees only these, so with fewer it can miss the words that show a conflict or a timeout.
+More lines make the report longer.  The value is a guess.
+"""
+_EARLIER_LINES = 3
+"""The number of log lines that are kept before a Go test's last message.
+
+A test may log its error before it fails.  With more lines, the ``flaky`` rule can match an unrelated error,
+and less room is left for the message itself.  The value is a guess.
+"""
 _LINE_LENGTH = 200
+"""The number of characters that are kept of each line of a failure message.
+
+The ``flaky`` rule can't see the rest, and Go puts an error's cause at the end.  Longer lines make the report
+harder to read.  The value is a guess.
+"""
+_GO_CONTINUATION_SPACES = 8
+"""The indentation that Go gives to the later lines of a test's message.
+
+With a higher value, only the first line would be kept.  With a lower one, other output could join the
+message.
+"""
 
 _FRAME = re.compile(r"^(\S.*)\n\t(?:.*/)?(\S+\.go:\d+)", re.MULTILINE)
 _IDLE_OR_CALLING = re.compile(r"(workqueue|priorityqueue)\.|^net/http\.", re.MULTILINE)
@@ -149,7 +175,7 @@ class GoOutputParser:
             )
             if self._is_in_message:
                 report.message, report.failed_at = report.message[-_EARLIER_LINES:], time
-        elif not line.startswith(8 * " "):
+        elif not line.startswith(_GO_CONTINUATION_SPACES * " "):
             self._is_in_message = False
         if self._is_in_message:
             _add_line(report, line)

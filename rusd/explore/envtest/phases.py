@@ -11,7 +11,12 @@ from rusd.explore.envtest.history import LOOP_WRITES, KubeStep, Writer, leaves
 from rusd.explore.envtest.plan import KubeFault, SuitePlan, WritePosition
 from rusd.explore.envtest.signature import Verb, WriteSignature
 
-_MAX_RECORDED = 4 * LOOP_WRITES  # writes to the same fields in one phase
+_MAX_RECORDED = 4 * LOOP_WRITES
+"""The maximum number of recorded writes to the same fields in one phase.
+
+This keeps a busy loop from flooding the history.  Below ``LOOP_WRITES``, the rules would never see a loop
+that increments a counter.  The factor is a guess.
+"""
 
 
 @attrs.define(eq=False)

@@ -15,13 +15,25 @@ from rusd.base.guessing import did_you_mean
 from rusd.explore.envtest.signature import WriteSignature
 
 PAUSE_SECONDS = 31.0
-"""How long a controller has to finish its work.  The API server times out a request after 34 s."""
+"""How long a controller has to finish its work.
+
+With less time, a controller that retries after 30 s gets a false alarm.  Much more is impossible, because the
+API server times out the test's request after 34 s.
+"""
 
 QUIET_SECONDS = 0.2
-"""A controller counts as idle after this much silence.  Starting an informer blocks it for 0.1 s."""
+"""A controller counts as idle after this much silence.
+
+Starting an informer blocks it for 0.1 s, so with much less, its next write could be taken for the test's.  A
+longer time slows down each of the test's writes in every run.
+"""
 
 PROMPT_SECONDS = 0.06
-"""The maximum time from a response to the test's next write, unless the test is waiting for something."""
+"""The maximum time from a response to the test's next write, unless the test is waiting for something.
+
+If this is too long, a status update from a controller's timer is taken for the test's.  If it is too short, a
+test that sets a status itself is taken for a timer, and is not blocked.  The value is a guess.
+"""
 
 TestKey = tuple[str, str]
 """A test's package and name."""

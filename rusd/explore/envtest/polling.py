@@ -14,7 +14,11 @@ from rusd.explore.envtest.plan import QUIET_SECONDS, WritePosition
 from rusd.explore.envtest.signature import Verb, WriteSignature
 
 MAX_DUMPS = 4
-"""The maximum number of goroutine dumps for one batch of ambiguous writes in a package."""
+"""The maximum number of goroutine dumps for one batch of ambiguous writes in a package.
+
+Each dump costs a run.  If a polling controller makes more kinds of writes than this, the remaining ones are
+not failed.  The value is a guess.
+"""
 
 
 def unknown_writes(tests: Iterable[KubeHistory]) -> list[WritePosition]:

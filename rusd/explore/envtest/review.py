@@ -25,9 +25,36 @@ from rusd.explore.findings.trace import Finding, trace_rows
 from rusd.explore.rules.failure import Evidence, Failure
 from rusd.explore.schedules.coverage import Stop
 
-_MAX_CONFIRMATIONS = 3  # per kind of failure in one run
+_MAX_CONFIRMATIONS = 3
+"""The maximum number of tests in which one run's failures of the same kind are followed up.
+
+Each test costs several runs.  With fewer, a bug is missed if it doesn't recur in the first tests that showed
+it.  The value is a guess.
+"""
 _ATTEMPTS = 2
-_DUMP_SECONDS = 3.0  # a worker that is still reconciling after this time counts as blocked
+"""The number of runs that may be used to reproduce a failure, or to get a goroutine dump.
+
+With one, a bug that depends on timing would more often be inconclusive.  More make each failure that doesn't
+recur more expensive.  The value is a guess.
+"""
+_ATTEMPTS_WITH_PAUSE = 1
+"""The number of runs that may be used to reproduce a failure if the test has to be paused.
+
+Each one takes at least ``PAUSE_SECONDS``.  More would confirm more of the bugs that depend on timing.  The
+value is a guess.
+"""
+_DUMP_SECONDS = 3.0
+"""A worker that is still reconciling after this time counts as blocked.
+
+If this is too short, a slow pass looks blocked by the suite, and a real bug is inconclusive.  A longer time
+slows down each confirmation.  The value is a guess.
+"""
+_MARGIN_SECONDS = 1
+"""The control run is paused this much longer than the suspicious write took to appear.
+
+Without a margin, a controller's timer could fire just after the pause, and its write would be blamed on the
+fault.  A larger margin can exceed the test's deadline.  The value is a guess.
+"""
 _SCOPE_OF_FINDING = (
     "This covers only the controllers that the tests start. If another would prevent it, start that one too."
 )
@@ -102,7 +129,10 @@ class RunReviewer:
         pause: tuple[int, float] = 0, 0
         if first.step and plan.fault is not KubeFault.ECHO:
             # A timer may have caused the write, so give the fault-free run the same amount of time.
-            pause = first.phase, min(math.ceil(first.step.time - next(test.writes()).time) + 1, PAUSE_SECONDS)
+            pause = (
+                first.phase,
+                min(math.ceil(first.step.time - next(test.writes()).time) + _MARGIN_SECONDS, PAUSE_SECONDS),
+            )
         control = await self._runner.control(suite, name, *pause)
         if control.history.report.has_failed:
             if any(pause):  # the pause may just have exceeded the test's deadline
@@ -120,7 +150,7 @@ class RunReviewer:
         if pauses := found.needs_pause or found.failure.rule.evidence is Evidence.STANDSTILL:
             tests = {name: min(plan.tests[name], found.phase)}
             plan = attrs.evolve(plan, tests=tests, pause_after=found.phase, pause_seconds=PAUSE_SECONDS)
-        for _ in range(1 if pauses else _ATTEMPTS):
+        for _ in range(_ATTEMPTS_WITH_PAUSE if pauses else _ATTEMPTS):
             if (second := (await self._runner.play(suite, plan, control.focus)).get(name)) is None:
                 continue
             again = judge(second, fault_free, plan.fault)

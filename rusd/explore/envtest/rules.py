@@ -34,8 +34,24 @@ AFTER_ERROR, AFTER_LAG = " [error]", " [lag]"
 They keep the two cases apart, because the same symptom may need a different fix in each.
 """
 
-_MIN_IDLE_SECONDS = 0.1  # a controller that wrote more recently than this is still at work
-_REORDERINGS = 3  # reordering can be legitimate, but rarely this often for the same input
+_MIN_IDLE_SECONDS = 0.1
+"""A controller that wrote more recently than this is still at work.
+
+This is below ``QUIET_SECONDS``, so that a test that fails as soon as it is unblocked can still show a dropped
+error.  A lower value spends paused runs on controllers that were only busy.  The value is a guess.
+"""
+_IDLE_THIRDS_OF_PAUSE = 2
+"""How long a controller must be idle before its work counts as final, in thirds of ``PAUSE_SECONDS``.
+
+The whole pause would be too much, because the controller works during its first part.  With less, a
+controller is blamed while it still waits to retry.  The value is a guess.
+"""
+_REORDERINGS = 3
+"""The number of new orders of one list in one phase that count as a random order.
+
+Reordering can be legitimate, but rarely this often for the same input.  A higher value misses a small Go map,
+which keeps its order in most passes.  The value is a guess.
+"""
 _ID = re.compile(r"(?!.*TIME)(?=.*\d)(?=.*[A-Za-z])\S+")
 """One word with a letter and a digit, such as "vol-0a1b".  ``leaves`` turns timestamps into "TIME"."""
 
@@ -426,7 +442,7 @@ def _are_comparable(history: KubeHistory, fault_free: KubeHistory, number: int) 
 
 def _had_time(history: KubeHistory, number: int) -> bool:
     """Return whether the controller has been idle for most of the time that a paused test gives it."""
-    return history.stalled_seconds(number) >= PAUSE_SECONDS * 2 / 3
+    return history.stalled_seconds(number) >= PAUSE_SECONDS * _IDLE_THIRDS_OF_PAUSE / 3
 
 
 def _count(steps: Iterable[KubeStep], verb: Verb, resource: str) -> int:

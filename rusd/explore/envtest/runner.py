@@ -18,9 +18,35 @@ from rusd.explore.envtest.suite import Package, SuiteCommand, SuiteRun
 from rusd.explore.envtest.suite_under_test import SuiteUnderTest, is_alike
 from rusd.explore.schedules.coverage import Coverage
 
-_ATTEMPTS = 2  # envtest can fail to start if another process grabs the port it chose
+_ATTEMPTS = 2
+"""The number of times that a run is started before it counts as failed.
+
+envtest can fail to start if another process grabs the port it chose.  More attempts only delay the error for
+a suite that never starts.  The value is a guess.
+"""
 _MAX_CRASHES = 3
-_FIRST_RUN_SECONDS = 3600.0  # Ginkgo's own limit
+"""The maximum number of tests that are skipped because they crash the program without a fault.
+
+Each one costs another run of the suite.  After one more crash, the later tests are not judged.  The value is
+a guess.
+"""
+_FIRST_RUN_SECONDS = 3600.0
+"""The time limit for a run of a suite whose duration is not known yet.
+
+This is Ginkgo's own limit.  A shorter one would kill a slow suite, whose current test then counts as crashed.
+"""
+_RUN_ALLOWANCE_SECONDS = 600
+"""The fixed part of the time limit for later runs, which covers envtest's startup and the pauses.
+
+If the limit is too short, the run is killed and its current test counts as failed.  If it is too long, a test
+that hangs stalls the search.  The value is a guess.
+"""
+_MAX_SLOWDOWN_FACTOR = 20
+"""The rest of that limit, as a multiple of the suite's duration without faults.
+
+A suite with many writes needs it, because a lag can stretch each window from 0.2 s to several seconds.  The
+value is a guess.
+"""
 
 
 @attrs.frozen
@@ -147,7 +173,9 @@ class SuiteRunner:
 
     async def _run_again(self, suite: SuiteUnderTest, plan: SuitePlan, focus: Sequence[str]) -> SuiteRun:
         async with self._fixed_ports if suite.fault_free.fixed_ports else contextlib.nullcontext():
-            return await self._run(suite.package, plan, focus, 600 + 20 * suite.seconds)
+            return await self._run(
+                suite.package, plan, focus, _RUN_ALLOWANCE_SECONDS + _MAX_SLOWDOWN_FACTOR * suite.seconds
+            )
 
     async def _run(
         self, package: Package, plan: SuitePlan, focus: Sequence[str], seconds: float = _FIRST_RUN_SECONDS

@@ -20,6 +20,13 @@ from rusd.explore.envtest.signature import Verb, owner_of
 
 State = Counter[tuple[Path, str]]
 """Each path begins with the kind.  The counts are relative to the start of the test."""
+_CANDIDATE_STATES = 2
+"""The number of fault-free states, starting at the same phase, that an unusual state may be compared with.
+
+With one, a controller that is ahead because of a timer is compared with a state that it has passed.  With
+more, a state after the test's clean-up can seem nearest, and the wrong object is blamed.  The value is a
+guess.
+"""
 
 
 @attrs.frozen
@@ -74,7 +81,9 @@ class UsualStates:
                 or not any(history.follows(each, phase) for each in self._fault_free)
             ):
                 continue
-            nearest = min(later[:2], key=partial(_distance, state, controller_fields=controller_fields))
+            nearest = min(
+                later[:_CANDIDATE_STATES], key=partial(_distance, state, controller_fields=controller_fields)
+            )
             usual = later[0] if self._has_yet_to_delete(history, phase) else nearest
             extra, missing = _compare(state, usual, controller_fields)
             if _is_only_status(extra) and (not missing or history.has_overtaken(phase)):

@@ -14,15 +14,59 @@ from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.envtest.suite import Package, SuiteRun
 
 _SHORT_SECONDS = 40.0
-"""A suite shorter than this is not split up, because each run also has to start an API server."""
+"""A suite shorter than this is not split up, because each run also has to start an API server.
+
+With a higher value, ``--duration`` can run out before a longer suite has any verdict.  The value is a guess.
+"""
 
 _FIRST_ROUND_SECONDS = 15.0
-_SHARE_WITH_FIXED_PORT = 0.5  # scales the two times above, because runs can't overlap with a fixed port
-_GROWTH = 4  # each round is this many times longer than the previous one
-_MAX_FOCUSED = 100  # tests, whose names must fit into one argument
-_TIMER_SECONDS = 5.0  # the maximum time that a test is blocked to wait for a controller's timer
-_RACE_SECONDS = 2.0  # a test that sleeps for longer has given its controller enough time
+"""How long the tests of a long suite's first round may take without faults.
+
+A longer round delays the first verdicts.  A shorter one fits fewer tests, and spends more of its time on
+starting API servers.  The value is a guess.
+"""
+_SHARE_WITH_FIXED_PORT = 0.5
+"""Scales the two times above, because runs can't overlap with a fixed port.
+
+Without it, four minutes are not enough for one run of each row, even for a suite of 40 s.  The value is a
+guess.
+"""
+_GROWTH = 4
+"""Each round is this many times longer than the previous one.
+
+The last round repeats all tests, so slower growth wastes more time on early rounds.  Faster growth leaves
+longer gaps between results.  The value is a guess.
+"""
+_LAST_GROWTH_DIVISOR = 2
+"""The last round, which has all tests, must grow by more than ``_GROWTH`` divided by this.
+
+With a higher value, an early round could take almost as long as the whole suite.  With a lower one, a suite
+of 50 s could get no early round.  The value is a guess.
+"""
+_MAX_FOCUSED = 100
+"""The maximum number of tests that are chosen for an early round.
+
+Their names must fit into one argument, or the whole suite runs.  With fewer, a round of quick tests covers
+less than its time allows.  The value is a guess.
+"""
+_TIMER_SECONDS = 5.0
+"""The maximum time that a test is blocked to wait for a controller's timer.
+
+A controller that writes a few seconds late needs this, because a write outside a window can be failed only
+after a goroutine dump.  A higher value slows down each run of such a test.  The value is a guess.
+"""
+_RACE_SECONDS = 2.0
+"""A test that sleeps for this long before its update has given its controller enough time.
+
+With a higher value, such a test is called flaky.  With a lower one, a test that relies on a short sleep is
+missed.  The value is a guess.
+"""
 _SPARE_SECONDS = 0.4
+"""How much longer a racing write is held than the test needed to reach its update without a fault.
+
+If this is too short, the write lands before a slightly slower test reads the object, and the race is missed.
+If it is too long, a test that rightly waits for the write can time out.  The value is a guess.
+"""
 
 
 class SuiteUnderTest:
@@ -126,7 +170,7 @@ class SuiteUnderTest:
         costs = {name: sum(self._seconds[each] for each in self.with_needs([name])) for name in left}
         seen: set[WriteSignature] = set()
         seconds = _FIRST_ROUND_SECONDS * self._share
-        while self.seconds > _GROWTH / 2 * seconds:
+        while self.seconds > _GROWTH / _LAST_GROWTH_DIVISOR * seconds:
             chosen: list[str] = []
             room = seconds
             while len(chosen) < _MAX_FOCUSED and (fitting := [name for name in left if costs[name] <= room]):
