@@ -22,8 +22,17 @@ from .orders import KeyOperation, StepLimitError, first_unexplained
 from .verdict import Violation, settled
 
 STEPS = 300_000
+"""The number of steps that the search of any key may take.
+
+A key that ten or more clients use at once can need more, and its result is then unknown.  A higher limit
+makes the check slower for each such key.  The value is a guess.
+"""
 STEPS_PER_CALL = 30
-"""The search of a key may take ``STEPS`` steps, plus this many for each call."""
+"""The number of additional steps for each of the key's calls.
+
+Without them, a key with very many calls would be unknown even if its order is easy to find.  The value is a
+guess.
+"""
 
 
 class KeyResult(Enum):

@@ -65,6 +65,11 @@ from .log import Log, edges_at, last_revision
 from .verdict import Violation
 
 OVERLAP_PIECES = 2
+"""The number of pieces that a window shares with the next one.
+
+The next window takes over at the start of the last piece.  With one, it would have no context before that
+point, and would miss violations there.  More would only check more pieces twice.
+"""
 _CHECKED = (Operation, Watch, Delivery, WatchEnd, Status)
 
 
