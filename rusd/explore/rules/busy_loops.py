@@ -19,13 +19,39 @@ from rusd.explore.schedules.names import Label
 from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 _FEW_ROUNDS = 3
-"""The number of identical calls that may indicate the start of a loop."""
+"""The number of identical calls that may indicate the start of a loop.
+
+With fewer, every run with one quick retry would wait for a loop.  With more, an early stall of the machine
+ends the run before the loop shows.  The value is a guess.
+"""
 
 _MANY_ROUNDS = 200
-"""The number of iterations after which a loop counts as fast, so that a shorter wait confirms it."""
+"""The number of iterations after which a loop counts as fast, so that a shorter wait confirms it.
+
+With fewer, a service that retries quickly for a while and then recovers has less time to do so.  The value is
+a guess.
+"""
 
 _LONGEST_ROUND = 50
-"""A loop with more calls than this per iteration may go undetected."""
+"""A loop with more calls than this per iteration may go undetected.
+
+A higher value keeps a run waiting longer for a service that makes many different calls without a pause.  The
+value is a guess.
+"""
+
+_MAX_INTERRUPTED_TIMES = 3
+"""The run stops waiting for an interrupted loop after this many times ``FAST_REPEATS`` iterations.
+
+A loop that the machine stalls needs more than ``FAST_REPEATS`` iterations to show.  Without a limit, a
+service that reads in bursts would keep the run waiting.  The value is a guess.
+"""
+
+_ROUNDS_PER_INTERRUPTION = 3
+"""An interrupted loop has at least this many iterations for each pause.
+
+With fewer, the run also waits for ordinary pollers.  With more, one stall in the first iterations of a busy
+loop lets the run pass.  The value is a guess.
+"""
 
 
 def busy_loops(
@@ -62,10 +88,10 @@ def _was_interrupted(calls: Sequence[Call]) -> bool:
     """
     repeated = _signature(calls[-1])
     rounds = [index for index, call in enumerate(calls) if _signature(call) == repeated]
-    if not _FEW_ROUNDS <= len(rounds) < 3 * FAST_REPEATS:
+    if not _FEW_ROUNDS <= len(rounds) < _MAX_INTERRUPTED_TIMES * FAST_REPEATS:
         return False
     later = calls[rounds[0] + 1 :]
-    return sum(call.pause >= PAUSE_SECONDS for call in later) <= len(rounds) / 3
+    return sum(call.pause >= PAUSE_SECONDS for call in later) <= len(rounds) / _ROUNDS_PER_INTERRUPTION
 
 
 def is_always_busy(name: str, call: Label, steady_states: Mapping[str, SteadyState]) -> bool:

@@ -11,6 +11,20 @@ from rusd.explore.rules.mistakes import reread_pause
 from rusd.explore.rules.steady_states import SteadyState, name_of
 from rusd.explore.schedules.keys import pattern
 
+_WAITED_PAUSES = 2
+"""How many of an activity's assumed pauses the failing run waited, as in :meth:`.RecoveryState.due`.
+
+If the control run shows a longer pause than that, the service may only have been pausing.  A higher value
+would blame a poller that sometimes pauses for longer.
+"""
+
+_SLACK_SECONDS = 1
+"""The time added to ``_WAITED_PAUSES``.
+
+Without it, one stall during the control run would refute a real failure of a fast poller.  The value is a
+guess.
+"""
+
 
 def is_supported(failure: Failure, steady_states: Mapping[str, SteadyState]) -> bool:
     """Return whether ``failure`` would still stand if its run were judged against ``steady_states``."""
@@ -27,9 +41,10 @@ def is_supported(failure: Failure, steady_states: Mapping[str, SteadyState]) -> 
         if claim.verb == "write once":
             return name_of("write", claim.keys) not in activities
         shown = activities.get(name_of(claim.verb, claim.keys))
-        # The failing run waited for twice the interval that it assumed.
         return (
-            shown is not None and shown.pause <= 2 * claim.pause + 1 and shown.may_expire == claim.may_expire
+            shown is not None
+            and shown.pause <= _WAITED_PAUSES * claim.pause + _SLACK_SECONDS
+            and shown.may_expire == claim.may_expire
         )
 
     return all(map(holds, failure.claims))

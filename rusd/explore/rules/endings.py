@@ -23,6 +23,18 @@ _RUST = re.compile(r"called `Option::unwrap\(\)` on a `None` value|index out of 
 _SHELL = re.compile(r".*: (command )?not found$")
 _SIGNALS = {11: "a segmentation fault", 8: "an arithmetic error", 7: "a bus error"}
 _LAST_LINES = 3
+"""How close to the end of the output a crash report of Node, Rust or a shell must be.
+
+A runtime may print a hint after its report.  With many more lines, an earlier error that the program survived
+would count as its crash.  The value is a guess.
+"""
+
+_SIGNAL_BASE_STATUS = 128
+"""A shell exits with this status plus the number of the signal that killed its command."""
+_RUST_PANIC_STATUS = 101
+"""A Rust program exits with this status when its main thread panics."""
+_NOT_FOUND_STATUS = 127
+"""A shell exits with this status when it can't find a command."""
 
 
 def programming_error(status: int, lines: list[str]) -> str:
@@ -31,7 +43,7 @@ def programming_error(status: int, lines: list[str]) -> str:
     Only a runtime's own crash report counts, because a program may log an exception that it handled.
     ``status`` is the exit status, which is negative for a signal.
     """
-    if found := _SIGNALS.get(-status) or _SIGNALS.get(status - 128):
+    if found := _SIGNALS.get(-status) or _SIGNALS.get(status - _SIGNAL_BASE_STATUS):
         return found
     last = lines[-_LAST_LINES:]
     candidates = [
@@ -42,8 +54,8 @@ def programming_error(status: int, lines: list[str]) -> str:
         ),
         *filter(_FATAL.match, lines),
         *(filter(_NODE.match, lines) if any(line.startswith("Node.js v") for line in last) else ()),
-        *(filter(_RUST.match, last) if status == 101 else ()),
-        *(filter(_SHELL.match, last) if status == 127 else ()),
+        *(filter(_RUST.match, last) if status == _RUST_PANIC_STATUS else ()),
+        *(filter(_SHELL.match, last) if status == _NOT_FOUND_STATUS else ()),
     ]
     return candidates[-1] if candidates else ""
 

@@ -19,10 +19,25 @@ _MAX_GROWTH = 12
 """How many times longer the next pause may be.  With jitter, the last few may have been unusually short."""
 
 _STEADY_PAUSES, _STEADY_SHARE = 4, 0.96
-"""Pauses have stopped growing if this many of them, or all, reach this fraction of the longest."""
+"""Pauses have stopped growing if this many of them, or all, reach this fraction of the longest.
+
+With lower values, a backoff with jitter can look steady by chance, and the service is blamed while it still
+pauses.  The exact values are guesses.
+"""
 
 _MAX_WAIT = 1.5
-"""How long a run waits for the next attempt, as a multiple of the outage's length."""
+"""How long a run waits for the next attempt, as a multiple of the outage's length.
+
+A service that doubles its pause makes its next attempt within about one more length.  With less, more
+failures are only warnings, and with more, the slowest run takes even longer.  The value is a guess.
+"""
+
+_STEADY_WAIT_PAUSES = 2
+"""How many of its longest pauses a service may take for its next attempt once they have stopped growing.
+
+With 1, a service whose next pause is slightly longer, for example because of jitter, would be overdue.  The
+value is a guess.
+"""
 
 
 def allow_for_backoff(history: History, unconfirmed: UnconfirmedFailure) -> UnconfirmedFailure:
@@ -58,4 +73,4 @@ def _next_attempt(times: Sequence[float]) -> float:
     longest = max(pauses)
     alike = sum(pause >= _STEADY_SHARE * longest for pause in pauses)
     is_steady = alike >= _STEADY_PAUSES or alike == len(pauses) > 1
-    return times[-1] + longest * (2 if is_steady else _MAX_GROWTH)
+    return times[-1] + longest * (_STEADY_WAIT_PAUSES if is_steady else _MAX_GROWTH)

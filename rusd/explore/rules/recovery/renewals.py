@@ -22,6 +22,40 @@ from rusd.explore.rules.steady_states import is_long_lease, live_leases, ttls_of
 from rusd.explore.schedules.keys import pattern
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS, REACTION_SECONDS
 
+_NOTICE_PERIODS = 1.5
+"""How many renewal periods a run waits for the renewal that tells a service of a lost lease.
+
+With 1 or less, a renewal that is slightly late comes after the run has passed.  The margin is a guess.
+"""
+
+_KEYLESS_PERIODS = 2.2
+"""How many renewal periods a run continues after a service has learned that its keyless lease is gone.
+
+With 2 or less, a service that keeps renewing the lost lease doesn't fail often enough for ``endless-retry``.
+The margin is a guess.
+"""
+
+_EXPIRY_TTLS = 1.5
+"""How many TTLs a run waits for a lease to be renewed or to expire.
+
+With 1 or less, a service that has stopped renewing can pass, because its key still exists.  The margin is a
+guess.
+"""
+
+_SLACK_SECONDS = 1
+"""The time added to ``_NOTICE_PERIODS`` and ``_EXPIRY_TTLS``.
+
+A service with a short lease needs it, because a stall of the machine can outlast their margins.  The value is
+a guess.
+"""
+
+_RENEWALS_PER_TTL = 2
+"""How often a service is assumed to renew a lease within its TTL, if it renews it at all.
+
+With a higher value, a run passes before the fault has hit the first renewal.  The value is a guess, as in
+:mod:`..steady_states`.
+"""
+
 
 def unnoticed_losses(service: RecoveryState) -> Iterator[Pending]:
     """Keep the run going until the service has noticed a lost lease and had time to react.
@@ -34,10 +68,12 @@ def unnoticed_losses(service: RecoveryState) -> Iterator[Pending]:
         ttl, learned_at = service.ttls[lease], service.learned_of_loss_at(lease)
         period = service.renewal_periods[ttl]
         if learned_at is None:
-            yield Pending(service.over_at + 1.5 * period + 1)
+            yield Pending(service.over_at + _NOTICE_PERIODS * period + _SLACK_SECONDS)
         elif ttl in service.steady_state.keyless_ttls:
             # With no key to go missing, it takes two more renewals to see if it keeps using the lost lease.
-            yield Pending(learned_at + REACTION_SECONDS + min(2.2 * period, LONGEST_NOTICE_SECONDS))
+            yield Pending(
+                learned_at + REACTION_SECONDS + min(_KEYLESS_PERIODS * period, LONGEST_NOTICE_SECONDS)
+            )
         else:
             yield Pending(learned_at + REACTION_SECONDS)
 
@@ -96,7 +132,7 @@ def outdated_leases(service: RecoveryState) -> Iterator[Pending]:
                 continue
             newest = [each for each, seconds in service.ttls.items() if seconds == ttl][-1]
             if lease != newest:
-                yield Pending(call.at + 1.5 * ttl + 1)
+                yield Pending(call.at + _EXPIRY_TTLS * ttl + _SLACK_SECONDS)
 
 
 def missing_renewals(service: RecoveryState) -> Iterator[Concern]:
@@ -138,6 +174,6 @@ def _wait_for_renewal(service: RecoveryState, lease: int) -> Concern | None:
     was_renewed = any(lease == call.call.request.ID for call in service.renewals)
     will_be_renewed = service.steady_state.renews and ttl in service.renewal_periods
     if was_renewed or service.steady_state.renewal_pause or (hits_renewal and will_be_renewed):
-        return Pending(service.over_at + 1.5 * ttl + 1)  # it must have expired by then
+        return Pending(service.over_at + _EXPIRY_TTLS * ttl + _SLACK_SECONDS)  # it must have expired by then
     # The lease may never be renewed.  But a fault that targets renewals has no effect until the first one.
-    return Pending(service.over_at + ttl / 2) if hits_renewal else None
+    return Pending(service.over_at + ttl / _RENEWALS_PER_TTL) if hits_renewal else None

@@ -30,6 +30,37 @@ from rusd.explore.waits import LATE_READ_SECONDS
 RULE = "no-recovery"
 
 _POLLS = 3
+"""How many reads soon after a fault show that a service polls.
+
+With fewer, a service that rereads its keys once or twice and then stops would seem to have replaced its watch
+by polling.  The value is a guess.
+"""
+
+_MIN_POLLING_SECONDS = 1
+"""The minimum time between the first and the last of those reads.
+
+Without it, a quick burst of reads in an error handler would count as polling.  The value is a guess.
+"""
+
+_LISTING_PERIODS = 1.5
+"""For how many renewal periods after a lease's end a list of all leases may be what reveals the loss.
+
+A service that lists leases only for its metrics notices the loss at its next renewal, so the value must
+exceed 1.  Without a limit, each later list would postpone the verdict.  The margin is a guess.
+"""
+
+_BEGIN_TIMES = 1.5
+"""How long a new process may take to begin an activity, as a multiple of its time in the control run.
+
+With 1, a service that restarts a little more slowly would be overdue.  The margin is a guess.
+"""
+
+_RESUME_PAUSES = 2
+"""How many of its usual pauses an activity may take to resume.
+
+With 1, a poller that loses one more poll after the fault would be overdue, and with more, a failing run takes
+longer.  The value is a guess, and :mod:`..claims` relies on it.
+"""
 
 
 class Peer(NamedTuple):
@@ -112,7 +143,7 @@ class RecoveryState:
         Return 0 if there was no such call.
         """
         ended_at = next(each.at for each in self._incidents if lease in each.leases)
-        until = ended_at + 1.5 * self.renewal_periods[self.ttls[lease]]
+        until = ended_at + _LISTING_PERIODS * self.renewal_periods[self.ttls[lease]]
         lists = [call.at for call in self.calls if call.call == "Lease/LeaseLeases" and call.is_answered]
         return max((at for at in lists if ended_at <= at <= until), default=0.0)
 
@@ -192,7 +223,10 @@ class RecoveryState:
         Each activity is allowed two of its usual intervals, counted from the time ``since``.  A newly started
         service also gets the time that it needs to begin the activity.
         """
-        return max(max(since, self.started_at + 1.5 * each.begin) + 2 * each.pause for each in activities)
+        return max(
+            max(since, self.started_at + _BEGIN_TIMES * each.begin) + _RESUME_PAUSES * each.pause
+            for each in activities
+        )
 
     def polls(self, keys: KeyRange) -> bool:
         """Return whether the service has been polling ``keys`` since the last fault.
@@ -204,7 +238,7 @@ class RecoveryState:
         reads = [call.at for call in answered if call.is_kv_call and covers(call.call.access.reads, keys)]
         if not reads:
             return False
-        is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= 1
+        is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= _MIN_POLLING_SECONDS
         return is_steady or reads[-1] - self.over_at >= LATE_READ_SECONDS
 
     def names_in_this_run(self, activities: Sequence[Activity]) -> str:
