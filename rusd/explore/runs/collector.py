@@ -18,6 +18,19 @@ from rusd.explore.schedules.equivalence import actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, TIMER_SECONDS
 
+_TIMER_TIMES = 1.5
+"""How long later runs wait for an actor's short timer, as a multiple of its measured length.
+
+With 1, the timer would often fire just after the wait, so the runs would not repeat.  The margin is a guess.
+"""
+
+_TIMER_SLACK_SECONDS = 0.01
+"""The time added to ``_TIMER_TIMES``.
+
+A timer of a few milliseconds needs it, because the operating system's delay can exceed the margin.  The value
+is a guess.
+"""
+
 
 class EventCollector:
     """Polls the clients for new calls, responses and exits.
@@ -148,7 +161,9 @@ class EventCollector:
         if seconds > TIMER_SECONDS:
             self._seen.has_induced_timeout |= self._was_kept_waiting(client)
         elif not any(each.is_slow for each in self._script.plan.deviations):
-            self._seen.timers.setdefault(client.name, round(min(1.5 * seconds + 0.01, TIMER_SECONDS), 3))
+            self._seen.timers.setdefault(
+                client.name, round(min(_TIMER_TIMES * seconds + _TIMER_SLACK_SECONDS, TIMER_SECONDS), 3)
+            )
 
     def _was_kept_waiting(self, client: Client) -> bool:
         """Return whether the explorer may have caused an actor's timeout by delaying its event."""

@@ -22,6 +22,20 @@ from rusd.explore.schedules.names import MoveName
 from rusd.explore.schedules.schedule import Deviation, InjectionPoints, Kind, Move
 from rusd.explore.waits import BUSY_SECONDS, LATE_WRITE, LATE_WRITE_WITH_LEASE
 
+_MAX_WAIT_TIMES = 2
+"""How far the writer's other calls can extend a late write's wait, as a multiple of its normal length.
+
+With 1, slow calls before the retry use up the wait, and the bug is missed.  Without a limit, a service that
+keeps making other calls would hold the write back forever.  The value is a guess.
+"""
+
+_REPLAY_PATIENCES = 2
+"""How long a replay holds a late write for the calls that must precede it, as a multiple of the patience.
+
+It must cover the longest wait in a search, which is ``_MAX_WAIT_TIMES * LATE_WRITE_WITH_LEASE``.  Otherwise
+the finding for a service that retries slowly can't be replayed.
+"""
+
 
 @attrs.define
 class _Write:
@@ -116,7 +130,7 @@ class LateWrites:
             return waits
         if missing := self._planned[name] - self._made:
             may_arrive = any(point.actor in running for point in missing)
-            longest = 2 * self._script.limits.fault + BUSY_SECONDS  # longer than any wait in a search
+            longest = _REPLAY_PATIENCES * self._script.limits.fault + BUSY_SECONDS
             return may_arrive and now - write.failed_at < longest
         # Wait as long as the search did, because leases expire in that time, but keep the planned order.
         own = [each for each in moves if each.actor == name.actor and each.kind is not Kind.LATE]
@@ -138,7 +152,9 @@ class LateWrites:
         seconds = self._script.limits.fault * (
             LATE_WRITE_WITH_LEASE if write.call.access.leases else LATE_WRITE
         )
-        return min(max(write.failed_at, write.progress_at) + seconds, write.failed_at + 2 * seconds)
+        return min(
+            max(write.failed_at, write.progress_at) + seconds, write.failed_at + _MAX_WAIT_TIMES * seconds
+        )
 
     def note_move(self, move: Move, fault: str, call: SeenCall | None, now: float) -> None:
         """Record a move, which executes ``call`` unless ``fault`` prevents that."""

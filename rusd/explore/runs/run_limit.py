@@ -12,6 +12,13 @@ from rusd.control.timeline import Entry
 from rusd.explore.runs.client import Client
 from rusd.explore.runs.script import Script
 
+_BURST_SECONDS = 1
+"""Progress within this time of the last extension doesn't extend the deadline again.
+
+Without it, a healthy actor that makes many calls quickly would use up the extensions, and its run would get
+no verdict.  The value is a guess.
+"""
+
 
 class RunLimit:
     """Cancels :attr:`scope` after ``script.max_seconds`` without progress."""
@@ -33,7 +40,7 @@ class RunLimit:
     def note_progress(self) -> None:
         """Extend the deadline.  A burst of calls within one second uses only one extension."""
         deadline = trio.current_time() + self.seconds
-        if self._extensions_left and deadline > self.scope.deadline + 1:
+        if self._extensions_left and deadline > self.scope.deadline + _BURST_SECONDS:
             self._extensions_left -= 1
             self.scope.deadline = deadline
 

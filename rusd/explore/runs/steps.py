@@ -23,7 +23,11 @@ from rusd.explore.schedules.schedule import Kind, Move
 from rusd.rpc.grpc import StatusError
 
 _RECENT = 50
-"""How many records to search backwards for an actor's previous call."""
+"""How many records to search backwards for an actor's previous call.
+
+If other programs add more records than this between an actor's read and its next call, no fault can change
+the key that it read.  The value is a guess.
+"""
 
 
 @attrs.define
