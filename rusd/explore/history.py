@@ -16,6 +16,13 @@ from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS, FaultKind
 
+_MAX_PAYLOAD_BYTES = 64 << 20
+"""The total size of the messages that a history keeps.
+
+It bounds the memory for a program that keeps reading large ranges.  Beyond it, the rules can't see the
+contents of large messages.  The value is a guess.
+"""
+
 
 class Change(NamedTuple):
     """A write to a key, or its deletion.
@@ -220,7 +227,7 @@ R = TypeVar("R", bound=Record)
 class History:
     """The records of one run, in order.  Call payloads are kept up to a total of ``max_bytes``."""
 
-    def __init__(self, services: Sequence[str] = (), max_bytes: int = 64 << 20) -> None:
+    def __init__(self, services: Sequence[str] = (), max_bytes: int = _MAX_PAYLOAD_BYTES) -> None:
         self.services = tuple(services)
         self.records: list[Record] = []
         self.faults: list[FaultBegan] = []

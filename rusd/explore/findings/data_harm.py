@@ -33,7 +33,17 @@ from rusd.explore.schedules.schedule import Plan
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 _MAX_SERIAL_ORDERS = 24
+"""The maximum number of orders in which the actors are run one at a time.
+
+This covers all orders of four actors.  Five would need 120 runs, so a mistake that needs all orders as
+evidence is then only a warning.
+"""
 _MAX_DATA = 1000
+"""The maximum number of different final results that are kept from runs without faults.
+
+It bounds the memory for a program that leaves different data in every run.  A valid result that is not kept
+can be mistaken for harm.  The value is a guess.
+"""
 
 
 @attrs.define

@@ -25,6 +25,13 @@ from rusd.explore.waits import OUTAGE_OVERTIME_SECONDS, PROLONGED_OUTAGE
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
+_SPARE_OVERTIME_SHARE = 0.75
+"""The long outage goes before untried calls once its spare time is below this fraction of its overtime.
+
+The margin allows for one more slow run, after which it could be too late to begin.  With more, the outage
+displaces faults that find more bugs in the same time.  The value is a guess.
+"""
+
 
 @attrs.define
 class LongOutageRun:
@@ -65,8 +72,8 @@ class LongOutageRun:
         """
         if self._checker.driver.is_parallel:
             return not self._checker.control.is_first_under_way
-        if self._survey.has_queued(Rank.NEW_CALL):  # the margin allows for one more slow run
-            return self._spare_seconds < self._overtime * 0.75
+        if self._survey.has_queued(Rank.NEW_CALL):
+            return self._spare_seconds < self._overtime * _SPARE_OVERTIME_SHARE
         return self._spare_seconds <= self.seconds
 
     def start(self) -> bool:

@@ -24,8 +24,23 @@ from rusd.explore.envtest.suite import SuiteCommand
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.schedules.coverage import count
 
-_RUNS_PER_CORE = 5  # runs spend most of their time waiting
+_RUNS_PER_CORE = 5
+"""The default number of parallel runs per core.
+
+Runs spend most of their time waiting, but with too many, a suite's own timeouts fail its tests.  The value is
+a guess.
+"""
 _BYTES_PER_RUN = 700 << 20
+"""The memory that each parallel run is assumed to need, for the suite, its API server and etcd.
+
+With too little, the parallel runs exhaust the machine's memory.  The value is a guess.
+"""
+
+_MAX_DEFAULT_JOBS = 12
+"""The maximum number of parallel runs without ``--jobs``, however large the machine is.
+
+With fewer, a search with a time limit tries fewer faults.  The value is a guess.
+"""
 
 
 def say(progress: Progress, text: str) -> None:
@@ -46,7 +61,7 @@ def search_suite(
     fitting = min(_RUNS_PER_CORE * (os.cpu_count() or 1), psutil.virtual_memory().available // _BYTES_PER_RUN)
     settings = Settings(
         faults=flags.faults,
-        jobs=flags.jobs or max(1, min(fitting, 12)),
+        jobs=flags.jobs or max(1, min(fitting, _MAX_DEFAULT_JOBS)),
         seconds=flags.time or math.inf,
         first=flags.first,
         allow=flags.allow,

@@ -57,6 +57,27 @@ _forking = threading.Lock()
 Another child that started during that time would inherit the pipe and keep it open.
 """
 
+_MAX_OUTPUT_CHARACTERS = 65536
+"""How much of an actor's output is kept.
+
+It bounds the memory for a program that logs constantly.  A failed assertion or test that is followed by more
+output than this is not recognized.  The value is a guess.
+"""
+
+_DRAIN_SECONDS = 1
+"""How long to wait for the rest of a process's output after it exits.
+
+With less, a busy machine can lose the last lines, which tell a failed assertion or a crash from an ordinary
+error.  The value is a guess.
+"""
+
+_QUICK_DRAIN_SECONDS = 0.05
+"""How long to wait for that output if the process has left a daemon running.
+
+A daemon may keep the pipe open, so a longer wait would delay each exit of such a program.  The value is a
+guess.
+"""
+
 
 class Address(Protocol):
     """The address an actor uses to connect to the server."""
@@ -68,7 +89,7 @@ class Address(Protocol):
 class Output:
     """A buffer that keeps the last ``max_characters`` characters of an actor's output."""
 
-    def __init__(self, max_characters: int = 65536) -> None:
+    def __init__(self, max_characters: int = _MAX_OUTPUT_CHARACTERS) -> None:
         self.text = ""
         self._max_characters = max_characters
         self._unread = 0
@@ -294,9 +315,9 @@ class _ProcessActor(Actor):
 
     def _join_reader(self) -> None:
         if (reader := self._reader) is not None:
-            reader.join(0.05)
+            reader.join(_QUICK_DRAIN_SECONDS)
             if reader.is_alive() and not self.has_daemons():  # a daemon may keep the pipe open
-                reader.join(1)
+                reader.join(_DRAIN_SECONDS)
 
     def _ending(self, status: int, command: str) -> Ending:
         """Describe an exit ``status``, which is negative for a signal."""

@@ -40,6 +40,13 @@ _LIBRARY_FOLDERS = tuple(
     for folder in (sysconfig.get_path("stdlib"), f"{_PROJECT}/rusd", f"{_PROJECT}/etcdpb")
 )
 
+_MAX_INSPECTED_OBJECTS = 200
+"""The number of objects after which :func:`guess_library` stops following references.
+
+It bounds the work for a function that refers to much other code.  With fewer, a coroutine that uses its
+library only through helpers may be run under the wrong one.  The value is a guess.
+"""
+
 
 @attrs.frozen
 class Ending:
@@ -217,7 +224,7 @@ def guess_library(function: Callable[..., Any]) -> str:
             return home.partition(".")[0]
         if inspect.isfunction(each) and _is_user_code(each.__code__.co_filename):
             modules.append(each.__globals__)
-        if len(objects) < 200:
+        if len(objects) < _MAX_INSPECTED_OBJECTS:
             objects += [used for used in _used_by(each) if not any(used is seen for seen in objects)]
     if trio.lowlevel.in_trio_run():
         return "trio"

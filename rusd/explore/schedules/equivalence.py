@@ -28,6 +28,20 @@ EVERYTHING: Span = (b"", b"\xff")
 
 _KEYS, _AFTER_KEYS = b"k", b"l"
 
+_MAX_EVENTS = 5000
+"""The number of remembered events at which :class:`KnownRuns` stops learning.
+
+It bounds the time and memory for predictions.  With fewer, more of the search's budget goes to equivalent
+schedules.  The value is a guess.
+"""
+
+_MAX_STEPS = 200
+"""The number of steps in the longest run that :class:`KnownRuns` learns from.
+
+Learning from a long run is slow, so the equivalent schedules of a program with more steps are run instead of
+skipped.  The value is a guess.
+"""
+
 
 def keys_span(first: bytes, after: bytes | None) -> Span:
     """Return the span of keys from ``first`` (inclusive) to ``after`` (exclusive, or None for no limit)."""
@@ -146,7 +160,7 @@ class KnownRuns:
     It stops learning at ``max_events`` events, and ignores runs with more than ``max_steps`` steps.
     """
 
-    def __init__(self, *, max_events: int = 5000, max_steps: int = 200) -> None:
+    def __init__(self, *, max_events: int = _MAX_EVENTS, max_steps: int = _MAX_STEPS) -> None:
         self._max_events = max_events
         self._max_steps = max_steps
         self._count = 0

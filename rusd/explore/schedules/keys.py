@@ -36,6 +36,13 @@ _VERBS = {"Range": "get", "RangeStream": "get", "DeleteRange": "delete", "LeaseK
 
 _masks: list[re.Pattern[bytes]] = []
 
+_LABEL_HASHES = 4096
+"""The number of different key hashes in labels, which is what three hex digits can hold.
+
+Two key patterns with the same hash count as one kind of call.  Labels are part of replay tokens, so another
+value would break the tokens that users have saved.
+"""
+
 
 def use_masks(masks: Masks) -> None:
     """Set the extra masks to apply to keys.  They are global, as a process explores one program at a time."""
@@ -102,7 +109,7 @@ def label(call: SeenCall) -> Label:
 def label_of(method: str, key: bytes | None) -> Label:
     """Return the :func:`label` for a call with the given method and first key."""
     method = method.rpartition("/")[2].lower()
-    return Label(method) if key is None else Label(method, f"{zlib.crc32(pattern(key)) % 4096:03x}")
+    return Label(method) if key is None else Label(method, f"{zlib.crc32(pattern(key)) % _LABEL_HASHES:03x}")
 
 
 def first_key(call: SeenCall) -> bytes | None:

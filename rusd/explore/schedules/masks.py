@@ -10,9 +10,20 @@ from typing import NamedTuple
 from rusd.explore.schedules.keys import RANDOM, Masks
 
 MAX_USES = 2000
-"""The maximum number of key uses kept per run."""
+"""The maximum number of key uses kept per run.
+
+With fewer, a large service's list is cut off during its startup, so random words in its later keys are not
+masked.  The value is a guess.
+"""
 
 _WORDS = re.compile(rb"([a-zA-Z0-9*]+)")
+
+_EARLY_USES_DIVISOR = 10
+"""If the longer run's list is cut off, only ``MAX_USES`` divided by this of the shorter run's are compared.
+
+A service may use its keys in a different order in each run.  If all were compared, a key that only comes
+after the cut would look random.  The value is a guess.
+"""
 
 
 class Use(NamedTuple):
@@ -30,7 +41,7 @@ def learn_masks(shorter: Sequence[Use], longer: Sequence[Use]) -> Masks:
     changed its name.
     """
     if len(longer) >= MAX_USES:  # truncated, so expect it to have only the other run's early keys
-        shorter = shorter[: MAX_USES // 10]
+        shorter = shorter[: MAX_USES // _EARLY_USES_DIVISOR]
     both = {each.key for each in shorter} & {each.key for each in longer}
     stable = [_split(key) for key in both]
     changed: defaultdict[tuple[str, str], list[bytes]] = defaultdict(list)

@@ -30,6 +30,13 @@ _HOPELESS = 4
 This allows for the schedules that will be skipped because they are equivalent to others.
 """
 
+_MAX_WAITING_SCHEDULES = 20_000
+"""The number of schedules that are kept for the next depth, unless the budget of runs is larger.
+
+It bounds the memory for a program with many calls.  Beyond it, the search tries only a random sample of that
+depth.  The value is a guess.
+"""
+
 
 class _Candidate(NamedTuple):
     before: tuple[Deviation, ...]
@@ -54,7 +61,12 @@ class Search:
     """
 
     def __init__(
-        self, runs: int, depth: int, *, skip_equivalent: bool = True, max_waiting: int = 20_000
+        self,
+        runs: int,
+        depth: int,
+        *,
+        skip_equivalent: bool = True,
+        max_waiting: int = _MAX_WAITING_SCHEDULES,
     ) -> None:
         self.coverage = Coverage(depth)
         self.targets = Targets()
