@@ -9,6 +9,23 @@ charge for each stream that outlives its call.  A connection reports its weight 
 connections again, and closes the heaviest ones until the rest fits.
 
 The number of open calls is limited separately, because a new call can be rejected without affecting others.
+
+The callers of ``hold`` and :meth:`Holdings.change_partial` charge the following:
+
+* A response counts until it is sent.  If it is sent in parts over gRPC, only the current part counts.
+* A request above 1 KiB counts until it is answered.  Decoding adds up to 16 KiB, and 256 bytes for each
+  operation of a ``Txn``.  JSON over HTTP/2 adds 2 KiB.
+* A cancelled read is dropped, and so is a cancelled write that waits for a leader.  Any other cancelled write
+  keeps only its log entry, and counts while its connection is open.
+* A ``Lock``, ``Campaign`` or ``Observe`` call counts 12 KiB and six times its name.  JSON adds 8 KiB and a
+  copy of its body.
+* A watch stream queues 64 KiB of events, and pulls later ones when its client is ready.  A JSON stream may
+  queue 1 MiB while all clients together hold less than a sixteenth of the limit.
+* A large watch event counts once for all clients.  A JSON stream's own copy counts too, from the start of its
+  conversion.  An HTTP/2 connection also counts the unsent text of all its JSON streams, so it may be closed
+  before one of them is reset.  Events that no stream has begun to send are limited by
+  :mod:`rusd.store.watch.publication` instead.
+* A stream that is answered but not read counts 8 KiB.
 """
 
 from __future__ import annotations

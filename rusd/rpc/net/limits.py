@@ -21,7 +21,8 @@ UNLIMITED_STREAMS: Final = 2**32 - 1
 class ConnectionLimits:
     """Limits for a listener's connections, in bytes and seconds.
 
-    Names follow etcd's flags where one exists.
+    Names follow etcd's flags where one exists.  These defaults are not the limits of a server's client ports:
+    :mod:`rusd.server.components` chooses larger windows for them, and no ``stall_timeout``.
     """
 
     max_request_bytes: int = 1572864
@@ -50,7 +51,8 @@ class ConnectionLimits:
     connection_window: int = 1024 * 1024
     """The HTTP/2 flow-control window per connection.
 
-    It limits only data in flight; see ``buffered_bytes``.
+    It limits only data in flight; see ``buffered_bytes``.  That is because it is replenished as soon as data
+    arrives, like the window of a unary call.  A window never shrinks.
     """
     buffered_bytes: int = 1024 * 1024 * 1024
     """The total memory that all connections may use for their clients; see :mod:`rusd.rpc.grpc.budget`."""

@@ -2,7 +2,8 @@
 
 A watcher that keeps up gets each revision in its own response.  But many programs do some work per response,
 so in a burst they would fall further and further behind.  etcd queues 128 responses for a stream, and batches
-the events that follow.  rusd starts batching at the same point.
+the events that follow.  rusd starts batching at the same point.  One revision never counts as falling behind,
+however many watchers it has.
 
 The events come from the stream's pending publications, not from the history.  So batching never puts a
 watcher at risk of being cancelled by a compaction.

@@ -9,6 +9,20 @@ oldest publication is dropped, and the streams that still need it read the store
 
 But etcd keeps 128 responses of any size for each stream, so a short pause never cancels a watch.  To match
 that, the streams drop only their later responses, and the oldest publication moves to the :class:`Reserve`.
+
+These are the default limits, from :class:`~rusd.base.sizes.Sizes`.  The newest revision may exceed them.  A
+revision is *large* if one watcher gets more than 500 of its events::
+
+    unsent revisions                                    bytes     deliveries
+    -------------------------------------------------   -------   ----------
+    ordinary ones                                       16 MiB    131,072
+    large ones                                          256 MiB   131,072
+    ordinary ones that follow an unsent large one on    128 MiB   131,072
+    any stream, until all of these are sent
+    a stream's next 130 responses, in the reserve       512 MiB   1 KiB each
+
+Each change counts with its key, its value and 200 bytes, so 256 MiB are about a million deletions.  Its
+previous value is not kept.
 """
 
 from __future__ import annotations
