@@ -13,7 +13,9 @@ from rusd.api.services import lease as lease_service
 from rusd.api.services.request_batches import RequestBatches
 from rusd.base.sizes import Sizes
 from rusd.base.wire import length_delimited
+from rusd.member.replica import TooManyRequestsError
 from rusd.rpc.grpc import Code, StatusError
+from rusd.server.background.leases import MAX_REVOKES_IN_FLIGHT
 from rusd.testing import MemoryTransport
 from tests.support import access
 from tests.support.cluster import running_cluster
@@ -115,6 +117,25 @@ async def test_leases_expire_on_time_if_a_new_leader_starts_their_timers_in_step
         for seconds, count in ((3, 10), (2, 0)):
             await trio.sleep(seconds)
             assert len((await leader.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())).leases) == count
+
+
+@pytest.mark.parametrize("fails_later", [False, True])
+async def test_leases_expire_after_any_number_of_failed_revocations(autojump_clock, monkeypatch, fails_later):
+    def fail(kind, request, callback, **options):
+        if not fails_later:
+            raise TooManyRequestsError
+        trio.lowlevel.current_trio_token().run_sync_soon(callback, None, TooManyRequestsError())
+
+    async with running_cluster("a") as cluster:
+        leader = cluster["a"]
+        for number in range(2 * MAX_REVOKES_IN_FLIGHT):
+            await leader.put(b"k%d" % number, lease=await leader.grant(3))
+        with monkeypatch.context() as patch:
+            patch.setattr(leader.replica, "propose", fail)
+            await trio.sleep(10)
+        assert (await leader.get(b"k", b"l")).count == 2 * MAX_REVOKES_IN_FLIGHT
+        await trio.sleep(5)
+        assert (await leader.get(b"k", b"l")).count == 0
 
 
 async def test_a_restarted_member_applies_its_log_before_its_leases_run(autojump_clock):

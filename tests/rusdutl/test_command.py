@@ -13,12 +13,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from etcdpb import auth_pb2, rpc_pb2
+from etcdpb import auth_pb2, rpc_pb2, rusd_pb2
 from rusd.config import Config
 from rusd.environment import RealDisk
 from rusd.etcd_files.log import read_log
 from rusd.member.storage import DataDir
-from rusd.raft import Entry, EntryType, HardState
+from rusd.raft import Configuration, Entry, EntryType, HardState
+from rusd.raft.membership import encode_configuration
 from rusd.rpc.grpc import StatusError
 from rusd.rusdutl.command import main
 from rusd.rusdutl.log_dump import describe
@@ -292,23 +293,46 @@ async def test_a_stopped_member_is_defragmented(wal_dir, rusdutl: Rusdutl, tmp_p
         assert await etcd.remaining(after.kvs[0].lease) > 0
 
 
+@contextlib.contextmanager
+def stored_member(path):
+    """Open a stopped member, and sync what the block writes to its log."""
+    with contextlib.closing(DataDir(RealDisk(fsync=False), str(path))) as directory:
+        stored = directory.open_member()
+        with contextlib.closing(stored.wal):
+            yield stored
+            stored.wal.sync()
+
+
 def test_defrag_leaves_uncommitted_entries_of_a_cluster_in_the_log(rusdutl: Rusdutl, tmp_path: Path) -> None:
     cluster = "--initial-cluster=default=http://localhost:2380,other=http://localhost:1"
     rusdutl("snapshot", "restore", SAMPLE, "--data-dir", tmp_path / "data", cluster)
-
-    def opened(*new_terms: int) -> tuple[int, list[int]]:
-        with contextlib.closing(DataDir(RealDisk(fsync=False), str(tmp_path / "data"))) as directory:
-            stored = directory.open_member()
-            with contextlib.closing(stored.wal) as log:
-                if new_terms:
-                    entries = [Entry(term, at, EntryType.NORMAL, b"") for at, term in enumerate(new_terms, 3)]
-                    log.write(HardState(term=5, vote=0, commit=3), entries)
-                    log.sync()
-        return stored.recovered.marker.index, [entry.index for entry in stored.recovered.entries]
-
-    assert opened(5, 5) == (2, [])
+    with stored_member(tmp_path / "data") as stored:
+        assert stored.recovered.marker.index == 2
+        stored.wal.write(HardState(5, 0, commit=3), [Entry(5, at, EntryType.NORMAL, b"") for at in (3, 4)])
     rusdutl("defrag", "--data-dir", tmp_path / "data")
-    assert opened() == (3, [4])
+    with stored_member(tmp_path / "data") as stored:
+        assert (stored.recovered.marker.index, [entry.index for entry in stored.recovered.entries]) == (
+            3,
+            [4],
+        )
+
+
+@pytest.mark.parametrize(("is_committed", "covered"), [(False, 1), (True, 2)])
+def test_defrag_trusts_the_log_of_a_sole_voter_only_until_another_voter_is_added(
+    is_committed, covered, rusdutl, tmp_path
+):
+    rusdutl("snapshot", "restore", SAMPLE, "--data-dir", tmp_path / "data")
+    with stored_member(tmp_path / "data") as stored:
+        before, voters = stored.wal.last_index, stored.recovered.marker.configuration.voters
+        change = rusd_pb2.ConfigurationChange(member={"id": 7, "peer_urls": ["http://localhost:1"]})
+        added = encode_configuration(Configuration(voters | {7}), change.SerializeToString())
+        kinds = [(EntryType.NORMAL, b""), (EntryType.CONFIGURATION, added), (EntryType.NORMAL, b"")]
+        entries = [Entry(5, index, *kind) for index, kind in enumerate(kinds, before + 1)]
+        stored.wal.write(HardState(term=5, vote=0, commit=before + 2 * is_committed), entries)
+    rusdutl("defrag", "--data-dir", tmp_path / "data")
+    with stored_member(tmp_path / "data") as stored:
+        assert stored.recovered.marker.index == before + covered
+        assert (7 in stored.recovered.marker.configuration.voters) == is_committed
 
 
 @pytest.mark.parametrize("is_sole_voter", [False, True])
@@ -319,23 +343,15 @@ def test_defrag_does_not_cut_between_the_halves_of_a_permission_change(
     others = "" if is_sole_voter else ",other=http://localhost:1"
     cluster = f"--initial-cluster=default=http://localhost:2380{others}"
     rusdutl("snapshot", "restore", SAMPLE, "--data-dir", tmp_path / "data", cluster)
-
-    def snapshot_index(*new: bytes) -> int:
-        with contextlib.closing(DataDir(RealDisk(fsync=False), str(tmp_path / "data"))) as directory:
-            stored = directory.open_member()
-            with contextlib.closing(stored.wal) as log:
-                entries = [
-                    Entry(5, at, EntryType.NORMAL, data) for at, data in enumerate(new, log.last_index + 1)
-                ]
-                if entries:
-                    log.write(HardState(term=5, vote=0, commit=entries[1 + is_whole].index), entries)
-                    log.sync()
-        return stored.recovered.marker.index
-
     # A sole voter commits all of its log, so only a torn write can end that between the halves.
-    before = snapshot_index(b"", FIRST, *[SECOND] * (is_whole or not is_sole_voter))
+    new = [b"", FIRST, *[SECOND] * (is_whole or not is_sole_voter)]
+    with stored_member(tmp_path / "data") as stored:
+        before = stored.wal.last_index
+        entries = [Entry(5, index, EntryType.NORMAL, data) for index, data in enumerate(new, before + 1)]
+        stored.wal.write(HardState(term=5, vote=0, commit=entries[1 + is_whole].index), entries)
     rusdutl("defrag", "--data-dir", tmp_path / "data")
-    assert snapshot_index() == before + (3 if is_whole else 1)
+    with stored_member(tmp_path / "data") as stored:
+        assert stored.recovered.marker.index == before + (3 if is_whole else 1)
 
 
 def test_defrag_changes_only_rusd_data_directories(rusdutl: Rusdutl, tmp_path: Path, capsys) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from itertools import product
 from typing import Any
 
 import pytest
@@ -21,6 +23,7 @@ from etcdpb.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
+from etcdpb.v3election_pb2 import LeaderRequest
 from etcdpb.v3lock_pb2 import LockRequest
 from rusd.base.steps import ENDLESS, TimeBudget
 from rusd.rpc.grpc import StatusError
@@ -30,6 +33,7 @@ from rusd.store.mvcc import requests
 from rusd.store.state import RequestKind, StateMachine
 from rusd.store.state.proposal import AnyRequest
 from tests.support.cluster import Cluster, Machine, running_cluster
+from tests.support.operations import get, nested
 
 NO_LEADER = ("UNAVAILABLE", "etcdserver: no leader")
 HAS_LEADER = (("hasleader", b"true"),)
@@ -169,6 +173,48 @@ async def test_a_member_without_a_leader_says_so_and_still_serves_local_reads(au
         assert (status.leader, list(status.errors)) == (0, ["etcdserver: no leader"])
         assert await alone.value(b"k", serializable=True) == b"v"
         assert len(await alone.members(linearizable=False)) == 3
+
+
+async def test_without_a_leader_only_reads_that_are_entirely_serializable_are_served(autojump_clock):
+    local, linear = get(b"k", serializable=True), get(b"k")
+    branches = [
+        [],
+        [local],
+        [linear],
+        [local, linear],
+        [linear, local],
+        [local] * 600,
+        [*[local] * 600, linear],
+    ]
+    reads = [
+        (
+            "KV/Txn",
+            rpc_pb2.TxnRequest(success=one, failure=other),
+            bool(one + other) and linear not in one + other,
+        )
+        for one, other in product(branches, repeat=2)
+    ]
+    reads += [
+        ("KV/Txn", rpc_pb2.TxnRequest(success=[local], failure=[nested(linear)]), False),
+        ("KV/Range", linear.request_range, False),
+        ("KV/RangeStream", local.request_range, True),
+        ("KV/RangeStream", linear.request_range, False),
+        ("Cluster/MemberList", rpc_pb2.MemberListRequest(linearizable=True), False),
+        ("Auth/AuthStatus", rpc_pb2.AuthStatusRequest(), False),
+        ("Auth/UserList", rpc_pb2.AuthUserListRequest(), False),
+        ("Maintenance/Alarm", AlarmRequest(), False),
+        ("Election/Leader", LeaderRequest(name=b"k"), False),
+    ]
+
+    async def check(method, request, is_served):
+        async with alone.open(method, request) as call:
+            with nullcontext() if is_served else pytest.raises(StatusError, match="request timed out"):
+                await call.receive()
+
+    async with running_cluster("a", "b", max_txn_ops=1000) as cluster, trio.open_nursery() as nursery:
+        alone = await isolate(cluster)
+        for read in reads:
+            nursery.start_soon(check, *read)
 
 
 async def test_writes_without_a_leader_fail_with_a_distinct_error(autojump_clock: Any) -> None:

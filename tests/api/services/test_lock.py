@@ -193,6 +193,17 @@ async def test_a_waiter_skips_keys_that_were_deleted_or_recreated() -> None:
         await etcd.until(lambda: waiters[4].key is not None)
 
 
+async def test_a_waiter_does_not_wait_for_a_key_that_has_moved_behind_it():
+    async with running() as etcd, trio.open_nursery() as nursery:
+        for key in (b"moves", b"leaves"):  # these have no calls, so no other waiter notices the move first
+            await etcd.put(PREFIX + key)
+        [waiter] = await enqueue(etcd, nursery, 1)
+        await etcd.delete(PREFIX + b"moves")
+        await etcd.put(PREFIX + b"moves")
+        await etcd.delete(PREFIX + b"leaves")
+        await etcd.until(lambda: waiter.key is not None)
+
+
 @pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
 async def test_concurrent_calls_all_get_the_lock(method: str) -> None:
     """The unlock requests arrive on the same connection."""

@@ -114,7 +114,9 @@ async def test_a_second_call_to_fetch_a_snapshot_replaces_the_first(kit, autojum
 
 @pytest.mark.parametrize("is_closed", [False, True])
 @pytest.mark.parametrize("is_member", [False, True])
-async def test_nothing_is_left_of_a_peer_that_is_gone(kit, autojump_clock, is_member, is_closed):
+async def test_nothing_is_left_of_a_peer_that_is_gone(
+    kit, autojump_clock, no_collector, is_member, is_closed
+):
     """This runs without the garbage collector, because a server never frees old reference cycles."""
 
     def objects():
@@ -123,24 +125,20 @@ async def test_nothing_is_left_of_a_peer_that_is_gone(kit, autojump_clock, is_me
 
     async with kit.running() as cluster:
         leader = await cluster.start(1)
-        gc.disable()
-        try:
-            before = objects()
-            other = await cluster.start(2, urls=[CLOSED] if is_closed else None)
-            leader.transport.set_members({2: [CLOSED if is_closed else other.url]} if is_member else {})
-            other.transport.set_members({1: [leader.url]})
-            await trio.sleep(1)
-            leader.transport.send([kit.heartbeat(1, 2)])
-            await trio.sleep(1)
-            assert other.inbox.messages
-            assert objects() != before
-            for node in (leader, other):
-                node.transport.set_members({})
-            cluster.network.reset_connections("n1", "n2")
-            await trio.sleep(10)
-            assert objects() == before
-        finally:
-            gc.enable()
+        before = objects()
+        other = await cluster.start(2, urls=[CLOSED] if is_closed else None)
+        leader.transport.set_members({2: [CLOSED if is_closed else other.url]} if is_member else {})
+        other.transport.set_members({1: [leader.url]})
+        await trio.sleep(1)
+        leader.transport.send([kit.heartbeat(1, 2)])
+        await trio.sleep(1)
+        assert other.inbox.messages
+        assert objects() != before
+        for node in (leader, other):
+            node.transport.set_members({})
+        cluster.network.reset_connections("n1", "n2")
+        await trio.sleep(10)
+        assert objects() == before
 
 
 async def test_the_leader_learns_why_the_member_refuses_a_snapshot(kit, autojump_clock):

@@ -77,6 +77,16 @@ def test_nothing_is_written_if_nothing_has_changed() -> None:
     assert log.batch_number == 2
 
 
+@pytest.mark.parametrize("changed", [HardState(4, 0, 0), HardState(3, 2, 0), HardState(3, 0, 1)])
+def test_a_change_of_only_the_term_the_vote_or_the_commit_index_is_recovered(changed):
+    disk = MemoryDisk()
+    log = wal.create(disk, DIRECTORY, b"id")
+    for state, new in ((HardState(3, 0, 0), entries(1, b"a")), (changed, ())):
+        log.write(state, new)
+        log.sync()
+    assert wal.open(disk.crash(), DIRECTORY)[1].hard_state == changed
+
+
 def test_a_batch_can_only_be_written_after_the_sync_of_the_last_one() -> None:
     log = wal.create(MemoryDisk(), DIRECTORY, b"id")
     log.write(None, entries(1, b"a"))

@@ -135,11 +135,12 @@ async def test_unread_replies_to_key_updates_are_buffered_up_to_a_limit(settings
 @pytest.mark.parametrize("buffer_bytes", [500, 5000])  # the first is too small even for the handshake
 async def test_a_full_socket_loses_and_repeats_nothing(settings: TlsSettings, buffer_bytes: int) -> None:
     client, server = await secured(settings, *channel_pair(buffer_bytes=buffer_bytes))
-    data = bytes(range(251)) * 500
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(send_all, client, data)
-        assert await receive(server, len(data)) == data
+    for repeats in (500, 1, 100, 500, 1):  # a partial send must not affect the next message
+        data = bytes(range(251)) * repeats
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send_all, client, data)
+            assert await receive(server, len(data)) == data
 
 
 async def test_everything_that_is_decrypted_is_returned_at_once(settings: TlsSettings) -> None:
