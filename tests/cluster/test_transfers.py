@@ -15,6 +15,7 @@ from trio.testing import MockClock
 from etcdpb import rusd_pb2
 from etcdpb.rpc_pb2 import CompactionRequest, DefragmentRequest, MemberAddRequest, PutRequest
 from rusd.base.sizes import Sizes
+from rusd.control.crash_points import CrashPoints
 from rusd.environment.memory import disk_error
 from rusd.member.replica import PeerError
 from rusd.member.replica.transfers import NEAR_ENTRIES, STALL_TIMEOUT_SECONDS
@@ -299,20 +300,68 @@ async def test_a_member_serves_at_once_if_the_snapshot_contains_its_own_announce
         assert trio.current_time() - began < 0.5
 
 
+async def intercept(cluster: Cluster, leader: Machine, absent: Machine) -> tuple[Message, bytes, list[bytes]]:
+    """Return the leader's next snapshot instead of delivering it, and isolate ``absent``."""
+    sent = []
+
+    async def keep(message: Message, header: bytes, chunks: AsyncIterator[bytes]) -> None:
+        sent.append((message, header, [chunk async for chunk in chunks]))
+        cluster.isolate(absent)
+        raise PeerError("the test keeps it")
+
+    network = leader.components.replication.network
+    send, network.send_snapshot = network.send_snapshot, keep  # type: ignore[method-assign]
+    cluster.network.heal()
+    await cluster.until(lambda: bool(sent))
+    network.send_snapshot = send  # type: ignore[method-assign]
+    return sent[0]
+
+
+@pytest.mark.parametrize(
+    "point",
+    ["snapshotAfterChunk", "raftBeforeSave", "raftBeforeApplySnap", "applyBeforeOpenSnapshot"],
+)
+async def test_snapshots_that_overlap_leave_the_newest_state_in_memory_and_on_disk(point, autojump_clock):
+    """The member stalls at ``point``, while its own snapshots alternate with transfers that time out."""
+
+    def prepare(machine: Machine) -> None:
+        machine.points = CrashPoints(sleep=lambda seconds: seconds)
+        machine.sizes = Sizes(chunk_records=16)
+
+    async with forgetful_cluster("a", "b", "c", prepare=prepare) as cluster:
+        leader, absent = await leave_behind(cluster, running=True)
+        sent = []
+        for number in range(3):
+            await write(leader, 1, number)
+            sent.append(await intercept(cluster, leader, absent))
+        absent.points.sleep_at(point, 2.5)
+        async with trio.open_nursery() as nursery:
+            for message, header, chunks in sent:
+                nursery.start_soon(absent.call, "Maintenance/Defragment", DefragmentRequest())
+                await trio.sleep(0.01)
+                with trio.move_on_after(1):
+                    await absent.replica.receive_snapshot(message, header, Chunks([b"", *chunks]))
+        await trio.sleep(3)
+        assert absent.points.setting(point).count == 1
+        assert absent.replica.applied_index == leader.replica.applied_index
+        transfers = absent.components.replication.transfers
+        assert transfers.received[leader.id].under_way == absent.state.store.pins == 0
+        files = absent.disk.list_directory("/data/member/snap")
+        assert max(files) == SnapshotName(message.snapshot.index, message.snapshot.term).name
+        await absent.call("Maintenance/Defragment", DefragmentRequest())  # replaces the received file
+        assert absent.sink.events("saved snapshot")[-1]["snapshot-index"] == message.snapshot.index
+        before = installed(absent)
+        await cluster.crash(absent.name, survival=0.0)
+        cluster.network.heal()
+        await cluster.start(absent.name)
+        await cluster.agree()
+        assert installed(absent) == before
+
+
 async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock: MockClock) -> None:
     async with forgetful_cluster("a", "b", "c") as cluster:
         leader, absent = await leave_behind(cluster, running=True)
-        sent: list[tuple[Message, bytes, list[bytes]]] = []
-
-        async def keep(message: Message, header: bytes, chunks: AsyncIterator[bytes]) -> None:
-            sent.append((message, header, [chunk async for chunk in chunks]))
-            raise PeerError("the test keeps it")
-
-        network = leader.components.replication.network
-        send, network.send_snapshot = network.send_snapshot, keep  # type: ignore[method-assign]
-        cluster.network.heal()
-        await cluster.until(lambda: bool(sent))
-        message, header, chunks = sent[0]
+        message, header, chunks = await intercept(cluster, leader, absent)
         snapshot = message.snapshot
         assert snapshot is not None
 
@@ -348,7 +397,7 @@ async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock:
         assert absent.replica.applied_index >= snapshot.index
         with pytest.raises(PeerError, match="is not needed"):
             await offer(message, header)
-        network.send_snapshot = send  # type: ignore[method-assign]
+        cluster.network.heal()
         await cluster.agree()
 
 

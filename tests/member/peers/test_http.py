@@ -55,7 +55,7 @@ async def test_the_member_list_comes_from_the_first_peer_that_responds(kit: Any,
 
 async def test_the_version_includes_the_server_and_cluster_versions(kit: Any, autojump_clock: Any) -> None:
     body = b'{"etcdserver":"3.5.1","etcdcluster":"not_decided"}'
-    async with kit.running() as cluster:
+    async with kit.running(buffer_bytes=16) as cluster:  # the request takes several writes
         a = await cluster.start(1, http=answering(body))
         assert await fetch_version(a.environment, a.url) == ("3.5.1", "not_decided")
 

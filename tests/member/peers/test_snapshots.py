@@ -13,6 +13,7 @@ import trio.testing
 from rusd.member.peers import DataLoss, PeerError, snapshots
 from rusd.member.peers.codec import Encoder
 from rusd.member.peers.context import SNAPSHOT_PATH
+from rusd.member.peers.service import MAX_INCOMING_SNAPSHOTS
 from rusd.member.peers.snapshots import PIECE_BYTES
 from rusd.raft import Configuration, Message, MessageType, Snapshot
 from rusd.rpc.grpc import Code, StatusError
@@ -143,31 +144,30 @@ async def refused(node: Any, chunks: AsyncIterator[bytes]) -> str:
     return str(caught.value)
 
 
-async def test_the_sender_gets_the_receivers_reason_for_refusing(kit: Any, autojump_clock: Any) -> None:
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [
+        (PeerError("not wanted: it is older than the log"), "not wanted: it is older than the log"),
+        (RuntimeError("defect"), "RuntimeError"),
+        (None, "before it had the whole snapshot"),
+    ],
+)
+async def test_a_receiver_that_gives_up_fails_only_that_transfer(kit, autojump_clock, error, reason):
     async def take(*_: object) -> None:
-        raise PeerError("not wanted: it is older than the log")
+        if error:
+            raise error
 
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         b.inbox.take_snapshot = take
-        chunks = Chunks(*[bytes(1_000_000)] * 100)
-        assert "not wanted: it is older than the log" in await refused(a, chunks)
-        assert chunks.asked < 100
-        assert a.transport.active_since(2) is not None
-
-
-async def test_a_bug_in_the_receiver_fails_the_send_but_stops_neither_member(
-    kit: Any, autojump_clock: Any
-) -> None:
-    async def take(*_: object) -> None:
-        raise RuntimeError("defect")
-
-    async with kit.running() as cluster:
-        a, b = await cluster.join(1, 2)
-        b.inbox.take_snapshot = take
-        assert "RuntimeError" in await refused(a, Chunks(b"x"))
+        for _ in range(MAX_INCOMING_SNAPSHOTS + 1):  # each failure must free its slot
+            chunks = Chunks(*[bytes(1_000_000)] * 100)
+            assert reason in await refused(a, chunks)
+            assert chunks.asked < 100
+            assert a.transport.active_since(2) is not None
         b.inbox.take_snapshot = None
         await a.transport.send_snapshot(INSTALL, b"", Chunks(b"x"))
+        assert b.inbox.snapshots == [(INSTALL, b"", [b"x"])]
 
 
 async def test_a_failure_in_the_sender_leaves_no_complete_snapshot_at_the_receiver(

@@ -12,7 +12,6 @@ import trio
 import trio.testing
 
 from etcdpb.rpc_pb2 import (
-    AlarmRequest,
     CompactionRequest,
     DefragmentRequest,
     HashKVRequest,
@@ -106,6 +105,14 @@ async def test_a_defragmentation_gives_disk_space_back() -> None:
         expected = await picture(etcd)
     async with running(disk=disk.crash(), snapshot_count=50) as etcd:
         assert await picture(etcd) == expected
+
+
+async def test_a_large_snapshot_is_synced_in_parts() -> None:
+    async with running(disk=MemoryDisk(), hooks=Scaled(snapshot_sync_bytes=2_000_000)) as etcd:
+        await write(etcd, 5, size=1_100_000)
+        taker = etcd.server.components.replication.snapshotter
+        await taker.take()
+        assert sum(taker.sync_seconds.counts) == 3  # after two values, after four, and at the end
 
 
 class SmallDisk(MemoryDisk):
@@ -358,9 +365,7 @@ async def test_a_snapshot_that_cannot_be_recorded_in_the_log_stops_the_server() 
                 disk.fail("sync")
 
             disk.rename = fail_after_rename  # type: ignore[method-assign]
-            while True:
-                await etcd.call("Maintenance/Alarm", AlarmRequest())
-                await trio.lowlevel.checkpoint()
+            await etcd.server.components.replication.snapshotter.take()
     assert caught.value.split(WalFailedError)[1] is None
     async with running(disk=memory.crash()) as etcd:
         assert (await etcd.get(b"k")).kvs[0].version == 45
