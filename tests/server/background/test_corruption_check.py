@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 from etcdpb.rpc_pb2 import CORRUPT, AlarmRequest, CompactionRequest, HashKVResponse
-from rusd.api.services.maintenance import HASH_KV
+from rusd.api.services.maintenance import HASH_KV, finish_hash
 from rusd.member.peers import PeerError
 from rusd.rpc.grpc import Code, StatusError
 from rusd.server.background.corruption_check import CorruptionChecker, InconsistentError
@@ -76,3 +76,10 @@ async def test_the_checks_blame_the_member_that_differs_and_skip_what_they_canno
             assert found == blamed, (b, c)
         failures = leader.sink.events("failed hash kv request")
         assert {"down", "compacted"} < {line["error"] for line in failures}  # and the decoding error
+
+        await leader.delete(b"k")  # an older release computes another hash if no key is left
+        await cluster.agree()
+        own = await finish_hash(leader.state.store.hash_kv(0), leader.components.context.work)
+        assert own.other_hash not in (None, own.hash)
+        differences.update(zip(followers, ({"hash": own.other_hash}, SAME), strict=True))
+        assert await blamed_by(checker.check) == ""
