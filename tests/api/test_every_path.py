@@ -3,6 +3,7 @@
 import json
 import re
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 import trio
@@ -12,7 +13,9 @@ from google.protobuf.json_format import MessageToDict
 
 from rusd.api.gateway.paths import METHODS
 from rusd.base.sizes import SIZES
+from rusd.member.replica.errors import StoppedError
 from rusd.rpc.grpc import Code, StatusError
+from rusd.testing import MemoryTransport
 from tests.api.gateway.json_client import first_response
 from tests.fuzz.scale import TINY
 from tests.support.access import add_user, enable, log_in
@@ -97,6 +100,76 @@ async def test_a_session_gets_the_same_responses(transport, role, sizes, logs_in
             response.get("keys", []).sort()  # the keys of a lease are in no particular order
             assert response == expected_json(machine, METHODS[f"/v3/{path}"], expected), f"{path} {request}"
             await trio.testing.wait_all_tasks_blocked()
+            check_nothing_is_left(machine.components)
+
+
+@pytest.mark.parametrize("refused", ["propose change_configuration", "propose read_index may_read_now"])
+async def test_a_call_that_the_replica_refuses_says_so_and_has_no_effect(refused, autojump_clock):
+    refusals = dict.fromkeys(refused.split(), Mock(side_effect=StoppedError))
+    async with running_cluster("a", frozen_time=True, bcrypt_cost=4) as cluster:
+        machine = cluster["a"]
+        await add_user(machine, "root")
+        downgrade = ("maintenance/downgrade", 'action:ENABLE version:"3.6"', '@13 version:"3.7"')
+        for path, request, expected in [*SESSION, downgrade]:
+            if path == "election/observe":  # as in etcd, it would end without an error
+                continue
+            with patch.multiple(machine.replica, **refusals):
+                first = await call(machine, "gRPC", path, request)
+            second = await call(machine, "gRPC", path, request)
+            for response in (first, second):
+                response.get("keys", []).sort()
+            assert second == expected_json(machine, METHODS[f"/v3/{path}"], expected), f"{path} {request}"
+            code = Code.UNKNOWN if path.startswith(("lock", "election")) else Code.UNAVAILABLE
+            assert first in (second, {"code": code, "message": "etcdserver: server stopped"}), path
+            await trio.testing.wait_all_tasks_blocked()
+            check_nothing_is_left(machine.components)
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True], ids=["transfer", "partition"])
+async def test_calls_at_each_step_of_a_change_of_leader_succeed_or_may_be_retried(is_cut_off, autojump_clock):
+    async def check(machine, delay, path, request, expected):
+        await trio.sleep(delay)
+        response = await call(machine, "gRPC", path, request)
+        if "code" in response:
+            assert response["code"] == Code.UNAVAILABLE, (path, response)
+        else:
+            assert expected.items() <= response.items(), path
+            added.update(response.get("member", {}).get("peerURLs", ()))
+
+    added, network = set(), MemoryTransport(latency=lambda: 0.01)
+    settings = {"strict_reconfig_check": False, "max_learners": 99, "feature_gates": "LeaseCheckpoint=true"}
+    async with running_cluster("a", "b", "c", network=network, frozen_time=True, **settings) as cluster:
+        old, (new, _) = await cluster.leader(), await cluster.followers()
+        leases = [await old.grant(600) for _ in range(10)]
+        old.lease_clock.advance(301)  # so that a renewal has to propose the removal of a checkpoint
+        await trio.sleep(1)
+        await old.put(b"k", lease=await old.grant(600, 7))
+        await old.grant(60, 8)
+        async with trio.open_nursery() as nursery:
+            for step, lease in enumerate(leases):
+                for row in [
+                    ("kv/range", 'key:"k"', {"count": "1"}),
+                    ("lease/keepalive", f"ID:{lease}", {"TTL": "600"}),
+                    ("lease/keepalive", "ID:8", {"TTL": "60"}),
+                    ("lease/timetolive", "ID:7 keys:true", {"grantedTTL": "600", "keys": ["aw=="]}),
+                    ("cluster/member/add", f'peerURLs:"http://127.0.0.1:{step + 1}" isLearner:true', {}),
+                ]:
+                    nursery.start_soon(check, (old, new)[step % 2], step * 0.008, *row)
+            await trio.sleep(0.03)
+            if is_cut_off:
+                cluster.isolate(old)
+                old.lease_clock.advance(61)  # it can't revoke the lease 8, so it must not report it as gone
+                await trio.sleep(0.2)
+                old.pause(3)  # it still leads, but can no longer be sure of that
+                assert "code" in await call(old, "gRPC", "lease/keepalive", "ID:7")
+                await cluster.until(lambda: new.replica.leader_id not in {0, old.id})
+                cluster.heal()
+            else:
+                await call(old, "gRPC", "maintenance/transfer-leadership", f"targetID:{new.id}")
+        assert added <= {member.peerURLs[0] for member in await old.members()}
+        await call(await cluster.leader(), "gRPC", "maintenance/transfer-leadership", f"targetID:{old.id}")
+        assert "member" in await call(old, "gRPC", "cluster/member/add", 'peerURLs:"http://127.0.0.1:99"')
+        for machine in cluster.machines.values():
             check_nothing_is_left(machine.components)
 
 

@@ -124,3 +124,13 @@ async def test_a_late_observer_sees_the_current_leader() -> None:
         await etcd.put(b"unrelated")
         async with etcd.open("Election/Observe", LeaderRequest(name=b"name")) as stream:
             assert await observed(stream) == (b"name/1", b"1", 3)
+
+
+async def test_an_observer_that_stops_reading_for_a_while_misses_no_value() -> None:
+    async with running() as etcd, trio.open_nursery() as nursery:
+        await start_campaign(etcd, nursery, 1)
+        async with etcd.open("Election/Observe", LeaderRequest(name=b"name")) as stream:
+            await observed(stream)
+            for _ in range(8):  # more than the server queues for a client that doesn't read
+                await etcd.put(b"name/1", bytes(1_000_000), lease=1)
+            assert [(await observed(stream))[2] for _ in range(8)] == list(range(3, 11))

@@ -1,5 +1,7 @@
 """Membership changes through a follower, and while the leader cannot make them."""
 
+from unittest.mock import patch
+
 import trio
 
 from etcdpb import rpc_pb2
@@ -75,3 +77,14 @@ async def test_a_voter_that_has_just_gone_silent_neither_blocks_a_change_nor_cou
         assert len((await leader.call("Cluster/MemberAdd", addition(2))).members) == 5
         assert trio.current_time() - began < 1.5
         await leader.put(b"k")
+
+
+async def test_a_change_that_times_out_or_would_leave_no_voter_does_not_block_the_next(autojump_clock):
+    async with running_cluster("a", strict_reconfig_check=False) as cluster:
+        machine = cluster["a"]
+        with patch.object(type(machine.replica), "change_under_way", True):
+            refusal = await machine.refused("Cluster/MemberAdd", addition(1))
+        assert refusal == ("UNAVAILABLE", "etcdserver: request timed out")
+        _, text = await machine.refused("Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=machine.id))
+        assert text == "etcdserver: re-configuration failed due to not enough started members"
+        assert len((await machine.call("Cluster/MemberAdd", addition(1))).members) == 2

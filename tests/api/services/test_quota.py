@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from etcdpb.rpc_pb2 import (
@@ -14,6 +16,7 @@ from etcdpb.rpc_pb2 import (
     TxnRequest,
 )
 from rusd.api.services.quota import DEFAULT_QUOTA_BYTES, PAGE_BYTES, Quota, put_cost, txn_cost
+from rusd.member.replica.errors import StoppedError
 from rusd.rpc.grpc import StatusError
 from tests.support.access import READ, add_role, add_user
 from tests.support.inprocess import running
@@ -107,6 +110,17 @@ async def test_leases_fill_the_quota_and_free_it_again() -> None:
             await etcd.call("Lease/LeaseRevoke", LeaseRevokeRequest(ID=lease))
         await etcd.call("Maintenance/Defragment", DefragmentRequest())
         assert (await etcd.status()).dbSize <= empty + PAGE_BYTES  # the alarm is left
+
+
+async def test_a_transaction_above_the_quota_is_refused_even_if_the_alarm_is_too() -> None:
+    request = TxnRequest(failure=[put(b"k", bytes(30_000))])
+    no_space = ("RESOURCE_EXHAUSTED", "etcdserver: mvcc: database space exceeded")
+    async with running(quota_backend_bytes=30_000) as etcd:
+        with patch.object(etcd.server.components.context.replica, "propose", side_effect=StoppedError):
+            assert await etcd.refused("KV/Txn", request) == no_space
+        for _ in range(2):  # the first raises the alarm
+            assert await etcd.refused("KV/Txn", request) == no_space
+            assert len((await etcd.status()).errors) == 1
 
 
 @pytest.mark.parametrize("what", ["user", "role", "permission"])

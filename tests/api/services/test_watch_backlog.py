@@ -8,10 +8,12 @@ from unittest.mock import patch
 import attrs
 import pytest
 import trio
+import trio.testing
 
 from etcdpb import rpc_pb2
 from rusd.base.sizes import SIZES
 from rusd.rpc.net.client import DEFAULT_LIMITS
+from rusd.store.watch.stream import CONGESTED_ANSWERS
 from rusd.testing import MemoryTransport
 from tests.support.calls import connected
 from tests.support.cluster import running_cluster
@@ -157,3 +159,21 @@ async def test_many_watchers_of_large_values_share_a_time_slice(value_bytes, put
                 # A time slice sends 1 MB.  Trio runs tasks in any order, so up to two iterations have passed.
                 # Each has one slice, and one of them has two more if it empties the queue and applies a put.
                 assert (hub.events_sent - before) * value_bytes <= 4_000_000
+
+
+async def test_requests_wait_while_a_client_does_not_read_and_are_all_answered_later():
+    count = CONGESTED_ANSWERS + 20
+    async with running() as etcd, etcd.open("Watch/Watch") as stream:
+        await stream.send(rpc_pb2.WatchRequest(create_request={"key": b"k"}))
+        for _ in range(8):  # more than the server queues for a client that doesn't read
+            await etcd.put(b"k", bytes(1_000_000))
+        for _ in range(count):
+            await stream.send(rpc_pb2.WatchRequest(create_request={"key": b"other"}))
+        await trio.testing.wait_all_tasks_blocked()
+        assert CONGESTED_ANSWERS <= etcd.server.components.context.hub.watcher_count < count
+        created, events = [], 0
+        while len(created) <= count or events < 8:
+            response = await stream.receive()
+            created += [response.watch_id] * response.created
+            events += len(response.events)
+        assert created == list(range(count + 1))
