@@ -230,18 +230,19 @@ def test_entries_after_a_snapshot_are_handed_out_with_or_after_it() -> None:
 
 
 def test_a_snapshot_that_describes_a_prefix_of_the_log_keeps_what_follows() -> None:
-    """§7: the entries after the snapshot are still valid and must be kept."""
+    """§7: the entries after the snapshot are kept.  They are not acknowledged, because they may be stale."""
     node = make_node([1, 1, 2, 4, 4, 4, 4, 4, 4, 4])
     node.step(install())
     ready = carry_out(node)
     assert ready.snapshot is None
+    assert [(m.type, m.index) for m in (*ready.messages, *ready.messages_after_persist)] == [(ACK, 8)]
     assert (node.last_index, node.commit_index) == (10, 8)
 
 
 def test_an_old_snapshot_changes_nothing() -> None:
-    node = make_node([4] * 9, commit=9)
+    node = make_node([4] * 10, commit=9)
     reply = response_to(node, install())
-    assert (reply.type, reply.index, node.last_index) == (ACK, 9, 9)
+    assert (reply.type, reply.index, node.last_index) == (ACK, 9, 10)
 
 
 def test_a_snapshot_message_needs_its_snapshot() -> None:

@@ -194,6 +194,16 @@ async def test_an_etcd_snapshot_is_restored_as_a_member(rusdutl: Rusdutl, tmp_pa
         assert response.header.revision == 11
 
 
+async def test_a_restored_member_may_have_an_id_that_the_old_cluster_had_removed(rusdutl, tmp_path):
+    member = found(Config(initial_cluster="default=http://localhost:2380")).identity.member_id
+    machine, backup, data = StateMachine(), tmp_path / "backup.db", tmp_path / "data"
+    machine.members.load((), [member])
+    backup.write_bytes(save(machine))
+    await rusdutl.in_thread("snapshot", "restore", backup, "--skip-hash-check", "--data-dir", data)
+    async with running(disk=RealDisk(fsync=False), data_dir=str(data)) as etcd:
+        assert [each.ID for each in await etcd.members()] == [member]
+
+
 async def test_a_bumped_revision_is_higher_than_all_earlier_ones(rusdutl: Rusdutl, tmp_path: Path) -> None:
     data, flags = tmp_path / "data", ("--bump-revision=1000", "--mark-compacted=true")
     await rusdutl.in_thread("snapshot", "restore", SAMPLE, "--data-dir", data, *flags)

@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from etcdpb import rpc_pb2
-from rusd.base.sizes import SIZES
+from rusd.base.sizes import SIZES, Sizes
 from rusd.rpc.grpc import StatusError
 from rusd.testing import MemoryTransport
 from tests.fuzz.scale import TINY
@@ -77,6 +77,36 @@ async def test_a_watch_on_a_lagging_member_ends_when_it_learns_of_a_new_password
             response = await stream.receive()
         assert not response.events
         assert response.cancel_reason.endswith("etcdserver: invalid auth token")
+
+
+@pytest.mark.parametrize("delay", [0, 0.25])
+async def test_another_watch_does_not_hide_a_revocation_from_one_that_is_unconfirmed(delay, autojump_clock):
+    def prepare(machine):
+        machine.apply_seconds, machine.sizes = lambda: 0.0, Sizes(apply_records=1)
+
+    async def watch(key):
+        await stream.send(rpc_pb2.WatchRequest(create_request={"key": key}))
+
+    async with running_cluster("a", "b", "c", prepare=prepare) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await add_role(leader, "other", (READ, b"x", b""))
+        root, user = await add_reader(leader)
+        await leader.call(
+            "Auth/UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="u", role="other"), **root
+        )
+        async with follower.open("Watch/Watch", **user) as stream:
+            await watch(b"x")  # only a stream's first watch waits for the member to catch up
+            await stream.receive()
+            follower.apply_seconds = lambda: 0.1
+            await leader.call("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role="reader"), **root)
+            for key in (b"y", b"y", b"y", b"a"):
+                await leader.call("KV/Put", rpc_pb2.PutRequest(key=key), **root)
+            await watch(b"a")
+            await trio.sleep(delay)
+            await watch(b"x")
+            responses = [await stream.receive() for _ in range(3)]
+        assert [each.watch_id for each in responses if each.canceled] == [1]
+        assert not any(each.events for each in responses)
 
 
 async def test_no_call_with_a_newer_token_uses_a_lagging_members_permissions(tmp_path, autojump_clock):

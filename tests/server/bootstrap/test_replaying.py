@@ -11,8 +11,8 @@ from etcdpb import rpc_pb2
 from rusd.environment import RealDisk
 from rusd.member.storage import DataDir
 from rusd.member.storage.recovery import scan
-from rusd.raft import HardState
-from rusd.store.state import replacement
+from rusd.raft import Entry, EntryType, HardState
+from rusd.store.state import RequestKind, proposal, replacement
 from rusd.testing import MemoryDisk
 from tests.support import access
 from tests.support.cluster import running_cluster
@@ -93,3 +93,27 @@ async def test_the_replay_does_not_stop_between_the_halves_of_a_permission_chang
             wal.sync()
     async with running(disk=disk, hooks=Noting(short_log_bytes=0)):
         assert applied == [half.index - 1]
+
+
+@pytest.mark.parametrize("short_log_bytes", [0, MIB])
+async def test_the_replay_continues_after_entries_that_have_no_effect(short_log_bytes):
+    disk = MemoryDisk()
+    async with running(disk=disk) as etcd:
+        await etcd.put(b"leased", lease=await etcd.grant(600, 1))
+    requests = [
+        (RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1), 1),  # decided in an earlier term
+        (RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=2), 0),
+        (RequestKind.COMPACT, rpc_pb2.CompactionRequest(revision=99), 0),
+        (RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=3, TTL=600), 0),
+    ]
+    with contextlib.closing(DataDir(disk, "/data")) as directory:
+        with contextlib.closing(directory.open_member().wal) as wal:
+            entries = [
+                Entry(9, index, EntryType.NORMAL, proposal.encode(kind, 1, 1, index, request, term=term))
+                for index, (kind, request, term) in enumerate(requests, wal.last_index + 1)
+            ]
+            wal.write(HardState(9, 0, entries[-1].index), entries)
+            wal.sync()
+    async with running(disk=disk, hooks=Scaled(short_log_bytes=short_log_bytes)) as etcd:
+        assert await etcd.value(b"leased") == b""
+        assert await etcd.remaining(3) > 0
