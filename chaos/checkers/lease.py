@@ -32,14 +32,14 @@ goes unnoticed.  The value is a guess.
 _OVERDUE_TTLS = 2
 """How long a lease may survive an election, in TTLs and in addition to ``LATE_SECONDS``.
 
-A new leader restarts the TTL and adds an election timeout, which is shorter than another TTL.  With one, a
-correct cluster with a long election timeout would get a false alarm.
+A new leader restarts the TTL and adds an election timeout, which is shorter than another TTL.  With 1, a
+correct cluster could get a false alarm if its election timeout exceeds ``LATE_SECONDS``.
 """
 TAKEOVER_SECONDS = 2.0
 """How long an old leader may still renew leases, while the timers of a new leader are already running.
 
-A clock skew that ended this long before a renewal still excuses an early expiry.  A shorter time risks a
-false alarm after a ``clock`` fault, and a longer one excuses real bugs.  The value is a guess.
+A clock skew that ended less than this long before a renewal still excuses an early expiry.  A shorter time
+risks a false alarm after a ``clock`` fault, and a longer one excuses real bugs.  The value is a guess.
 """
 _ROUNDING_SECONDS = 2e-6
 """Times are recorded in microseconds.  With a simulated clock, a lease ends exactly on time."""

@@ -25,8 +25,8 @@ lower value lets a run pass on less evidence.  The value is a guess.
 FEW = 10
 """With fewer responses than this in total, a low overall rate counts even if one workload did well.
 
-Otherwise a run would pass if one workload got 3 responses to 15 requests and the others got none.  With a
-higher value, more short runs count as not tested.  The value is a guess.
+Otherwise a run would pass if one workload got 3 responses to 15 requests while hundreds of other requests got
+none.  With a higher value, more short runs count as not tested.  The value is a guess.
 """
 
 _CHECKS = {

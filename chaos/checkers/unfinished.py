@@ -16,8 +16,9 @@ from .verdict import Violation
 LAST_WAIT_SECONDS = 30.0
 """The minimum time that a run waits at its end before reporting that a member did not recover.
 
-It equals ``DRAIN_SECONDS`` in :mod:`chaos.runs.recovery`.  With a longer time, a tool that was stalled for
-that whole wait could still blame the cluster.  With a shorter one, a brief stall would hide a real failure.
+It equals ``DRAIN_SECONDS`` in :mod:`chaos.runs.recovery`.  With twice that time or more, a tool that was
+stalled for that whole wait could still blame the cluster.  With a shorter time, a brief stall could hide a
+real failure.
 """
 STARVED = "the tool itself got too little CPU time, so it could not tell whether the cluster recovered"
 KILLED = "the run was interrupted, so its history is incomplete"

@@ -40,8 +40,8 @@ passes is missed.  The value is a guess.
 _MAX_SLOW_ECHO_DELAY = 1 / 3
 """The limit for a controller that reacts slowly.  It applies only if the writes speed up after the lag.
 
-A loop whose passes take 0.2 s needs it, because it exceeds ``_MAX_ECHO_DELAY`` after a lag of 1.1 s.  A
-higher limit relies more on the speed-up alone to rule out a timer.  The value is a guess.
+A loop whose passes take 0.2 s needs it, because its delay exceeds ``_MAX_ECHO_DELAY`` after a lag of 1.1 s.
+A higher limit relies more on the speed-up alone to rule out a timer.  The value is a guess.
 """
 
 _FAST_WRITES, _FAST_SECONDS = 4, 2.0

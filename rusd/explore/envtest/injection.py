@@ -31,7 +31,7 @@ Each one doubles the controller's backoff, so a few more would outlast the windo
 makes many writes needs more follow-up runs.  The value is a guess.
 """
 _NON_URGENT_DIVISOR = 2
-"""Writes that are not urgent may use only ``_MAX_FAILURES`` divided by this.
+"""The divisor of ``_MAX_FAILURES`` for a kind of write that was failed before, except status updates.
 
 With 1, a pass that creates ten Pods would use up the failures before its status update.  With a higher value,
 fewer of those Pods get a fault.  The value is a guess.
@@ -64,14 +64,14 @@ blocked for longer.
 _TOUCHES = 16
 """The number of extra reconcile passes.
 
-A Go map of three entries keeps its order in about 60 % of the passes, so this gives about six new orders.
-The rule needs three, and would often miss the bug with far fewer passes.
+A Go map of three entries keeps its order in about 60 % of the passes, so its order changes about six times.
+The ``endless-writes`` rule needs three changes, and would often miss the bug with far fewer passes.
 """
 _TOUCH_SECONDS = 0.05
 """How long a controller has to start each extra pass.
 
-If this is too short, its work queue merges several events into one pass.  A longer time is paid ``_TOUCHES``
-times while the test is blocked.  The value is a guess.
+If this is too short, its work queue merges several events into one pass.  A longer time blocks the test for
+longer in each of the ``_TOUCHES`` passes.  The value is a guess.
 """
 
 

@@ -105,8 +105,8 @@ class WriteInterceptor:
            and a pause must extend the phase that this write ends.  Its order relative to the races doesn't
            matter, because no plan has both.
         4. ``let_land_first`` precedes ``_land_late``, because :class:`Races` can hold only one write per key.
-        5. The lock is taken after all these waits, because they wait for other writes, which need the lock
-           too.  For example, ``let_land_first`` would deadlock.
+        5. The ``one_write`` lock is taken after all these waits, because they can wait for other writes,
+           which need the lock too.  For example, ``let_land_first`` would deadlock under the lock.
         6. The write is decoded again under the lock.  If another write has changed the object, this one is
            released unrecorded, and fails etcd's comparison of revisions.
         7. The API server's own writes are applied without an author, because they must not open a window or
@@ -145,8 +145,8 @@ class WriteInterceptor:
     async def _apply_or_reject(self, held: HeldCall, write: KubeStep, nursery: trio.Nursery) -> None:
         """Apply or reject a write, once its author has been determined.
 
-        1. A test's write first starts its phase and its window, in either order.  Otherwise ``count`` would
-           add it to the previous phase, and ``hold_event`` would use the previous window.
+        1. A test's write first starts its phase and its window.  Otherwise ``count`` would add it to the
+           previous phase, and ``hold_event`` would use the previous window.  Either of the two can be first.
         2. ``choose`` precedes ``count``, because the recorded step must show its fault, and a refused write
            must not count as progress.
         3. ``count`` precedes ``hold_event``, which needs to know whether this write repeats itself.

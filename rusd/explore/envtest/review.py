@@ -34,14 +34,14 @@ it.  The value is a guess.
 _ATTEMPTS = 2
 """The number of runs that may be used to reproduce a failure, or to get a goroutine dump.
 
-With one, a bug that depends on timing would more often be inconclusive.  More make each failure that doesn't
-recur more expensive.  The value is a guess.
+With 1, a bug that depends on timing would more often be inconclusive.  A higher value spends more time on
+each failure that doesn't recur.  The value is a guess.
 """
 _ATTEMPTS_WITH_PAUSE = 1
 """The number of runs that may be used to reproduce a failure if the test has to be paused.
 
-Each one takes at least ``PAUSE_SECONDS``.  More would confirm more of the bugs that depend on timing.  The
-value is a guess.
+Each one takes at least ``PAUSE_SECONDS``.  A higher value would confirm more of the bugs that depend on
+timing.  The value is a guess.
 """
 _DUMP_SECONDS = 3.0
 """A worker that is still reconciling after this time counts as blocked.

@@ -47,7 +47,7 @@ The whole pause would be too much, because the controller works during its first
 controller is blamed while it still waits to retry.  The value is a guess.
 """
 _REORDERINGS = 3
-"""The number of new orders of one list in one phase that count as a random order.
+"""How many times a list's order must change in one phase to count as random.
 
 Reordering can be legitimate, but rarely this often for the same input.  A higher value misses a small Go map,
 which keeps its order in most passes.  The value is a guess.

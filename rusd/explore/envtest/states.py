@@ -23,9 +23,8 @@ State = Counter[tuple[Path, str]]
 _CANDIDATE_STATES = 2
 """The number of fault-free states, starting at the same phase, that an unusual state may be compared with.
 
-With one, a controller that is ahead because of a timer is compared with a state that it has passed.  With
-more, a state after the test's clean-up can seem nearest, and the wrong object is blamed.  The value is a
-guess.
+With 1, a controller that is ahead because of a timer is compared with a state that it has passed.  With more,
+a state after the test's clean-up can seem nearest, and the wrong object is blamed.  The value is a guess.
 """
 
 

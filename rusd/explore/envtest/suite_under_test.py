@@ -26,19 +26,19 @@ A longer round delays the first verdicts.  A shorter one fits fewer tests, and s
 starting API servers.  The value is a guess.
 """
 _SHARE_WITH_FIXED_PORT = 0.5
-"""Scales the two times above, because runs can't overlap with a fixed port.
+"""The factor for ``_SHORT_SECONDS`` and ``_FIRST_ROUND_SECONDS`` if a suite uses a fixed port.
 
-Without it, four minutes are not enough for one run of each row, even for a suite of 40 s.  The value is a
-guess.
+Such a suite's runs can't overlap.  With 1, four minutes can be too short for one run of each row in the
+report, even for a suite of 40 s.  The value is a guess.
 """
 _GROWTH = 4
-"""Each round is this many times longer than the previous one.
+"""Each round is this many times as long as the previous one.
 
 The last round repeats all tests, so slower growth wastes more time on early rounds.  Faster growth leaves
 longer gaps between results.  The value is a guess.
 """
 _LAST_GROWTH_DIVISOR = 2
-"""The last round, which has all tests, must grow by more than ``_GROWTH`` divided by this.
+"""``_GROWTH`` divided by this is the minimum ratio of the whole suite's length to an early round's.
 
 With a higher value, an early round could take almost as long as the whole suite.  With a lower one, a suite
 of 50 s could get no early round.  The value is a guess.

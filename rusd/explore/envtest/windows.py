@@ -59,7 +59,7 @@ test's.  If it is too long, a program that never sleeps extends every window.  T
 _AWAKE_TICKS = 2
 """How long the controller counts as busy after a sample finds a running thread, in ticks.
 
-With one, a single sample that catches a working controller asleep would close the window.  With more,
+With 1, a single sample that catches a working controller asleep would close the window.  With more,
 occasional background work keeps the window open.  The value is a guess.
 """
 _WINDOW_SECONDS = 15.0

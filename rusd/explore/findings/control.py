@@ -52,11 +52,11 @@ A longer run leaves a short search no time for faults, and a shorter one misses 
 The value is a guess.
 """
 
-_MIN_TIME_LONG_RUNS = 2
+_LONG_RUNS_THAT_MUST_FIT = 2
 """The search begins with the long control run only if it has time for this many such runs.
 
-That leaves half of the time for the faults.  With less, a service that rarely renews its lease could use up
-the search before its faults have verdicts.  The value is a guess.
+That leaves half of the time for the faults.  With less, the control run for a service that rarely renews its
+lease could use up most of the search's time.  The value is a guess.
 """
 
 
@@ -167,7 +167,7 @@ class Control:
         it renews that lease.  Every run would then have to wait to find out.
         """
         has_unclear_lease = any(each.unexplained_ttls for each in self._steady_states.values())
-        has_time = self._driver.seconds_left > _MIN_TIME_LONG_RUNS * self.long_seconds
+        has_time = self._driver.seconds_left > _LONG_RUNS_THAT_MUST_FIT * self.long_seconds
         return has_unclear_lease and has_time and not self._driver.is_parallel
 
     def start(self, *, with_first: bool = False) -> None:

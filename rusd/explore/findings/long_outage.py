@@ -26,10 +26,11 @@ from rusd.explore.waits import OUTAGE_OVERTIME_SECONDS, PROLONGED_OUTAGE
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
 _SPARE_OVERTIME_SHARE = 0.75
-"""The long outage goes before untried calls once its spare time is below this fraction of its overtime.
+"""The fraction of its overtime that the long outage keeps as a margin.
 
-The margin allows for one more slow run, after which it could be too late to begin.  With more, the outage
-displaces faults that find more bugs in the same time.  The value is a guess.
+Once it has less time to spare, the outage goes before untried calls, because after one more slow run it could
+be too late to begin.  With more, the outage displaces faults that find more bugs in the same time.  The value
+is a guess.
 """
 
 

@@ -61,7 +61,8 @@ _READY_PER_CORE = 2
 _DECAY = 0.9
 """The weight that the earlier runs keep when another run's CPU usage is measured.
 
-With less, one run that mostly slept would start too many parallel runs.  The value is a guess.
+With less, the search could start too many parallel runs after one run that mostly slept.  The value is a
+guess.
 """
 _LOST_WORKER = "a --jobs worker exited in the middle of a run"
 

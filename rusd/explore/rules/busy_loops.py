@@ -42,8 +42,8 @@ value is a guess.
 _MAX_INTERRUPTED_TIMES = 3
 """The run stops waiting for an interrupted loop after this many times ``FAST_REPEATS`` iterations.
 
-A loop that the machine stalls needs more than ``FAST_REPEATS`` iterations to show.  Without a limit, a
-service that reads in bursts would keep the run waiting.  The value is a guess.
+A loop that is interrupted by a stall of the machine needs more than ``FAST_REPEATS`` iterations to show.
+Without a limit, a service that reads in bursts would keep the run waiting.  The value is a guess.
 """
 
 _ROUNDS_PER_INTERRUPTION = 3

@@ -12,14 +12,14 @@ from rusd.explore.rules.steady_states import SteadyState, name_of
 from rusd.explore.schedules.keys import pattern
 
 _WAITED_PAUSES = 2
-"""How many of an activity's assumed pauses the failing run waited, as in :meth:`.RecoveryState.due`.
+"""How long the failing run waited, as a multiple of the assumed pause.  See :meth:`.RecoveryState.due`.
 
 If the control run shows a longer pause than that, the service may only have been pausing.  A higher value
 would blame a poller that sometimes pauses for longer.
 """
 
 _SLACK_SECONDS = 1
-"""The time added to ``_WAITED_PAUSES``.
+"""The time added to the limit that ``_WAITED_PAUSES`` sets.
 
 Without it, one stall during the control run would refute a real failure of a fast poller.  The value is a
 guess.

@@ -38,14 +38,14 @@ guess.
 """
 
 _ONGOING_PAUSES = 2
-"""Two services are still alternating if the writer changed within this many of their longest pauses.
+"""Two services are still alternating if the writer changed within this many times their longest pause.
 
-With less, one late write clears two leaders.  With more, an old leader that has stepped down is blamed for
-longer.  The value is a guess.
+With less, one late write can hide that there are two leaders.  With more, an old leader that has stepped down
+is blamed for longer.  The value is a guess.
 """
 
 _ONGOING_SLACK_SECONDS = 1
-"""The time added to ``_ONGOING_PAUSES``.
+"""The time added to the limit that ``_ONGOING_PAUSES`` sets.
 
 Leaders that write rapidly need it, because a short stall of the machine lasts many of their pauses.  The
 value is a guess.

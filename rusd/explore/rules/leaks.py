@@ -21,10 +21,10 @@ With fewer, a service that opens its few watches one after another gets a warnin
 """
 
 _MIN_GROWTH_TIMES = 1.25
-"""The factor by which the number must grow from each third of the run to the next.
+"""The factor by which the number of watches or leases must grow from each third of the run to the next.
 
-A steady leak grows by 2 and then by 1.5, so the factor must be below 1.5.  Near 1, a pool of watches that
-varies slightly would get a warning.  Between those limits, the value is a guess.
+A steady leak grows by a factor of 2 and then of 1.5, so the factor must be below 1.5.  Near 1, a pool of
+watches that varies slightly would get a warning.  Between those limits, the value is a guess.
 """
 
 _LATEST_GRANT_TIMES = 2

@@ -64,8 +64,8 @@ _INDEX, _REVISION = attrgetter("index"), attrgetter("revision")
 _HEARTBEAT_PAUSE_DIVISOR = 4
 """A repeated write is the next heartbeat once the usual pause divided by this has passed.
 
-With a longer limit, a heartbeat that comes early counts as a write that was applied twice.  With a shorter
-one, a retry after a short backoff counts as a heartbeat.  The value is a guess.
+With a lower value, a heartbeat that comes early counts as a write that was applied twice.  With a higher one,
+a retry after a short backoff counts as a heartbeat.  The value is a guess.
 """
 
 

@@ -41,14 +41,14 @@ etcd's Go client, with its default 25 ms pause, stays well below it.
 _OLD_LOGIN = ("invalid auth token", "revision of auth store is old")
 
 _ONGOING_PAUSES = 3
-"""A client is still retrying if its last failure is within this many of its longest pauses.
+"""A client is still retrying if its last failure is within this many times its longest pause.
 
-With 2 or less, a client that doubles its pause would seem to have stopped before each attempt.  With much
+With less than 2, a client that doubles its pause can seem to have stopped before each attempt.  With much
 more, a client that has given up is blamed for longer.  The value is a guess.
 """
 
 _ONGOING_SLACK_SECONDS = 1
-"""The time added to ``_ONGOING_PAUSES``.
+"""The time added to the limit that ``_ONGOING_PAUSES`` sets.
 
 A client that retries rapidly needs it, because a short stall of the machine lasts many of its pauses.  The
 value is a guess.

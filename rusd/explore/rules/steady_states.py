@@ -38,9 +38,9 @@ after the limit is not known to be periodic.  The value is a guess.
 """
 
 _FREQUENT_FROM = 3
-"""How often a call must occur before it can count as frequent or busy.
+"""How many times a call must occur before it can count as frequent or busy.
 
-With fewer, two reads during startup would look like a poller that every run must wait for.  The value is a
+With fewer, two reads during startup could look like a poller that every run must wait for.  The value is a
 guess.
 """
 
@@ -51,17 +51,17 @@ With many more, a burst of reads during startup would excuse a busy loop after a
 """
 
 _ONGOING_PAUSES = 1.5
-"""An activity is ongoing if it last happened within this many of its longest pauses.
+"""An activity is ongoing if it last happened within this many times its longest pause.
 
-With less, a poller whose next call is slightly late drops out of the steady state, so no rule notices when it
+With less, a slow poller whose next call is late can drop out of the steady state, so no rule notices when it
 stops.  With more, calls that a service makes only during startup look periodic.  The value is a guess.
 """
 
 _SLACK_PATIENCE_DIVISOR = 12
-"""The patience divided by this, 1 s by default, is added to that limit for calls and events.
+"""The patience divided by this is added to the limit that ``_ONGOING_PAUSES`` sets, except for watches.
 
-A fast poller needs this slack, because a short stall of the machine lasts many of its pauses.  The value is a
-guess.
+That is 1 s by default.  A fast poller needs this slack, because a short stall of the machine lasts many of
+its pauses.  The value is a guess.
 """
 
 _FREQUENT_PATIENCE_DIVISOR = 2
@@ -72,7 +72,7 @@ pollers are checked only if the fault hits their own call.  The value is a guess
 """
 
 _BUSY_ONGOING_INTERVALS = 2
-"""A slow loop that never sleeps is ongoing if its last call is within this many of its average intervals.
+"""A slow loop that never sleeps is ongoing if its last call is within this many times its mean interval.
 
 With less, one slow iteration at the end of the control run hides the loop, and a fault is then blamed for it.
 The value is a guess.

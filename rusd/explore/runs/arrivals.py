@@ -52,8 +52,8 @@ start.  The value is a guess.
 _HOPELESS_PATIENCE_DIVISOR = 3
 """A service that keeps failing at startup is restarted for at least the patience divided by this.
 
-With less time, the explorer gives up on a service that waits for something outside the run.  With more, the
-user waits longer for the error output of a broken one.  The value is a guess.
+With less time, the explorer gives up on a service that waits for something outside the run.  With more time,
+the user waits longer for the error output of a broken one.  The value is a guess.
 """
 
 

@@ -21,11 +21,11 @@ from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, TIME
 _TIMER_TIMES = 1.5
 """How long later runs wait for an actor's short timer, as a multiple of its measured length.
 
-With 1, the timer would often fire just after the wait, so the runs would not repeat.  The margin is a guess.
+With 1, a timer that is late could fire after the wait, so the runs would differ.  The margin is a guess.
 """
 
 _TIMER_SLACK_SECONDS = 0.01
-"""The time added to ``_TIMER_TIMES``.
+"""The time added to the wait that ``_TIMER_TIMES`` sets.
 
 A timer of a few milliseconds needs it, because the operating system's delay can exceed the margin.  The value
 is a guess.

@@ -40,8 +40,8 @@ from rusd.explore.waits import OBSERVATION, REVIEW_SECONDS, START_SECONDS
 _BEGIN_TIMES = 1.5
 """How long a run waits for an activity to begin, as a multiple of its time in the control run.
 
-With 1, a service that starts a little more slowly gets its fault before it has the watch or lease that the
-fault should hit.  The margin is a guess.
+With 1, a service whose start takes over ``START_SECONDS`` longer than usual gets its fault before it has the
+watch or lease that the fault should hit.  The margin is a guess.
 """
 
 

@@ -25,8 +25,8 @@ _AWAKE_WEIGHT = 2
 _MAX_GAP_PAUSES = 2
 """The most time that counts between two samples, as a multiple of the planned pause.
 
-The rest was a stall of the explorer.  If it counted as sleep, a healthy actor on a busy machine could look
-hung.  The value is a guess.
+Any further time is a stall of the explorer.  If that time counted as sleep, a healthy actor on a busy machine
+could look hung.  The value is a guess.
 """
 
 

@@ -26,7 +26,7 @@ from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, STAR
 _BEGIN_TIMES = 1.5
 """How long a run waits for a periodic call to begin, as a multiple of its time in the control run.
 
-With 1, the run may end before a service that starts a little more slowly reaches its work loop.  The margin
+With 1, the run may end before a service that starts more slowly than usual reaches its work loop.  The margin
 is a guess.
 """
 
@@ -40,8 +40,8 @@ loop.  The value is a guess.
 _OVERDUE_PERIODS = 1.5
 """How many of its periods a run waits for a periodic move that the plan targets.
 
-With 1, the run may end just before a heartbeat that is slightly late, so its fault is never injected.  The
-margin is a guess.
+With 1, the run may end before a heartbeat that is more than ``LINGER_SECONDS`` late, so its fault is never
+injected.  The margin is a guess.
 """
 
 

@@ -19,7 +19,7 @@ masked.  The value is a guess.
 _WORDS = re.compile(rb"([a-zA-Z0-9*]+)")
 
 _EARLY_USES_DIVISOR = 10
-"""If the longer run's list is cut off, only ``MAX_USES`` divided by this of the shorter run's are compared.
+"""``MAX_USES`` divided by this is how many of the shorter run's uses count if the longer list is cut off.
 
 A service may use its keys in a different order in each run.  If all were compared, a key that only comes
 after the cut would look random.  The value is a guess.

@@ -82,7 +82,7 @@ from rusd.explore.rules.recovery.watches import missing_watches
 from rusd.explore.rules.steady_states import SteadyState
 
 _SUSPICIOUS_EXITS = 3
-"""How often a service must exit after the last fault before it may be in a crash loop.
+"""How many times a service must exit after the last fault before it may be in a crash loop.
 
 A correct service may exit once because of the fault, and once more because its old key still exists.  The
 value is a guess.
@@ -96,7 +96,7 @@ longer.  The value is a guess.
 """
 
 _ONGOING_SLACK_SECONDS = 2
-"""The time added to ``_ONGOING_INCARNATIONS``.
+"""The time added to the limit that ``_ONGOING_INCARNATIONS`` sets.
 
 A service that exits at once needs it, because the delay before its restart grows to
 ``LONGEST_RESTART_SECONDS``.  Above that delay, the value is a guess.

@@ -28,12 +28,13 @@ pauses.  The exact values are guesses.
 _MAX_WAIT = 1.5
 """How long a run waits for the next attempt, as a multiple of the outage's length.
 
-A service that doubles its pause makes its next attempt within about one more length.  With less, more
-failures are only warnings, and with more, the slowest run takes even longer.  The value is a guess.
+A service that doubles its pause makes its next attempt at most about one outage's length after the outage
+ends.  With less, more failures are only warnings, and with more, the slowest run takes even longer.  The
+value is a guess.
 """
 
 _STEADY_WAIT_PAUSES = 2
-"""How many of its longest pauses a service may take for its next attempt once they have stopped growing.
+"""How long a service with steady pauses has for its next attempt, as a multiple of its longest pause.
 
 With 1, a service whose next pause is slightly longer, for example because of jitter, would be overdue.  The
 value is a guess.

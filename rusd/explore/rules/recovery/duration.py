@@ -12,7 +12,7 @@ from rusd.explore.rules.steady_states import SteadyState, done_by, name_of
 from rusd.explore.schedules.keys import label, label_of
 
 _GAP_PAUSES = 1.5
-"""A gap in a periodic call counts as recovery time if it exceeds this many of the usual pauses.
+"""A gap in a periodic call counts as recovery time if it exceeds this many times the usual pause.
 
 With less, a poller's jitter counts as recovery.  With 2 or more, one skipped poll may not count.  The value
 is a guess.

@@ -25,25 +25,25 @@ from rusd.explore.waits import LONGEST_NOTICE_SECONDS, REACTION_SECONDS
 _NOTICE_PERIODS = 1.5
 """How many renewal periods a run waits for the renewal that tells a service of a lost lease.
 
-With 1 or less, a renewal that is slightly late comes after the run has passed.  The margin is a guess.
+With 1, the run can pass before a renewal that is more than ``_SLACK_SECONDS`` late.  The margin is a guess.
 """
 
 _KEYLESS_PERIODS = 2.2
 """How many renewal periods a run continues after a service has learned that its keyless lease is gone.
 
-With 2 or less, a service that keeps renewing the lost lease doesn't fail often enough for ``endless-retry``.
-The margin is a guess.
+The ``endless-retry`` rule needs two more failed renewals, so with less than 2, it can miss a service that
+keeps renewing the lost lease.  The margin is a guess.
 """
 
 _EXPIRY_TTLS = 1.5
 """How many TTLs a run waits for a lease to be renewed or to expire.
 
-With 1 or less, a service that has stopped renewing can pass, because its key still exists.  The margin is a
+With less than 1, a service that has stopped renewing can pass, because its key still exists.  The margin is a
 guess.
 """
 
 _SLACK_SECONDS = 1
-"""The time added to ``_NOTICE_PERIODS`` and ``_EXPIRY_TTLS``.
+"""The time added to the waits that ``_NOTICE_PERIODS`` and ``_EXPIRY_TTLS`` set.
 
 A service with a short lease needs it, because a stall of the machine can outlast their margins.  The value is
 a guess.
