@@ -1,7 +1,7 @@
 """Converts the responses of streaming calls to lines of JSON, fast enough to keep up with the writers.
 
 One event loop iteration can apply hundreds of writes, so a stream must send many responses per iteration.
-All streams share one time slice for that, because there can be thousands of them.
+All streams share one time slice of about 2.5 ms for that, because there can be thousands of them.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ connections again, and closes the heaviest ones until the rest fits.
 
 The number of open calls is limited separately, because a new call can be rejected without affecting others.
 
-The callers of ``hold`` and :meth:`Holdings.change_partial` charge the following:
+The budget counts the following:
 
 * A response counts until it is sent.  If it is sent in parts over gRPC, only the current part counts.
 * A request above 1 KiB counts until it is answered.  Decoding adds up to 16 KiB, and 256 bytes for each

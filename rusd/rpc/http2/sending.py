@@ -69,7 +69,7 @@ grpc-go sends a probe when it receives data and has no probe outstanding, so usu
 counts the data received until the acknowledgement, and enlarges its windows if that was 43 KB or more.  With
 less data, we can delay the acknowledgement, which suppresses further probes.  That halves the server's reads
 and sends under Kubernetes (benchmark "kubernetes").  grpc-go counts the delay as round-trip time, so after a
-quiet period its windows grow a few round trips later.  A server delays an acknowledgement by at most 15 s.
+quiet period its windows grow a few round trips later.  By default, the delay is at most 15 s.
 """
 
 _PROBE_ACK: Final = frames.frame(frames.PING, frames.FLAG_ACK, 0, PROBE)

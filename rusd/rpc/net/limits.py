@@ -51,8 +51,8 @@ class ConnectionLimits:
     connection_window: int = 1024 * 1024
     """The HTTP/2 flow-control window per connection.
 
-    It limits only data in flight; see ``buffered_bytes``.  That is because it is replenished as soon as data
-    arrives, like the window of a unary call.  A window never shrinks.
+    It limits only data in flight, because it is replenished as soon as data arrives; see ``buffered_bytes``.
+    So is the window of a unary call.  A window never shrinks.
     """
     buffered_bytes: int = 1024 * 1024 * 1024
     """The total memory that all connections may use for their clients; see :mod:`rusd.rpc.grpc.budget`."""

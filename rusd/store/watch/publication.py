@@ -19,10 +19,10 @@ revision is *large* if one watcher gets more than 500 of its events::
     large ones                                          256 MiB   131,072
     ordinary ones that follow an unsent large one on    128 MiB   131,072
     any stream, until all of these are sent
-    a stream's next 130 responses, in the reserve       512 MiB   1 KiB each
+    a stream's next 130 responses, in the reserve       512 MiB
 
 Each change counts with its key, its value and 200 bytes, so 256 MiB are about a million deletions.  Its
-previous value is not kept.
+previous value is not kept.  In the reserve, each delivery also counts 1 KiB.
 """
 
 from __future__ import annotations
