@@ -212,7 +212,9 @@ class Baseline:
         tests = self.fastest_first()
         if "" in covering:  # a constant matters to the tests of its file, or to all if it has no functions
             covering = {test for users in by_line.values() for test in users if test} or set(tests)
-        own = {test for test in tests if test.startswith(tuple(f"{folder}/" for folder in folders))}
+        mirrored = Path("tests", *Path(mutant.path).parts[1:])
+        prefixes = tuple(f"{folder}/" for folder in folders if mirrored.is_relative_to(folder))
+        own = {test for test in tests if test.startswith(prefixes)}
         return (
             [test for test in tests if test in covering and test in own],
             [test for test in tests if test in covering and test not in own],
