@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 
-FLOORS = {"rusd/raft": 99, "rusd/store": 91, "rusd/member": 83, "rusd/api": 76}
+FLOORS = {"rusd/raft": 99, "rusd/store": 97, "rusd/member": 90, "rusd/api": 88}
 """The percentage of branches that ``scripts/coverage --floors`` must reach."""
 
 COUNTS = ("covered_lines", "num_statements", "covered_branches", "num_branches")
