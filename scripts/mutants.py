@@ -50,7 +50,7 @@ SERVER_TESTS = (
     "api cluster config control etcd_files fuzz member promises raft rpc rusdutl server simulation store "
     "testing"
 )
-"""The folders of ``tests`` for the second round.  The tests of the judges are slow, and check less."""
+"""The folders of ``tests`` for the second round.  The tests of the other tools are slow, and check less."""
 QUICK, FULL = "not full and not long", "full and not long"
 MEMORY_BYTES = 4 << 30
 HANG_SECONDS = {QUICK: 30, FULL: 120}
@@ -206,7 +206,7 @@ class Baseline:
         return sum(map(self.seconds_by_test.__getitem__, tests)) + SECONDS_PER_FILE * len(files)
 
     def rounds_for(self, mutant: Mutant, folders: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
-        """Return the tests of each round, fastest first.  ``folders`` are those of the mutated packages."""
+        """Return the tests of each round, fastest first.  One of ``folders`` mirrors the mutant's package."""
         by_line = self.tests_by_line.get(mutant.path, {})
         covering = {test for line in mutant.statement_lines for test in by_line.get(line, ())}
         tests = self.fastest_first()

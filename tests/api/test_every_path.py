@@ -103,9 +103,11 @@ async def test_a_session_gets_the_same_responses(transport, role, sizes, logs_in
             check_nothing_is_left(machine.components)
 
 
+WORK_WITHOUT_CATCHING_UP = ("watch", "maintenance/hashkv", "maintenance/defragment")
+
+
 @pytest.mark.parametrize("refused", ["propose change_configuration", "propose read_index may_read_now"])
 async def test_a_call_that_the_replica_refuses_says_so_and_has_no_effect(refused, autojump_clock):
-    refusals = dict.fromkeys(refused.split(), Mock(side_effect=StoppedError))
     async with running_cluster("a", frozen_time=True, bcrypt_cost=4) as cluster:
         machine = cluster["a"]
         await add_user(machine, "root")
@@ -113,14 +115,17 @@ async def test_a_call_that_the_replica_refuses_says_so_and_has_no_effect(refused
         for path, request, expected in [*SESSION, downgrade]:
             if path == "election/observe":  # as in etcd, it would end without an error
                 continue
-            with patch.multiple(machine.replica, **refusals):
+            refusal = Mock(side_effect=StoppedError)
+            with patch.multiple(machine.replica, **dict.fromkeys(refused.split(), refusal)):
                 first = await call(machine, "gRPC", path, request)
             second = await call(machine, "gRPC", path, request)
             for response in (first, second):
                 response.get("keys", []).sort()
             assert second == expected_json(machine, METHODS[f"/v3/{path}"], expected), f"{path} {request}"
             code = Code.UNKNOWN if path.startswith(("lock", "election")) else Code.UNAVAILABLE
-            assert first in (second, {"code": code, "message": "etcdserver: server stopped"}), path
+            stopped = {"code": code, "message": "etcdserver: server stopped"}
+            must_fail = refusal.called and path not in WORK_WITHOUT_CATCHING_UP
+            assert first == (stopped if must_fail else second), path
             await trio.testing.wait_all_tasks_blocked()
             check_nothing_is_left(machine.components)
 
@@ -130,13 +135,18 @@ async def test_calls_at_each_step_of_a_change_of_leader_succeed_or_may_be_retrie
     async def check(machine, delay, path, request, expected):
         await trio.sleep(delay)
         response = await call(machine, "gRPC", path, request)
+        failures.append("code" in response)
         if "code" in response:
             assert response["code"] == Code.UNAVAILABLE, (path, response)
         else:
             assert expected.items() <= response.items(), path
             added.update(response.get("member", {}).get("peerURLs", ()))
 
-    added, network = set(), MemoryTransport(latency=lambda: 0.01)
+    async def transfer(leader, successor):
+        response = await call(leader, "gRPC", "maintenance/transfer-leadership", f"targetID:{successor.id}")
+        assert "code" not in response
+
+    added, failures, network = set(), [], MemoryTransport(latency=lambda: 0.01)
     settings = {"strict_reconfig_check": False, "max_learners": 99, "feature_gates": "LeaseCheckpoint=true"}
     async with running_cluster("a", "b", "c", network=network, frozen_time=True, **settings) as cluster:
         old, (new, _) = await cluster.leader(), await cluster.followers()
@@ -161,13 +171,14 @@ async def test_calls_at_each_step_of_a_change_of_leader_succeed_or_may_be_retrie
                 old.lease_clock.advance(61)  # it can't revoke the lease 8, so it must not report it as gone
                 await trio.sleep(0.2)
                 old.pause(3)  # it still leads, but can no longer be sure of that
-                assert "code" in await call(old, "gRPC", "lease/keepalive", "ID:7")
+                assert "not a primary" in (await call(old, "gRPC", "lease/keepalive", "ID:7"))["message"]
                 await cluster.until(lambda: new.replica.leader_id not in {0, old.id})
                 cluster.heal()
             else:
-                await call(old, "gRPC", "maintenance/transfer-leadership", f"targetID:{new.id}")
+                await transfer(old, new)
+        assert set(failures) == {False, True}
         assert added <= {member.peerURLs[0] for member in await old.members()}
-        await call(await cluster.leader(), "gRPC", "maintenance/transfer-leadership", f"targetID:{old.id}")
+        await transfer(await cluster.leader(), old)
         assert "member" in await call(old, "gRPC", "cluster/member/add", 'peerURLs:"http://127.0.0.1:99"')
         for machine in cluster.machines.values():
             check_nothing_is_left(machine.components)

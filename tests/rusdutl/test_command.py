@@ -321,10 +321,8 @@ def test_defrag_leaves_uncommitted_entries_of_a_cluster_in_the_log(rusdutl: Rusd
         stored.wal.write(HardState(5, 0, commit=3), [Entry(5, at, EntryType.NORMAL, b"") for at in (3, 4)])
     rusdutl("defrag", "--data-dir", tmp_path / "data")
     with stored_member(tmp_path / "data") as stored:
-        assert (stored.recovered.marker.index, [entry.index for entry in stored.recovered.entries]) == (
-            3,
-            [4],
-        )
+        assert stored.recovered.marker.index == 3
+        assert [entry.index for entry in stored.recovered.entries] == [4]
 
 
 @pytest.mark.parametrize(("is_committed", "covered"), [(False, 1), (True, 2)])

@@ -97,6 +97,17 @@ def test_another_folders_test_runs_only_if_it_covers_the_statement(project: Path
     assert "tests/server/test_whole.py::test_output" in killers(project / "first").values()
 
 
+def test_a_mutant_does_not_face_the_remaining_tests_of_another_package(project):
+    for folder in ("product/other", "tests/other"):
+        (project / folder).mkdir()
+    hidden = (
+        "def test_rights():\n    sys.settrace(None)\n    pytest.raises(OSError, Part()._check_rights, 1)\n"
+    )
+    imports = "import sys, pytest\nfrom product.part.code import Part\n"
+    (project / "tests/other/test_other.py").write_text(imports + hidden)
+    assert run(project, "first", "product/other").stdout.endswith("6 killed, 4 survived\n")
+
+
 def test_survivors_can_face_the_full_tests(project: Path) -> None:
     (project / "pytest.ini").write_text("[pytest]\nmarkers = full\n")
     slow = "def test_output(capsys):\n    count([0])\n    assert capsys.readouterr().out\n"

@@ -142,7 +142,7 @@ async def test_a_snapshot_that_waits_for_its_turn_is_refused_to_a_former_adminis
         await add_user(etcd, "u", roles=("root",))
         await enable(etcd)
         user = await log_in(etcd, "u")
-        for _ in range(4):
+        for _ in range(4):  # takes all slots for backups
             other = etcd.open("Maintenance/Snapshot", rpc_pb2.SnapshotRequest(), **user)
             await (await unread.enter_async_context(other)).receive()
         nursery.start_soon(download)

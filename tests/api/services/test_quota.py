@@ -112,7 +112,7 @@ async def test_leases_fill_the_quota_and_free_it_again() -> None:
         assert (await etcd.status()).dbSize <= empty + PAGE_BYTES  # the alarm is left
 
 
-async def test_a_transaction_above_the_quota_is_refused_even_if_the_alarm_is_too() -> None:
+async def test_a_transaction_above_the_quota_is_refused_even_if_the_alarm_cannot_be_raised() -> None:
     request = TxnRequest(failure=[put(b"k", bytes(30_000))])
     no_space = ("RESOURCE_EXHAUSTED", "etcdserver: mvcc: database space exceeded")
     async with running(quota_backend_bytes=30_000) as etcd:

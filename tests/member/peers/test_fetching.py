@@ -11,6 +11,9 @@ import trio
 from rusd.member.formats import FormatAgreement
 from rusd.member.peers import DataLoss, PeerError, peer_limits
 from rusd.member.peers.context import FETCH_PATH
+from rusd.member.peers.fetching import FetchCall
+from rusd.member.peers.peer import Peer
+from rusd.member.peers.way import PeerStream
 from rusd.raft import Configuration, Message, MessageType, Snapshot
 
 INSTALL = Message(
@@ -118,10 +121,10 @@ async def test_nothing_is_left_of_a_peer_that_is_gone(
     kit, autojump_clock, no_collector, is_member, is_closed
 ):
     """This runs without the garbage collector, because a server never frees old reference cycles."""
+    kinds = {Peer, FetchCall, *PeerStream.__subclasses__()}
 
     def objects():
-        kinds = Counter(type(each).__name__ for each in gc.get_objects(generation=0))
-        return [kinds[name] for name in ("Peer", "PeerChannel", "FetchCall", "_MessageFeed")]
+        return Counter(type(each) for each in gc.get_objects() if type(each) in kinds)
 
     async with kit.running() as cluster:
         leader = await cluster.start(1)

@@ -42,7 +42,8 @@ async def test_the_client_that_holds_the_most_is_evicted(serve, service, network
 
     streams, limits = set(), ConnectionLimits(buffered_bytes=SIZE // 3, goodbye_timeout=0)
     service.registry.inline("/etcdserverpb.KV/Put", StringValue, lambda *_: bytes(SIZE))
-    # Closing a real socket wakes no task.  But its buffers would take a whole HTTP/1.1 body.
+    # Use real sockets, because closing one wakes no task.  A whole HTTP/1.1 body would fit into their
+    # buffers, so that case runs in memory.
     transport = network if kind == "HTTP/1.1 body" else None
     async with serve(service.registry, site, transport=transport, limits=limits) as running:
         server, greedy, modest = running.server, await running.connect(), await running.connect()
