@@ -52,7 +52,7 @@ class ConnectionLimits:
     """The HTTP/2 flow-control window per connection.
 
     It limits only data in flight, because it is replenished as soon as data arrives; see ``buffered_bytes``.
-    So is the window of a unary call.  A window never shrinks.
+    A unary call's window is replenished in the same way.  A window never shrinks.
     """
     buffered_bytes: int = 1024 * 1024 * 1024
     """The total memory that all connections may use for their clients; see :mod:`rusd.rpc.grpc.budget`."""
