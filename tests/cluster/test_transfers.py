@@ -350,12 +350,14 @@ async def test_snapshots_that_overlap_leave_the_newest_state_in_memory_and_on_di
         assert max(files) == SnapshotName(message.snapshot.index, message.snapshot.term).name
         await absent.call("Maintenance/Defragment", DefragmentRequest())  # replaces the received file
         assert absent.sink.events("saved snapshot")[-1]["snapshot-index"] == message.snapshot.index
-        before = installed(absent)
         await cluster.crash(absent.name, survival=0.0)
+        crashed = absent.latest_replica
+        await cluster.launch(absent.name)
+        await cluster.until(lambda: absent.latest_replica is not crashed)
+        assert absent.latest_replica.applied_index == message.snapshot.index  # while it is still cut off
         cluster.network.heal()
-        await cluster.start(absent.name)
+        await absent.wait_serving()
         await cluster.agree()
-        assert installed(absent) == before
 
 
 async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock: MockClock) -> None:
