@@ -87,6 +87,18 @@ async def test_only_a_streak_of_writes_defers_the_commit_index_and_never_to_a_fo
         assert trio.current_time() == began  # so it didn't learn that from a heartbeat
 
 
+async def test_a_member_that_applies_slowly_delays_no_read_while_no_entry_waits(autojump_clock):
+    def prepare(machine):
+        machine.apply_seconds = lambda: 0.0
+
+    async with running_cluster("a", "b", prepare=prepare) as cluster:
+        [follower] = await cluster.followers()
+        await cluster.agree()
+        follower.apply_seconds = lambda: 60.0
+        for _ in range(3):
+            assert await follower.value(b"k") is None
+
+
 async def test_a_write_without_a_quorum_waits_for_the_next_leader(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, (follower, other) = await roles(cluster)

@@ -19,6 +19,7 @@ from tests.support.access import READ, READWRITE, WRITE, add_role, add_user, ena
 from tests.support.cluster import running_cluster
 from tests.support.inprocess import running
 from tests.support.operations import delete, get, nested, put
+from tests.support.scale import Scaled
 
 WIPE = delete(b"b", b"\0")
 KEEP = put(b"m", ignore_value=True)
@@ -75,6 +76,21 @@ async def test_other_puts_alongside_an_open_delete_work(branch, value, bugs):
         await etcd.put(b"m", b"old")
         await etcd.call("KV/Txn", TxnRequest(success=branch))
         assert (await etcd.value(b"m"), warnings(etcd)) == (value, bugs)
+
+
+async def test_compactions_may_overlap_the_check_of_an_open_delete():
+    async def compact_until_cancelled():
+        while True:
+            await etcd.call("KV/Compact", CompactionRequest(revision=await etcd.put(b"a")))
+
+    async with running(hooks=Scaled(turn_records=1, page=1)) as etcd, trio.open_nursery() as nursery:
+        await etcd.put(b"m", b"old")
+        nursery.start_soon(compact_until_cancelled)
+        maybe = TxnRequest(compare=[Compare(key=b"missing")], failure=[WIPE])
+        branch = [*[nested(get(b"m"))] * 100, rpc_pb2.RequestOp(request_txn=maybe), KEEP]
+        await etcd.call("KV/Txn", TxnRequest(success=branch))
+        assert await etcd.value(b"m") == b"old"
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("keep", [KEEP, nested(KEEP)])

@@ -161,6 +161,20 @@ async def test_the_spare_snapshot_is_removed_on_a_full_disk() -> None:
         assert await picture(etcd) == expected
 
 
+async def test_no_room_is_made_if_the_newest_snapshot_was_deleted():
+    disk = MemoryDisk()
+    async with running(disk=disk) as etcd:
+        taker = etcd.server.components.replication.snapshotter
+        for _ in range(2):
+            await write(etcd, 2)
+            await taker.take()
+        older, newest = snapshots(disk)
+        disk.remove(f"{SNAPSHOTS}/{newest}")
+        async with taker.writing:
+            assert not await taker.make_room()
+        assert snapshots(disk) == [older]
+
+
 @pytest.mark.parametrize("fails", [False, True])
 async def test_the_event_loop_never_touches_the_file_of_a_snapshot(fails, monkeypatch) -> None:
     calls = set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import gc
 import weakref
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -137,6 +138,22 @@ async def test_a_bug_in_a_read_callback_closes_only_that_connection(
             assert await client.unary("/test.Test/Echo", encode("after")) == encode("after")
         (line,) = [line for line in running.sink.lines if line["msg"] == "connection failed"]
         assert "ZeroDivisionError" in line["stacktrace"]
+
+
+async def test_a_bug_in_a_batch_of_reads_fails_its_calls(serve, service, network, encode, monkeypatch):
+    async def fails(client):
+        with pytest.raises(StatusError):
+            await client.unary("/test.Test/Echo", encode("now"))
+
+    async with serve(service.registry, transport=network) as running, AsyncExitStack() as stack:
+        address = (running.environment, "127.0.0.1", running.port, running.log)
+        clients = [await stack.enter_async_context(connect(*address)) for _ in range(4)]
+        await trio.testing.wait_all_tasks_blocked()
+        monkeypatch.setattr("rusd.rpc.grpc.server.ServerConnection.dispatch", lambda *_: 1 // 0)
+        async with trio.open_nursery() as nursery:
+            for client in clients:
+                nursery.start_soon(fails, client)
+        assert [line["msg"] for line in running.sink.lines].count("connection failed") == len(clients)
 
 
 async def test_the_server_waits_and_retries_when_it_runs_out_of_file_descriptors(

@@ -15,7 +15,7 @@ from rusd.config import Config, UsageError, parse_urls
 from rusd.member.peers import PeerError
 from rusd.member.storage.record import SnapshotMarker
 from rusd.member.storage.wal import Recovered
-from rusd.raft import Configuration, HardState, decode_configuration
+from rusd.raft import Configuration, Entry, EntryType, HardState, decode_configuration
 from rusd.server.bootstrap.addresses import Addresses
 from rusd.server.bootstrap.force_new_cluster import sole_member_entries
 from rusd.server.bootstrap.founding import QUERY_TIMEOUT_SECONDS, NewMember, begin, found
@@ -253,6 +253,14 @@ async def test_a_founder_may_advertise_a_name_for_its_address() -> None:
 
 
 # -- --force-new-cluster -----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("count", range(4))
+def test_forged_entries_follow_the_last_entry_of_a_log_of_any_length(count):
+    marker = SnapshotMarker(3, 1, Configuration(frozenset({1, 2})))
+    entries = [Entry(2 + number, 4 + number, EntryType.NORMAL, b"") for number in range(count)]
+    state, [forged] = sole_member_entries(1, Recovered(b"", HardState(1, 0, 3), marker, entries))
+    assert (forged.index, forged.term) == (state.commit, state.term) == (4 + count, 1 + count)
 
 
 @pytest.mark.parametrize("role", ["voter", "learner", "stranger"])

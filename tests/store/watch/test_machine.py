@@ -27,6 +27,9 @@ from hypothesis.stateful import (
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.base.sizes import Sizes
 from rusd.store.watch import WatchHub
+from rusd.store.watch.outgoing import Outgoing
+from rusd.store.watch.publication import Publication
+from rusd.store.watch.stream import Gap, Switch
 from rusd.store.watch.watcher import WatcherState
 from tests.store.watch.conftest import World, through_snapshot
 
@@ -447,7 +450,7 @@ WEIGHTS = {
 }
 
 
-def walk(seed: int, steps: int) -> None:
+def walk(seed: int, steps: int, after_step=lambda machine: None) -> None:
     """Take random steps.  Each seed leaves out some kinds, because one kind can hide another's bug."""
     chance = random.Random(seed)
     machine = WatchMachine()
@@ -457,8 +460,28 @@ def walk(seed: int, steps: int) -> None:
     weights = WEIGHTS | dict.fromkeys(chance.sample(list(WEIGHTS)[4:], 3), 0)
     for kind in chance.choices(list(weights), list(weights.values()), k=steps):
         _step(machine, chance, kind)
+        after_step(machine)
         machine.world.hub.check()
     machine.teardown()
+
+
+@pytest.mark.parametrize("kind", [Publication, Outgoing, Gap, Switch])
+def test_a_closed_stream_keeps_nothing_whatever_it_was_about_to_send(kind):
+    closed = []
+
+    def close(machine):
+        for client in list(machine.all_clients):
+            if isinstance(client.end.stream.next_item, kind):
+                machine.disconnect(client)
+                machine.all_clients.remove(client)
+                closed.append(client.end.stream)
+                machine.connect()
+
+    for seed in range(200):
+        if not closed:
+            walk(seed, 60, close)
+    assert closed
+    assert not any(stream.has_output or stream.held_bytes for stream in closed)
 
 
 @pytest.mark.parametrize("seed", range(100, 130))
