@@ -52,7 +52,7 @@ from tests.support.waiting import until
 NEVER = 300.0
 """A test fails as hanging after this many simulated seconds."""
 
-_BUG = re.compile(r"\b(Type|Attribute|Name|Index|Key|UnboundLocal)Error: ")
+_BUG = re.compile(r"(\b|\\n)(Type|Attribute|Name|Index|Key|UnboundLocal)Error: ")  # JSON escapes a newline
 _NO_MESSAGE = '"msg":null'  # with --log-format=console, the same call raises an exception
 
 
