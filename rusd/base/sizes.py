@@ -130,7 +130,7 @@ class Sizes:
     """The size in bytes at which a watch response from the history may be ended early.
 
     Beyond this size, more revisions are added only if ``backlog_bytes`` has room for them, and etcd would
-    have batched them too.  It would not batch the revisions that a follower got in a snapshot.
+    have batched them too.  etcd would not batch the revisions that a follower got in a snapshot.
     """
     held_bytes: int = 1 << 20
     """Has no effect.  Earlier releases limited a stream's unfinished responses with it."""

@@ -135,7 +135,7 @@ async def test_calls_at_each_step_of_a_change_of_leader_succeed_or_may_be_retrie
     async def check(machine, delay, path, request, expected):
         await trio.sleep(delay)
         response = await call(machine, "gRPC", path, request)
-        failures.append("code" in response)
+        outcomes.add("failed" if "code" in response else "succeeded")
         if "code" in response:
             assert response["code"] == Code.UNAVAILABLE, (path, response)
         else:
@@ -146,7 +146,7 @@ async def test_calls_at_each_step_of_a_change_of_leader_succeed_or_may_be_retrie
         response = await call(leader, "gRPC", "maintenance/transfer-leadership", f"targetID:{successor.id}")
         assert "code" not in response
 
-    added, failures, network = set(), [], MemoryTransport(latency=lambda: 0.01)
+    added, outcomes, network = set(), set(), MemoryTransport(latency=lambda: 0.01)
     settings = {"strict_reconfig_check": False, "max_learners": 99, "feature_gates": "LeaseCheckpoint=true"}
     async with running_cluster("a", "b", "c", network=network, frozen_time=True, **settings) as cluster:
         old, (new, _) = await cluster.leader(), await cluster.followers()
@@ -176,7 +176,7 @@ async def test_calls_at_each_step_of_a_change_of_leader_succeed_or_may_be_retrie
                 cluster.heal()
             else:
                 await transfer(old, new)
-        assert set(failures) == {False, True}
+        assert outcomes == {"failed", "succeeded"}
         assert added <= {member.peerURLs[0] for member in await old.members()}
         await transfer(await cluster.leader(), old)
         assert "member" in await call(old, "gRPC", "cluster/member/add", 'peerURLs:"http://127.0.0.1:99"')

@@ -95,8 +95,9 @@ async def test_a_member_that_applies_slowly_delays_no_read_while_no_entry_waits(
         [follower] = await cluster.followers()
         await cluster.agree()
         follower.apply_seconds = lambda: 60.0
-        for _ in range(3):
-            assert await follower.value(b"k") is None
+        with trio.fail_after(1):
+            for _ in range(3):
+                assert await follower.value(b"k") is None
 
 
 async def test_a_write_without_a_quorum_waits_for_the_next_leader(autojump_clock: MockClock) -> None:

@@ -33,6 +33,11 @@ from product.part.code import count
 def test_count():
     assert count([2]) == 2
 """
+UNTRACED_TEST = """\
+def test_rights():
+    sys.settrace(None)
+    pytest.raises(OSError, Part()._check_rights, 1)
+"""
 COMMAND = "import sys; from scripts.mutants import main, own_edits; main(sys.argv[1:], [own_edits])"
 
 
@@ -88,11 +93,8 @@ def test_survivors_are_listed_until_a_test_kills_them(project: Path) -> None:
 def test_another_folders_test_runs_only_if_it_covers_the_statement(project: Path) -> None:
     (project / "tests/server").mkdir()
     covering = "def test_output(capsys):\n    count([0])\n    assert capsys.readouterr().out\n"
-    hidden = (
-        "def test_rights():\n    sys.settrace(None)\n    pytest.raises(OSError, Part()._check_rights, 1)\n"
-    )
     imports = "import sys, pytest\nfrom product.part.code import Part, count\n"
-    (project / "tests/server/test_whole.py").write_text(imports + covering + hidden)
+    (project / "tests/server/test_whole.py").write_text(imports + covering + UNTRACED_TEST)
     assert run(project, "first").stdout.endswith("10 of 10 mutants: 7 killed, 3 survived\n")
     assert "tests/server/test_whole.py::test_output" in killers(project / "first").values()
 
@@ -100,11 +102,8 @@ def test_another_folders_test_runs_only_if_it_covers_the_statement(project: Path
 def test_a_mutant_does_not_face_the_remaining_tests_of_another_package(project):
     for folder in ("product/other", "tests/other"):
         (project / folder).mkdir()
-    hidden = (
-        "def test_rights():\n    sys.settrace(None)\n    pytest.raises(OSError, Part()._check_rights, 1)\n"
-    )
     imports = "import sys, pytest\nfrom product.part.code import Part\n"
-    (project / "tests/other/test_other.py").write_text(imports + hidden)
+    (project / "tests/other/test_other.py").write_text(imports + UNTRACED_TEST)
     assert run(project, "first", "product/other").stdout.endswith("6 killed, 4 survived\n")
 
 

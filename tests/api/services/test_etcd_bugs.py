@@ -88,7 +88,8 @@ async def test_compactions_may_overlap_the_check_of_an_open_delete():
         nursery.start_soon(compact_until_cancelled)
         maybe = TxnRequest(compare=[Compare(key=b"missing")], failure=[WIPE])
         branch = [*[nested(get(b"m"))] * 100, rpc_pb2.RequestOp(request_txn=maybe), KEEP]
-        await etcd.call("KV/Txn", TxnRequest(success=branch))
+        response = await etcd.call("KV/Txn", TxnRequest(success=branch))
+        assert response.header.revision > 5  # so several rounds of a put and a compaction came first
         assert await etcd.value(b"m") == b"old"
         nursery.cancel_scope.cancel()
 
