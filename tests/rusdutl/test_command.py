@@ -33,6 +33,7 @@ from tests.store.state.test_replacement import FIRST, SECOND
 from tests.support.access import enable, log_in
 from tests.support.inprocess import running
 from tests.support.requests import nested_txn
+from tests.support.stored_member import stored_member
 
 HASH_KV = 2_690_465_142
 """What ``etcdutl hashkv`` shows for the sample."""
@@ -303,21 +304,11 @@ async def test_a_stopped_member_is_defragmented(wal_dir, rusdutl: Rusdutl, tmp_p
         assert await etcd.remaining(after.kvs[0].lease) > 0
 
 
-@contextlib.contextmanager
-def stored_member(path):
-    """Open a stopped member, and sync what the block writes to its log."""
-    with contextlib.closing(DataDir(RealDisk(fsync=False), str(path))) as directory:
-        stored = directory.open_member()
-        with contextlib.closing(stored.wal):
-            yield stored
-            stored.wal.sync()
-
-
 def test_defrag_leaves_uncommitted_entries_of_a_cluster_in_the_log(rusdutl: Rusdutl, tmp_path: Path) -> None:
     cluster = "--initial-cluster=default=http://localhost:2380,other=http://localhost:1"
     rusdutl("snapshot", "restore", SAMPLE, "--data-dir", tmp_path / "data", cluster)
     with stored_member(tmp_path / "data") as stored:
-        assert stored.recovered.marker.index == 2
+        assert (stored.recovered.marker.index, stored.recovered.entries) == (2, [])
         stored.wal.write(HardState(5, 0, commit=3), [Entry(5, at, EntryType.NORMAL, b"") for at in (3, 4)])
     rusdutl("defrag", "--data-dir", tmp_path / "data")
     with stored_member(tmp_path / "data") as stored:

@@ -9,7 +9,6 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.environment import RealDisk
-from rusd.member.storage import DataDir
 from rusd.member.storage.recovery import scan
 from rusd.raft import Entry, EntryType, HardState
 from rusd.store.state import RequestKind, proposal, replacement
@@ -18,6 +17,7 @@ from tests.support import access
 from tests.support.cluster import running_cluster
 from tests.support.inprocess import running
 from tests.support.scale import Scaled
+from tests.support.stored_member import stored_member
 
 MIB = 1 << 20
 
@@ -84,13 +84,10 @@ async def test_the_replay_does_not_stop_between_the_halves_of_a_permission_chang
         await access.add_role(
             etcd, "r", *((access.READ, b"a", end) for end in (b"b", b"c")), (access.WRITE, b"a", b"c")
         )
-    with contextlib.closing(DataDir(disk, "/data")) as directory:
-        stored = directory.open_member()
-        with contextlib.closing(stored.wal) as wal:
-            half = stored.recovered.entries[-2]
-            assert replacement.is_first_half(half.data)
-            wal.write(HardState(wal.hard_state.term, wal.hard_state.vote, half.index), ())
-            wal.sync()
+    with stored_member("/data", disk) as stored:
+        half, wal = stored.recovered.entries[-2], stored.wal
+        assert replacement.is_first_half(half.data)
+        wal.write(HardState(wal.hard_state.term, wal.hard_state.vote, half.index), ())
     async with running(disk=disk, hooks=Noting(short_log_bytes=0)):
         assert applied == [half.index - 1]
 
@@ -106,14 +103,12 @@ async def test_the_replay_continues_after_entries_that_have_no_effect(short_log_
         (RequestKind.COMPACT, rpc_pb2.CompactionRequest(revision=99), 0),
         (RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=3, TTL=600), 0),
     ]
-    with contextlib.closing(DataDir(disk, "/data")) as directory:
-        with contextlib.closing(directory.open_member().wal) as wal:
-            entries = [
-                Entry(9, index, EntryType.NORMAL, proposal.encode(kind, 1, 1, index, request, term=term))
-                for index, (kind, request, term) in enumerate(requests, wal.last_index + 1)
-            ]
-            wal.write(HardState(9, 0, entries[-1].index), entries)
-            wal.sync()
+    with stored_member("/data", disk) as stored:
+        entries = [
+            Entry(9, index, EntryType.NORMAL, proposal.encode(kind, 1, 1, index, request, term=term))
+            for index, (kind, request, term) in enumerate(requests, stored.wal.last_index + 1)
+        ]
+        stored.wal.write(HardState(9, 0, entries[-1].index), entries)
     async with running(disk=disk, hooks=Scaled(short_log_bytes=short_log_bytes)) as etcd:
         assert await etcd.value(b"leased") == b""
         assert await etcd.remaining(3) > 0
