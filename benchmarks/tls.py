@@ -13,7 +13,7 @@ from benchmarks.feature_cost import Side, compare_rates
 from benchmarks.generator import Flag
 from benchmarks.readings import Better, Reading
 from benchmarks.servers import Subject, TlsPort
-from chaos.certificates import Authority
+from rusd.testing.certificates import Authority
 
 TABLE = "Calls with and without TLS"
 

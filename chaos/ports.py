@@ -1,5 +1,6 @@
 """Free ports for servers that need to be given a port number."""
 
-from rusd.testing.ports import PORTS, free_ports
+from rusd.environment.system.ports import PORTS
+from rusd.testing.ports import free_ports
 
 __all__ = ["PORTS", "free_ports"]

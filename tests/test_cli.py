@@ -23,9 +23,6 @@ from typing import Any
 import pytest
 import trio
 
-from chaos.certificates import Authority
-from chaos.orphans import die_with_parent
-from chaos.ports import free_ports
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import RealClock, real_environment
@@ -33,6 +30,9 @@ from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
 from rusd.server.ready_file import write_ready_file
 from rusd.testing import ListSink
+from rusd.testing.certificates import Authority
+from rusd.testing.ports import free_ports
+from tests.support.orphans import die_with_parent
 from tests.support.waiting import eventually
 
 DEADLINE = 120.0  # only a test that hangs takes this long, even on a busy machine

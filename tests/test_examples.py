@@ -14,8 +14,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from chaos.ports import free_ports
 from etcdpb import rpc_pb2
+from rusd.testing.ports import free_ports
 from tests.support.client import Client
 from tests.support.processes import Server, kind_under_test, started
 

@@ -16,7 +16,7 @@ from benchmarks.generated.data import Data
 from benchmarks.generated.script import PREFIX, Stage, write_script
 from benchmarks.generator import Flag
 from benchmarks.servers import Server, Subject, TlsPort, cpu_seconds_when_idle
-from chaos.certificates import Authority
+from rusd.testing.certificates import Authority
 
 _FOR_ROOT = ("Maintenance/", "Cluster/", "KV/Compact")
 

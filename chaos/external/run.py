@@ -46,8 +46,6 @@ from .preconditions import NEED_ADDRESSES
 from .remote import REACH_SECONDS, Marks, Remote, Survey
 from .settings import Settings
 
-__all__ = ["Settings", "run"]
-
 SERVER = "cluster"
 PULSE_SECONDS = 0.1
 """The interval between the probe writes that measure when the cluster is writable."""

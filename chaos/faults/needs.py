@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from rusd.testing.network import sender
+from rusd.testing.process import Program
 
 from ..disks import syscalls
 from ..members.cluster import Equipment
-from ..members.server import Server, is_rusd
+from ..members.server import is_rusd
 from .base import Trait
 from .registry import names_with
 
 _INSIDE_RUSD = Trait.SKEWS_CLOCKS | Trait.USES_CRASH_POINTS
 
 
-def obstacles(names: Collection[str], server: Server, *, tls: bool = False) -> dict[str, str]:
+def obstacles(names: Collection[str], server: Program, *, tls: bool = False) -> dict[str, str]:
     """Return the faults among ``names`` that can't work here, each with the reason."""
     found: dict[str, str] = {}
     if (wanted := _having(Trait.INTERCEPTS_SYNCS, names)) and not syscalls.available():
@@ -27,7 +28,7 @@ def obstacles(names: Collection[str], server: Server, *, tls: bool = False) -> d
     return dict(sorted(found.items()))
 
 
-def equipment_for(names: Collection[str], server: Server) -> Equipment:
+def equipment_for(names: Collection[str], server: Program) -> Equipment:
     """Return the instrumentation that the members need for the named faults, ignoring unsupported ones."""
     possible = set(names) - set(obstacles(names, server))
     return Equipment(

@@ -49,7 +49,7 @@ class PowerLoss:
             if cache is None or cache.obstacle:
                 return impossible("" if cache is None else cache.obstacle)
         end = trio.current_time() + plan.seconds
-        interceptors = [stage.gates[member] for member in members]
+        interceptors = [stage.interceptors[member] for member in members]
         try:
             for interceptor in interceptors:
                 interceptor.is_stuck = True

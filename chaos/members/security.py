@@ -18,8 +18,8 @@ from rusd.base.logs import make_logger
 from rusd.environment import Environment
 from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer
+from rusd.testing.certificates import Authority, Issued
 
-from ..certificates import Authority, Issued
 from ..clients.client import CallError, Client, Credentials, Silence
 from ..model import WHOLE, prefix_end
 

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import attrs
 
+from rusd.testing.process import Program
+
 from ..faults.base import FaultKind, Plan
 from ..faults.schedule import Selection, make_schedule, select
 from ..history import History
-from ..members.server import Server
 from ..scenarios.base import Scenario
 from ..workloads import Workload
 
@@ -20,7 +21,7 @@ from ..workloads import Workload
 class RunSettings:
     """The settings of a run.  Most of them are flags of ``rusd chaos``."""
 
-    server: Server
+    server: Program
     nodes: int
     seed: int
     duration: float

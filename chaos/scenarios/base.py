@@ -8,10 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import attrs
 
 from ..faults import FAULTS
-from .limits import PATIENT_FLAGS, LeftOut, NotReached, require_flags
 from .scene import Scene
-
-__all__ = ["PATIENT_FLAGS", "LeftOut", "NotReached", "Scenario", "ScenarioError", "require_flags", "scenario"]
 
 Play = Callable[[Scene], Awaitable[None]]
 

@@ -6,6 +6,7 @@ from functools import partial
 
 import trio
 
+from chaos.scenarios.limits import NotReached
 from etcdpb import rpc_pb2
 from rusd.rpc.grpc import StatusError
 
@@ -14,7 +15,7 @@ from ..clients.client import CallError
 from ..members.security import PASSWORD, ROOT
 from ..model import Compare, Delete, Lock, Range, Revoke, Txn, Unlock
 from .admin import DENIED, Admin
-from .base import NotReached, scenario
+from .base import scenario
 from .leases import queued
 from .scene import KEYS, ONCE_SECONDS, Scene
 from .stored import access

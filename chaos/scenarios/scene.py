@@ -809,9 +809,9 @@ class Scene:
         return self._interceptor(member).held
 
     def _interceptor(self, member: int) -> SyncInterceptor:
-        if member not in self._stage.gates:
+        if member not in self._stage.interceptors:
             raise ValueError('this scenario must declare needs=["slow-disk"] or needs=["bad-disk"]')
-        return self._stage.gates[member]
+        return self._stage.interceptors[member]
 
     # -- the record of faults -----------------------------------------------------------------------
 

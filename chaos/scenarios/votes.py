@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from .base import NotReached, scenario
+from chaos.scenarios.limits import NotReached
+
+from .base import scenario
 from .scene import EVERY_KEY, Scene
 from .wires import between
 

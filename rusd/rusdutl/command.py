@@ -43,8 +43,8 @@ def _run(arguments: Sequence[str]) -> int:
     options = _parser().parse_args(_in_order(arguments))
     from rusd.config import UsageError
     from rusd.etcd_files.bbolt import DatabaseError
+    from rusd.etcd_files.errors import RefusedError
     from rusd.member.storage import StorageError
-    from rusd.rusdutl.errors import CommandError
     from rusd.store.mvcc import MvccError
 
     gc.disable()  # it would scan all keys repeatedly without finding any garbage
@@ -54,7 +54,7 @@ def _run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
     except BrokenPipeError:  # as in `rusdutl wal dump | head`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for the flush at the end
-    except (CommandError, DatabaseError, MvccError, OSError, StorageError, UsageError) as error:
+    except (RefusedError, DatabaseError, MvccError, OSError, StorageError, UsageError) as error:
         sys.stderr.write(f"Error: {printable(str(error))}\n")
         return 1
     finally:

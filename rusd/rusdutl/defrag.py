@@ -15,12 +15,12 @@ import attrs
 from etcdpb import rusd_pb2
 from rusd.base.printable import printable
 from rusd.environment import RealDisk
+from rusd.etcd_files.errors import RefusedError
 from rusd.member.replica.applier import begins_pair
 from rusd.member.storage import DataDir, DataDirLockedError, SnapshotMarker, SnapshotName
 from rusd.member.storage.datadir import StoredMember, conversion_mark, noted_wal_directory
 from rusd.member.storage.recovery import is_own_log
 from rusd.raft import Configuration, EntryType
-from rusd.rusdutl.errors import CommandError
 from rusd.server.bootstrap.creating import replay, write_snapshot
 from rusd.store.state import StateMachine
 from rusd.store.state import snapshot as state_snapshot
@@ -33,19 +33,19 @@ def defragment(path: str, wal_directory: str = "", *, timeout: float) -> None:
 
     ``wal_directory`` is the member's ``--wal-dir``, if it has one.
 
-    Raises :class:`CommandError`, :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
+    Raises :class:`RefusedError`, :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
     """
     disk = RealDisk()
     logs = wal_directory or os.path.join(path, "member", "wal")
     noted = noted_wal_directory(disk, path)
     if noted and not wal_directory and not (os.path.isdir(logs) and is_own_log(disk, logs)):
         # A copied data directory records the same log path, so following it could delete the original's log.
-        raise CommandError(
+        raise RefusedError(
             f"{path} was used with a log in {noted}; pass that folder as --wal-dir, "
             "or its copy if this data directory is a copy"
         )
     if conversion_mark(disk, logs):
-        raise CommandError(f"rusd was interrupted while converting {path}; start rusd on it again")
+        raise RefusedError(f"rusd was interrupted while converting {path}; start rusd on it again")
     if os.path.isdir(logs) and is_own_log(disk, logs):
         with contextlib.closing(_lock(path, logs, timeout)) as directory:
             stored = directory.open_member(with_entries=False)
@@ -60,7 +60,7 @@ def defragment(path: str, wal_directory: str = "", *, timeout: float) -> None:
             "it\n"
         )
     else:
-        raise CommandError(f"Failed to defragment etcd data[{path}] ({logs} has no rusd log)")
+        raise RefusedError(f"Failed to defragment etcd data[{path}] ({logs} has no rusd log)")
 
 
 def _lock(path: str, logs: str, timeout: float) -> DataDir:
@@ -70,7 +70,7 @@ def _lock(path: str, logs: str, timeout: float) -> DataDir:
             return DataDir(RealDisk(), path, wal_directory=logs)
         except DataDirLockedError as error:
             if timeout and time.monotonic() > deadline:
-                raise CommandError(f"{error}; stop it first, or use 'etcdctl defrag'") from None
+                raise RefusedError(f"{error}; stop it first, or use 'etcdctl defrag'") from None
             time.sleep(LOCK_POLL_SECONDS)
 
 

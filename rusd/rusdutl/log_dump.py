@@ -17,11 +17,11 @@ from google.protobuf.message import DecodeError
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.printable import printable
 from rusd.environment.read_only import HeldFiles
+from rusd.etcd_files.errors import RefusedError
 from rusd.member.storage.record import decode_contents, decode_entries, read_prefix
 from rusd.member.storage.recovery import is_own_log, scan
 from rusd.member.storage.segment import read_batches
 from rusd.raft import Entry, EntryType, HardState, decode_configuration
-from rusd.rusdutl.errors import CommandError
 from rusd.store.mvcc.requests import as_message
 from rusd.store.state import proposal
 
@@ -35,7 +35,7 @@ MAX_REQUEST_CHARACTERS = 200
 def dump(directory: str) -> Iterator[str]:
     """Yield lines describing the log in ``directory``, which is a data directory or a ``--wal-dir``.
 
-    Raises :class:`CommandError`, :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
+    Raises :class:`RefusedError`, :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
     """
     logs = os.path.join(directory, "member", "wal")
     if not os.path.isdir(logs):
@@ -46,7 +46,7 @@ def dump(directory: str) -> Iterator[str]:
 
 def _dump(disk: HeldFiles, logs: str) -> Iterator[str]:
     if not is_own_log(disk, logs):
-        raise CommandError(f"{logs}: no rusd log found; pass a member's --data-dir or --wal-dir")
+        raise RefusedError(f"{logs}: no rusd log found; pass a member's --data-dir or --wal-dir")
     log = scan(disk, logs, is_live=True)
     identity = rusd_pb2.Identity.FromString(log.identity)
     yield f"member {identity.member_id:x} of cluster {identity.cluster_id:x}"

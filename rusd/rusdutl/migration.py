@@ -18,12 +18,12 @@ from rusd.environment.read_only import ReadOnlyDisk
 from rusd.etcd_files import backend
 from rusd.etcd_files.bbolt import Writer
 from rusd.etcd_files.database import open_database
+from rusd.etcd_files.errors import RefusedError
 from rusd.etcd_files.log import create_log
 from rusd.etcd_files.stopped import V2_WARNING, read_member, require_single_member
 from rusd.member.storage import DataDir
 from rusd.member.storage.datadir import conversion_mark
 from rusd.member.storage.recovery import is_own_log
-from rusd.rusdutl.errors import CommandError
 from rusd.rusdutl.restore import require_new
 from rusd.server.bootstrap.creating import continue_member, replay
 from rusd.store.state import StateMachine
@@ -41,9 +41,9 @@ def migrate(data_dir: str, output_dir: str, *, wal_dir: str = "", timeout: float
     """
     logs = wal_dir or os.path.join(data_dir, "member", "wal")
     if not os.path.isdir(logs):
-        raise CommandError(f"{logs}: no such directory; use the --data-dir of a member that has run")
+        raise RefusedError(f"{logs}: no such directory; use the --data-dir of a member that has run")
     if conversion_mark(ReadOnlyDisk(), logs):
-        raise CommandError(f"rusd was interrupted while converting {data_dir}; start rusd on it again")
+        raise RefusedError(f"rusd was interrupted while converting {data_dir}; start rusd on it again")
     require_new(output_dir)
     if is_own_log(ReadOnlyDisk(), logs):
         _to_etcd(data_dir, wal_dir, output_dir)

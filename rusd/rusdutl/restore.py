@@ -17,9 +17,9 @@ from rusd.base.logs import make_logger
 from rusd.environment import LogOutputs, RealClock, SystemResolver
 from rusd.etcd_files import backend
 from rusd.etcd_files.database import open_database, read_backend
+from rusd.etcd_files.errors import RefusedError
 from rusd.member.storage import SnapshotMarker
 from rusd.raft import Configuration
-from rusd.rusdutl.errors import CommandError
 from rusd.server.bootstrap.addresses import Addresses
 from rusd.server.bootstrap.creating import create_member, replay
 from rusd.server.bootstrap.founding import found
@@ -49,14 +49,14 @@ class RestoreOptions:
 def restore(options: RestoreOptions) -> StateMachine:
     """Create a member's data directory, and return its state.
 
-    Raises :class:`CommandError`, :class:`~rusd.config.UsageError`,
+    Raises :class:`RefusedError`, :class:`~rusd.config.UsageError`,
     :class:`~rusd.etcd_files.bbolt.DatabaseError`, :class:`~rusd.member.storage.StorageError` and
     :class:`OSError`.
     """
     if bool(options.bump_revision) != options.mark_compacted:
-        raise CommandError("--bump-revision and --mark-compacted must be used together")
+        raise RefusedError("--bump-revision and --mark-compacted must be used together")
     if options.bump_revision < 0:
-        raise CommandError(f"--bump-revision must be positive, not {options.bump_revision}")
+        raise RefusedError(f"--bump-revision must be positive, not {options.bump_revision}")
     member_config = _check_member(options)
     data_dir = options.data_dir or f"{options.name}.etcd"
     require_new(data_dir, options.wal_dir)
@@ -83,11 +83,11 @@ def restore(options: RestoreOptions) -> StateMachine:
 
 
 def require_new(data_dir: str, wal_dir: str = "") -> None:
-    """Raise :class:`CommandError` unless ``data_dir`` is empty or missing, and ``wal_dir`` is missing."""
+    """Raise :class:`RefusedError` unless ``data_dir`` is empty or missing, and ``wal_dir`` is missing."""
     if os.path.exists(data_dir) and not (os.path.isdir(data_dir) and not os.listdir(data_dir)):
-        raise CommandError(f'data-dir "{data_dir}" not empty or could not be read; choose a new one')
+        raise RefusedError(f'data-dir "{data_dir}" not empty or could not be read; choose a new one')
     if wal_dir and os.path.exists(wal_dir):
-        raise CommandError(f'wal-dir "{wal_dir}" exists; choose a new one')
+        raise RefusedError(f'wal-dir "{wal_dir}" exists; choose a new one')
 
 
 def _check_member(options: RestoreOptions) -> Config:

@@ -36,10 +36,11 @@ from rusd.environment.network import raise_descriptor_limit
 from rusd.member.storage import WalFailedError
 from rusd.raft import InvariantViolation
 from rusd.server.background.descriptors import watch_descriptors
+from rusd.server.lifecycle import RemovedError
 from rusd.server.listeners import StartError
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
 from rusd.server.restarts import Restartable, serve_restartable
-from rusd.server.server import RemovedError, Server
+from rusd.server.server import Server
 from rusd.server.stack_dump import dump_stacks_at_signals
 from rusd.version import build_name
 

@@ -44,13 +44,11 @@ from rusd.server.bootstrap.opening import LocalMember, has_member, open_when_unl
 from rusd.server.bootstrap.peer_calls import peer_environment, peer_timing, warn_about_proxies
 from rusd.server.bootstrap.peer_port import answer_before_founding
 from rusd.server.components import Components, Inputs, build
-from rusd.server.lifecycle import Lifecycle, RemovedError
+from rusd.server.lifecycle import Lifecycle
 from rusd.server.listeners import Listeners, StartError, bind
 from rusd.server.security import prepare
 from rusd.store.state import StateMachine
 from rusd.version import ETCD_VERSION
-
-__all__ = ["RemovedError", "Server", "StartError", "serve"]
 
 
 class Server:

@@ -13,7 +13,8 @@ For tests that run :func:`rusd.serve` in their own event loop:
 
 * :mod:`~rusd.testing.kit`: a configuration and an environment for tests.  Start reading here
 * :mod:`~rusd.testing.clock`: a clock that only the test moves, and one that follows Trio's mock clock
-* :mod:`~rusd.testing.disk`: an in-memory disk that can lose power, and one that fails on request
+* :mod:`~rusd.environment.memory`: an in-memory disk that can lose power
+* :mod:`~rusd.testing.fault_disk`: a disk that fails on request
 * :mod:`~rusd.environment.memory_network`: an in-memory network
 * :mod:`~rusd.testing.threads`: runs blocking calls in the event loop, not in threads, for Trio's mock clock
 
@@ -36,11 +37,12 @@ if TYPE_CHECKING:
     from rusd.control.leases import Lease
     from rusd.control.timeline import Timeline
     from rusd.control.watches import Watch
+    from rusd.environment.memory import MemoryDisk
     from rusd.environment.memory_network import MemoryTransport
     from rusd.testing.clock import ManualClock, TrioClock
     from rusd.testing.cluster import Cluster
-    from rusd.testing.disk import FaultDisk, MemoryDisk
     from rusd.testing.etcd import Etcd
+    from rusd.testing.fault_disk import FaultDisk
     from rusd.testing.handles import Address, Held, Outage
     from rusd.testing.kit import ApplyGate, ListSink, local_config, make_environment
     from rusd.testing.member import Member
@@ -78,14 +80,14 @@ _MODULES = {
     "Checkpoint": "rusd.control.data",
     "Cluster": "rusd.testing.cluster",
     "Etcd": "rusd.testing.etcd",
-    "FaultDisk": "rusd.testing.disk",
+    "FaultDisk": "rusd.testing.fault_disk",
     "Held": "rusd.testing.handles",
     "InlineThreads": "rusd.testing.threads",
     "Lease": "rusd.control.leases",
     "ListSink": "rusd.testing.kit",
     "ManualClock": "rusd.testing.clock",
     "Member": "rusd.testing.member",
-    "MemoryDisk": "rusd.testing.disk",
+    "MemoryDisk": "rusd.environment.memory",
     "MemoryTransport": "rusd.environment.memory_network",
     "Outage": "rusd.testing.handles",
     "SeenCall": "rusd.control.calls",

@@ -22,7 +22,7 @@ import trio
 
 import rusd
 from rusd.config.old_flags import GATE_FLAGS
-from rusd.testing.ports import reserve_port
+from rusd.environment.system.ports import reserve_port
 from rusd.testing.process import UNKNOWN_FLAG, Program, ServerProcess
 from rusd.testing.settings import read_setting
 

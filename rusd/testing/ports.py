@@ -9,9 +9,7 @@ import random
 import socket
 from collections.abc import Mapping
 
-from rusd.environment.system.ports import PORTS, reserve_fixed_port, reserve_port
-
-__all__ = ["PORTS", "free_port", "free_ports", "reserve_port"]
+from rusd.environment.system.ports import PORTS, reserve_fixed_port
 
 _MAX_PARTS = 32
 """The maximum number of subranges that the ports are divided into.

@@ -9,12 +9,12 @@ import trio
 
 from rusd.config import FLAGS
 from rusd.environment import Transport
+from rusd.environment.system.ports import reserve_port
 from rusd.store.state.members import member_id
 from rusd.testing.etcd_process import EtcdProcess
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.network.links import Network, Rule, Way
 from rusd.testing.network.proxy import Directory, Proxy
-from rusd.testing.ports import reserve_port
 from rusd.testing.proxy.grpc_proxy import SharedState
 from rusd.testing.real_member import RealMember
 

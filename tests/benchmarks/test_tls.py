@@ -11,7 +11,7 @@ from benchmarks.bench import QUICK, Bench, Shape
 from benchmarks.generator import Generator, build
 from benchmarks.servers import BenchmarkError, Server, TlsPort, rusd
 from benchmarks.tls import measure_tls
-from chaos.certificates import Authority
+from rusd.testing.certificates import Authority
 from tests.support.tools import program
 
 pytestmark = pytest.mark.long

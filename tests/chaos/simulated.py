@@ -27,7 +27,7 @@ from chaos.runs.run import Running, head
 from chaos.runs.scenario_runner import settings_for
 from chaos.runs.settings import RunSettings
 from chaos.scenarios import SCENARIOS, Scenario
-from chaos.scenarios.base import PATIENT_FLAGS
+from chaos.scenarios.limits import PATIENT_FLAGS
 from rusd.config.parsing import parse
 from rusd.environment import Hooks
 from rusd.environment.memory_network import channel_pair

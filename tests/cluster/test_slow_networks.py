@@ -10,11 +10,11 @@ from functools import partial
 import pytest
 import trio
 
-from chaos.certificates import Authority
 from etcdpb import rpc_pb2
 from rusd.member.replica.errors import ReplicaError
 from rusd.store.state import RequestKind
 from rusd.testing import MemoryTransport
+from rusd.testing.certificates import Authority
 from tests.support.cluster import running_cluster
 
 MBIT = 125_000

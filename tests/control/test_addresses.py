@@ -11,9 +11,9 @@ from typing import Any
 import grpc
 import pytest
 
-from chaos.certificates import Authority
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster, Etcd
+from rusd.testing.certificates import Authority
 from rusd.testing.ports import free_port
 from tests.control.targets import JsonClient
 from tests.testing.clients import SECONDS, Client

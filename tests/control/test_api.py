@@ -20,9 +20,9 @@ import grpc
 import pytest
 
 import rusd
-from chaos.ports import free_ports
 from etcdpb import rpc_pb2
 from rusd.testing import local_config
+from rusd.testing.ports import free_ports
 from tests.support.processes import started
 from tests.support.waiting import eventually
 from tests.test_cli import MODULE, PORTS, Running, environment, fatal, run, running, wait_for_ready_file

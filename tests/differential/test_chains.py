@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.certificates import Authority
-from chaos.ports import free_ports
+from rusd.testing.certificates import Authority
+from rusd.testing.ports import free_ports
 from tests.differential.chains import Chain, generate
 from tests.support.processes import ADVERTISED_PEER_URL, Server, kind_under_test
 

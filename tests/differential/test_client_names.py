@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from chaos.certificates import CLIENT, Authority, Issued
+from rusd.testing.certificates import CLIENT, Authority, Issued
 from tests.support.processes import Server, kind_under_test
 
 READ = {"key": "aw=="}

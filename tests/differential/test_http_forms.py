@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 import pytest
 
-from chaos.ports import free_ports
+from rusd.testing.ports import free_ports
 from tests.differential.test_gateway import comparable, parsed
 from tests.support.processes import Server, kind_under_test
 

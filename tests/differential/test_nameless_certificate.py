@@ -8,8 +8,8 @@ from pathlib import Path
 import grpc
 from google.protobuf.message import Message
 
-from chaos.certificates import Authority
 from etcdpb import rpc_pb2
+from rusd.testing.certificates import Authority
 from tests.differential.access import add_root, outcome
 from tests.support.client import OPTIONS, Client
 from tests.support.methods import METHODS

@@ -15,8 +15,8 @@ import dns.rcode
 import dns.rrset
 import pytest
 
-from chaos.ports import free_ports
 from rusd.environment.dns_client import DnsSettings, names_of, read_settings, servers_of
+from rusd.testing.ports import free_ports
 
 NEVER = 120.0
 SILENT, JUNK, LAME, OTHER_CLASS = "silent", "junk", "lame", "other class"

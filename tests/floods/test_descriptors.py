@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.ports import free_ports
+from rusd.testing.ports import free_ports
 from tests.floods.conftest import FRAMES, request
 from tests.support.waiting import eventually
 

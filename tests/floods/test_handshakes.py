@@ -17,8 +17,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from chaos.certificates import Authority
 from etcdpb import rpc_pb2
+from rusd.testing.certificates import Authority
 from tests.floods.test_process import ROOT, forget_peak, p99, resident_kb
 from tests.support.processes import Server, kind_under_test
 

@@ -16,6 +16,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2
+from rusd.environment.memory import MemoryDisk
 from rusd.member.storage import SnapshotMarker, StorageError, wal
 from rusd.member.storage.batch import SECTOR_BYTES, encode_batch, read_header
 from rusd.member.storage.recovery import scan
@@ -24,7 +25,6 @@ from rusd.raft.messages import Configuration, Entry, EntryType, HardState
 from rusd.store.mvcc import SnapshotFormatError
 from rusd.store.state import RequestKind, StateMachine
 from rusd.store.state import snapshot as state_snapshot
-from rusd.testing.disk import MemoryDisk
 from tests.fuzz.etcd import Etcd
 from tests.fuzz.log import MEMBER
 from tests.fuzz.source import Source

@@ -14,7 +14,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from chaos.certificates import Authority
+from rusd.testing.certificates import Authority
 from tests.control.test_api import Api
 from tests.interop.conftest import ROOT
 from tests.interop.etcdctl import Etcdctl

@@ -15,8 +15,8 @@ from shutil import which
 
 import pytest
 
-from chaos.certificates import Authority
-from chaos.ports import free_ports
+from rusd.testing.certificates import Authority
+from rusd.testing.ports import free_ports
 from tests.interop.conftest import ROOT, run
 from tests.support import prepare
 from tests.support.processes import Server, kind_under_test, started

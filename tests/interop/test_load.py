@@ -30,9 +30,9 @@ from pathlib import Path
 import pytest
 from google.protobuf.message import Message
 
-from chaos.ports import free_ports
 from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.rpc.grpc import Code
+from rusd.testing.ports import free_ports
 from tests.support.processes import Server, kind_under_test
 from tests.support.tools import program
 

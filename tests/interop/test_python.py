@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.certificates import Authority
+from rusd.testing.certificates import Authority
 from tests.interop.conftest import ROOT, log_in, run
 from tests.support.prepare import AETCD, RUSD_AND_ETCD3, python_with
 from tests.support.processes import Server, kind_under_test

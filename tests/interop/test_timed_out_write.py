@@ -15,9 +15,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from chaos.ports import free_ports
 from etcdpb import rpc_pb2
 from rusd.testing import Etcd
+from rusd.testing.ports import free_ports
 from rusd.testing.real_etcd import RealEtcd
 from tests.interop.test_python import DRIVERS
 from tests.support.prepare import RUSD_AND_ETCD3, python_with

@@ -11,9 +11,9 @@ import attrs
 import grpc
 import pytest
 
-from chaos.certificates import CLIENT, SERVER, Authority, Issued
-from chaos.ports import free_ports
 from etcdpb import rpc_pb2
+from rusd.testing.certificates import CLIENT, SERVER, Authority, Issued
+from rusd.testing.ports import free_ports
 from tests.support.processes import Server
 from tests.support.tools import etcd_binary, program
 

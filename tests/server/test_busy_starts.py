@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos.orphans import die_with_parent
 from tests.support.client import Client
 from tests.support.members import Members, member_processes
+from tests.support.orphans import die_with_parent
 from tests.support.waiting import eventually
 
 

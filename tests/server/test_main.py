@@ -21,7 +21,8 @@ from rusd.environment import Hooks
 from rusd.member.storage import WalFailedError
 from rusd.raft import InvariantViolation
 from rusd.rpc.grpc import StatusError
-from rusd.server import RemovedError, StartError
+from rusd.server.lifecycle import RemovedError
+from rusd.server.listeners import StartError
 from rusd.server.process import MODULES_FOR_LATER, import_modules_for_later, run
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file
 from rusd.testing import local_config, make_environment

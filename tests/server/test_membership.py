@@ -24,8 +24,8 @@ from rusd.config import parse_urls
 from rusd.environment.memory_network import MemoryChannel, MemoryTransport
 from rusd.member.peers.service import Service
 from rusd.rpc.grpc import StatusError
+from rusd.server.lifecycle import RemovedError
 from rusd.server.listeners import StartError
-from rusd.server.server import RemovedError
 from tests.support.cluster import Cluster, Machine, running_cluster
 
 HEALTHY_SECONDS = 6.0

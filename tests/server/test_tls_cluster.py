@@ -11,10 +11,10 @@ import pytest
 import trio
 
 import rusd
-from chaos.certificates import Authority, Issued
-from chaos.ports import free_ports
 from etcdpb.rpc_pb2 import MemberUpdateRequest
 from rusd.testing import local_config
+from rusd.testing.certificates import Authority, Issued
+from rusd.testing.ports import free_ports
 from tests.support.cluster import Machine, running_cluster
 
 REFUSED = "rejected connection on peer endpoint"

@@ -13,10 +13,10 @@ import pytest
 from cryptography import x509
 
 import rusd
-from chaos.certificates import Authority
 from rusd.rpc.net.self_signed import make_certificate
 from rusd.server.listeners import StartError
 from rusd.testing import ListSink, local_config, make_environment
+from rusd.testing.certificates import Authority
 
 HTTPS = {"listen_client_urls": "https://127.0.0.1:0", "advertise_client_urls": "https://127.0.0.1:1"}
 PAIR = {"cert_file": "server.crt", "key_file": "server.key"}

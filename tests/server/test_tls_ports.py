@@ -9,7 +9,6 @@ import trio
 from cryptography import x509
 
 import rusd
-from chaos.certificates import CLIENT, SERVER, Authority
 from rusd.base.logs import make_logger
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.net import connect
@@ -17,6 +16,7 @@ from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer
 from rusd.server.listeners import StartError
 from rusd.testing import ListSink, local_config, make_environment
+from rusd.testing.certificates import CLIENT, SERVER, Authority
 from tests.support import access
 from tests.support.calls import ConnectedCalls, connected
 from tests.support.cluster import running_cluster

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from rusd.environment.memory import MemoryDisk
 from rusd.raft import Ready
-from rusd.testing.disk import DiskStoppedError, FaultDisk, MemoryDisk
+from rusd.testing.fault_disk import DiskStoppedError, FaultDisk
 from tests.simulation import properties
 from tests.simulation.durable import Durable
 from tests.simulation.process import Killed, Process

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from rusd.member.replica.core import ENTRY_COST
+from rusd.member.replica.applier import ENTRY_COST
 from rusd.member.replica.forwarding import Forward
 from rusd.member.replica.streak import Streak
 from rusd.member.replica.writer import write_ready

@@ -33,7 +33,7 @@ from rusd.store.mvcc import Compaction, Record
 from rusd.store.state import STATE_ERRORS, Observer, RequestKind, StateMachine
 from rusd.store.state import snapshot as state_snapshot
 from rusd.store.watch import WatchHub
-from rusd.testing.disk import DiskStoppedError
+from rusd.testing.fault_disk import DiskStoppedError
 from tests.simulation import parts
 from tests.simulation.durable import found_by
 from tests.simulation.model import Outcome, outcome_of

@@ -39,7 +39,7 @@ from rusd.testing import (
     local_config,
     make_environment,
 )
-from rusd.testing.disk import DiskStoppedError
+from rusd.testing.fault_disk import DiskStoppedError
 from rusd.testing.kit import member_settings
 from rusd.testing.machine import Machine as BareMachine
 from rusd.testing.machine import Machines

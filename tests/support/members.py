@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from chaos.ports import free_ports
+from rusd.testing.ports import free_ports
 from tests.support.processes import Server
 
 

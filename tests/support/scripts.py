@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from google.protobuf.message import Message
 
-from chaos.ports import free_ports
 from etcdpb import rpc_pb2
+from rusd.testing.ports import free_ports
 from tests.support.client import Answer, Client
 from tests.support.members import Members
 from tests.support.processes import Server

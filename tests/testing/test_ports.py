@@ -4,7 +4,8 @@ import itertools
 
 import pytest
 
-from rusd.testing.ports import PORTS, share_of_ports
+from rusd.environment.system.ports import PORTS
+from rusd.testing.ports import share_of_ports
 
 
 def share(worker, workers):

@@ -13,6 +13,7 @@ from functools import partial
 import attrs
 import trio
 
+from chaos.scenarios.limits import NotReached
 from rusd.environment import real_environment
 
 from ...clients.client import Address, CallError, opened
@@ -20,7 +21,7 @@ from ...clients.session import PATIENCE_SECONDS
 from ...faults.crash_point import ABSENCE_SECONDS
 from ...members.cluster import Member
 from ...members.restoring import find_tool, restore
-from ..base import NotReached, scenario
+from ..base import scenario
 from ..scene import Scene
 from .jobs import Backup, Jobs
 from .load import COMPACTION, ConcurrentJobs, Job

@@ -29,7 +29,7 @@ import google_crc32c
 
 from rusd.base.tasks.signal import Signal
 from rusd.member.formats import format_of_snapshot
-from rusd.member.peers.codec import Encoder, MalformedError, decode_head
+from rusd.member.peers.codec import Encoder, decode_head
 from rusd.member.peers.context import SNAPSHOT_PATH, PeerContext
 from rusd.member.peers.identity import NEWCOMER_METADATA
 from rusd.member.replica.peers import Inbox, PeerError
@@ -331,6 +331,3 @@ class Chunks:
         expected = _END_BODY.pack(_END, self._checksum, self._chunks, self._bytes)
         if payload != expected:
             raise PeerError("some of the snapshot was lost")
-
-
-__all__ = ["MAX_CHUNK_BYTES", "PIECE_BYTES", "Chunks", "MalformedError", "Pieces", "receive", "send"]

@@ -21,7 +21,7 @@ from chaos.command.endpoints import settings_of
 from chaos.command.flags import make_parser
 from chaos.external import script_runner
 from chaos.external.scripts import Invocation, Scripts
-from chaos.ports import free_ports
+from rusd.testing.ports import free_ports
 from tests.support.processes import started
 from tests.support.waiting import eventually
 

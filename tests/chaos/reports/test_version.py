@@ -9,10 +9,11 @@ import pytest
 
 from chaos.checkers.judge import judge
 from chaos.history import History, Recorder, Trouble
-from chaos.members.server import Server, find_server, version_of
+from chaos.members.server import find_server, version_of
 from chaos.reports.junit import write_junit
 from chaos.reports.results import as_played, print_result, write_pages
 from chaos.runs.progress import Progress
+from rusd.testing.process import Program
 from rusd.version import RUSD_VERSION
 from tests.chaos.histories import ModelServer
 
@@ -26,7 +27,7 @@ from tests.chaos.histories import ModelServer
     ],
 )
 def test_a_program_is_asked_for_its_version(output: str, version: str) -> None:
-    assert version_of(Server("server", ("sh", "-c", f"echo '{output}'"))) == version
+    assert version_of(Program("server", ("sh", "-c", f"echo '{output}'"))) == version
 
 
 def test_this_rusd_has_its_own_version() -> None:

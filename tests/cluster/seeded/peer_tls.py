@@ -13,8 +13,8 @@ from typing import Any
 
 import trio
 
-from chaos.certificates import Authority
 from etcdpb import rpc_pb2
+from rusd.testing.certificates import Authority
 from tests.cluster.seeded.faults import Faults
 from tests.cluster.seeded.world import World
 from tests.support.cluster import Machine

@@ -16,8 +16,8 @@ from google.protobuf.message import Message
 from etcdpb import rpc_pb2
 from rusd.environment.memory_network import MemoryChannel
 from rusd.rpc.grpc import Code, StatusError
+from rusd.server.lifecycle import RemovedError
 from rusd.server.listeners import StartError
-from rusd.server.server import RemovedError
 from rusd.testing import MemoryTransport
 from tests.cluster.seeded.invariants import Invariants
 from tests.support.cluster import Cluster, Machine, running_cluster

@@ -8,13 +8,13 @@ import pytest
 import trio
 from OpenSSL import SSL
 
-from chaos.certificates import Authority
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.sniff import receive_some, wait_readable
 from rusd.rpc.net.tls import TlsDialer
 from rusd.testing import make_environment
+from rusd.testing.certificates import Authority
 from rusd.testing.threads import InlineThreads
 from tests.rpc.http2.conftest import FrameFactory
 from tests.support.cluster import running_cluster

@@ -22,7 +22,8 @@ from rusd.member.replica import (
     TooManyRequestsError,
     forwarding,
 )
-from rusd.member.replica.core import ENTRY_COST, MAX_UNAPPLIED_ENTRIES
+from rusd.member.replica.applier import ENTRY_COST
+from rusd.member.replica.core import MAX_UNAPPLIED_ENTRIES
 from rusd.raft import Configuration, Entry, Message, MessageType, ReplicationLimits, Role, Snapshot
 from rusd.store.mvcc import CompactedError
 from rusd.store.state import RequestKind, proposal, replacement

@@ -8,12 +8,13 @@ import attrs
 import pytest
 
 from rusd.base.logs import make_logger
+from rusd.environment.memory import MemoryDisk
 from rusd.member.replica.writer import LARGE_BATCH_BYTES, LogWriter, SyncPolicy, write_ready
 from rusd.member.storage import SnapshotMarker, wal
 from rusd.member.storage.wal import Recovered
 from rusd.raft import Configuration, Entry, EntryType, HardState, Ready, Snapshot
 from rusd.testing import ListSink, ManualClock, make_environment
-from rusd.testing.disk import DiskStoppedError, FaultDisk, MemoryDisk
+from rusd.testing.fault_disk import DiskStoppedError, FaultDisk
 
 MEMBERS = Configuration(frozenset({1, 2, 3}))
 OLD = HardState(1, 1, 4)

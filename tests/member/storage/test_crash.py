@@ -15,10 +15,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from rusd.environment.memory import MemoryDisk, Unsynced
 from rusd.member.storage import SnapshotMarker, wal
 from rusd.member.storage.batch import FIRST_BYTES, LATER_BYTES, SECTOR_BYTES
 from rusd.raft.messages import Entry, EntryType, HardState
-from rusd.testing.disk import DiskStoppedError, FaultDisk, MemoryDisk, Unsynced
+from rusd.testing.fault_disk import DiskStoppedError, FaultDisk
 
 DIRECTORY = "/wal"
 LIMIT = 16 * SECTOR_BYTES

@@ -6,15 +6,8 @@ import errno
 
 import pytest
 
-from rusd.testing.disk import (
-    PAGE_BYTES,
-    DiskStoppedError,
-    FaultDisk,
-    MemoryDisk,
-    UnsyncedName,
-    UnsyncedPage,
-    UnsyncedSize,
-)
+from rusd.environment.memory import PAGE_BYTES, MemoryDisk, UnsyncedName, UnsyncedPage, UnsyncedSize
+from rusd.testing.fault_disk import DiskStoppedError, FaultDisk
 
 
 def make(path: str = "/d/f", data: bytes = b"") -> MemoryDisk:

@@ -7,9 +7,10 @@ import contextlib
 import google_crc32c
 import pytest
 
+from rusd.environment.memory import MemoryDisk
 from rusd.member.storage import CorruptionError, FormatError, SnapshotName, SnapshotReader, SnapshotWriter
 from rusd.member.storage.snapshot import CHUNK_BYTES, list_snapshots
-from rusd.testing.disk import DiskStoppedError, FaultDisk, MemoryDisk
+from rusd.testing.fault_disk import DiskStoppedError, FaultDisk
 
 DIRECTORY = "/snap"
 NAME = SnapshotName(index=300, term=7)

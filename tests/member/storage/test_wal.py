@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from rusd.environment.memory import MemoryDisk
 from rusd.member.storage import (
     CorruptionError,
     FormatError,
@@ -19,7 +20,7 @@ from rusd.member.storage import (
 from rusd.member.storage.batch import SECTOR_BYTES
 from rusd.member.storage.space import FILL_STEP_BYTES, fill_goal
 from rusd.raft.messages import Configuration, Entry, EntryType, HardState
-from rusd.testing.disk import DiskStoppedError, FaultDisk, MemoryDisk
+from rusd.testing.fault_disk import DiskStoppedError, FaultDisk
 
 DIRECTORY = "/data/member/wal"
 SMALL = 4096

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.certificates import Authority
 from rusd.rpc.net.self_signed import make_certificate
+from rusd.testing.certificates import Authority
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "tls" / "certificates.py"
 Files = tuple[str, str, str]  # of the CA, the certificate and the key

@@ -18,10 +18,11 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448
 
-from chaos.certificates import SERVER, Authority, Issued
+from rusd.rpc.net.binding import lib
 from rusd.rpc.net.certificates import TLS13_SUITES, RefusedError, TlsSettings
-from rusd.rpc.net.openssl import Session, lib
+from rusd.rpc.net.openssl import Session
 from rusd.rpc.net.tls_files import make_context
+from rusd.testing.certificates import SERVER, Authority, Issued
 from tests.differential.chains import ODDITIES, Plan
 
 VERSIONS = pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])

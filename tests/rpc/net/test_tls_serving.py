@@ -17,7 +17,6 @@ import pytest
 import trio
 import trio.testing
 
-from chaos.certificates import CLIENT, SERVER, Authority, Issued
 from rusd.base.logs import make_logger
 from rusd.environment import Channel
 from rusd.environment.memory_network import channel_pair
@@ -27,6 +26,7 @@ from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.slots import Slots
 from rusd.rpc.net.tls import TlsDialer, TlsListener
 from rusd.testing import ListSink, ManualClock, make_environment
+from rusd.testing.certificates import CLIENT, SERVER, Authority, Issued
 from rusd.testing.threads import InlineThreads
 from tests.support.waiting import until
 

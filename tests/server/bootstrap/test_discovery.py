@@ -17,14 +17,12 @@ import pytest
 import trio
 
 import rusd
-from chaos.certificates import Authority
-from chaos.ports import free_ports
 from rusd.base.logs import make_logger
 from rusd.base.tasks.together import gather
 from rusd.config import Config, UsageError
 from rusd.environment import DnsServiceRecords, Environment
 from rusd.server.bootstrap.dns_discovery import discover
-from rusd.server.server import StartError
+from rusd.server.listeners import StartError
 from rusd.store.state import member_id
 from rusd.testing import (
     InlineThreads,
@@ -35,6 +33,8 @@ from rusd.testing import (
     local_config,
     make_environment,
 )
+from rusd.testing.certificates import Authority
+from rusd.testing.ports import free_ports
 from tests.support import access
 from tests.support.calls import Calls, connected
 from tests.support.waiting import until

@@ -8,7 +8,7 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.member.replica import Core
-from rusd.member.replica.core import ENTRY_COST
+from rusd.member.replica.applier import ENTRY_COST
 from rusd.member.storage.wal import Recovered
 from rusd.raft import Configuration, Entry, EntryType, HardState, Log, Message, MessageType, Node, bootstrap
 from rusd.server.bootstrap.force_new_cluster import sole_member_entries

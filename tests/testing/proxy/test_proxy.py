@@ -15,7 +15,6 @@ import pytest
 import trio
 
 import rusd
-from chaos.certificates import Authority
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.config import Url, UsageError, parse, parse_url
@@ -26,6 +25,7 @@ from rusd.rpc.net import ConnectionLimits, Flusher, Server, connect
 from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer
 from rusd.testing import Etcd, ListSink, MemoryTransport, local_config, make_environment
+from rusd.testing.certificates import Authority
 from rusd.testing.proxy import command as fault_proxy
 from rusd.testing.proxy.grpc_proxy import Proxy
 from tests.control.test_api import Api
