@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 DEFAULT_MAX_ENTRIES = 5_000
 DEFAULT_MAX_BYTES = 16 * 1024 * 1024
 
-MOST_TRIMMED = 5_000
+MAX_TRIMMED = 5_000
 """How many entries one call of :meth:`Log.trim` drops at most.  This takes about a millisecond."""
 
 
@@ -232,7 +232,7 @@ class Log:
           than a quarter of the log, and also less than ``max_entries``.  Without this rule,
           a long log would be moved many times after a restart: it has all entries since the
           last snapshot, and ``through`` increases in many small steps.
-        * One call drops at most :data:`MOST_TRIMMED` entries, so that it does not block the
+        * One call drops at most :data:`MAX_TRIMMED` entries, so that it does not block the
           event loop for long.
         """
         held = len(self._entries)
@@ -242,7 +242,7 @@ class Log:
         limit = min(through, self.persisted_index) - self.base_index
         if limit < min(held / 4, self._max_entries):
             return False
-        limit = min(limit, MOST_TRIMMED)
+        limit = min(limit, MAX_TRIMMED)
         count, size = 0, self._bytes
         while count < limit and (held - count > keep_entries or size > keep_bytes):
             size -= len(self._entries[count].data)

@@ -30,9 +30,9 @@ class MachineWithCrashPoints:
         self._is_asleep = is_asleep
 
     def apply(
-        self, kind: RequestKind, request: AnyRequest, turn: TimeBudget, identity: Identity | None = None
+        self, kind: RequestKind, request: AnyRequest, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
-        return start(self._request_steps(kind, request, turn, identity))
+        return start(self._request_steps(kind, request, budget, identity))
 
     def check_configuration(self, data: bytes) -> None:
         self._machine.check_configuration(data)

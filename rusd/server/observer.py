@@ -80,9 +80,9 @@ class ServerObserver(Observer):
         return self.hub.is_long(changes)
 
     def revision_steps(
-        self, revision: int, records: Sequence[Record], turn: TimeBudget
+        self, revision: int, records: Sequence[Record], budget: TimeBudget
     ) -> Steps[Callable[[], None]]:
-        return self.hub.publish_steps(revision, records, turn)
+        return self.hub.publish_steps(revision, records, budget)
 
     def access_changed(self, kind: RequestKind, request: Message) -> None:
         self.logins.access_changed(kind, request)

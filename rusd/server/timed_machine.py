@@ -35,12 +35,12 @@ class TimedMachine:
         """Histograms of apply time, keyed by request kind and whether the request succeeded."""
 
     def apply(
-        self, kind: RequestKind, request: AnyRequest, turn: TimeBudget, identity: Identity | None = None
+        self, kind: RequestKind, request: AnyRequest, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
         """Apply one request.  See :meth:`rusd.member.replica.Machine.apply`."""
         began = self._now()
         try:
-            result = self._machine.apply(kind, request, turn, identity)
+            result = self._machine.apply(kind, request, budget, identity)
         except STATE_ERRORS as error:
             self._note_applied(kind, request, began, error)
             raise

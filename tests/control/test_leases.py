@@ -151,7 +151,7 @@ def test_a_leases_owner_survives_a_restart_and_is_listed_without_a_login():
 
 
 def test_the_owner_is_remembered_as_long_as_the_lease_exists():
-    timeline = Timeline(ManualClock(), most_entries=3)
+    timeline = Timeline(ManualClock(), max_entries=3)
     for lease in range(1, 10):
         timeline.add(entry := Entry("call", "a", call=SeenCall("Lease/LeaseGrant", b"", "a")))
         timeline.answer(entry, rpc_pb2.LeaseGrantResponse(ID=lease).SerializeToString())

@@ -159,7 +159,7 @@ def test_large_responses_and_events_are_not_kept(target: Any, other: Client) -> 
 
 
 def test_only_the_latest_entries_are_kept() -> None:
-    timeline = Timeline(RealClock(), most_entries=3, most_bytes=100)
+    timeline = Timeline(RealClock(), max_entries=3, max_bytes=100)
     for text in "abcd":
         timeline.action(text)
     assert [entry.text for entry in timeline] == ["b", "c", "d"]

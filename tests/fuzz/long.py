@@ -28,11 +28,11 @@ class HandWork(LongWork):
     def turn(self) -> AbstractAsyncContextManager[None]:
         return _Slot()
 
-    async def run(self, steps: Steps[T], turn: TimeBudget) -> T:
+    async def run(self, steps: Steps[T], budget: TimeBudget) -> T:
         try:
             while True:
                 await pause()
-                turn.left = self.sizes.turn_records
+                budget.left = self.sizes.turn_records
                 try:
                     next(steps)
                 except StopIteration as stop:

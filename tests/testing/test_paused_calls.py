@@ -317,7 +317,7 @@ def test_each_command_names_a_variable_with_a_wrong_value(command, name, monkeyp
 @pytest.mark.parametrize("name", ["RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"])
 def test_recorders_that_offer_no_wait_ignore_a_wrong_value(name, monkeypatch):
     monkeypatch.setenv(name, "wrong")
-    assert Faults(RealClock(), most_calls=0).calls == []  # as for each watch in the lab
+    assert Faults(RealClock(), max_calls=0).calls == []  # as for each watch in the lab
     assert Recorder("unused", last=1)
 
 

@@ -78,16 +78,16 @@ class _CallOptions(NamedTuple):
 
 
 class JsonGateway:
-    """The HTTP handler for ``/v3/``.  ``most_values`` limits the number of JSON values per request."""
+    """The HTTP handler for ``/v3/``.  ``max_values`` limits the number of JSON values per request."""
 
     def __init__(
-        self, calls: InternalCalls, work: LongWork, threads: Threads, most_values: int = MAX_VALUES
+        self, calls: InternalCalls, work: LongWork, threads: Threads, max_values: int = MAX_VALUES
     ) -> None:
         self._calls = calls.calls
         self._max_body_bytes = calls.server.limits.max_body_bytes
         self._work = work
         self._converter = LineConverter()
-        self._reader = RequestReader(threads, most_values)
+        self._reader = RequestReader(threads, max_values)
 
     async def __call__(self, request: HttpRequest) -> HttpResponse | WebSocketResponse:
         """Handle one HTTP request."""

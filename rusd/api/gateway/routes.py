@@ -87,9 +87,9 @@ class GatewayOnDemand:
     """
 
     def __init__(
-        self, calls: InternalCalls, work: LongWork, threads: Threads, most_values: int = MAX_VALUES
+        self, calls: InternalCalls, work: LongWork, threads: Threads, max_values: int = MAX_VALUES
     ) -> None:
-        self._parts = calls, work, threads, most_values
+        self._parts = calls, work, threads, max_values
         self._gateway: HttpHandler | None = None
 
     async def __call__(self, request: HttpRequest) -> HttpResponse | WebSocketResponse:

@@ -42,15 +42,15 @@ _pack_revision: Final = struct.Struct(">QcQ").pack
 Entries = Iterable[tuple[bytes, bytes]]
 
 
-def write_steps(writer: Writer, state: Cut, storage_version: str, turn: TimeBudget) -> Steps[None]:
+def write_steps(writer: Writer, state: Cut, storage_version: str, budget: TimeBudget) -> Steps[None]:
     """Write ``state`` to a new file, in steps.  After each step, the caller takes the finished pages.
 
     ``storage_version`` is the etcd version of the file format, for example "3.7.0".  An older etcd refuses
     the file.
     """
     contents = Contents(state.summary, storage_version)
-    yield from contents.collect_steps(state, turn)
-    yield from contents.write_steps(writer, turn)
+    yield from contents.collect_steps(state, budget)
+    yield from contents.write_steps(writer, budget)
 
 
 class Contents:
@@ -69,41 +69,41 @@ class Contents:
         """The records, in batches.  Each batch is emptied once it has been written."""
         self._after_history: list[tuple[bytes, bytes]] = []
 
-    def collect_steps(self, state: Cut, turn: TimeBudget) -> Steps[None]:
+    def collect_steps(self, state: Cut, budget: TimeBudget) -> Steps[None]:
         """Take the leases and the history from ``state``, which can be closed afterwards."""
-        leases = yield from state.leases.steps(turn)
+        leases = yield from state.leases.steps(budget)
         # The leases are sorted by id, but as bucket keys, negative ids sort last.
         negative = bisect_left(leases, 0, key=attrgetter("lease_id"))
         for start, stop in (negative, len(leases)), (0, negative):
-            for first in range(start, stop, turn.page):
-                self.leases.append(list(map(_lease, leases[first : min(first + turn.page, stop)])))
-                turn.left -= turn.page * _LEASE_COST
-                if turn.left <= 0:
+            for first in range(start, stop, budget.page):
+                self.leases.append(list(map(_lease, leases[first : min(first + budget.page, stop)])))
+                budget.left -= budget.page * _LEASE_COST
+                if budget.left <= 0:
                     yield
         dump, last = state.dump, 0
-        while (records := dump.take_some(turn.sizes.backup_records)) is not None:
+        while (records := dump.take_some(budget.sizes.backup_records)) is not None:
             if records:
                 self.history.append(records)
                 last = records[-1].mod_revision
-            turn.left -= (len(records) or turn.sizes.backup_records) / 4 + _SLICE_COST
-            if turn.left <= 0:
+            budget.left -= (len(records) or budget.sizes.backup_records) / 4 + _SLICE_COST
+            if budget.left <= 0:
                 yield
         if max(last, dump.compact_revision, 1) < dump.current_revision:
             # etcd takes the revision of its last change as the current one.  After a restore with
             # ``--bump-revision`` there is none at the current revision, so etcd puts an empty entry there.
             self._after_history.append((revision_name(dump.current_revision), b""))
 
-    def measure_steps(self, turn: TimeBudget) -> Steps[tuple[bytes, int]]:
+    def measure_steps(self, budget: TimeBudget) -> Steps[tuple[bytes, int]]:
         """Return the file's leading meta pages and its total size in bytes."""
         writer = Writer()
-        for _ in self._steps(writer, turn, is_dry=True):
+        for _ in self._steps(writer, budget, is_dry=True):
             writer.take()
             yield
         return writer.finish(), writer.size
 
-    def write_steps(self, writer: Writer, turn: TimeBudget) -> Steps[None]:
+    def write_steps(self, writer: Writer, budget: TimeBudget) -> Steps[None]:
         """Write all buckets.  After each step, the caller takes the finished pages."""
-        return self._steps(writer, turn, is_dry=False)
+        return self._steps(writer, budget, is_dry=False)
 
     def _steps(self, writer: Writer, budget: TimeBudget, *, is_dry: bool) -> Steps[None]:
         for name, entries in self._small.items():

@@ -19,13 +19,13 @@ class Machine(Protocol):
     """
 
     def apply(
-        self, kind: RequestKind, request: AnyRequest, turn: TimeBudget, identity: Identity | None = None
+        self, kind: RequestKind, request: AnyRequest, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
         """Apply a request and return the result.
 
         A large request may take too long for one time slice.  Then this method returns a generator, and the
-        caller has to run the generator to its end to get the result.  ``turn`` limits the work per time slice
-        (:mod:`rusd.base.steps`).
+        caller has to run the generator to its end to get the result.  ``budget`` limits the work per time
+        slice (:mod:`rusd.base.steps`).
 
         ``identity`` is the user who sent the request.  It is None if access control was disabled, or if the
         client had not logged in.

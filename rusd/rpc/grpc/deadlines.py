@@ -92,15 +92,15 @@ class Deadlines:
             self._armed = at
         return None if self._armed == math.inf else self._armed
 
-    def expire(self, now: float, most: int = sys.maxsize) -> int:
+    def expire(self, now: float, limit: int = sys.maxsize) -> int:
         """Run the timers that are due at time ``now``, earliest first, and return how many ran.
 
-        ``most`` is the maximum number of timers to run.
+        ``limit`` is the maximum number of timers to run.
         """
         if self._armed <= now:
             self._armed = math.inf
         count = 0
-        while count < most and (at := self.next_at) is not None and at <= now:
+        while count < limit and (at := self.next_at) is not None and at <= now:
             entry = heapq.heappop(self._heap)
             action, entry.action = entry.action, None
             if action is not None:

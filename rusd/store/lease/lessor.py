@@ -319,21 +319,21 @@ class Lessor:
         timers = sorted(self._timers.values(), key=lambda timer: timer.expiry)
         return [timer.lease_id for timer in timers]
 
-    def by_expiry_steps(self, turn: TimeBudget) -> Steps[list[int]]:
+    def by_expiry_steps(self, budget: TimeBudget) -> Steps[list[int]]:
         """Incremental version of :meth:`by_expiry`.  Concurrent changes may or may not be visible."""
         if not self._primary or self.is_promoting:
             return list(self._leases.ids())
-        timers, page = list(self._timers.values()), turn.page
+        timers, page = list(self._timers.values()), budget.page
         expiries: list[tuple[float, int]] = []
         for first in range(0, len(timers), page):
             expiries += [(timer.expiry, timer.lease_id) for timer in timers[first : first + page]]
-            if turn.spend(page / 4):
+            if budget.spend(page / 4):
                 yield
-        expiries = yield from sort_steps(expiries, turn)
+        expiries = yield from sort_steps(expiries, budget)
         ids: list[int] = []
         for first in range(0, len(expiries), page):
             ids += [lease_id for _, lease_id in expiries[first : first + page]]
-            if turn.spend(page / 4):
+            if budget.spend(page / 4):
                 yield
         self._free(expiries)
         return ids

@@ -75,15 +75,15 @@ class LeaseCut:
         """Save the state of a lease that is about to be changed or revoked."""
         self._changed.setdefault(state.lease_id, state)
 
-    def steps(self, turn: TimeBudget) -> Steps[list[LeaseState]]:
+    def steps(self, budget: TimeBudget) -> Steps[list[LeaseState]]:
         """Return the leases, sorted by id."""
-        ids = yield from sort_steps(self._ids, turn)
+        ids = yield from sort_steps(self._ids, budget)
         states: list[LeaseState] = []
-        for first in range(0, len(ids), turn.page):
-            page = ids[first : first + turn.page]
+        for first in range(0, len(ids), budget.page):
+            page = ids[first : first + budget.page]
             states += [self._changed.get(lease_id) or self._store.state(lease_id) for lease_id in page]
-            turn.left -= turn.page
-            if turn.left <= 0:
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
         return states
 
@@ -156,16 +156,16 @@ class LeaseStore:
         """Return the number of keys attached to a lease.  Raises :class:`LeaseNotFoundError`."""
         return len(self._get(lease_id).keys)
 
-    def keys_steps(self, lease_id: int, turn: TimeBudget) -> Steps[list[bytes]]:
+    def keys_steps(self, lease_id: int, budget: TimeBudget) -> Steps[list[bytes]]:
         """Incremental version of :meth:`keys`.  Concurrent changes may or may not be visible."""
         keys: list[bytes] = []
         for part in self._get(lease_id).keys.parts():
             keys += part
-            turn.left -= len(part)
-            if turn.left <= 0:
+            budget.left -= len(part)
+            if budget.left <= 0:
                 yield
-        ordered = yield from sort_steps(keys, turn)
-        yield from discard_steps([keys], turn)
+        ordered = yield from sort_steps(keys, budget)
+        yield from discard_steps([keys], budget)
         return ordered
 
     def grant(self, lease_id: int, ttl: int) -> None:

@@ -211,14 +211,16 @@ def _is_one_key(operations: list[Operation]) -> bool:
 
 
 def delete_steps(
-    transaction: WriteTransaction, request: DeleteRangeRequest, turn: TimeBudget, *, alone: bool = False
+    transaction: WriteTransaction, request: DeleteRangeRequest, budget: TimeBudget, *, alone: bool = False
 ) -> Steps[DeleteResult]:
     """Apply a DeleteRange in steps.  Set ``alone`` only if the transaction has no other operation."""
     if not request.range_end:
-        turn.left -= 1
+        budget.left -= 1
         return _delete_key(transaction, request)
     previous: list[Record] | None = [] if request.prev_kv else None
-    deleted = yield from transaction.delete_steps(request.key, request.range_end, turn, previous, alone=alone)
+    deleted = yield from transaction.delete_steps(
+        request.key, request.range_end, budget, previous, alone=alone
+    )
     return DeleteResult(transaction.view_revision, deleted, previous or ())
 
 
@@ -228,14 +230,14 @@ def _delete_key(transaction: WriteTransaction, request: DeleteRangeRequest) -> D
 
 
 def txn_steps(
-    transaction: WriteTransaction, request: TxnRequest, lease_exists: LeaseExists, turn: TimeBudget
+    transaction: WriteTransaction, request: TxnRequest, lease_exists: LeaseExists, budget: TimeBudget
 ) -> Steps[TxnResult]:
     """Incremental version of :func:`apply_txn`.  Raises the same errors, before changing anything."""
-    plan = yield from _choose(transaction, request, turn)
-    yield from _check(transaction, plan, lease_exists, turn)
+    plan = yield from _choose(transaction, request, budget)
+    yield from _check(transaction, plan, lease_exists, budget)
     if len(plan.operations) > 1:
         transaction.count_txn()
-    result = yield from _execute(transaction, plan, turn)
+    result = yield from _execute(transaction, plan, budget)
     result.revision = transaction.view_revision
     return result
 

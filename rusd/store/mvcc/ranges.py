@@ -174,22 +174,22 @@ def _filtered(records: Sequence[Record], request: RangeRequest) -> list[Record]:
     ]
 
 
-def evaluate_steps(view: View, request: RangeRequest, turn: TimeBudget) -> Steps[RangeResult]:
+def evaluate_steps(view: View, request: RangeRequest, budget: TimeBudget) -> Steps[RangeResult]:
     """Evaluate ``request`` in steps."""
     if not request.range_end:
-        turn.left -= 1
+        budget.left -= 1
         return evaluate(view, request)
     options: dict[str, Any] = {"shaped_by": request} if getattr(view, "takes_shaped_by", False) else {}
     result = yield from view.range_steps(
         request.key,
         request.range_end,
-        turn,
+        budget,
         revision=request.revision,
         limit=0 if request.count_only else fetch_limit(request),
         count_only=request.count_only,
         **options,
     )
-    return result if request.count_only else (yield from _shape_steps(result, request, turn))
+    return result if request.count_only else (yield from _shape_steps(result, request, budget))
 
 
 def _shape_steps(result: RangeResult, request: RangeRequest, budget: TimeBudget) -> Steps[RangeResult]:

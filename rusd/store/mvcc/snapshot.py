@@ -158,13 +158,13 @@ class Loader:
         else:
             raise SnapshotFormatError(f"unknown kind of chunk {kind!r}")
 
-    def finish_steps(self, turn: TimeBudget) -> Steps[Store]:
+    def finish_steps(self, budget: TimeBudget) -> Steps[Store]:
         """Return the store.  Raises :class:`SnapshotFormatError` if the dump is not complete."""
         store = self._store
         if store is None or not self._complete:
             raise SnapshotFormatError("the dump is not complete")
         # Sorting all keys once is faster than inserting each key in order.
-        yield from store.index.order_steps(turn)
+        yield from store.index.order_steps(budget)
         store.history = History(self._records, store.current_revision)
         store.history.lost = self._lost
         return store

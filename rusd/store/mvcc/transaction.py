@@ -136,7 +136,7 @@ class WriteTransaction:
         self,
         key: bytes,
         range_end: bytes,
-        turn: TimeBudget,
+        budget: TimeBudget,
         *,
         revision: int = 0,
         limit: int = 0,
@@ -145,12 +145,12 @@ class WriteTransaction:
     ) -> Steps[RangeResult]:
         """Incremental version of :meth:`range`.  See :func:`~rusd.store.mvcc.ranges.read_steps`."""
         if self._records and (revision <= 0 or revision == self.view_revision):
-            return (yield from self._own_range_steps(key, range_end, limit, turn, count_only=count_only))
+            return (yield from self._own_range_steps(key, range_end, limit, budget, count_only=count_only))
         result = yield from read_steps(
             self._store,
             key,
             range_end,
-            turn,
+            budget,
             revision=revision,
             limit=limit,
             count_only=count_only,
@@ -286,7 +286,7 @@ class WriteTransaction:
         self,
         key: bytes,
         range_end: bytes,
-        turn: TimeBudget,
+        budget: TimeBudget,
         deleted: list[Record] | None = None,
         *,
         alone: bool = False,
@@ -299,18 +299,18 @@ class WriteTransaction:
         self._store.deletes += 1
         count = 0
         start: bytes | None = key
-        yield from self._sort_overlay(turn)
+        yield from self._sort_overlay(budget)
         while start is not None:
             # The next page begins after the keys that are deleted here.
-            victims, start = self._page(start, range_end, turn, turn.page)
+            victims, start = self._page(start, range_end, budget, budget.page)
             self._add_tombstones(victims)
             if victims and not alone:
                 self._hide(self._records[-len(victims) :])
             count += len(victims)
             if deleted is not None:
                 deleted += victims
-            turn.left -= len(victims)
-            if turn.left <= 0:
+            budget.left -= len(victims)
+            if budget.left <= 0:
                 yield
         return count
 
@@ -371,16 +371,16 @@ class WriteTransaction:
         """The changes so far.  The returned lists keep growing as the transaction continues."""
         return Changes(self.revision + 1, self._records, self._previous)
 
-    def publish_steps(self, turn: TimeBudget) -> Steps[Changes | None]:
+    def publish_steps(self, budget: TimeBudget) -> Steps[Changes | None]:
         """Incremental version of :meth:`publish`.  Other readers see the revision only when complete."""
         if len(self._records) <= self._store.publish_at_once:
             return self.publish()
-        commit = yield from self.prepare_steps(turn)
+        commit = yield from self.prepare_steps(budget)
         garbage = commit()
-        yield from discard_steps(garbage, turn)
+        yield from discard_steps(garbage, budget)
         return self.changes
 
-    def prepare_steps(self, turn: TimeBudget) -> Steps[Callable[[], Garbage]]:
+    def prepare_steps(self, budget: TimeBudget) -> Steps[Callable[[], Garbage]]:
         """Incrementally prepare a large set of changes, and return a function that publishes them.
 
         Call that function before yielding to the event loop.  It returns the collections that are no longer
@@ -392,13 +392,15 @@ class WriteTransaction:
         records = self._records
         size = 0
         try:
-            commit_index = yield from store.index.add_steps(records, self._overlay, turn)
-            for start in range(0, len(records), turn.page):
-                page = records[start : start + turn.page]
+            commit_index = yield from store.index.add_steps(records, self._overlay, budget)
+            for start in range(0, len(records), budget.page):
+                page = records[start : start + budget.page]
                 size += store.account(page)
-                store.reclaimable.add_changes(page, self._previous[start : start + turn.page], self._overlay)
-                turn.left -= turn.page / 4
-                if turn.left <= 0:
+                store.reclaimable.add_changes(
+                    page, self._previous[start : start + budget.page], self._overlay
+                )
+                budget.left -= budget.page / 4
+                if budget.left <= 0:
                     yield
         except BaseException:
             # A snapshot is replacing the store.  Release the pin, because a client may be waiting for a

@@ -77,7 +77,7 @@ class Observer:
         return False
 
     def revision_steps(
-        self, revision: int, records: Sequence[Record], turn: TimeBudget
+        self, revision: int, records: Sequence[Record], budget: TimeBudget
     ) -> Steps[Callable[[], object]]:
         """Called before a ``revision`` with many ``records`` is published.
 
@@ -190,15 +190,15 @@ class StateMachine:
         self,
         kind: RequestKind,
         request: AnyRequest,
-        turn: TimeBudget = ENDLESS,
+        budget: TimeBudget = ENDLESS,
         identity: Identity | None = None,
     ) -> object:
         """Apply one request from the log, and return its result.
 
         ``identity`` is the user who sent the request, or None if the client wasn't logged in.
 
-        ``turn`` is the time budget.  If the request needs more time, this returns a generator of steps
-        instead.  The caller runs the generator until it returns the result, and refills the budget before
+        If the request needs more time than ``budget`` allows, this returns a generator of steps instead.
+        The caller runs the generator until it returns the result, and refills the budget before
         each step.  No other request may be applied until then.
 
         Raises one of :data:`rusd.store.state.STATE_ERRORS`, here or in a step, if the state refuses the
@@ -207,10 +207,10 @@ class StateMachine:
         if self.alarms.corrupt or self.alarms.nospace:
             self.check_alarms(kind, request)
         if isinstance(request, WideTxn):
-            return start(self._wide_txn_steps(request, turn, identity))
+            return start(self._wide_txn_steps(request, budget, identity))
         if self.auth.enabled:
             self.authorization.check(kind, request, identity)
-        return self._handlers[kind](request, turn)
+        return self._handlers[kind](request, budget)
 
     def check_alarms(self, kind: RequestKind, request: AnyRequest) -> None:
         """Raise :class:`CorruptError` or :class:`NoSpaceError` if an alarm forbids a request."""

@@ -123,9 +123,9 @@ class Members:
         if any(wanted & set(member.peer_urls) for member in self._members.values() if member.id != besides):
             raise PeerUrlExistsError
 
-    def require_room_for_learner(self, most: int) -> None:
+    def require_room_for_learner(self, limit: int) -> None:
         """Raise :class:`TooManyLearnersError` if the number of learners has reached the given limit."""
-        if sum(member.is_learner for member in self._members.values()) >= most:
+        if sum(member.is_learner for member in self._members.values()) >= limit:
             raise TooManyLearnersError
 
     def voters(self) -> list[Member]:

@@ -158,7 +158,7 @@ class WatchHub:
         return changes * self.watcher_count > self.sizes.long_publication and changes > 1
 
     def publish_steps(
-        self, revision: int, records: Sequence[Record], turn: TimeBudget
+        self, revision: int, records: Sequence[Record], budget: TimeBudget
     ) -> Steps[Callable[[], None]]:
         """Incremental version of :meth:`publish`, for revisions with many changes.
 
@@ -173,13 +173,13 @@ class WatchHub:
         events = size = 0
         for position, record in enumerate(records if self.watcher_count else ()):  # see also `_joined`
             watchers = self._live.find(record.key)
-            turn.left -= 0.5 + len(watchers) / CHEAP
+            budget.left -= 0.5 + len(watchers) / CHEAP
             kind, is_listed = DELETES if record.tombstone else PUTS, False
             for watcher in watchers:
                 if watcher in lasts:
                     lasts[watcher] = position
                 elif watcher.accepts & kind and watcher.next <= revision:
-                    turn.left -= 0.5
+                    budget.left -= 0.5
                     found.setdefault(watcher, []).append(record)
                     firsts.setdefault(watcher, position)
                     events, is_listed = events + 1, True
@@ -188,7 +188,7 @@ class WatchHub:
                         events -= len(found.pop(watcher))
             if is_listed:
                 size += size_of((record,))
-            if turn.left <= 0:
+            if budget.left <= 0:
                 yield
         # A compaction empties the store's list.  Copy it in any case, because a watcher can still join.
         blocks: list[Block] = []
@@ -196,9 +196,9 @@ class WatchHub:
         for start in range(0, len(records), length):
             changes = list(records[start : start + length])
             blocks.append(Block(changes, (revision, changes[-1].sub + 1)))
-            for page in range(0, len(changes), turn.page):
-                all_bytes += size_of(changes[page : page + turn.page])
-                if turn.spend(min(turn.page, len(changes) - page) / CHEAP):
+            for page in range(0, len(changes), budget.page):
+                all_bytes += size_of(changes[page : page + budget.page])
+                if budget.spend(min(budget.page, len(changes) - page) / CHEAP):
                     yield
         many = {each: slice(firsts[each] // length, last // length + 1) for each, last in lasts.items()}
         lists = POINTER_BYTES * events

@@ -41,7 +41,7 @@ class Watches:
         responses: Responses,
     ) -> None:
         """Run the ``Watch/Watch`` handler for one stream, and observe its messages."""
-        record = Faults(RealClock(), most_calls=0, most_entries=0)  # only counts, and keeps no messages
+        record = Faults(RealClock(), max_calls=0, max_entries=0)  # only counts, and keeps no messages
         method = Method(call.path, HandlerKind.STREAM, rpc_pb2.WatchRequest.FromString, handler, CallCounts())
         self._streams[record] = {"member": member.number, "client": call.peer}
         try:

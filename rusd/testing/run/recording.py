@@ -26,7 +26,7 @@ class Recorder(Hooks):
     def __init__(self, path: str, last: int) -> None:
         self._path = path
         self._last = last
-        self._faults = Faults(RealClock(), most_calls=0)  # the report needs only the timeline
+        self._faults = Faults(RealClock(), max_calls=0)  # the report needs only the timeline
 
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
         """Wrap a handler so that its calls are recorded, if the method can write.

@@ -32,7 +32,7 @@ class Scripted:
         self.configurations: list[bytes] = []
 
     def apply(
-        self, kind: RequestKind, request: Message, turn: TimeBudget, identity: Identity | None = None
+        self, kind: RequestKind, request: Message, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
         if kind is RequestKind.ROLE_REVOKE_PERMISSION:
             key = request.role.encode() + b"-"

@@ -171,7 +171,7 @@ def test_readers_see_the_previous_revision_during_a_large_delete(player, budget)
         assert store.range(b"\x00", b"\x00", limit=3).more
 
     for steps in (
-        Sliced(lambda turn: transaction.delete_steps(b"k", b"l", turn)),
+        Sliced(lambda budget: transaction.delete_steps(b"k", b"l", budget)),
         Sliced(transaction.publish_steps),
     ):
         while not steps.step(budget) and store.current_revision == 3:
