@@ -10,9 +10,10 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 import attrs
 
+from rusd.base.words import cut
+
 from .history import FAILED, OK, UNKNOWN, Call, FormatError, Operation, Trouble, from_line, is_ignored
 from .model import Compare, Put, Range, Request
-from .words import cut
 
 _Test = Callable[[Any], bool]
 

@@ -1,4 +1,4 @@
-"""Format numbers, lists and results as human-readable text."""
+"""Group similar messages, and describe the results of requests."""
 
 from __future__ import annotations
 
@@ -11,22 +11,6 @@ from .model import Result
 T = TypeVar("T")
 
 _NUMBER = re.compile(r"\b[0-9][0-9a-fx]*\b")
-
-
-def counted(number: int, noun: str) -> str:
-    """Format a count with a correctly pluralized noun: ``1 sync``, ``2 syncs``."""
-    return f"{number} {noun}{'' if number == 1 else 's'}"
-
-
-def listed(words: Iterable[object]) -> str:
-    """Return ``a``, ``a and b`` or ``a, b and c``."""
-    texts = [str(word) for word in words]
-    return " and ".join(filter(None, (", ".join(texts[:-1]), *texts[-1:])))
-
-
-def cut(text: str, limit: int) -> str:
-    """Truncate ``text`` to at most ``limit`` characters, ending with an ellipsis if it was too long."""
-    return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
 def alike(items: Iterable[T], text_of: Callable[[T], str]) -> list[list[T]]:

@@ -18,9 +18,10 @@ from itertools import accumulate, pairwise
 
 import attrs
 
+from rusd.base.words import counted
+
 from ..history import OK, History, Operation, Run
 from ..model import PUT, Answer, KeyRequest, Put, Range, as_txn
-from ..words import counted
 from . import ledger
 from .log import Log
 from .verdict import Violation

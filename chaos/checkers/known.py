@@ -12,11 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from rusd.base.words import listed
+
 from ..faults.base import Trait
 from ..faults.registry import names_with
 from ..history import OK, Fault, History, Operation, Run, Trouble
 from ..model import DELETE, PUT, Grant, KeepAlive, Lock, Range, Txn
-from ..words import listed
 from .log import Log
 from .verdict import Violation
 

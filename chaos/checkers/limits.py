@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from rusd.base.words import counted
+
 from ..history import History, Note, Status, Unfinished
-from ..words import counted
 from . import election, hashes, watch
 
 _LEFT_OUT = (

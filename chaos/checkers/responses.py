@@ -6,8 +6,9 @@ from collections import Counter
 
 import attrs
 
+from rusd.base.words import counted
+
 from ..history import FORBIDDEN, OK, Delivery, History, Load, Operation, Run
-from ..words import counted
 
 ONE_IN = 20
 """A response rate of one in this many requests, or lower, is too low to test anything.

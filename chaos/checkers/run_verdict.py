@@ -11,8 +11,9 @@ from collections import Counter
 
 import attrs
 
+from rusd.base.words import counted
+
 from ..history import ACCEPTED, COMMAND, HELD, MARKS, NOT_REACHED, VIOLATED, Played, Run
-from ..words import counted
 from . import durability, known
 from .usage import Usage, describe_outcomes
 from .verdict import Violation

@@ -6,9 +6,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cache
 
+from rusd.base.words import counted, listed
+
 from ..history import Operation
 from ..model import KeyRequest, Lock, Range, Unlock, as_txn, in_range
-from ..words import counted, listed
 from .linearize import EXCLUDED, UNDECIDED, KeyResult, is_relevant, keys_of
 from .orders import are_reads
 

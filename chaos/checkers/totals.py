@@ -11,9 +11,10 @@ from collections.abc import Sequence
 
 import attrs
 
+from rusd.base.words import counted
+
 from ..history import FAILED, OK, History, Operation
 from ..model import KeyRequest, KeyValue, Put, Range, puts
-from ..words import counted
 from ..workloads.keys import ACCOUNT_PREFIX, ACCOUNTS, COUNTERS, FIRST_BALANCE, LISTS, balance
 from .verdict import Violation, settled
 

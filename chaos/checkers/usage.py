@@ -9,8 +9,9 @@ from itertools import chain
 
 import attrs
 
+from rusd.base.words import counted
+
 from ..history import FAILED, OK, UNKNOWN, Call, History, Load, Traffic
-from ..words import counted
 from .responses import ResponseRate
 
 

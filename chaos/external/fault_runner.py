@@ -24,12 +24,13 @@ from functools import partial
 import attrs
 import trio
 
+from rusd.base.words import listed
+
 from ..checkers.durability import longest_pause
 from ..checkers.judge import has_failed
 from ..history import Effect, Fault, Note, Trouble
 from ..programs.application import Transcript
 from ..runs.progress import Progress
-from ..words import listed
 from .health import PAUSE_SECONDS, Health
 from .latency import Latencies, Period, Slowdown
 from .metrics import proof_seconds

@@ -6,9 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 
 import attrs
 
+from rusd.base.words import counted, listed
 from rusd.config import Url
-
-from ..words import counted, listed
 
 OF_A_MEMBER = ("MEMBER_NAME", "MEMBER_HOST", "MEMBER_ENDPOINT")
 NEED_ADDRESSES = (*OF_A_MEMBER, "LEADER")

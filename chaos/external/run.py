@@ -11,6 +11,7 @@ import attrs
 import trio
 
 from rusd.base.quoting import shell_line
+from rusd.base.words import counted, listed
 
 from ..clients.confinement import Confinement
 from ..clients.session import Session, pacing
@@ -37,7 +38,6 @@ from ..runs.probes import TIMEOUT_SECONDS, ask_every_member
 from ..runs.progress import Progress
 from ..runs.recovery import DRAIN_SECONDS
 from ..runs.run import HISTORY, NotStartedError
-from ..words import counted, listed
 from ..workloads import Workload
 from .fault_runner import QUIET_SECONDS, FaultRunner, until
 from .health import FRESH_SECONDS, Health

@@ -7,10 +7,10 @@ import random
 import attrs
 import trio
 
+from rusd.base.words import counted
 from rusd.testing.network.links import Rule
 from rusd.testing.network.proxy import APPLICATION
 
-from ..words import counted
 from .base import FaultKind, Plan, Stage, Trait, missed_unless, repeat_for
 from .network import both
 from .processes import named, some

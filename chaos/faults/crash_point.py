@@ -24,11 +24,11 @@ from collections import Counter
 import attrs
 import trio
 
+from rusd.base.words import counted
 from rusd.control.crash_points import PANIC_STATUS
 
 from ..clients.client import CallError
 from ..model import Put, Range
-from ..words import counted
 from .base import FaultKind, Plan, Stage, Trait, impossible, missed
 from .storage import FREQUENT_SNAPSHOTS, SURVIVALS, described
 from .upkeep import defragment

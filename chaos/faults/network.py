@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable
 import attrs
 import trio
 
+from rusd.base.words import counted
 from rusd.testing.network.links import Rule, Way
 
-from ..words import counted
 from .base import FaultKind, Plan, Stage, Trait, missed_unless, repeat_for
 from .processes import named
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ..words import listed
+from rusd.base.words import listed
+
 from .base import Plan
 
 _TEXTS = {

@@ -13,9 +13,9 @@ import attrs
 import trio
 
 from etcdpb import rpc_pb2
+from rusd.base.words import counted
 
 from ..clients.client import CallError, Client
-from ..words import counted
 from .base import FaultKind, Plan, Stage
 
 AGAIN_SECONDS = 0.3

@@ -7,12 +7,13 @@ import random
 import attrs
 import trio
 
+from rusd.base.words import counted
+
 from ..clients.client import CallError
 from ..disks.damage import LOG, SNAPSHOT, SNAPSHOT_END, Damage, damage
 from ..disks.power import PowerCutLoss
 from ..history import Effect
 from ..model import Range
-from ..words import counted
 from .base import Description, FaultKind, Plan, Stage, Trait, impossible
 from .processes import named, some
 from .replace import Replace

@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 
 import trio
 
+from rusd.base.words import counted, cut
 from rusd.testing.commands import ProcessTree
 
 from ..history import Output, Recorder
-from ..words import counted, cut
 
 STOP_SECONDS = 5.0
 DRAIN_SECONDS = 1.0

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-from xml.etree.ElementTree import Element, SubElement, indent, tostring
+from xml.etree.ElementTree import Element
 
-from rusd.base.printable import printable
+from rusd.base.junit import add_element, write_suite
 
 from ..history import ACCEPTED, HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Played
 
@@ -28,18 +28,16 @@ def write_junit(path: Path, results: Sequence[Played], folder: Path, error: str 
     """
     suite = Element("testsuite", name=_NAME, time=f"{sum(one.seconds for one in results):.3f}")
     if version := next((one.version for one in results if one.version), ""):
-        SubElement(SubElement(suite, "properties"), "property", name="server", value=printable(version))
+        add_element(add_element(suite, "properties"), "property", name="server", value=version)
     uses: Counter[str] = Counter()
 
     def add(name: str, seconds: float, tag: str, text: str) -> Element:
         uses[name] += 1
         if uses[name] > 1:  # two files can use the same name, and GitLab ignores duplicates
             name = f"{name} ({uses[name]})"
-        case = SubElement(suite, "testcase", classname=_NAME, name=printable(name), time=f"{seconds:.3f}")
-        lines = [printable(line) for line in text.split("\n")]  # XML can't have control characters
-        content = SubElement(case, tag, {} if tag == _TAGS[HELD] else {"message": lines[0]})
-        content.text = "\n".join(lines)
-        return content
+        case = add_element(suite, "testcase", classname=_NAME, name=name, time=f"{seconds:.3f}")
+        attributes = {} if tag == _TAGS[HELD] else {"message": text.partition("\n")[0]}
+        return add_element(case, tag, text, **attributes)
 
     for one in results:
         links = f"\nreport: {folder / one.report}\nagain:  {one.command}" if one.report else ""
@@ -49,14 +47,4 @@ def write_junit(path: Path, results: Sequence[Played], folder: Path, error: str 
             content.set("type", one.rule)
     if error:
         add("the run", 0.0, "error", error)
-    for attribute, tag in {
-        "tests": "testcase",
-        "failures": "failure",
-        "errors": "error",
-        "skipped": "skipped",
-    }.items():
-        suite.set(attribute, str(len(suite.findall(f".//{tag}"))))
-    root = Element("testsuites")
-    root.append(suite)
-    indent(root)
-    path.write_bytes(tostring(root, encoding="utf-8", xml_declaration=True) + b"\n")
+    write_suite(path, suite)

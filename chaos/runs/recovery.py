@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 import trio
 
 from etcdpb import rpc_pb2
+from rusd.base.words import listed
 
 from ..checkers.judge import has_failed
 from ..clients.client import CallError
@@ -25,7 +26,6 @@ from ..faults import Stage
 from ..history import End, Trouble
 from ..model import WHOLE, Put, Range
 from ..scenarios.scene import PREFIX, Scene
-from ..words import listed
 from .observe import compare_hashes
 from .settings import RunSettings
 

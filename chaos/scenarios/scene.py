@@ -32,6 +32,7 @@ import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
+from rusd.base.words import counted
 
 from ..clients.client import CALL_SECONDS, CallError, Client
 from ..clients.watching import Watcher
@@ -45,7 +46,6 @@ from ..history import IMPOSSIBLE, Effect, Fault, Status, Trouble
 from ..members.cluster import Member
 from ..members.server import is_rusd
 from ..model import Answer, Compact, Grant, OldRange, Put, Range, Request, prefix_end
-from ..words import counted
 from .client_pool import ClientPool
 from .limits import PATIENT_FLAGS, LeftOut, NotReached, require_flags
 from .wires import Wires

@@ -6,9 +6,10 @@ etcd too.  The result is an unknown key, a changed value or a syntax error, in a
 
 from __future__ import annotations
 
-import codecs
 import re
 import unicodedata
+
+from rusd.base.text import decode_text
 
 _COMMENT = re.compile(r"(^|[ \t])#.*")
 _LINE_END = re.compile(r"\r\n?|\n")
@@ -24,10 +25,14 @@ _BLANK_CHARACTERS = "\u034f\u115f\u1160\u2800\u3164\ufe0e\ufe0f\uffa0"
 
 
 def describe_invisible(content: str | bytes, path: str) -> str:
-    """Return a hint about the first invisible character outside comments, or "" if there is none."""
+    """Return a hint about the first invisible character outside comments, or "" if there is none.
+
+    Raises :class:`UnicodeDecodeError` for damaged UTF-16.
+    """
+    text = decode_text(content, "surrogateescape") if isinstance(content, bytes) else content
     found = [
         (number, column, character)
-        for number, line in enumerate(_LINE_END.split(_text(content)), 1)
+        for number, line in enumerate(_LINE_END.split(text.removeprefix("\ufeff")), 1)
         for column, character in enumerate(_COMMENT.sub("", line), 1)
         if _is_invisible(character)
     ]
@@ -39,14 +44,6 @@ def describe_invisible(content: str | bytes, path: str) -> str:
     )
     more = f" (the file has {len(found)} invisible characters)" if len(found) > 1 else ""
     return f"{path}, line {number}, column {column} has {name}: delete it, or type a plain space{more}"
-
-
-def _text(content: str | bytes) -> str:
-    if isinstance(content, str):
-        return content.removeprefix("\ufeff")
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return content.decode("utf-16", "replace")
-    return content.decode("utf-8-sig", "surrogateescape")
 
 
 def _is_invisible(character: str) -> bool:

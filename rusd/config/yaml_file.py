@@ -98,7 +98,7 @@ _SECTION_PATHS = {
 """Maps flags to their dotted ``section.key`` paths in the file."""
 
 _IGNORED_BY_ETCD = {*_SECTION_PATHS, "client-crl-file", "peer-crl-file"}
-"""Top-level keys that etcd ignores.  rusd honours them for backward compatibility."""
+"""Top-level keys that etcd ignores.  rusd honours them, because ignoring one could leave a port open."""
 
 _UNCHECKED = {*_IGNORED_BY_ETCD, "v2-deprecation"}
 """Keys whose values etcd doesn't validate.  rusd uses a valid value, and ignores an invalid one."""
@@ -121,11 +121,12 @@ def read_settings(
     """
     try:
         content = read_file(path)
+        advice = describe_invisible(content, path)
     except OSError as error:
         raise refusal(f"open {path}: {(error.strerror or str(error)).lower()}") from None
     except UnicodeDecodeError:
         raise refusal(f"error converting YAML to JSON: yaml: {path} is not UTF-8 text") from None
-    if advice := describe_invisible(content, path):
+    if advice:
         notices.append(Notice("warn", INVISIBLE, {"advice": advice}))
     values: dict[str, Any] = {}
     keys: dict[str, str] = {}  # flag name -> the key that supplied its value

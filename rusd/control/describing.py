@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from etcdpb import kv_pb2, rpc_pb2
+from rusd.base.words import counted
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import WATCH
 from rusd.control.values import show_value
@@ -277,7 +278,7 @@ def _result(entry: Entry, style: Style) -> str:  # noqa: PLR0911 - a table
         case "KV/Range" | "KV/RangeStream" if entry.call is not None:
             return _found(entry.found, style, keys_only=entry.call.request.keys_only)
         case "KV/DeleteRange":
-            return f"{_count(response.deleted)} deleted"
+            return f"{counted(response.deleted, 'key')} deleted"
         case "KV/Txn" if entry.call is not None:
             branch = style.success if response.succeeded else "comparison failed"
             request = entry.call.request
@@ -313,7 +314,7 @@ def _result(entry: Entry, style: Style) -> str:  # noqa: PLR0911 - a table
 def _found(response: Any, style: Style, *, keys_only: bool) -> str:
     if style.values and response.kvs:
         return _listed(response.kvs, lambda kv: _pair(kv.key, kv.value, _NO_VALUES if keys_only else style))
-    return _count(len(response.kvs) or response.count)
+    return counted(len(response.kvs) or response.count, "key")
 
 
 def _events(entry: Entry, style: Style) -> str:
@@ -346,10 +347,6 @@ def _pair(key: bytes, value: bytes, style: Style) -> str:
 
 def _with_lease(lease: int) -> str:
     return f"with lease {lease:x}" if lease else ""
-
-
-def _count(keys: int) -> str:
-    return "1 key" if keys == 1 else f"{keys} keys"
 
 
 def _listed(items: Sequence[Any], describe: Callable[[Any], str], separator: str = ", ") -> str:

@@ -11,6 +11,7 @@ from typing import Any
 
 from rusd.base.printable import printable
 from rusd.base.wire import LENGTH_DELIMITED, VARINT
+from rusd.base.words import cut
 
 Object = dict[str, Any]
 
@@ -131,7 +132,7 @@ def describe_changes(old: Object, new: Object, values: bool = False, limit: int 
     for path, value in changes(old, new):
         is_shown = values and not is_secret(new) and not isinstance(value, Opaque)
         text = f"{path} = {json.dumps(value, ensure_ascii=False)}" if is_shown else path
-        texts.append(text if len(text) <= 200 else f"{text[:200]}…")
+        texts.append(cut(text, 200))
     return printable(", ".join(texts[:limit]) + (f", {len(texts) - limit} more" if texts[limit:] else ""))
 
 

@@ -35,8 +35,9 @@ To understand why a service is or is not reported, read the following in order:
 The exit status is 1 for a bug, and 2 if no verdict was possible.  Warnings leave it at 0.
 """
 
-from importlib import import_module
 from typing import TYPE_CHECKING
+
+from rusd.base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from rusd.explore.fault_kinds import FAULTS
@@ -51,21 +52,12 @@ __all__ = ["FAULTS", "Coverage", "ExploreError", "ExploreWarning", "Finding", "R
 # These names are imported lazily, because pytest imports this package for every project in an environment
 # where rusd is installed.
 _MODULES = {
-    "FAULTS": "fault_kinds",
-    "Coverage": "schedules.coverage",
-    "ExploreError": "options",
-    "ExploreWarning": "options",
-    "Finding": "findings.trace",
-    "Run": "runs.trial",
-    "run_test": "frontends.script",
+    "FAULTS": "rusd.explore.fault_kinds",
+    "Coverage": "rusd.explore.schedules.coverage",
+    "ExploreError": "rusd.explore.options",
+    "ExploreWarning": "rusd.explore.options",
+    "Finding": "rusd.explore.findings.trace",
+    "Run": "rusd.explore.runs.trial",
+    "run_test": "rusd.explore.frontends.script",
 }
-
-
-def __getattr__(name: str) -> object:
-    if name not in _MODULES:
-        raise AttributeError(f"module 'rusd.explore' has no attribute '{name}'")
-    return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+__getattr__, __dir__ = lazy_exports(__name__, _MODULES)

@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.printable import printable
+from rusd.base.words import cut
 from rusd.environment.read_only import HeldFiles
 from rusd.etcd_files.errors import RefusedError
 from rusd.member.storage.record import decode_contents, decode_entries, read_prefix
@@ -100,7 +101,7 @@ def _describe(entry: Entry) -> str:
     if decoded_entry.identity is not None:
         name = f"{decoded_entry.identity.user}: {name}"
     text = f"{name} {_describe_request(as_message(decoded_entry.request))}".rstrip()
-    return text if len(text) <= MAX_REQUEST_CHARACTERS else text[: MAX_REQUEST_CHARACTERS - 1] + "…"
+    return cut(text, MAX_REQUEST_CHARACTERS)
 
 
 def _describe_request(request: Message) -> str:

@@ -26,8 +26,10 @@ Shared with ``rusd lab``, ``rusd chaos`` and the benchmarks:
 """
 
 from importlib import import_module
+from types import ModuleType
 from typing import TYPE_CHECKING
 
+from rusd.base.lazy import lazy_exports
 from rusd.testing.patched_python import real_files
 from rusd.version import platform_problem
 
@@ -99,15 +101,11 @@ _MODULES = {
 }
 
 
-def __getattr__(name: str) -> object:
-    if name not in _MODULES:
-        raise AttributeError(f"module 'rusd.testing' has no attribute '{name}'")
+def _load(module: str) -> ModuleType:
     if problem := platform_problem():
         raise ImportError(problem)
     with real_files():
-        value = globals()[name] = getattr(import_module(_MODULES[name]), name)
-    return value
+        return import_module(module)
 
 
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+__getattr__, __dir__ = lazy_exports(__name__, _MODULES, _load)

@@ -264,6 +264,7 @@ def test_unknown_keys_cause_warnings(ask) -> None:
         ("name: a\n\tdata-dir: b", "in rusd.yml, line 2, column 1"),
         ("socket-options:\n\treuse-port: true", "indent with spaces"),
         (b"# Zo\xeb\nname: a", "rusd.yml is not UTF-8 text"),
+        ("name: a".encode("utf-16")[:-1], "rusd.yml is not UTF-8 text"),
         ("name: a".encode("utf-16-le"), "or UTF-16 with a byte order mark"),
         ("name: !!binary a", "yaml: cannot decode a value"),
         ("max-txn-ops: .inf", "must be a whole number"),

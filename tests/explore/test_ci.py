@@ -141,6 +141,16 @@ def test_writing_a_baseline_keeps_its_lines(tmp_path):
     assert path.read_text() == "# ticket 12\nno-backoff:  a\n\n# new\nhang: b\n"
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_a_baseline_is_the_same_however_it_was_saved_or_joined(tmp_path, encoding, newline):
+    path = tmp_path / "known"
+    path.write_bytes(newline.join(["# Zoë\u2028wrote this", "hang: é", "\ufeffhang: b", ""]).encode(encoding))
+    baseline = read_baseline(str(path))
+    assert baseline.entries == {"hang: é": 2, "hang: b": 3}
+    assert baseline.text == "# Zoë\u2028wrote this\nhang: é\nhang: b"
+
+
 @pytest.mark.parametrize(
     ("content", "message"),
     [

@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping
 
 import trio
 
+from rusd.base.words import listed
+
 from ...clients.client import CallError, Client
-from ...words import listed
 from ..limits import NotReached
 from ..scene import ASK_SECONDS, Scene
 from .writer import WAIT_SECONDS, Writer

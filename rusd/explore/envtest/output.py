@@ -7,6 +7,8 @@ import re
 
 import attrs
 
+from rusd.base.words import cut
+
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _GO_BEGINS = re.compile(r"=== (?:RUN|CONT|NAME) +(\S+)$")
 _GO_FAILS = re.compile(r"--- FAIL: (\S+) \(")
@@ -231,7 +233,7 @@ def without_number(test: str) -> str:
 
 def _add_line(report: Report, line: str) -> None:
     if len(report.message) < _MESSAGE_LINES:
-        report.message.append(line if len(line) <= _LINE_LENGTH else f"{line[:_LINE_LENGTH]}…")
+        report.message.append(cut(line, _LINE_LENGTH + 1))  # the ellipsis is extra
 
 
 def _is_error_dump(line: str, report: Report) -> bool:

@@ -62,6 +62,7 @@ from collections.abc import Set as AbstractSet
 import attrs
 import trio
 
+from rusd.base.words import counted
 from rusd.explore.envtest.errors import failure, known_error, quoting
 from rusd.explore.envtest.flaky import flaky, lost_write_race
 from rusd.explore.envtest.history import KubeHistory, Writer
@@ -77,7 +78,7 @@ from rusd.explore.envtest.suite import SuiteCommand
 from rusd.explore.envtest.suite_under_test import SuiteUnderTest
 from rusd.explore.envtest.trace import message_lines
 from rusd.explore.options import ExploreError, ProgramError
-from rusd.explore.schedules.coverage import Stop, count
+from rusd.explore.schedules.coverage import Stop
 
 _SHOWN_FAILURES = 3
 _MIN_NARROWING_FACTOR = 2
@@ -127,7 +128,7 @@ class SuiteSearch:
         writes = (
             step for each in suites for test in each.fault_free.tests.values() for step in test.writes()
         )
-        kinds = count(len({step.resource for step in writes}), "kind")
+        kinds = counted(len({step.resource for step in writes}), "kind")
         took = "" if replay else f", and take {sum(each.fault_free.seconds for each in suites):.0f} s"
         lines = {"Your tests": f"write {kinds} of object{took}"}
         if status := self._command.status:
@@ -416,9 +417,9 @@ def _limits_of(suite: SuiteUnderTest, where: str) -> dict[str, str]:
     """
     fault_free, lines = suite.fault_free, {}
     if suite.unreadable:
-        lines[f"{count(len(suite.unreadable), 'test')}{where}"] = _set_aside_unread(suite)
+        lines[f"{counted(len(suite.unreadable), 'test')}{where}"] = _set_aside_unread(suite)
     if fault_free.skipped:
-        lines[f"{count(fault_free.skipped, 'spec')}{where}"] = (
+        lines[f"{counted(fault_free.skipped, 'spec')}{where}"] = (
             "can't be judged, because an earlier spec in the Ordered container fails"
         )
     if fault_free.is_cut_short:
@@ -450,7 +451,7 @@ def _why_no_test(suites: Sequence[SuiteUnderTest], replay: Replay | None) -> Exp
     if failing:
         shown = failing[:_SHOWN_FAILURES]
         lines = [line for test in shown for line in (quoted(test.name), *message_lines(test.report))]
-        headline = f"{count(len(failing), 'test')} failed without a fault"
+        headline = f"{counted(len(failing), 'test')} failed without a fault"
         error = known_error(shown[0].report.message) or shown[0].report.text
         return ProgramError(quoting(headline, error, quoted(shown[0].name)), lines)
     if not fault_free.tests:

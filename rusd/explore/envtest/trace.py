@@ -7,6 +7,7 @@ import textwrap
 from collections.abc import Iterator, Sequence
 
 from rusd.base.printable import printable
+from rusd.base.words import counted
 from rusd.control.kubernetes import ROOT, describe_changes
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer
 from rusd.explore.envtest.output import Report
@@ -17,7 +18,6 @@ from rusd.explore.envtest.suite_under_test import SuiteUnderTest
 from rusd.explore.findings.trace import Line
 from rusd.explore.options import output_lines
 from rusd.explore.rules.failure import Evidence
-from rusd.explore.schedules.coverage import count
 
 
 def trace_lines(
@@ -80,10 +80,10 @@ def message_lines(report: Report) -> list[str]:
 def _delivery(step: KubeStep, undelivered: Sequence[KubeStep]) -> str:
     late = sum(each.resource == step.resource for each in undelivered)
     if step.fault is KubeFault.RELIST:
-        return f"lists again, and never gets {count(late, 'event')}"
+        return f"lists again, and never gets {counted(late, 'event')}"
     if step.verb is Verb.ADVANCE:
         return f"gets {step.events} of {late} late events"
-    return f"gets {count(late, 'event')} late"
+    return f"gets {counted(late, 'event')} late"
 
 
 def _write(step: KubeStep, values: bool) -> str:
@@ -95,5 +95,5 @@ def _write(step: KubeStep, values: bool) -> str:
 
 
 def _cache_note(undelivered: Sequence[KubeStep]) -> str:
-    more = f", and {count(len(undelivered) - 1, 'later write')}" if undelivered[1:] else ""
+    more = f", and {counted(len(undelivered) - 1, 'later write')}" if undelivered[1:] else ""
     return f'the cache is missing "{_write(undelivered[0], values=False)}"{more}' if undelivered else ""

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 import attrs
 
 from rusd.base.printable import printable
+from rusd.base.words import counted
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.options import output_lines
 from rusd.explore.runs.outcome import Outcome
-from rusd.explore.schedules.coverage import count
 from rusd.explore.schedules.schedule import Plan
 
 _CHANGING = re.compile(r"\d+([.:]\d+)+|\w*\d\w*\d\w*\d\w*|\d+ ?ms|\S*/(rusd-|tmp)\w{8}")
@@ -43,7 +43,7 @@ class Listing:
 
     def __str__(self) -> str:
         kinds = ", ".join(self.kinds)
-        more = f", and in {count(self.runs - 1, 'more run')} ({kinds})" if self.runs > 1 else ""
+        more = f", and in {counted(self.runs - 1, 'more run')} ({kinds})" if self.runs > 1 else ""
         lines = [f"  {line}" for line in (*self.output, *self.hints)]
         return "\n".join([self.headline + more, *lines, f"Repeat it:  {self.command}"])
 
@@ -74,7 +74,7 @@ class FailedTests:
     def heading(self) -> str:
         """The heading printed above the list of failed tests."""
         return self._heading or (
-            f"{count(len(self.names), 'test')} failed after a fault. That is not a bug if a test only got "
+            f"{counted(len(self.names), 'test')} failed after a fault. That is not a bug if a test only got "
             "etcd's error, so look for wrong results:"
         )
 

@@ -9,6 +9,7 @@ from collections.abc import Hashable, Iterator, Mapping
 import attrs
 
 from rusd.base.printable import printable
+from rusd.base.words import cut
 from rusd.control.calls import show
 from rusd.control.describing import Style, describe_outcome, describe_request
 from rusd.control.methods import QUEUEING, RENEWAL
@@ -114,8 +115,7 @@ class _Wording:
             yield attrs.evolve(line, text=text, outcome=outcome, fault=traits_of(line.fault).name)
 
     def _short_value(self, value: bytes) -> str:
-        text = self.clean(show_value(value))
-        return text if len(text) <= _VALUE_CHARACTERS else f"{text[: _VALUE_CHARACTERS - 8]}…"
+        return cut(self.clean(show_value(value)), _VALUE_CHARACTERS)
 
 
 def _retries_in_long_outage(history: History) -> set[int]:

@@ -10,10 +10,11 @@ from typing import NamedTuple
 import attrs
 
 from rusd.base.printable import printable
+from rusd.base.words import counted
 from rusd.explore.fault_kinds import KINDS, OTHER_ERRORS, FaultKind, traits_of
 from rusd.explore.findings.trace import Finding
 from rusd.explore.runs.judge import FaultWindow
-from rusd.explore.schedules.coverage import Coverage, Stop, count
+from rusd.explore.schedules.coverage import Coverage, Stop
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.targets import Cell, Targets
 
@@ -174,11 +175,11 @@ class Tally:
 
         The row passes if at least half of its runs were conclusive, and every kind of call was tried.
         """
-        points = count(self.passed, "point")
+        points = counted(self.passed, "point")
         if self.undecided > self.passed:
             return (
                 Sign.UNDECIDED,
-                f"{self.undecided} of {count(self.passed + self.undecided, 'run')} gave no verdict",
+                f"{self.undecided} of {counted(self.passed + self.undecided, 'run')} gave no verdict",
             )
         if left:
             return Sign.UNDECIDED, f"passed at {points}, {left}"
@@ -188,7 +189,7 @@ class Tally:
         if self.has_restarts:
             parts.append("is restarted")
         if self.transient:
-            parts.append(f"{count(len(self.transient), 'run')} without a verdict")
+            parts.append(f"{counted(len(self.transient), 'run')} without a verdict")
         return Sign.PASSED, ", ".join(parts)
 
 
@@ -263,7 +264,7 @@ class Table:
             advice = "more --runs"
         else:
             advice = f"a new search with --faults {faults}, because these runs had no verdict"
-        left = count(len(set(calls)), "kind")
+        left = counted(len(set(calls)), "kind")
         return printable(f"{left} of call left, such as {example}; that needs {advice}")
 
     def _why_untried(self, kinds: Sequence[str]) -> str:

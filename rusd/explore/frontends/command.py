@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from rusd.base.quoting import shell_line
+from rusd.base.words import counted
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.junit import write_junit
 from rusd.explore.findings.memory import FOLDER, Memory
@@ -32,7 +33,7 @@ from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.programs.actors import CommandActor
 from rusd.explore.runs.arrivals import Surroundings, describe_rejection
 from rusd.explore.runs.trial import current_trial
-from rusd.explore.schedules.coverage import Stop, count
+from rusd.explore.schedules.coverage import Stop
 from rusd.explore.waits import GIVING_UP, MIN_CONNECT_SECONDS
 
 _NOT_REPLAYED = ("--replay", "--baseline", "--write-baseline")
@@ -173,7 +174,7 @@ def _write_files(flags: argparse.Namespace, result: Result, problem: str) -> Non
     if flags.write_baseline and (result.accepted or not problem):
         bugs = [(entry, finding.title) for finding, entry in result.accepted.items()]
         added = flags.baseline.write(flags.write_baseline, bugs)
-        sys.stderr.write(f"Added {count(added, 'bug')} to {flags.write_baseline}.\n")
+        sys.stderr.write(f"Added {counted(added, 'bug')} to {flags.write_baseline}.\n")
 
 
 def _test(flags: argparse.Namespace, progress: Progress, etcd: Any) -> None:

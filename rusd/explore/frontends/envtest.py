@@ -16,13 +16,13 @@ import psutil
 import trio
 
 from rusd.base.groups import leaves
+from rusd.base.words import counted
 from rusd.explore.envtest.plan import Settings
 from rusd.explore.envtest.result import SuiteResult
 from rusd.explore.envtest.search import SuiteSearch
 from rusd.explore.envtest.sources import obstacles
 from rusd.explore.envtest.suite import SuiteCommand
 from rusd.explore.frontends.progress import Progress
-from rusd.explore.schedules.coverage import count
 
 _RUNS_PER_CORE = 5
 """The default number of parallel runs per core.
@@ -90,7 +90,7 @@ async def _supervise(search: SuiteSearch, result: SuiteResult, progress: Progres
         async with trio.open_nursery() as nursery:
             nursery.start_soon(finish)
             while True:
-                left = count(sum(bool(state.open_plans) for state in result.row_states.values()), "fault")
+                left = counted(sum(bool(state.open_plans) for state in result.row_states.values()), "fault")
                 progress.show(f"{left} to go" if result.row_states else "running the tests without faults")
                 with trio.move_on_after(1):
                     raise KeyboardInterrupt(await anext(signals))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+from rusd.base.words import listed
 from rusd.control.calls import KeyRange, show
 from rusd.explore.history import Call, End, History, Wait
 from rusd.explore.rules.failure import Failure
@@ -69,5 +70,4 @@ def _left_behind(history: History, peers: Collection[str], temporary: Collection
 
 def names(actors: Iterable[str]) -> str:
     """Join actor names into a phrase such as "a, b and c"."""
-    *others, last = sorted(actors) or ["the actors"]
-    return f"{', '.join(others)} and {last}" if others else last
+    return listed(sorted(actors)) or "the actors"

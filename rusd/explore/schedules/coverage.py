@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import attrs
 
+from rusd.base.words import counted
 from rusd.explore.schedules.equivalence import Execution
 from rusd.explore.schedules.names import MoveName
 from rusd.explore.schedules.schedule import Plan, Scheduler
@@ -113,14 +114,14 @@ class Coverage:
     def __str__(self) -> str:
         if self.full_depth >= self.depth:
             every = "all " if self.complete else ""
-            text = f"{every}{count(self.schedules, 'schedule')} with {_up_to(self.depth)}"
+            text = f"{every}{counted(self.schedules, 'schedule')} with {_up_to(self.depth)}"
         else:
             cause = self.stopped_by or "the run limit"
-            text = f"{count(self.schedules, 'schedule')} tried, but not all; {cause} ended the search"
+            text = f"{counted(self.schedules, 'schedule')} tried, but not all; {cause} ended the search"
             if self.full_depth > 0 and self.is_exact:
                 text += f" after all schedules with {_up_to(self.full_depth)}"
         if self.skipped:
-            text += f" ({count(self.runs, 'run')}; {self.skipped} would give the same result as another)"
+            text += f" ({counted(self.runs, 'run')}; {self.skipped} would give the same result as another)"
         return "; ".join([text, *self._reservations()])
 
     def _reservations(self) -> list[str]:
@@ -129,13 +130,16 @@ class Coverage:
         cause = f"{self.deviation}, so " if self.deviation else ""
         names = " or ".join(self.sleepers)
         phrases = (
-            (self.failed, f"{count(self.failed, 'run')} failed"),
-            (self.inconclusive, f"{count(self.inconclusive, 'run')} gave no verdict{doubt}"),
-            (self.failed_tests, f"{count(len(self.failed_tests), 'test')} failed after a fault"),
+            (self.failed, f"{counted(self.failed, 'run')} failed"),
+            (self.inconclusive, f"{counted(self.inconclusive, 'run')} gave no verdict{doubt}"),
+            (self.failed_tests, f"{counted(len(self.failed_tests), 'test')} failed after a fault"),
             (self.untested, f"not tested: {', '.join(self.untested)}"),
             (self.sleepers, f"some orderings were missed, because the others continued while {names} slept"),
             (self.silent, f"{' and '.join(self.silent)} made no call in the default schedule"),
-            (self.unrepeated, f"{cause}in {count(self.unrepeated, 'run')} the program did not repeat itself"),
+            (
+                self.unrepeated,
+                f"{cause}in {counted(self.unrepeated, 'run')} the program did not repeat itself",
+            ),
         )
         return [phrase for applies, phrase in phrases if applies]
 
@@ -188,11 +192,6 @@ class Recorder:
                 if text := self._texts.get(name):
                     return f'{name.actor} {verb} "{text}"'
         return ""
-
-
-def count(number: int, noun: str) -> str:
-    """Format a count with its noun, such as "1 run" or "2 runs"."""
-    return f"1 {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def _up_to(depth: int) -> str:

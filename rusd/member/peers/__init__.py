@@ -21,6 +21,7 @@ Peers with ``https`` URLs are reached over TLS (:mod:`rusd.rpc.net.tls`).
 
 from typing import TYPE_CHECKING
 
+from rusd.base.lazy import lazy_exports
 from rusd.member.peers.address import address_of
 from rusd.member.peers.context import peer_limits
 from rusd.member.peers.identity import DataLoss, Identity
@@ -47,11 +48,6 @@ __all__ = [
     "peer_limits",
 ]
 
-
-def __getattr__(name: str) -> object:
-    """Import the ``http`` functions lazily, because a single-member cluster never needs them."""
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from rusd.member.peers import http
-
-    return getattr(http, name)
+# These are imported on first use, because a single-member cluster never needs them.
+_QUERIES = ("fetch_downgrade_enabled", "fetch_members", "fetch_removed", "fetch_version")
+__getattr__, __dir__ = lazy_exports(__name__, dict.fromkeys(_QUERIES, "rusd.member.peers.http"))

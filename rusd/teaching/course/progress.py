@@ -12,6 +12,7 @@ from itertools import chain, count
 
 import attrs
 
+from rusd.base.words import counted
 from rusd.teaching.course.interface import (
     ELECTION_TICKS,
     LEADERS_MESSAGES,
@@ -321,7 +322,7 @@ class Run:
         """
         if candidate in self._led_at and (waited := tick - self._led_at[candidate]) < ELECTION_TICKS:
             self._cause = (
-                f". {name(candidate)} started an election only {waited} tick{'s' * (waited != 1)} after"
+                f". {name(candidate)} started an election only {counted(waited, 'tick')} after"
                 " its last heartbeat, so check that a leader resets its election timer when it steps down"
             )
 

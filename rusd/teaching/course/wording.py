@@ -9,8 +9,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from rusd.base.printable import printable
+from rusd.base.words import listed
 from rusd.teaching.course.interface import AppendEntries, Entry, RequestVote, Snapshot
-from rusd.teaching.events.wording import BLANK, MAX_ENTRIES, listed
+from rusd.teaching.events.wording import BLANK, MAX_ENTRIES
 
 
 def name(server: int) -> str:

@@ -16,9 +16,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import attrs
 
+from rusd.base.words import listed
 from rusd.raft import Entry
 from rusd.raft.quorum import majority
-from rusd.teaching.events.wording import BLANK, label, listed
+from rusd.teaching.events.wording import BLANK, label
 
 NO_VOTE = "-"
 MAX_ENTRIES = 40

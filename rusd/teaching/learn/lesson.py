@@ -119,7 +119,7 @@ def parse(name: str, text: str) -> Lesson:
 
     Raises :class:`LessonError`, including the line number, if a line is invalid.
     """
-    lines = textwrap.dedent("\n".join(text.removeprefix("\ufeff").splitlines())).splitlines()
+    lines = textwrap.dedent("\n".join(text.splitlines())).splitlines()
     title = lines[0].strip() if lines else ""
     if not title or title.startswith("Rule:"):
         raise LessonError(f"{name}, line 1: the first line must be the title")

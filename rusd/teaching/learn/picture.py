@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
+from rusd.base.words import listed
 from rusd.raft import EntryType
 from rusd.raft.quorum import majority
 from rusd.teaching.events import wording
@@ -42,7 +43,7 @@ def draw(cluster: Cluster, painter: Painter) -> Iterator[str]:
     rows = [_row(cluster, server) for server in servers]
     yield from draw_rows(rows, painter, shows_majority=has_changed, may_condense=True)
     for pair in cluster.cut_links:
-        yield INDENT + painter.faint(f"({wording.listed(pair)} cannot reach each other)")
+        yield INDENT + painter.faint(f"({listed(pair)} cannot reach each other)")
     for sender, receiver in cluster.one_way_cuts:
         yield INDENT + painter.faint(f"(messages from {sender} to {receiver} are lost)")
 
@@ -104,7 +105,7 @@ def draw_rows(
             line = painter.strong(line)
         yield (INDENT + line + grid.line(row, painter)).rstrip()
     if away := [row.name for row in rows if row.is_disconnected]:
-        yield INDENT + painter.faint(f"({wording.listed(away)} cannot reach the other servers)")
+        yield INDENT + painter.faint(f"({listed(away)} cannot reach the other servers)")
 
 
 def _row(cluster: Cluster, server: Server) -> Row:

@@ -60,15 +60,15 @@ class Hub(Observer):
 
 
 def apply_sliced(
-    machine: StateMachine, step: tuple[RequestKind, Any], at_pause: Callable[[], object], budget: float = 1
+    machine: StateMachine, step: tuple[RequestKind, Any], at_pause: Callable[[], object], records: float = 1
 ) -> object:
     """The result, or the name of the error."""
-    turn = TimeBudget(budget)
+    budget = TimeBudget(records)
     try:
-        result = machine.apply(step[0], decoded(step[1]), turn)
+        result = machine.apply(step[0], decoded(step[1]), budget)
         while isinstance(result, GeneratorType):
             at_pause()
-            turn.left = budget
+            budget.left = records
             try:
                 next(result)
             except StopIteration as stop:
@@ -320,11 +320,11 @@ class Listener(Observer):
     def is_long(self, changes: int) -> bool:
         return self._is_slow and changes > 0
 
-    def revision_steps(self, revision: int, records: Any, turn: TimeBudget) -> Any:
+    def revision_steps(self, revision: int, records: Any, budget: TimeBudget) -> Any:
         self.prepared.append(revision)
-        turn.spend(1)
+        budget.spend(1)
         yield
-        tell = yield from super().revision_steps(revision, records, turn)
+        tell = yield from super().revision_steps(revision, records, budget)
         return lambda: (self.prepared.remove(revision), tell())
 
     def lease_revoked(self, lease_id: int) -> None:

@@ -1,0 +1,21 @@
+"""Formats counts, lists and long texts for messages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+
+def counted(number: int, noun: str) -> str:
+    """Format a count with its noun: ``1 sync``, ``2 syncs``."""
+    return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
+def listed(words: Iterable[object]) -> str:
+    """Return ``a``, ``a and b`` or ``a, b and c``."""
+    texts = [str(word) for word in words]
+    return " and ".join(filter(None, (", ".join(texts[:-1]), *texts[-1:])))
+
+
+def cut(text: str, limit: int) -> str:
+    """Truncate ``text`` to at most ``limit`` characters, ending with an ellipsis if it was too long."""
+    return text if len(text) <= limit else text[: limit - 1] + "…"
