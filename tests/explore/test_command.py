@@ -122,7 +122,7 @@ def test_status_2_means_that_nothing_was_explored(sandbox, arguments, message):
         (["--faults", "lost,melt"], "no fault 'melt'"),
         (["--runs", "0"], "--runs must be"),
         (["--jobs", "0"], "--jobs must be"),
-        (["--time", "soon"], "such as 30, 30s or 5m"),
+        (["--duration", "soon"], "such as 30, 30s or 5m"),
         (["--allow", "no-recovry"], "Did you mean no-recovery?"),
         (["--port", "2379", "--jobs", "2"], "--port needs --jobs 1"),
         (["--replay", "?"], "not a replay token"),

@@ -250,7 +250,7 @@ def _replay_command(arguments: Sequence[str], token: str) -> str:
 
 def _command_for_faults(arguments: Sequence[str], faults: str) -> str:
     """Return a command line that tries only ``faults``, with no time limit."""
-    kept = _without(("--faults", "--duration", "--time"), arguments)
+    kept = _without(("--faults", "--duration"), arguments)
     return shell_line(["rusd", "explore", *kept, "--faults", faults])
 
 

@@ -218,7 +218,6 @@ def make_parser() -> Parser:
     add = parser.add_argument_group("the search").add_argument
     add(
         "--duration",
-        "--time",
         dest="time",
         metavar="TIME",
         type=seconds,
