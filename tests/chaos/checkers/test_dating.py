@@ -84,7 +84,7 @@ def test_a_write_that_took_effect_is_wrong_only_once_it_was_refused() -> None:
     model.do(Range(COUNTERS[0]))
     history = model.history()
     replayed = replay.replay(history, log.build(history)).violations
-    for found in (replayed, linearize.check(history), totals.check(history)):
+    for found in (replayed, linearize.KeySearch().check(history), totals.check(history)):
         assert [one.at for one in found] == [LATE]
 
 

@@ -95,7 +95,8 @@ def test_all_requests_of_a_busy_key_are_searched():
     for number in range(3100):
         model.do(Put("a", str(number)))
     read = model.do(Range("a"))
-    assert [one.operations for one in linearize.check(misread(model, read))] == [(read.id,)]
+    violations = linearize.KeySearch().check(misread(model, read))
+    assert [one.operations for one in violations] == [(read.id,)]
 
 
 @pytest.mark.parametrize("writes", range(40, 52, 3))
