@@ -30,4 +30,6 @@ Start reading with ``judge``, which runs all of them:
     Whether all members have the same data, and whether each term has one leader.
 ``verdict``, ``run_verdict``
     The results: one violation, and the verdict on a whole run.
+
+In these modules, a limit without a stated source is an estimate.
 """

@@ -34,16 +34,11 @@ BUGS = (LOST_PLACE, STALE_COMPARISON, SHARED_KEY, LOWERED_PERMISSION, OLD_TOKEN,
 _ONLY_IN = {EXPIRED_WAITER: "etcd 3.4"}
 """The bugs that only older versions have."""
 WAKING_SECONDS = 5.0
-"""How long a stalled leader's lease revocations may keep arriving after it resumes.
-
-If this is too short, etcd's ``OLD_TIMERS`` bug is reported as unknown.  If it is too long, ``--allow`` also
-accepts an unrelated early expiry.  The value is a guess.
-"""
+"""How long a stalled leader's lease revocations may keep arriving after it resumes."""
 _AT_ONCE_SECONDS = 0.5
 """A read that fails sooner than this was refused, and is not a sign of a stalled member.
 
-This tells a pause from a kill on the user's cluster.  If it is too short, a slow refusal looks like a pause,
-and if it is too long, a short pause is not recognised.  The value is a guess.
+This tells a pause from a kill on the user's cluster.
 """
 
 

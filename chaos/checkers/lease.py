@@ -24,22 +24,16 @@ from .log import Cursor, Log
 from .verdict import Violation, settled
 
 LATE_SECONDS = 10.0
-"""How long a lease may outlive its TTL when there are no faults.
-
-If this is too short, a correct server on a busy machine gets a false alarm.  If it is too long, a late expiry
-goes unnoticed.  The value is a guess.
-"""
+"""How long a lease may outlive its TTL when there are no faults."""
 _OVERDUE_TTLS = 2
 """How long a lease may survive an election, in TTLs and in addition to ``LATE_SECONDS``.
 
-A new leader restarts the TTL and adds an election timeout, which is shorter than another TTL.  With 1, a
-correct cluster could get a false alarm if its election timeout exceeds ``LATE_SECONDS``.
+A new leader restarts the TTL and adds an election timeout, which is shorter than another TTL.
 """
 TAKEOVER_SECONDS = 2.0
 """How long an old leader may still renew leases, while the timers of a new leader are already running.
 
-A clock skew that ended less than this long before a renewal still excuses an early expiry.  A shorter time
-risks a false alarm after a ``clock`` fault, and a longer one excuses real bugs.  The value is a guess.
+A clock skew that ended less than this long before a renewal still excuses an early expiry.
 """
 _ROUNDING_SECONDS = 2e-6
 """Times are recorded in microseconds.  With a simulated clock, a lease ends exactly on time."""

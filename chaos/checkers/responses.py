@@ -20,14 +20,13 @@ that kind, the worst workload had a rate of 1 in 16, and the overall rate was 1 
 PLENTY = 100
 """The number of responses that is always enough for a check, however many errors there were.
 
-Errors return faster than responses, so a run with long outages can have a low rate and still test a lot.  A
-lower value lets a run pass on less evidence.  The value is a guess.
+Errors return faster than responses, so a run with long outages can have a low rate and still test a lot.
 """
 FEW = 10
 """With fewer responses than this in total, a low overall rate counts even if one workload did well.
 
 Otherwise a run would pass if one workload got 3 responses to 15 requests while hundreds of other requests got
-none.  With a higher value, more short runs count as not tested.  The value is a guess.
+none.
 """
 
 _CHECKS = {

@@ -17,8 +17,7 @@ LAST_WAIT_SECONDS = 30.0
 """The minimum time that a run waits at its end before reporting that a member did not recover.
 
 It equals ``DRAIN_SECONDS`` in :mod:`chaos.runs.recovery`.  With twice that time or more, a tool that was
-stalled for that whole wait could still blame the cluster.  With a shorter time, a brief stall could hide a
-real failure.
+stalled for that whole wait could still blame the cluster.
 """
 STARVED = "the tool itself got too little CPU time, so it could not tell whether the cluster recovered"
 KILLED = "the run was interrupted, so its history is incomplete"

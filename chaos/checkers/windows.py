@@ -68,8 +68,7 @@ OVERLAP_PIECES = 2
 """The number of pieces that a window shares with the next one.
 
 The next window takes over at the start of the last piece.  With 1, it would have no context before that
-point, and would miss violations there.  A larger overlap gives more context, but more pieces are checked
-twice.
+point, and would miss violations there.
 """
 _CHECKED = (Operation, Watch, Delivery, WatchEnd, Status)
 
