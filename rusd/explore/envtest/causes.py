@@ -16,11 +16,7 @@ from rusd.explore.envtest.states import Difference
 from rusd.explore.rules.failure import Advice
 
 _STUCK_ATTEMPTS = 4
-"""The number of refused creates of one object that indicate a retry loop.
-
-A stale cache explains a few, so a lower value blames the wrong cause.  A higher one misses a controller that
-treats AlreadyExists as an error.  The value is a guess.
-"""
+"""The number of refused creates of one object that indicate a retry loop.  A stale cache explains a few."""
 
 
 @attrs.frozen

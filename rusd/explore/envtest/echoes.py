@@ -24,44 +24,26 @@ from rusd.explore.envtest.history import LOOP_WRITES, KubeStep, Writer
 from rusd.explore.envtest.signature import Verb
 
 _LAST_ITERATIONS, _MIN_ECHOES = 6, 4
-"""A loop needs four echoes among its last six iterations.
-
-With fewer echoes, a heartbeat can qualify by chance.  With more, a loop is missed if a few of its passes are
-slow.  The values are a guess.
-"""
+"""A loop needs four echoes among its last six iterations.  A heartbeat can have a few by chance."""
 
 _MAX_ECHO_DELAY = 1 / 8
-"""The largest ``delay`` of an echo.  If an object is written every 1.6 s, that is 0.2 s after the event.
-
-With a higher limit, more of a heartbeat's writes look like echoes.  With a lower one, a loop with slower
-passes is missed.  The value is a guess.
-"""
+"""The largest ``delay`` of an echo.  If an object is written every 1.6 s, that is 0.2 s after the event."""
 
 _MAX_SLOW_ECHO_DELAY = 1 / 3
 """The limit for a controller that reacts slowly.  It applies only if the writes speed up after the lag.
 
 A loop whose passes take 0.2 s needs it, because its delay exceeds ``_MAX_ECHO_DELAY`` after a lag of 1.1 s.
-A higher limit relies more on the speed-up alone to rule out a timer.  The value is a guess.
 """
 
 _FAST_WRITES, _FAST_SECONDS = 4, 2.0
 """Without a lag, a loop makes at least four writes in two seconds.
 
-The rate must be well above one write per lag, or a steady timer would seem to speed up.  A higher rate misses
-slower loops.  The values are a guess.
+The rate must be well above one write per lag, or a steady timer would seem to speed up.
 """
 _REACTION_SECONDS = 0.1
-"""A refused request this soon after an event is a reaction to that event.
-
-If this is too short, two controllers that fight over an object look like a timer.  If it is too long, a
-heartbeat's refused writes are ignored, and its other writes look like echoes.  The value is a guess.
-"""
+"""A refused request this soon after an event is a reaction to that event."""
 _MAX_STRAY_IDLE_WRITES = 1
-"""The number of idle writes that an object may get before all similar writes to it count as repeats.
-
-With 0, one needless status update would discount the controller's real progress.  A higher value misses a
-loop in which only some writes are idle.  The value is a guess.
-"""
+"""The number of idle writes that an object may get before all similar writes to it count as repeats."""
 
 
 @attrs.frozen

@@ -16,8 +16,7 @@ _CONFLICT = "the object has been modified"
 _AT_ONCE_SECONDS = 0.3
 """A test that fails this soon after a write or a sleep has checked only once.
 
-A shorter time misses flaky tests, because the output is read every 0.06 s and the machine may be busy.  A
-longer one calls a test flaky although it polled briefly.  The value is a guess.
+It allows for a busy machine, and for the output being read only every 0.06 s.
 """
 
 

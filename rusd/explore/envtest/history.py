@@ -26,9 +26,7 @@ Path = tuple[str, ...]
 LOOP_WRITES = 50
 """The number of writes to the same fields in one phase that counts as a loop, even if the values differ.
 
-A controller that increments a counter in each pass needs this, because none of its writes is idle.  A lower
-value takes real progress in many steps for a loop, and a higher one misses a slow loop.  The value is a
-guess.
+A controller that increments a counter in each pass needs this, because none of its writes is idle.
 """
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d(\.\d+)?| m=\+[\d.]+|\b(1[7-9]|2\d)\d{8}(\d{3}){0,3}\b")

@@ -20,21 +20,11 @@ from rusd.explore.envtest.stored import TIMED_OUT, StoredObjects
 from rusd.explore.envtest.windows import Windows
 
 _FIRST_RETRY_SECONDS = 0.005
-"""A controller's initial backoff, which doubles after each error.  This is controller-runtime's default.
-
-With a lower value, the window can close before the retry, whose author is then unknown.
-"""
+"""A controller's initial backoff, which doubles after each error.  This is controller-runtime's default."""
 _MAX_FAILURES = 8
 """The maximum number of failed writes in one phase.
 
-Each one doubles the controller's backoff, so a few more would outlast the window.  With fewer, a pass that
-makes many writes needs more follow-up runs.  The value is a guess.
-"""
-_NON_URGENT_DIVISOR = 2
-"""The divisor of ``_MAX_FAILURES`` for a kind of write that was failed before, except status updates.
-
-With 1, a pass that creates ten Pods would use up the failures before its status update.  With a higher value,
-fewer of those Pods get a fault.  The value is a guess.
+Each one doubles the controller's backoff, so a few more would outlast the window.
 """
 _LONG_LAG_SECONDS = (1.1, 1.6)
 """The lengths of the long lags, which are used alternately.
@@ -43,23 +33,17 @@ They exceed 1 s because timestamps have a resolution of 1 s, so a shorter lag ca
 current time.  There are two, so that no timer matches both.
 """
 _SHORT_LAG_SECONDS = 0.3
-"""The lag before a relist, and for a kind of write that has been tried with the long lags.
-
-A longer lag slows down every run.  A shorter one can end before the controller's next pass reads the cache.
-The value is a guess.
-"""
+"""The lag before a relist, and for a kind of write that has been tried with the long lags."""
 _LONG_LAGS = 2
 """The number of long lags that each kind of write gets.
 
 A controller that reads its cache again only after a delay needs a long lag, as ``password`` in
-``benchmarks/operator_bugs`` does.  Each additional one can cost over a second per kind of write.  The value
-is a guess.
+``benchmarks/operator_bugs`` does.
 """
 _LOOP_ROUNDS = 6
 """A repeating write gets no more lags once its object has had more than this many in one phase.
 
-:mod:`.echoes` examines the last six iterations, so fewer lags can hide a loop.  More only keep the test
-blocked for longer.
+:mod:`.echoes` examines the last six iterations, so fewer lags can hide a loop.
 """
 _TOUCHES = 16
 """The number of extra reconcile passes.
@@ -68,11 +52,7 @@ A Go map of three entries keeps its order in about 60 % of the passes, so its or
 The ``endless-writes`` rule needs three changes, and would often miss the bug with far fewer passes.
 """
 _TOUCH_SECONDS = 0.05
-"""How long a controller has to start each extra pass.
-
-If this is too short, its work queue merges several events into one pass.  A longer time blocks the test for
-longer in each of the ``_TOUCHES`` passes.  The value is a guess.
-"""
+"""How long a controller has to start each extra pass, so that its work queue doesn't merge the events."""
 
 
 @attrs.define
@@ -136,9 +116,7 @@ class FailedWrites:
         reconcile pass creates ten Pods, and only then updates the status.
         """
         is_urgent = write.signature not in self._tried or write.signature.changes_status
-        return len(self._failures.attempts) < (
-            _MAX_FAILURES if is_urgent else _MAX_FAILURES // _NON_URGENT_DIVISOR
-        )
+        return len(self._failures.attempts) < (_MAX_FAILURES if is_urgent else _MAX_FAILURES // 2)
 
     async def refuse(self, held: HeldCall, write: KubeStep) -> None:
         """Make the held call fail without applying its write."""

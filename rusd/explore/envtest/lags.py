@@ -20,29 +20,18 @@ from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.envtest.signature import Verb
 
 _PASS_SECONDS = 0.1
-"""How long a controller has to start reconciling the events delivered so far.
-
-If this is too short, the remaining events arrive first, and the controller never sees its half-done work.  A
-longer time extends the lag.  The value is a guess.
-"""
+"""How long a controller has to start reconciling the events delivered so far."""
 _MAX_PARTS = 2
 """The maximum number of times that one lag shows the controller its half-done work.
 
-A controller that writes an object in three steps has two such states.  Later states are not tried, because
-each one extends the lag by ``_PASS_SECONDS``.  The value is a guess.
+A controller that writes an object in three steps has two such states.
 """
 _READER_SECONDS = 2.5
-"""The maximum time that an event waits for the test to continue, after the lag is due to end.
-
-If this is too short, the cache catches up while the test is still blocked, and a flaky test is missed.  A
-longer time extends the lag whenever the controller stays busy.  The value is a guess.
-"""
+"""The maximum time that an event waits for the test to continue, after the lag is due to end."""
 _RELIST_SECONDS = 15.0
 """The maximum time to wait for the informers to watch again.
 
-An informer waits about 1 s before it relists, and doubles that each time.  With a shorter limit, a cache that
-is still stale counts as current.  A longer one delays a test that has stopped its controller.  The value is a
-guess.
+An informer waits about 1 s before it relists, and doubles that each time.
 """
 
 

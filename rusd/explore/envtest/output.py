@@ -33,35 +33,18 @@ _SKIPPED_IN_ORDER = "Spec skipped because an earlier spec in an ordered containe
 _PANIC = re.compile(r"Observed a panic.*?(nil pointer dereference|out of range|nil map|interface conversion)")
 _MOCK = re.compile(r"Unexpected call to|missing call\(s\) to|\bmock: ")
 _NAME_LINES = 20
-"""The number of lines after which the parser gives up on a spec's name.
-
-A spec's text can be a whole paragraph, and a spec with a longer name is not recognized.  A higher value risks
-taking other output for a name.  The value is a guess.
-"""
+"""The number of lines after which the parser gives up on a spec's name, which can be a whole paragraph."""
 _MESSAGE_LINES = 12
-"""The number of lines that are kept of a failure message.
-
-The ``flaky`` rule sees only these, so with fewer it can miss the words that show a conflict or a timeout.
-More lines make the report longer.  The value is a guess.
-"""
+"""The number of lines that are kept of a failure message.  The ``flaky`` rule sees only these."""
 _EARLIER_LINES = 3
-"""The number of log lines that are kept before a Go test's last message.
-
-A test may log its error before it fails.  With more lines, the ``flaky`` rule can match an unrelated error,
-and less room is left for the message itself.  The value is a guess.
-"""
+"""The number of log lines kept before a Go test's last message, because a test may log its error first."""
 _LINE_LENGTH = 200
 """The number of characters that are kept of each line of a failure message.
 
-The ``flaky`` rule can't see the rest, and Go puts an error's cause at the end.  Longer lines make the report
-harder to read.  The value is a guess.
+The ``flaky`` rule can't see the rest, and Go puts an error's cause at the end.
 """
 _GO_CONTINUATION_SPACES = 8
-"""The indentation that Go gives to the later lines of a test's message.
-
-With a higher value, only the first line would be kept.  With a lower one, other output could join the
-message.
-"""
+"""The indentation that Go gives to the later lines of a test's message."""
 
 _FRAME = re.compile(r"^(\S.*)\n\t(?:.*/)?(\S+\.go:\d+)", re.MULTILINE)
 _IDLE_OR_CALLING = re.compile(r"(workqueue|priorityqueue)\.|^net/http\.", re.MULTILINE)

@@ -15,7 +15,7 @@ _MAX_RECORDED = 4 * LOOP_WRITES
 """The maximum number of recorded writes to the same fields in one phase.
 
 This keeps a busy loop from flooding the history.  Below ``LOOP_WRITES``, the rules would never see a loop
-that increments a counter.  The factor is a guess.
+that increments a counter.
 """
 
 

@@ -17,7 +17,7 @@ MAX_DUMPS = 4
 """The maximum number of goroutine dumps for one batch of ambiguous writes in a package.
 
 Each dump costs a run.  If a polling controller makes more kinds of writes than this, the remaining ones are
-not failed.  The value is a guess.
+not failed.
 """
 
 

@@ -26,34 +26,18 @@ from rusd.explore.rules.failure import Evidence, Failure
 from rusd.explore.schedules.coverage import Stop
 
 _MAX_CONFIRMATIONS = 3
-"""The maximum number of tests in which one run's failures of the same kind are followed up.
-
-Each test costs several runs.  With fewer, a bug is missed if it doesn't recur in the first tests that showed
-it.  The value is a guess.
-"""
+"""The maximum number of tests in which one run's failures of the same kind are followed up."""
 _ATTEMPTS = 2
-"""The number of runs that may be used to reproduce a failure, or to get a goroutine dump.
-
-With 1, a bug that depends on timing would more often be inconclusive.  A higher value spends more time on
-each failure that doesn't recur.  The value is a guess.
-"""
+"""The number of runs that may be used to reproduce a failure, or to get a goroutine dump."""
 _ATTEMPTS_WITH_PAUSE = 1
-"""The number of runs that may be used to reproduce a failure if the test has to be paused.
-
-Each one takes at least ``PAUSE_SECONDS``.  A higher value would confirm more of the bugs that depend on
-timing.  The value is a guess.
-"""
+"""Replaces ``_ATTEMPTS`` if the test has to be paused, because each such run is slow."""
 _DUMP_SECONDS = 3.0
-"""A worker that is still reconciling after this time counts as blocked.
-
-If this is too short, a slow pass looks blocked by the suite, and a real bug is inconclusive.  A longer time
-slows down each confirmation.  The value is a guess.
-"""
+"""A worker that is still reconciling after this time counts as blocked."""
 _MARGIN_SECONDS = 1
 """The control run is paused this much longer than the suspicious write took to appear.
 
 Without a margin, a controller's timer could fire just after the pause, and its write would be blamed on the
-fault.  A larger margin can exceed the test's deadline.  The value is a guess.
+fault.
 """
 _SCOPE_OF_FINDING = (
     "This covers only the controllers that the tests start. If another would prevent it, start that one too."

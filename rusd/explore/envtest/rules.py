@@ -38,19 +38,12 @@ _MIN_IDLE_SECONDS = 0.1
 """A controller that wrote more recently than this is still at work.
 
 This is below ``QUIET_SECONDS``, so that a test that fails as soon as it is unblocked can still show a dropped
-error.  A lower value spends paused runs on controllers that were only busy.  The value is a guess.
-"""
-_IDLE_THIRDS_OF_PAUSE = 2
-"""How long a controller must be idle before its work counts as final, in thirds of ``PAUSE_SECONDS``.
-
-The whole pause would be too much, because the controller works during its first part.  With less, a
-controller is blamed while it still waits to retry.  The value is a guess.
+error.
 """
 _REORDERINGS = 3
 """How many times a list's order must change in one phase to count as random.
 
-Reordering can be legitimate, but rarely this often for the same input.  A higher value misses a small Go map,
-which keeps its order in most passes.  The value is a guess.
+Reordering can be legitimate, but rarely this often for the same input.
 """
 _ID = re.compile(r"(?!.*TIME)(?=.*\d)(?=.*[A-Za-z])\S+")
 """One word with a letter and a digit, such as "vol-0a1b".  ``leaves`` turns timestamps into "TIME"."""
@@ -442,7 +435,8 @@ def _are_comparable(history: KubeHistory, fault_free: KubeHistory, number: int) 
 
 def _had_time(history: KubeHistory, number: int) -> bool:
     """Return whether the controller has been idle for most of the time that a paused test gives it."""
-    return history.stalled_seconds(number) >= PAUSE_SECONDS * _IDLE_THIRDS_OF_PAUSE / 3
+    # The controller works during the first part of the pause, so it can't be idle for all of it.
+    return history.stalled_seconds(number) >= PAUSE_SECONDS * 2 / 3
 
 
 def _count(steps: Iterable[KubeStep], verb: Verb, resource: str) -> int:

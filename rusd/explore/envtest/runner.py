@@ -21,31 +21,21 @@ from rusd.explore.schedules.coverage import Coverage
 _ATTEMPTS = 2
 """The number of times that a run is started before it counts as failed.
 
-envtest can fail to start if another process grabs the port it chose.  More attempts only delay the error for
-a suite that never starts.  The value is a guess.
+envtest can fail to start if another process grabs the port it chose.
 """
 _MAX_CRASHES = 3
 """The maximum number of tests that are skipped because they crash the program without a fault.
 
-Each one costs another run of the suite.  After one more crash, the later tests are not judged.  The value is
-a guess.
+Each one costs another run of the suite.  After one more crash, the later tests are not judged.
 """
 _FIRST_RUN_SECONDS = 3600.0
-"""The time limit for a run of a suite whose duration is not known yet.
-
-This is Ginkgo's own limit.  A shorter one would kill a slow suite, whose current test then counts as crashed.
-"""
+"""The time limit for a run of a suite whose duration is not known yet.  This is Ginkgo's own limit."""
 _RUN_ALLOWANCE_SECONDS = 600
-"""The fixed part of the time limit for later runs, which covers envtest's startup and the pauses.
-
-If the limit is too short, the run is killed and its current test counts as failed.  If it is too long, a test
-that hangs stalls the search.  The value is a guess.
-"""
+"""The fixed part of the time limit for later runs, which covers envtest's startup and the pauses."""
 _MAX_SLOWDOWN_FACTOR = 20
 """The rest of that limit, as a multiple of the suite's duration without faults.
 
-A suite with many writes needs it, because a lag can stretch each window from 0.2 s to several seconds.  The
-value is a guess.
+A suite with many writes needs it, because a lag can stretch each window from 0.2 s to several seconds.
 """
 
 

@@ -81,12 +81,6 @@ from rusd.explore.options import ExploreError, ProgramError
 from rusd.explore.schedules.coverage import Stop
 
 _SHOWN_FAILURES = 3
-_MIN_NARROWING_FACTOR = 2
-"""A rerun skips the tests that have a verdict only if that divides the number of tests by at least this.
-
-Skipping costs another fault-free run, so a lower value wastes time that ``--duration`` could spend on faults.
-A higher one repeats more tests needlessly.  The value is a guess.
-"""
 
 
 class SuiteSearch:
@@ -316,9 +310,8 @@ class SuiteSearch:
     async def _narrowed(self, experiment: Experiment) -> Experiment:
         """Return an experiment that skips the tests that already have a verdict, if that saves time."""
         suite, plan = experiment.suite, experiment.plan
-        needs_most_tests = _MIN_NARROWING_FACTOR * len(suite.with_needs(plan.tests)) > len(
-            suite.fault_free.tests
-        )
+        # Skipping costs another fault-free run, so it must at least halve the number of tests.
+        needs_most_tests = 2 * len(suite.with_needs(plan.tests)) > len(suite.fault_free.tests)
         if suite.is_short or needs_most_tests:
             return experiment
         narrow = await self._runner.narrow(suite, plan.tests)

@@ -23,8 +23,8 @@ State = Counter[tuple[Path, str]]
 _CANDIDATE_STATES = 2
 """The number of fault-free states, starting at the same phase, that an unusual state may be compared with.
 
-With 1, a controller that is ahead because of a timer is compared with a state that it has passed.  With more,
-a state after the test's clean-up can seem nearest, and the wrong object is blamed.  The value is a guess.
+A controller can be one state ahead because of a timer.  A later state may follow the test's clean-up, so the
+wrong object would be blamed.
 """
 
 

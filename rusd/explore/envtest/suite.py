@@ -59,32 +59,17 @@ rules:
 
 _CACHED = re.compile(rb"^ok\s+\S+\s+\(cached\)", re.MULTILINE)
 _FIRST_RANDOM_PORT = 32768
-"""The start of Linux's default range of ephemeral ports.  A lower port counts as fixed.
-
-With a lower value, runs that share a port would overlap and fail each other's tests.  With a higher one,
-envtest's own random ports would keep runs from overlapping.
-"""
+"""The start of Linux's default range of ephemeral ports.  A lower port counts as fixed."""
 _DEFAULT_METRICS_ADDRESSES = (("::", METRICS_PORT), ("0.0.0.0", METRICS_PORT))  # noqa: S104 - only compared
 _POLL_SECONDS = 0.25
-"""The interval between checks of a running program's time limit and ports.
-
-A fixed port that is used for less time than this can be missed.  A shorter interval takes CPU time from the
-tests.  The value is a guess.
-"""
+"""The interval between checks of a running program's time limit and ports."""
 _NOT_READY = "timeout waiting for process kube-apiserver"  # envtest also says this if the process has exited
 _RERUN_SECONDS = 120.0
 _SEARCHED_BYTES = 1 << 20
-_TAIL_BYTES = 16384
-"""How much of the end of a log is read by default.
-
-A crash of rusd's etcd goes unnoticed if its traceback starts before this part.  A higher value makes error
-reports longer.  The value is a guess.
-"""
 _REFUSAL_STATUS_CODES = (404, 409, 422)
 """The HTTP statuses of refused writes: NotFound, Conflict or AlreadyExists, and Invalid.
 
-The rules see such a write only in the audit log.  Without 409, for example, they would miss a test that loses
-a race, and a controller that keeps creating an existing object.
+The rules see such a write only in the audit log.
 """
 
 
@@ -404,7 +389,7 @@ def _lines(folder: Path, pattern: str) -> Iterator[Any]:
             yield from (json.loads(line) for line in file if line.endswith(b"\n"))  # skip a truncated line
 
 
-def _last_lines(folder: Path, name: str = "output", max_bytes: int = _TAIL_BYTES) -> list[str]:
+def _last_lines(folder: Path, name: str = "output", max_bytes: int = 16384) -> list[str]:
     with suppress(FileNotFoundError), (folder / name).open("rb") as file:
         file.seek(max(0, file.seek(0, os.SEEK_END) - max_bytes))
         return [line for line in plain_text(file.read()).splitlines() if line.strip()]

@@ -14,59 +14,30 @@ from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.envtest.suite import Package, SuiteRun
 
 _SHORT_SECONDS = 40.0
-"""A suite shorter than this is not split up, because each run also has to start an API server.
-
-With a higher value, ``--duration`` can run out before a longer suite has any verdict.  The value is a guess.
-"""
+"""A suite shorter than this is not split up, because each run also has to start an API server."""
 
 _FIRST_ROUND_SECONDS = 15.0
-"""How long the tests of a long suite's first round may take without faults.
-
-A longer round delays the first verdicts.  A shorter one fits fewer tests, and spends more of its time on
-starting API servers.  The value is a guess.
-"""
+"""How long the tests of a long suite's first round may take without faults."""
 _SHARE_WITH_FIXED_PORT = 0.5
 """The factor for ``_SHORT_SECONDS`` and ``_FIRST_ROUND_SECONDS`` if a suite uses a fixed port.
 
-Such a suite's runs can't overlap.  With 1, four minutes can be too short for one run of each row in the
-report, even for a suite of 40 s.  The value is a guess.
+Such a suite's runs can't overlap, so even a suite of 40 s can need over four minutes for one run of each row
+in the report.
 """
 _GROWTH = 4
-"""Each round is this many times as long as the previous one.
-
-The last round repeats all tests, so slower growth wastes more time on early rounds.  Faster growth leaves
-longer gaps between results.  The value is a guess.
-"""
-_LAST_GROWTH_DIVISOR = 2
-"""``_GROWTH`` divided by this is the minimum ratio of the whole suite's length to an early round's.
-
-With a higher value, an early round could take almost as long as the whole suite.  With a lower one, a suite
-of 50 s could get no early round.  The value is a guess.
-"""
+"""Each round is this many times as long as the previous one."""
 _MAX_FOCUSED = 100
-"""The maximum number of tests that are chosen for an early round.
-
-Their names must fit into one argument, or the whole suite runs.  With fewer, a round of quick tests covers
-less than its time allows.  The value is a guess.
-"""
+"""The maximum number of tests in an early round, because their names must fit into one argument."""
 _TIMER_SECONDS = 5.0
 """The maximum time that a test is blocked to wait for a controller's timer.
 
 A controller that writes a few seconds late needs this, because a write outside a window can be failed only
-after a goroutine dump.  A higher value slows down each run of such a test.  The value is a guess.
+after a goroutine dump.
 """
 _RACE_SECONDS = 2.0
-"""A test that sleeps for this long before its update has given its controller enough time.
-
-With a higher value, such a test is called flaky.  With a lower one, a test that relies on a short sleep is
-missed.  The value is a guess.
-"""
+"""A test that sleeps for this long before its update has given its controller enough time."""
 _SPARE_SECONDS = 0.4
-"""How much longer a racing write is held than the test needed to reach its update without a fault.
-
-If this is too short, the write lands before a slightly slower test reads the object, and the race is missed.
-If it is too long, a test that rightly waits for the write can time out.  The value is a guess.
-"""
+"""How much longer a racing write is held than the test needed to reach its update without a fault."""
 
 
 class SuiteUnderTest:
@@ -170,7 +141,7 @@ class SuiteUnderTest:
         costs = {name: sum(self._seconds[each] for each in self.with_needs([name])) for name in left}
         seen: set[WriteSignature] = set()
         seconds = _FIRST_ROUND_SECONDS * self._share
-        while self.seconds > _GROWTH / _LAST_GROWTH_DIVISOR * seconds:
+        while self.seconds > 2 * seconds:
             chosen: list[str] = []
             room = seconds
             while len(chosen) < _MAX_FOCUSED and (fitting := [name for name in left if costs[name] <= room]):

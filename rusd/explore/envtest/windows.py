@@ -20,60 +20,29 @@ from rusd.explore.envtest.plan import PROMPT_SECONDS, QUIET_SECONDS, KubeFault, 
 from rusd.explore.envtest.signature import Verb, WriteSignature
 
 _TICK_SECONDS = 0.02
-"""The interval between checks of whether the controller is idle.
-
-A longer interval extends each window, and misses more of a controller's short computations.  A shorter one
-takes CPU time from the tests.  The value is a guess.
-"""
+"""The interval between checks of whether the controller is idle."""
 READS_EVERY_SECONDS = 3 * _TICK_SECONDS
 """How often :meth:`Windows.note_reads` must be called.
 
 This must be well below ``QUIET_SECONDS``, or a window closes before the controller's reads are noticed.  The
-test's output is read as often, so this also limits how precisely a failure is timed.  The factor is a guess.
+test's output is read as often, so this also limits how precisely a failure is timed.
 """
 
 _BRIEF_SECONDS = 0.03
-"""Replaces ``QUIET_SECONDS`` after a setup write, because a test may make dozens.
-
-A longer time slows down such a test in every run.  With a shorter one, an unexpected reaction is more likely
-to fall outside the window.  The value is a guess.
-"""
+"""Replaces ``QUIET_SECONDS`` after a setup write, because a test may make dozens."""
 _SET_UP_WRITES = 6
-"""A write counts as setup after this many like it got no reaction from a controller.
-
-With fewer, a controller that reacts only to a later one of these writes gets too short a window.  With more,
-a test that creates twenty Nodes is slower.  The value is a guess.
-"""
+"""A write counts as setup after this many like it got no reaction from a controller."""
 _READING_SECONDS = 1.0
-"""Reads count as controller activity for this long after a write.
-
-If this is too short, a pass that reads many objects before it writes looks idle.  If it is too long, a
-controller that polls extends every window.  The value is a guess.
-"""
+"""Reads count as controller activity for this long after a write."""
 _COMPUTING_SECONDS = 2.0
-"""Running threads count as controller activity for this long after a write.
-
-If this is too short, a slow controller on a busy machine looks idle, and its next write is taken for the
-test's.  If it is too long, a program that never sleeps extends every window.  The value is a guess.
-"""
-_AWAKE_TICKS = 2
-"""How long the controller counts as busy after a sample finds a running thread, in ticks.
-
-With 1, a single sample that catches a working controller asleep would close the window.  With more,
-occasional background work keeps the window open.  The value is a guess.
-"""
+"""Running threads count as controller activity for this long after a write."""
 _WINDOW_SECONDS = 15.0
 """The maximum length of a window without a pause, and of the wait before a test's write.
 
-A controller that never becomes idle needs a limit, and both waits together must stay below the API server's
-timeout of 34 s.  With less, the test resumes while a slow controller is still working.  The value is a guess.
+Both waits together must stay below the API server's timeout of 34 s.
 """
 _CACHE_READ_SECONDS = 0.15
-"""The time that a test needs to read its cache after a window, unless it sleeps.
-
-If this is too short, the cache catches up before the test reads it, and a flaky test is missed.  A longer
-time extends the lag.  The value is a guess.
-"""
+"""The time that a test needs to read its cache after a window, unless it sleeps."""
 
 
 class IdleDetector:
@@ -108,7 +77,8 @@ class IdleDetector:
 
         Example: a reconcile pass generates an RSA key.
         """
-        soon = self._now() + _AWAKE_TICKS * _TICK_SECONDS
+        # Two ticks, because a single sample can catch a working controller asleep.
+        soon = self._now() + 2 * _TICK_SECONDS
         if self._busy_until < soon < self._changed_at + _COMPUTING_SECONDS and self._is_awake():
             self._busy_until = soon
 
