@@ -14,17 +14,9 @@ from rusd.explore.rules.failure import RULES
 from rusd.explore.waits import PATIENCE_SECONDS
 
 RUNS = 300
-"""The default maximum number of schedules in a search.
-
-With fewer, more bugs in programs with many calls are missed.  With more, a test without a bug takes longer.
-The value is a guess.
-"""
+"""The default maximum number of schedules in a search."""
 DEPTH = 2
-"""The default maximum number of deviations in a schedule.
-
-With 1, a bug that needs both a fault and a change of order is missed.  Each further level multiplies the
-number of schedules.  The value is a guess.
-"""
+"""The default maximum number of deviations in a schedule.  Two allow both a fault and a change of order."""
 
 
 class ExploreError(Exception):

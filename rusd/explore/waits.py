@@ -1,7 +1,10 @@
-"""The explorer's timeouts and delays, apart from those of ``--envtest``.  Sans-IO.
+"""The explorer's timeouts, delays and shared limits, apart from those of ``--envtest``.  Sans-IO.
 
 A name that ends in ``_SECONDS`` is a fixed duration.  The other values are multiples of the user's
-``patience`` option.  Each section says what goes wrong if one of its values is too small.
+``patience`` option, unless their docstring gives another unit.  Each section says what goes wrong if one of
+its values is too small.
+
+Here and in the rest of the explorer, a value without a stated source is an estimate.
 """
 
 # -- Waits for a verdict.  If one of these is too short, a slow program gets a false alarm.
@@ -20,6 +23,17 @@ BUSY_INTERVAL_SECONDS = 0.1
 """The interval between repeated calls below which a service is considered busy.
 
 If a service repeats a call faster than this even without a fault, the loop is not blamed on a fault.
+"""
+RENEWALS_PER_TTL = 2
+"""How often a service is assumed to renew a lease within its TTL, unless a run has shown its period."""
+BEGIN_TIMES = 1.5
+"""How long a service may take to begin an activity, as a multiple of its time in the control run."""
+RESUME_PAUSES = 2
+"""How many of its usual pauses an activity may take to resume.  A poller may lose one more poll."""
+SLACK_SECONDS = 1
+"""The time added to a limit that is based on a program's pauses or TTLs.
+
+A fast program needs it, because a short stall of the machine lasts many of its pauses.
 """
 
 # -- Limits.  If one of these is too short, a run has no verdict.
@@ -79,7 +93,7 @@ REACTION_SECONDS = 0.5
 START_SECONDS = 1.0
 """The extra time that a service gets to start an activity.
 
-It is added to one and a half times the time that this took in the control run.
+It is added to the time that ``BEGIN_TIMES`` allows.
 """
 NEW_WORK_SECONDS = 4.0
 """How long the services have to begin their new work after they change roles."""
@@ -87,6 +101,11 @@ CHANGING_ROLES_SECONDS = 11.0
 """How long after a fault a role change can still extend the wait given by ``NEW_WORK_SECONDS``."""
 OLD_LEASE_SECONDS = 6.0
 """The maximum time a run waits to see whether an old lease is still being renewed."""
+MAX_WAITING_SCHEDULES = 20_000
+"""The number of queued schedules that bounds the memory for a program with many calls.
+
+Beyond it, schedules are dropped, so their depth is not reported as complete.
+"""
 
 # -- Waits for the next move.  If one of these is too short, calls don't happen in the planned order.
 

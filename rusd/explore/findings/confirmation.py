@@ -54,26 +54,15 @@ UNSETTLED = "it is not clear whether"
 TRIES = 3
 """The maximum number of attempts at a run that has no usable result.
 
-A program whose timing varies may not follow its plan at the first attempt.  With fewer, more of its failures
-stay unconfirmed, but each attempt can take a full wait.  The value is a guess.
+A program whose timing varies may not follow its plan at the first attempt.
 """
 REPEATS = 2
-"""How often a confirmed failure is run again, to see whether it happens every time.
-
-With fewer, a failure that depends on timing is more often taken for a repeatable one.  The value is a guess.
-"""
+"""How often a confirmed failure is run again, to see whether it happens every time."""
 
 _MAX_IN_OVERTIME = 2
 """The most deviations that a candidate plan can have and still be tried when shrinking after the time limit.
 
 Trying the larger candidates could take minutes.
-"""
-
-_SLOW_WAIT_TIMES = 1.5
-"""How long the search waits for a slow service, as a multiple of the time that it once took to recover.
-
-With 1, a slightly slower recovery raises the same false alarm again, and costs another confirmation run.  The
-margin is a guess.
 """
 
 
@@ -322,7 +311,8 @@ class Confirmation:
         """
         grace = dict(self._mode.grace)  # the search's wait for each rule, in seconds
         if self._control.agrees_with(suspected):  # otherwise the run waited for the wrong thing
-            seconds = min(_SLOW_WAIT_TIMES * passed.longest_wait, CONFIRMATION * passed.options.patience)
+            # The margin keeps a slightly slower recovery from raising the same false alarm again.
+            seconds = min(1.5 * passed.longest_wait, CONFIRMATION * passed.options.patience)
             grace[suspected.kind] = max(seconds, grace.get(suspected.kind, 0))
         waits_for_actors = self._mode.waits_for_actors or suspected.rule.evidence is Evidence.HANG
         self._mode = attrs.evolve(self._mode, waits_for_actors=waits_for_actors, grace=grace)

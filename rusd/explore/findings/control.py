@@ -45,20 +45,6 @@ _MARGIN = 1.2
 The margin lets the next failure reuse the same run.
 """
 
-_FIRST_RUN_TIME_DIVISOR = 3
-"""The first control run lasts at most the search's remaining time divided by this.
-
-A longer run leaves a short search no time for faults, and a shorter one misses the calls of slow pollers.
-The value is a guess.
-"""
-
-_LONG_RUNS_THAT_MUST_FIT = 2
-"""The search begins with the long control run only if it has time for this many such runs.
-
-That leaves half of the time for the faults.  With less, the control run for a service that rarely renews its
-lease could use up most of the search's time.  The value is a guess.
-"""
-
 
 class Control:
     """Requests fault-free control runs from ``driver``, and stores what they observe.
@@ -150,7 +136,7 @@ class Control:
     @property
     def first_seconds(self) -> float:
         """The first control run's length.  It leaves two thirds of a short search for injecting faults."""
-        return max(min(self._patience, self._driver.seconds_left / _FIRST_RUN_TIME_DIVISOR), SAMPLE_SECONDS)
+        return max(min(self._patience, self._driver.seconds_left / 3), SAMPLE_SECONDS)
 
     @property
     def seconds_left(self) -> float:
@@ -167,7 +153,8 @@ class Control:
         it renews that lease.  Every run would then have to wait to find out.
         """
         has_unclear_lease = any(each.unexplained_ttls for each in self._steady_states.values())
-        has_time = self._driver.seconds_left > _LONG_RUNS_THAT_MUST_FIT * self.long_seconds
+        # Half of the time must be left for the faults.
+        has_time = self._driver.seconds_left > 2 * self.long_seconds
         return has_unclear_lease and has_time and not self._driver.is_parallel
 
     def start(self, *, with_first: bool = False) -> None:

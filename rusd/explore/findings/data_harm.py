@@ -42,7 +42,7 @@ _MAX_DATA = 1000
 """The maximum number of different final results that are kept from runs without faults.
 
 It bounds the memory for a program that leaves different data in every run.  A valid result that is not kept
-can be mistaken for harm.  The value is a guess.
+can be mistaken for harm.
 """
 
 

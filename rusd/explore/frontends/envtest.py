@@ -25,22 +25,12 @@ from rusd.explore.envtest.suite import SuiteCommand
 from rusd.explore.frontends.progress import Progress
 
 _RUNS_PER_CORE = 5
-"""The default number of parallel runs per core.
-
-Runs spend most of their time waiting, but with too many, a suite's own timeouts fail its tests.  The value is
-a guess.
-"""
+"""The default number of parallel runs per core.  Runs spend most of their time waiting."""
 _BYTES_PER_RUN = 700 << 20
-"""The memory that each parallel run is assumed to need, for the suite, its API server and etcd.
-
-With too little, the parallel runs exhaust the machine's memory.  The value is a guess.
-"""
+"""The memory that each parallel run is assumed to need, for the suite, its API server and etcd."""
 
 _MAX_DEFAULT_JOBS = 12
-"""The maximum number of parallel runs without ``--jobs``, however large the machine is.
-
-With fewer, a search with a time limit tries fewer faults.  The value is a guess.
-"""
+"""The maximum number of parallel runs without ``--jobs``, however large the machine is."""
 
 
 def say(progress: Progress, text: str) -> None:

@@ -58,25 +58,13 @@ Another child that started during that time would inherit the pipe and keep it o
 """
 
 _MAX_OUTPUT_CHARACTERS = 65536
-"""How much of an actor's output is kept.
-
-It bounds the memory for a program that logs constantly.  A failed assertion or test that is followed by more
-output than this is not recognized.  The value is a guess.
-"""
+"""How much of an actor's output is kept.  A failed assertion followed by more than this goes unnoticed."""
 
 _DRAIN_SECONDS = 1
-"""How long to wait for the rest of a process's output after it exits.
-
-With less, a busy machine can lose the last lines, which tell a failed assertion or a crash from an ordinary
-error.  The value is a guess.
-"""
+"""How long to wait for the rest of a process's output after it exits."""
 
 _QUICK_DRAIN_SECONDS = 0.05
-"""How long to wait for that output if the process has left a daemon running.
-
-A daemon may keep the pipe open, so a longer wait would delay each exit of such a program.  The value is a
-guess.
-"""
+"""How long to wait for that output if the process has left a daemon, which may keep the pipe open."""
 
 
 class Address(Protocol):

@@ -41,11 +41,7 @@ _LIBRARY_FOLDERS = tuple(
 )
 
 _MAX_INSPECTED_OBJECTS = 200
-"""The number of objects after which :func:`guess_library` stops following references.
-
-It bounds the work for a function that refers to much other code.  With fewer, a coroutine that uses its
-library only through helpers may be run under the wrong one.  The value is a guess.
-"""
+"""The number of objects after which :func:`guess_library` stops following references."""
 
 
 @attrs.frozen

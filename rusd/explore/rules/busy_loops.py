@@ -19,39 +19,23 @@ from rusd.explore.schedules.names import Label
 from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 _FEW_ROUNDS = 3
-"""The number of identical calls that may indicate the start of a loop.
-
-With fewer, every run with one quick retry would wait for a loop.  With more, an early stall of the machine
-ends the run before the loop shows.  The value is a guess.
-"""
+"""The number of identical calls that may indicate the start of a loop."""
 
 _MANY_ROUNDS = 200
-"""The number of iterations after which a loop counts as fast, so that a shorter wait confirms it.
-
-With fewer, a service that retries quickly for a while and then recovers has less time to do so.  The value is
-a guess.
-"""
+"""The number of iterations after which a loop counts as fast, so that a shorter wait confirms it."""
 
 _LONGEST_ROUND = 50
-"""A loop with more calls than this per iteration may go undetected.
-
-A higher value keeps a run waiting longer for a service that makes many different calls without a pause.  The
-value is a guess.
-"""
+"""A loop with more calls than this per iteration may go undetected."""
 
 _MAX_INTERRUPTED_TIMES = 3
 """The run stops waiting for an interrupted loop after this many times ``FAST_REPEATS`` iterations.
 
 A loop that is interrupted by a stall of the machine needs more than ``FAST_REPEATS`` iterations to show.
-Without a limit, a service that reads in bursts would keep the run waiting.  The value is a guess.
+Without a limit, a service that reads in bursts would keep the run waiting.
 """
 
 _ROUNDS_PER_INTERRUPTION = 3
-"""An interrupted loop has at least this many iterations for each pause.
-
-With fewer, the run also waits for ordinary pollers.  With more, one stall in the first iterations of a busy
-loop lets the run pass.  The value is a guess.
-"""
+"""An interrupted loop has at least this many iterations for each pause, unlike an ordinary poller."""
 
 
 def busy_loops(

@@ -25,8 +25,7 @@ _SIGNALS = {11: "a segmentation fault", 8: "an arithmetic error", 7: "a bus erro
 _LAST_LINES = 3
 """How close to the end of the output a crash report of Node, Rust or a shell must be.
 
-A runtime may print a hint after its report.  With many more lines, an earlier error that the program survived
-would count as its crash.  The value is a guess.
+A runtime may print a hint after its report.
 """
 
 _SIGNAL_BASE_STATUS = 128

@@ -23,39 +23,11 @@ from rusd.explore.rules.steady_states import (
     name_of,
 )
 from rusd.explore.schedules.keys import without_ids
-from rusd.explore.waits import CHANGING_ROLES_SECONDS, NEW_WORK_SECONDS
+from rusd.explore.waits import CHANGING_ROLES_SECONDS, NEW_WORK_SECONDS, RENEWALS_PER_TTL, SLACK_SECONDS
 
 _MIN_ALTERNATING_WRITES = 4
 """The minimum number of alternating writes.  Fewer can be a handover, where one of the old leader's writes
 lands after its successor's first.
-"""
-
-_SPARE_PAUSES = 1
-"""How many of the leader's pauses a run waits beyond the time that two leaders need for their writes.
-
-Without it, the run ends too early to catch a new leader that pauses before its first write.  The value is a
-guess.
-"""
-
-_ONGOING_PAUSES = 2
-"""Two services are still alternating if the writer changed within this many times their longest pause.
-
-With less, one late write can hide that there are two leaders.  With more, an old leader that has stepped down
-is blamed for longer.  The value is a guess.
-"""
-
-_ONGOING_SLACK_SECONDS = 1
-"""The time added to the limit that ``_ONGOING_PAUSES`` sets.
-
-Leaders that write rapidly need it, because a short stall of the machine lasts many of their pauses.  The
-value is a guess.
-"""
-
-_RENEWALS_PER_TTL = 2
-"""How often a service is assumed to renew a lease within its TTL.
-
-With a higher value, a former leader is blamed for writes that it made before it could know of its loss.  The
-value is a guess, as in :mod:`.steady_states`.
 """
 
 
@@ -91,13 +63,14 @@ def _wait_for_new_leader(
         for each in steady_state.activities
         if each.name in work
     ]
-    seconds = max(NEW_WORK_SECONDS, (_MIN_ALTERNATING_WRITES / 2 + _SPARE_PAUSES) * max(pauses, default=0.0))
+    # One pause is added, because a new leader may pause before its first write.
+    seconds = max(NEW_WORK_SECONDS, (_MIN_ALTERNATING_WRITES / 2 + 1) * max(pauses, default=0.0))
     return Pending(min(changed_at, since + CHANGING_ROLES_SECONDS) + seconds)
 
 
 def _is_ongoing(alternating: Sequence[Call], now: float) -> bool:
     longest_pause = max(later.at - earlier.at for earlier, later in pairwise(alternating))
-    return now - alternating[-1].at <= _ONGOING_PAUSES * longest_pause + _ONGOING_SLACK_SECONDS
+    return now - alternating[-1].at <= 2 * longest_pause + SLACK_SECONDS
 
 
 def _failure(key: bytes, alternating: Sequence[Call], steady_states: Mapping[str, SteadyState]) -> Failure:
@@ -157,6 +130,6 @@ def _notice_seconds(history: History) -> float:
     ended = {lease for incident in history.of(Incident, history.window) for lease in incident.leases}
     grants = [each.entry.response for each in history.of(Call) if each.call == "Lease/LeaseGrant"]
     return max(
-        (grant.TTL / _RENEWALS_PER_TTL for grant in grants if grant is not None and grant.ID in ended),
+        (grant.TTL / RENEWALS_PER_TTL for grant in grants if grant is not None and grant.ID in ended),
         default=0.0,
     )

@@ -12,33 +12,15 @@ from rusd.explore.history import Call, FaultBegan, History, Holding, Record, Sta
 from rusd.explore.rules.failure import Concern, Failure, Pending, UnconfirmedFailure
 from rusd.explore.rules.recovery.state import disturbed_at
 from rusd.explore.rules.steady_states import SteadyState, listed, live_leases, ttls_of
-from rusd.explore.waits import LINGER_SECONDS, OLD_LEASE_SECONDS
+from rusd.explore.waits import LINGER_SECONDS, OLD_LEASE_SECONDS, RENEWALS_PER_TTL
 
 _MIN_LEAKED = 5
-"""How many watches or leases a service must have before their growth without a fault is a leak.
-
-With fewer, a service that opens its few watches one after another gets a warning.  The value is a guess.
-"""
+"""How many watches or leases a service must have before their growth without a fault is a leak."""
 
 _MIN_GROWTH_TIMES = 1.25
 """The factor by which the number of watches or leases must grow from each third of the run to the next.
 
-A steady leak grows by a factor of 2 and then of 1.5, so the factor must be below 1.5.  Near 1, a pool of
-watches that varies slightly would get a warning.  Between those limits, the value is a guess.
-"""
-
-_LATEST_GRANT_TIMES = 2
-"""How long after a fault a new lease can postpone the verdict, as a multiple of ``OLD_LEASE_SECONDS``.
-
-Without a limit, a service that keeps granting leases would keep the run waiting.  With less, a service that
-is slow to replace its lease is blamed for renewing the old one until then.  The value is a guess.
-"""
-
-_RENEWALS_PER_TTL = 2
-"""How often a service is assumed to renew a lease within its TTL.
-
-With a higher value, the run ends before a leaked lease is renewed again.  The value is a guess, as in
-:mod:`.steady_states`.
+A steady leak grows by a factor of 2 and then of 1.5, so the factor must be below 1.5.
 """
 
 
@@ -95,7 +77,8 @@ def _extra_leases(
     if len(leases) <= usual:
         return
     granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
-    granted_at = min(granted_at, disturbed_at(history) + _LATEST_GRANT_TIMES * OLD_LEASE_SECONDS)
+    # Without a limit, a service that keeps granting leases would keep the run waiting.
+    granted_at = min(granted_at, disturbed_at(history) + 2 * OLD_LEASE_SECONDS)
     # Renewals that were queued during an outage arrive just after it, even if the client has since stopped.
     if any(fault.kind.hits_all for fault in history.faults[-1:]):
         granted_at = max(granted_at, disturbed_at(history) + LINGER_SECONDS)
@@ -104,7 +87,7 @@ def _extra_leases(
         yield UnconfirmedFailure(_lease_leak(name, len(renewed)), granted_at)
     else:  # the old lease may yet be renewed
         yield Pending(
-            granted_at + min(max(ttls[lease] for lease in leases) / _RENEWALS_PER_TTL, OLD_LEASE_SECONDS)
+            granted_at + min(max(ttls[lease] for lease in leases) / RENEWALS_PER_TTL, OLD_LEASE_SECONDS)
         )
 
 

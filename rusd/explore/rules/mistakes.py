@@ -50,7 +50,7 @@ _MAX_OPEN_GAPS = 100
 """How many earlier gaps stay open when another one opens.
 
 Each later change is compared with all of them, which is slow for a client that keeps reopening its watch.  A
-change that falls only into an older gap goes unnoticed.  The value is a guess.
+change that falls only into an older gap goes unnoticed.
 """
 
 _UNPROVEN = {
@@ -60,13 +60,6 @@ _UNPROVEN = {
 """The text of the warning for each rule whose harm only the user's check could prove."""
 
 _INDEX, _REVISION = attrgetter("index"), attrgetter("revision")
-
-_HEARTBEAT_PAUSE_DIVISOR = 4
-"""A repeated write is the next heartbeat once the usual pause divided by this has passed.
-
-With a lower value, a heartbeat that comes early counts as a write that was applied twice.  With a higher one,
-a retry after a short backoff counts as a heartbeat.  The value is a guess.
-"""
 
 
 @attrs.frozen
@@ -555,10 +548,8 @@ class _WriteChecker:
         steady_state = self._steady_states.get(record.actor, SteadyState())
         periodic = {each.name: each for each in steady_state.of("write")}
         usual = [periodic.get(name_of("write", KeyRange(change.key))) for change in record.changes]
-        return all(
-            each and not each.has_new_keys and record.at - last.at >= each.pause / _HEARTBEAT_PAUSE_DIVISOR
-            for each in usual
-        )
+        # A heartbeat may come early, but a retry after a short backoff comes earlier still.
+        return all(each and not each.has_new_keys and record.at - last.at >= each.pause / 4 for each in usual)
 
     def _lost_update(self, record: Call) -> Change | None:
         """Return another actor's change that this write overwrites, if it came after the writer's read."""

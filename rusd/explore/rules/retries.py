@@ -17,7 +17,7 @@ from rusd.explore.history import Call, Event, History, Obstacle, Record, Unanswe
 from rusd.explore.rules.failure import Advice, Failure, UnconfirmedFailure
 from rusd.explore.rules.steady_states import ttls_of
 from rusd.explore.schedules.keys import describe, label
-from rusd.explore.waits import LONGEST_NOTICE_SECONDS
+from rusd.explore.waits import LONGEST_NOTICE_SECONDS, RENEWALS_PER_TTL, SLACK_SECONDS
 
 SUSPICIOUS_REPEATS = 3
 """The number of identical failures of a call that suggests an endless retry.
@@ -28,8 +28,7 @@ From then on, the run waits to see whether they stop, even if nothing else is ha
 FAST_REPEATS = 20
 """The number of repetitions after which a retry or a loop no longer looks like a few attempts.
 
-From then on, ``no-backoff`` and ``busy-loop`` can fire, and a shorter wait confirms ``endless-retry``.  With
-fewer, a client that gives up after several quick attempts would be blamed.  The value is a guess.
+From then on, ``no-backoff`` and ``busy-loop`` can fire, and a shorter wait confirms ``endless-retry``.
 """
 
 MAX_CALLS_PER_SECOND = 100
@@ -39,27 +38,6 @@ etcd's Go client, with its default 25 ms pause, stays well below it.
 """
 
 _OLD_LOGIN = ("invalid auth token", "revision of auth store is old")
-
-_ONGOING_PAUSES = 3
-"""A client is still retrying if its last failure is within this many times its longest pause.
-
-With less than 2, a client that doubles its pause can seem to have stopped before each attempt.  With much
-more, a client that has given up is blamed for longer.  The value is a guess.
-"""
-
-_ONGOING_SLACK_SECONDS = 1
-"""The time added to the limit that ``_ONGOING_PAUSES`` sets.
-
-A client that retries rapidly needs it, because a short stall of the machine lasts many of its pauses.  The
-value is a guess.
-"""
-
-_RENEWALS_PER_TTL = 2
-"""How often a service is assumed to renew a lease within its TTL.
-
-With a higher value, a service is blamed for writing with a lost lease before a renewal could tell it of the
-loss.  The value is a guess, as in :mod:`.steady_states`.
-"""
 
 
 class _Hopeless(NamedTuple):
@@ -88,7 +66,8 @@ class _Streak:
 
     def is_ongoing(self, now: float) -> bool:
         longest = max(later - earlier for earlier, later in pairwise(self.times))
-        return now - self.times[-1] <= _ONGOING_PAUSES * longest + _ONGOING_SLACK_SECONDS
+        # The factor is above 2, because a client may double its pause.
+        return now - self.times[-1] <= 3 * longest + SLACK_SECONDS
 
 
 def endless_retries(history: History, now: float) -> list[UnconfirmedFailure]:
@@ -147,7 +126,7 @@ def _could_know_at(streak: _Streak, history: History) -> float:
             return max(first_failure, call.at)
     ttls = ttls_of(calls)
     longest = max(ttls.get(lease, 0) for lease in streak.leases)
-    return first_failure + min(longest / _RENEWALS_PER_TTL, LONGEST_NOTICE_SECONDS)
+    return first_failure + min(longest / RENEWALS_PER_TTL, LONGEST_NOTICE_SECONDS)
 
 
 def is_hopeless(record: Record) -> bool:

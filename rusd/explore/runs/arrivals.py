@@ -35,26 +35,9 @@ By contrast, a slow-starting program either stays asleep or stays awake.
 """
 _REJECTION = re.compile(r"rejected connection on client endpoint\W*(\{.*\})")
 
-_SLEEPS_PATIENCE_DIVISOR = 2
-"""A service's sleeps are counted only after the patience divided by this, 6 s by default.
-
-If they were counted earlier, the short sleeps of an ordinary startup would make a slow service look like a
-sender.  The value is a guess.
-"""
 
 _LAST_CHANCE_SECONDS = 1
-"""How long before :attr:`Limits.connect` a silent service counts as a sender, even if it never wakes up.
-
-Without this margin, a sender that stays in one long sleep would reach that limit, and the run would fail to
-start.  The value is a guess.
-"""
-
-_HOPELESS_PATIENCE_DIVISOR = 3
-"""A service that keeps failing at startup is restarted for at least the patience divided by this.
-
-With less time, the explorer gives up on a service that waits for something outside the run.  With more time,
-the user waits longer for the error output of a broken one.  The value is a guess.
-"""
+"""How long before :attr:`Limits.connect` a silent service counts as a sender, even if it never wakes up."""
 
 
 @attrs.frozen
@@ -213,8 +196,9 @@ class Arrivals:
     def _has_waited(self, client: Client, since: float) -> bool:
         """Return whether a service has gone without a call for too long to still be starting up."""
         now, patience, sleeps = trio.current_time(), self._limits.head_start, self._sleeps[client.name]
+        # Sleeps don't count at first, because an ordinary startup has short ones too.
         if (
-            now - since >= patience / _SLEEPS_PATIENCE_DIVISOR
+            now - since >= patience / 2
             and len(sleeps) < _SENDER_SLEEPS
             and (sample := client.actor.sample()) is not None
         ):
@@ -233,9 +217,8 @@ class Arrivals:
         now, patience = trio.current_time(), self._limits.head_start
         if client.name in self._timings.callers or self._surroundings.has_helpers():
             return False
-        return now - self._began >= patience / _HOPELESS_PATIENCE_DIVISOR and all(
-            map(self._has_nothing_to_set_up, self._clients)
-        )
+        # The service gets some time, because it may be waiting for something outside the run.
+        return now - self._began >= patience / 3 and all(map(self._has_nothing_to_set_up, self._clients))
 
     def _has_nothing_to_set_up(self, client: Client) -> bool:
         """Return whether a program is no longer expected to set up anything that another service needs.

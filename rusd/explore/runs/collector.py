@@ -18,19 +18,6 @@ from rusd.explore.schedules.equivalence import actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, TIMER_SECONDS
 
-_TIMER_TIMES = 1.5
-"""How long later runs wait for an actor's short timer, as a multiple of its measured length.
-
-With 1, a timer that is late could fire after the wait, so the runs would differ.  The margin is a guess.
-"""
-
-_TIMER_SLACK_SECONDS = 0.01
-"""The time added to the wait that ``_TIMER_TIMES`` sets.
-
-A timer of a few milliseconds needs it, because the operating system's delay can exceed the margin.  The value
-is a guess.
-"""
-
 
 class EventCollector:
     """Polls the clients for new calls, responses and exits.
@@ -161,9 +148,8 @@ class EventCollector:
         if seconds > TIMER_SECONDS:
             self._seen.has_induced_timeout |= self._was_kept_waiting(client)
         elif not any(each.is_slow for each in self._script.plan.deviations):
-            self._seen.timers.setdefault(
-                client.name, round(min(_TIMER_TIMES * seconds + _TIMER_SLACK_SECONDS, TIMER_SECONDS), 3)
-            )
+            # The margin keeps a late timer from firing after the wait, which would make the runs differ.
+            self._seen.timers.setdefault(client.name, round(min(1.5 * seconds + 0.01, TIMER_SECONDS), 3))
 
     def _was_kept_waiting(self, client: Client) -> bool:
         """Return whether the explorer may have caused an actor's timeout by delaying its event."""

@@ -30,7 +30,7 @@ class Limits:
     """How many repeated calls it takes for services to count as idle, once the last actor has exited.
 
     A poller never stops calling, so the run needs a limit.  With fewer calls, the check may run before the
-    poller has reacted to the actors' last write.  The value is a guess.
+    poller has reacted to the actors' last write.
     """
     may_shorten_waits: bool = False
     """Whether services may count as idle after fewer repeated calls than :attr:`steady_steps`.

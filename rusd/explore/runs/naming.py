@@ -9,17 +9,12 @@ from rusd.explore.schedules.names import Label, MoveName
 from rusd.explore.schedules.schedule import Kind
 
 _STEADY_FROM = 3
-"""How many times an actor must make a call before it counts as usual, like a heartbeat or a poll.
-
-With fewer, a single retry counts as steady-state work, so a service looks idle too early.  The value is a
-guess.
-"""
+"""How many times an actor must make a call before it counts as usual, like a heartbeat or a poll."""
 
 _SPINS_FROM = 4
 """An actor is spinning once it makes the same call this many times without changing anything.
 
-Its calls then no longer count as progress, because an actor that is stuck also polls.  With fewer calls, an
-actor that only rereads a key would count as spinning.  The value is a guess.
+Its calls then no longer count as progress, because an actor that is stuck also polls.
 """
 
 _YIELDS_EVERY, _SPINS_EVERY = 4, 32

@@ -22,13 +22,6 @@ from rusd.explore.waits import (
 _AWAKE_WEIGHT = 2
 """Time awake counts double, so a program that is awake a third of the time is working, not waiting."""
 
-_MAX_GAP_PAUSES = 2
-"""The most time that counts between two samples, as a multiple of the planned pause.
-
-Any further time is a stall of the explorer.  If that time counted as sleep, a healthy actor on a busy machine
-could look hung.  The value is a guess.
-"""
-
 
 class Quiet:
     """Samples the actors' threads to measure how long they sleep.
@@ -120,7 +113,8 @@ class Quiet:
         before, self.is_served = self._last_sample, is_served
         self._last_sample = self._sample_all() if is_served else None
         now = trio.current_time()
-        seconds = min(now - self._sampled_at, _MAX_GAP_PAUSES * max(self._pause, SAMPLE_SECONDS))
+        # A longer gap is a stall of the explorer.  Counted as sleep, it would make an actor look hung.
+        seconds = min(now - self._sampled_at, 2 * max(self._pause, SAMPLE_SECONDS))
         self._sampled_at = now
         if self._last_sample is None:
             self._note_awake(seconds)

@@ -21,27 +21,12 @@ from rusd.explore.runs.script import Observations, Script
 from rusd.explore.runs.steps import Steps
 from rusd.explore.schedules.keys import label_of
 from rusd.explore.schedules.schedule import Deviation
-from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, START_SECONDS
-
-_BEGIN_TIMES = 1.5
-"""How long a run waits for a periodic call to begin, as a multiple of its time in the control run.
-
-With 1, the run may end before a service that starts more slowly than usual reaches its work loop.  The margin
-is a guess.
-"""
+from rusd.explore.waits import BEGIN_TIMES, BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS, START_SECONDS
 
 _WORK_LOOP_PAUSES = 2.5
-"""How many of its pauses a run then waits for that call to recur in the service's work loop.
+"""How many of its pauses a run waits for a periodic call to recur in the service's work loop.
 
-With too few, only the call during startup gets faults, although different code handles its errors in the
-loop.  The value is a guess.
-"""
-
-_OVERDUE_PERIODS = 1.5
-"""How many of its periods a run waits for a periodic move that the plan targets.
-
-With 1, the run may end before a heartbeat that is more than ``LINGER_SECONDS`` late, so its fault is never
-injected.  The margin is a guess.
+The call needs faults there too, because different code handles its errors during startup.
 """
 
 
@@ -207,7 +192,7 @@ class WaitConditions:
         steady_state = self._script.steady_states.get(service.name, SteadyState())
         seconds = trio.current_time() - (self._first_idle_at or self._began)
         return any(
-            seconds < _BEGIN_TIMES * each.begin + _WORK_LOOP_PAUSES * each.pause + START_SECONDS
+            seconds < BEGIN_TIMES * each.begin + _WORK_LOOP_PAUSES * each.pause + START_SECONDS
             and service.loop_calls.isdisjoint(label_of(*call) for call in each.calls)
             for each in steady_state.of("read", "write")
         )
@@ -244,7 +229,7 @@ class WaitConditions:
             may_repeat = deviation.is_in_loop or not deviation.call
             return may_repeat and trio.current_time() < made_at + self._script.limits.fault
         since = max(made_at, self._last_fault_at)
-        return trio.current_time() < since + _OVERDUE_PERIODS * self._script.periodic[series] + LINGER_SECONDS
+        return trio.current_time() < since + 1.5 * self._script.periodic[series] + LINGER_SECONDS
 
     def _awaits_injection_point(self, left: Sequence[Deviation]) -> bool:
         """Return whether the run has yet to reach the next fault's injection point, but still might.

@@ -10,20 +10,9 @@ from typing import NamedTuple
 from rusd.explore.schedules.keys import RANDOM, Masks
 
 MAX_USES = 2000
-"""The maximum number of key uses kept per run.
-
-With fewer, a large service's list is cut off during its startup, so random words in its later keys are not
-masked.  The value is a guess.
-"""
+"""The maximum number of key uses kept per run."""
 
 _WORDS = re.compile(rb"([a-zA-Z0-9*]+)")
-
-_EARLY_USES_DIVISOR = 10
-"""``MAX_USES`` divided by this is how many of the shorter run's uses count if the longer list is cut off.
-
-A service may use its keys in a different order in each run.  If all were compared, a key that only comes
-after the cut would look random.  The value is a guess.
-"""
 
 
 class Use(NamedTuple):
@@ -41,7 +30,8 @@ def learn_masks(shorter: Sequence[Use], longer: Sequence[Use]) -> Masks:
     changed its name.
     """
     if len(longer) >= MAX_USES:  # truncated, so expect it to have only the other run's early keys
-        shorter = shorter[: MAX_USES // _EARLY_USES_DIVISOR]
+        # The order of the keys can vary, so a key that only comes after the cut would look random.
+        shorter = shorter[: MAX_USES // 10]
     both = {each.key for each in shorter} & {each.key for each in longer}
     stable = [_split(key) for key in both]
     changed: defaultdict[tuple[str, str], list[bytes]] = defaultdict(list)

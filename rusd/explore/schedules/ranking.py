@@ -23,17 +23,10 @@ from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.targets import CallKind, Target
 
 _SLOW_WINDOW = 3
-"""In a joined plan, a fault window that waits for an outage, renewal or deadline counts as this many.
-
-With less, one run joins many slow faults and delays all their verdicts.  The value is a guess.
-"""
+"""In a joined plan, a fault window that waits for an outage, renewal or deadline counts as this many."""
 
 _MAX_MISSES = 2
-"""How many more schedules may try the same fault on the same kind of call after an inconclusive run.
-
-With none, one run that misses its call leaves the fault untested there.  Without a limit, a call that never
-recurs would use up the search.  The value is a guess.
-"""
+"""How many more schedules may try the same fault on the same kind of call after an inconclusive run."""
 
 _WRITES = ("put", "txn", "deleterange")
 

@@ -84,22 +84,7 @@ from rusd.explore.rules.steady_states import SteadyState
 _SUSPICIOUS_EXITS = 3
 """How many times a service must exit after the last fault before it may be in a crash loop.
 
-A correct service may exit once because of the fault, and once more because its old key still exists.  The
-value is a guess.
-"""
-
-_ONGOING_INCARNATIONS = 2
-"""A crash loop is over once the service has gone this many times its longest incarnation without an exit.
-
-With less, one slow start hides a crash loop.  With more, a service that has recovered is suspected for
-longer.  The value is a guess.
-"""
-
-_ONGOING_SLACK_SECONDS = 2
-"""The time added to the limit that ``_ONGOING_INCARNATIONS`` sets.
-
-A service that exits at once needs it, because the delay before its restart grows to
-``LONGEST_RESTART_SECONDS``.  Above that delay, the value is a guess.
+A correct service may exit once because of the fault, and once more because its old key still exists.
 """
 
 
@@ -152,7 +137,8 @@ def keeps_exiting(history: History, now: float) -> Iterator[UnconfirmedFailure]:
 
 def _is_ongoing(ends: list[End], now: float) -> bool:
     longest_incarnation = max(later.at - earlier.at for earlier, later in pairwise(ends))
-    return now - ends[-1].at <= _ONGOING_INCARNATIONS * longest_incarnation + _ONGOING_SLACK_SECONDS
+    # The added seconds cover the delay before a restart, which grows to LONGEST_RESTART_SECONDS.
+    return now - ends[-1].at <= 2 * longest_incarnation + 2
 
 
 def _crash_loop_failure(ends: list[End], advice: Advice) -> Failure:

@@ -22,22 +22,14 @@ _STEADY_PAUSES, _STEADY_SHARE = 4, 0.96
 """Pauses have stopped growing if this many of them, or all, reach this fraction of the longest.
 
 With lower values, a backoff with jitter can look steady by chance, and the service is blamed while it still
-pauses.  The exact values are guesses.
+pauses.
 """
 
 _MAX_WAIT = 1.5
 """How long a run waits for the next attempt, as a multiple of the outage's length.
 
 A service that doubles its pause makes its next attempt at most about one outage's length after the outage
-ends.  With less, more failures are only warnings, and with more, the slowest run takes even longer.  The
-value is a guess.
-"""
-
-_STEADY_WAIT_PAUSES = 2
-"""How long a service with steady pauses has for its next attempt, as a multiple of its longest pause.
-
-With 1, a service whose next pause is slightly longer, for example because of jitter, would be overdue.  The
-value is a guess.
+ends.
 """
 
 
@@ -74,4 +66,4 @@ def _next_attempt(times: Sequence[float]) -> float:
     longest = max(pauses)
     alike = sum(pause >= _STEADY_SHARE * longest for pause in pauses)
     is_steady = alike >= _STEADY_PAUSES or alike == len(pauses) > 1
-    return times[-1] + longest * (_STEADY_WAIT_PAUSES if is_steady else _MAX_GROWTH)
+    return times[-1] + longest * (2 if is_steady else _MAX_GROWTH)

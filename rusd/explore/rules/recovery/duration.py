@@ -11,13 +11,6 @@ from rusd.explore.rules.recovery.state import RecoveryState
 from rusd.explore.rules.steady_states import SteadyState, done_by, name_of
 from rusd.explore.schedules.keys import label, label_of
 
-_GAP_PAUSES = 1.5
-"""A gap in a periodic call counts as recovery time if it exceeds this many times the usual pause.
-
-With less, a poller's jitter counts as recovery.  With 2 or more, one skipped poll may not count.  The value
-is a guess.
-"""
-
 
 def recovery_seconds(history: History, steady_states: Mapping[str, SteadyState]) -> float | None:
     """Return the time from the end of the last fault until all usual work has resumed.
@@ -75,7 +68,8 @@ def _ends_of_gaps(service: RecoveryState) -> Iterator[float]:
     for call in _calls_since(service, service.faults[0].at):
         done = {name_of(*each) for each in done_by(call)} if call.is_answered else set()
         for name in done & activities.keys():
-            if call.at - last_at[name] > _GAP_PAUSES * activities[name].pause:
+            # The factor allows for a poller's jitter, but not for a skipped poll.
+            if call.at - last_at[name] > 1.5 * activities[name].pause:
                 yield call.at
             last_at[name] = call.at
 

@@ -11,14 +11,7 @@ from rusd.explore.rules.recovery.repairs import LateWrite, advice_for, late_writ
 from rusd.explore.rules.recovery.state import RecoveryState
 from rusd.explore.rules.steady_states import Activity, covers, listed
 from rusd.explore.schedules.keys import pattern
-from rusd.explore.waits import LONGEST_NOTICE_SECONDS
-
-_RENEWALS_PER_TTL = 2
-"""How often a service is assumed to renew a lease within its TTL.
-
-With a higher value, a service is blamed for a missing key before a renewal could tell it of the loss.  The
-value is a guess, as in :mod:`..steady_states`.
-"""
+from rusd.explore.waits import LONGEST_NOTICE_SECONDS, RENEWALS_PER_TTL
 
 
 def missing_keys(service: RecoveryState) -> Iterator[Concern]:
@@ -125,7 +118,7 @@ def _can_know_at(service: RecoveryState, lost: Sequence[Activity]) -> float | No
     leases = {lease_of.get(pattern(each.keys.key), 0) for each in lost} & ended or ended
     if learned_times := [at for at in map(service.learned_of_loss_at, leases) if at is not None]:
         return min(learned_times)
-    seconds = max(service.ttls[lease] for lease in leases) / _RENEWALS_PER_TTL
+    seconds = max(service.ttls[lease] for lease in leases) / RENEWALS_PER_TTL
     return service.over_at + seconds if seconds <= LONGEST_NOTICE_SECONDS else None
 
 

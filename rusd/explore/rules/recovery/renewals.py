@@ -20,41 +20,16 @@ from rusd.explore.rules.failure import Concern, Pending, Unprovable
 from rusd.explore.rules.recovery.state import RecoveryState
 from rusd.explore.rules.steady_states import is_long_lease, live_leases, ttls_of
 from rusd.explore.schedules.keys import pattern
-from rusd.explore.waits import LONGEST_NOTICE_SECONDS, REACTION_SECONDS
-
-_NOTICE_PERIODS = 1.5
-"""How many renewal periods a run waits for the renewal that tells a service of a lost lease.
-
-With 1, the run can pass before a renewal that is more than ``_SLACK_SECONDS`` late.  The margin is a guess.
-"""
+from rusd.explore.waits import LONGEST_NOTICE_SECONDS, REACTION_SECONDS, RENEWALS_PER_TTL, SLACK_SECONDS
 
 _KEYLESS_PERIODS = 2.2
 """How many renewal periods a run continues after a service has learned that its keyless lease is gone.
 
-The ``endless-retry`` rule needs two more failed renewals, so with less than 2, it can miss a service that
-keeps renewing the lost lease.  The margin is a guess.
+The ``endless-retry`` rule needs two more failed renewals.
 """
 
 _EXPIRY_TTLS = 1.5
-"""How many TTLs a run waits for a lease to be renewed or to expire.
-
-With less than 1, a service that has stopped renewing can pass, because its key still exists.  The margin is a
-guess.
-"""
-
-_SLACK_SECONDS = 1
-"""The time added to the waits that ``_NOTICE_PERIODS`` and ``_EXPIRY_TTLS`` set.
-
-A service with a short lease needs it, because a stall of the machine can outlast their margins.  The value is
-a guess.
-"""
-
-_RENEWALS_PER_TTL = 2
-"""How often a service is assumed to renew a lease within its TTL, if it renews it at all.
-
-With a higher value, a run passes before the fault has hit the first renewal.  The value is a guess, as in
-:mod:`..steady_states`.
-"""
+"""How many TTLs a run waits for a lease to be renewed or to expire."""
 
 
 def unnoticed_losses(service: RecoveryState) -> Iterator[Pending]:
@@ -68,7 +43,7 @@ def unnoticed_losses(service: RecoveryState) -> Iterator[Pending]:
         ttl, learned_at = service.ttls[lease], service.learned_of_loss_at(lease)
         period = service.renewal_periods[ttl]
         if learned_at is None:
-            yield Pending(service.over_at + _NOTICE_PERIODS * period + _SLACK_SECONDS)
+            yield Pending(service.over_at + 1.5 * period + SLACK_SECONDS)
         elif ttl in service.steady_state.keyless_ttls:
             # With no key to go missing, it takes two more renewals to see if it keeps using the lost lease.
             yield Pending(
@@ -132,7 +107,7 @@ def outdated_leases(service: RecoveryState) -> Iterator[Pending]:
                 continue
             newest = [each for each, seconds in service.ttls.items() if seconds == ttl][-1]
             if lease != newest:
-                yield Pending(call.at + _EXPIRY_TTLS * ttl + _SLACK_SECONDS)
+                yield Pending(call.at + _EXPIRY_TTLS * ttl + SLACK_SECONDS)
 
 
 def missing_renewals(service: RecoveryState) -> Iterator[Concern]:
@@ -174,6 +149,6 @@ def _wait_for_renewal(service: RecoveryState, lease: int) -> Concern | None:
     was_renewed = any(lease == call.call.request.ID for call in service.renewals)
     will_be_renewed = service.steady_state.renews and ttl in service.renewal_periods
     if was_renewed or service.steady_state.renewal_pause or (hits_renewal and will_be_renewed):
-        return Pending(service.over_at + _EXPIRY_TTLS * ttl + _SLACK_SECONDS)  # it must have expired by then
+        return Pending(service.over_at + _EXPIRY_TTLS * ttl + SLACK_SECONDS)  # it must have expired by then
     # The lease may never be renewed.  But a fault that targets renewals has no effect until the first one.
-    return Pending(service.over_at + ttl / _RENEWALS_PER_TTL) if hits_renewal else None
+    return Pending(service.over_at + ttl / RENEWALS_PER_TTL) if hits_renewal else None

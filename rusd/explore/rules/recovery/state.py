@@ -25,41 +25,21 @@ from rusd.explore.rules.steady_states import (
     renewal_periods,
     ttls_of,
 )
-from rusd.explore.waits import LATE_READ_SECONDS
+from rusd.explore.waits import BEGIN_TIMES, LATE_READ_SECONDS, RESUME_PAUSES
 
 RULE = "no-recovery"
 
 _POLLS = 3
-"""How many reads soon after a fault show that a service polls.
-
-With fewer, a service that rereads its keys once or twice and then stops would seem to have replaced its watch
-by polling.  The value is a guess.
-"""
+"""How many reads soon after a fault show that a service polls."""
 
 _MIN_POLLING_SECONDS = 1
-"""The minimum time between the first and the last of those reads.
-
-Without it, a quick burst of reads in an error handler would count as polling.  The value is a guess.
-"""
+"""The minimum time that those reads span, so that a burst of reads in an error handler doesn't count."""
 
 _LISTING_PERIODS = 1.5
 """For how many renewal periods after a lease's end a list of all leases may be what reveals the loss.
 
 A service that lists leases only for its metrics notices the loss at its next renewal, so the value must
-exceed 1.  Without a limit, each later list would postpone the verdict.  The margin is a guess.
-"""
-
-_BEGIN_TIMES = 1.5
-"""How long a new process may take to begin an activity, as a multiple of its time in the control run.
-
-With 1, a service that restarts a little more slowly would be overdue.  The margin is a guess.
-"""
-
-_RESUME_PAUSES = 2
-"""How many of its usual pauses an activity may take to resume.
-
-With 1, a poller that loses one more poll after the fault would be overdue, and with more, a failing run takes
-longer.  The value is a guess, and :mod:`..claims` relies on it.
+exceed 1.  Without a limit, each later list would postpone the verdict.
 """
 
 
@@ -224,7 +204,7 @@ class RecoveryState:
         service also gets the time that it needs to begin the activity.
         """
         return max(
-            max(since, self.started_at + _BEGIN_TIMES * each.begin) + _RESUME_PAUSES * each.pause
+            max(since, self.started_at + BEGIN_TIMES * each.begin) + RESUME_PAUSES * each.pause
             for each in activities
         )
 
