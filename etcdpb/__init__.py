@@ -10,6 +10,8 @@ module                  package              contents
 ``v3election_pb2``      v3electionpb         the Election service
 ``health_pb2``          grpc.health.v1       the standard health service
 ``rusd_pb2``            rusdpb               rusd's stored data and peer messages
+``etcd_log_pb2``        etcdlogpb            the parts of etcd's log that rusd reads
+``kubernetes_pb2``      kubernetespb         what all Kubernetes objects share
 ======================  ===================  =========================================
 
 Each module that defines services has a matching ``*_grpc`` module with purerpc's ``*Servicer`` and ``*Stub``

@@ -20,7 +20,7 @@ import tempfile
 from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parent
-PROTOS = ("auth", "health", "kv", "rpc", "rusd", "v3election", "v3lock")
+PROTOS = ("auth", "etcd_log", "health", "kubernetes", "kv", "rpc", "rusd", "v3election", "v3lock")
 WITH_SERVICES = ("health", "rpc", "v3election", "v3lock")
 
 # Exempt the generated code from each linter, with that linter's own comment.

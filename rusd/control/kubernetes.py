@@ -1,16 +1,18 @@
-"""Decodes the objects that the Kubernetes API server stores in etcd, without their schemas.  Sans-IO."""
+"""Decodes the objects that the Kubernetes API server stores in etcd, as far as all kinds agree.  Sans-IO."""
 
 from __future__ import annotations
 
 import hashlib
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
+from google.protobuf.message import DecodeError, Message
+
+from etcdpb import kubernetes_pb2
 from rusd.base.printable import printable
-from rusd.base.wire import LENGTH_DELIMITED, VARINT
 from rusd.base.words import cut
 
 Object = dict[str, Any]
@@ -48,20 +50,14 @@ _OWN_KEYS = (
 )
 _OWN_MANAGERS = ("kube-apiserver", "api-priority-and-fairness-")
 
-# Protobuf identifies fields by number.  These few numbers are the same in all Kubernetes versions.
-_METADATA = {
-    1: "name", 2: "generateName", 3: "namespace", 5: "uid", 6: "resourceVersion", 7: "generation",
-    8: "creationTimestamp", 9: "deletionTimestamp", 10: "deletionGracePeriodSeconds", 11: "labels",
-    12: "annotations", 13: "ownerReferences", 14: "finalizers", 17: "managedFields",
-}  # fmt: skip
 _WITH_SPEC = (
     "CronJob", "DaemonSet", "Deployment", "HorizontalPodAutoscaler", "Ingress", "Job", "Lease", "LimitRange",
     "Namespace", "NetworkPolicy", "Node", "PersistentVolume", "PersistentVolumeClaim", "Pod",
     "PodDisruptionBudget", "ReplicaSet", "ReplicationController", "ResourceQuota", "Service", "StatefulSet",
 )  # fmt: skip
-_TOP_FIELDS = {kind: {2: "spec", 3: "status"} for kind in _WITH_SPEC} | {
-    "ConfigMap": {2: "data", 3: "binaryData"},
-    "Secret": {2: "data", 3: "type"},
+_TOP_FIELDS = {kind: {"second": "spec", "third": "status"} for kind in _WITH_SPEC} | {
+    "ConfigMap": {"second": "data", "third": "binaryData"},
+    "Secret": {"second": "data", "third": "type"},
 }
 
 
@@ -89,12 +85,12 @@ def decode(value: bytes) -> Object | None:
     For protobuf values, only the metadata and the data of ConfigMaps and Secrets are decoded.  Most other
     fields are :class:`Opaque`.
     """
-    with suppress(ValueError, RecursionError):
+    with suppress(DecodeError, ValueError, RecursionError):
         if value.startswith(PROTOBUF):
-            envelope = dict(_fields(value.removeprefix(PROTOBUF)))  # field 1: type, field 2: object
-            head = _texts(envelope.get(1, b""), apiVersion=1, kind=2)
-            names = {1: "metadata"} | _TOP_FIELDS.get(head["kind"], {})
-            return {"metadata": {}, **head, **_named(envelope.get(2, b""), names)} if head["kind"] else None
+            envelope = kubernetes_pb2.Envelope.FromString(value.removeprefix(PROTOBUF))
+            head = _texts(envelope.type)
+            content = _as_json(envelope.object, _TOP_FIELDS.get(head["kind"], {}))
+            return {"metadata": {}, **head, **content} if head["kind"] else None
         if value.startswith(b"{"):
             parsed: Object = json.loads(value)
             if isinstance(parsed.get("kind"), str) and isinstance(parsed.get("metadata"), dict):
@@ -182,59 +178,42 @@ def is_background(key: str, written: Object | None) -> bool:
 # -- protobuf
 
 
-def _named(message: bytes, names: dict[int, str]) -> Object:
-    """Decode a protobuf message into its JSON form, as far as that is possible without a schema.
+def _as_json(message: Message, names: Mapping[str, str]) -> Object:
+    """Take the fields out of a message, and return their JSON form, as far as they are declared.
 
-    ``names`` maps field numbers to field names.
+    ``names`` says what the fields "second" and "third" mean for this kind of object.
     """
     content: Object = {}
-    for number, raw in _fields(message):
-        match name := names.get(number, "(other fields)"):
+    for field, value in message.ListFields():
+        match name := names.get(field.name, field.name):
+            case "second" | "third":
+                continue
             case "metadata":
-                content[name] = _named(raw, _METADATA)
+                content[name] = _as_json(value, {})
             case "name" | "generateName" | "namespace" | "uid":
-                content[name] = _text(raw)
+                content[name] = _text(value)
             case "labels" | "annotations" | "data":
-                pair = _texts(raw, key=1, value=2)
-                content.setdefault(name, {})[pair["key"]] = pair["value"]
+                pairs = map(kubernetes_pb2.Pair.FromString, value) if name == "data" else value
+                content[name] = {_text(pair.key): _text(pair.value) for pair in pairs}
             case "finalizers":
-                content.setdefault(name, []).append(_text(raw))
-            case "ownerReferences":
-                content.setdefault(name, []).append(_texts(raw, kind=1, name=3, uid=4))
-            case "managedFields":
-                content.setdefault(name, []).append(_texts(raw, manager=1))
+                content[name] = [_text(each) for each in value]
+            case "ownerReferences" | "managedFields":
+                content[name] = [_texts(each) for each in value]
             case _:
-                earlier = f"{content.get(name)} {number} ".encode()
-                content[name] = Opaque(hashlib.sha256(earlier + raw).hexdigest())
+                content[name] = _opaque(type(message)(**{field.name: value}))
+        message.ClearField(field.name)
+    if message.SerializeToString():
+        content["(other fields)"] = _opaque(message)
     return content
 
 
-def _texts(message: bytes, **numbers: int) -> dict[str, str]:
-    fields = dict(_fields(message))
-    return {name: _text(fields.get(number, b"")) for name, number in numbers.items()}
+def _opaque(message: Message) -> Opaque:
+    return Opaque(hashlib.sha256(message.SerializeToString()).hexdigest())
+
+
+def _texts(message: Message) -> dict[str, str]:
+    return {name: _text(getattr(message, name)) for name in message.DESCRIPTOR.fields_by_name}
 
 
 def _text(raw: bytes) -> str:
     return raw.decode(errors="backslashreplace")
-
-
-def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and the bytes of each field."""
-    end = 0
-    while end < len(message):
-        tag, start = _varint(message, end)
-        length, end = _varint(message, start)
-        if tag & 7 == LENGTH_DELIMITED and end + length <= len(message):
-            start, end = end, end + length
-        elif tag & 7 != VARINT:
-            raise ValueError("a field is truncated, or has a wire type that Kubernetes doesn't use")
-        yield tag >> 3, message[start:end]
-
-
-def _varint(message: bytes, position: int) -> tuple[int, int]:
-    value = 0
-    for count, octet in enumerate(message[position : position + 10]):
-        value |= (octet & 0x7F) << 7 * count
-        if octet < 128:
-            return value, position + count + 1
-    raise ValueError("a varint is truncated or too long")

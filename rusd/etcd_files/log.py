@@ -4,8 +4,7 @@ A log is a series of files.  Each holds a sequence of records, followed by zeros
 
     length 7, little-endian │ 0x80 + length of the padding, or 0 │ Record │ padding to a multiple of 8
 
-``Record`` is a protobuf message with type, checksum and data fields.  The checksum is the CRC-32C of all
-record data so far.
+``etcdpb/etcd_log.proto`` declares ``Record`` and the messages in its data.
 """
 
 from __future__ import annotations
@@ -19,9 +18,10 @@ from typing import NamedTuple
 
 import attrs
 import google_crc32c
+from google.protobuf.message import DecodeError
 
-from etcdpb import rusd_pb2
-from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint, varint_field
+from etcdpb import etcd_log_pb2, rusd_pb2
+from rusd.base.wire import VARINT, tag
 from rusd.environment import Disk
 from rusd.environment.disk import sync_all
 from rusd.environment.read_only import ReadOnlyDisk
@@ -33,8 +33,6 @@ _LENGTH_BYTES = 8
 _PADDED = 0x80
 _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _FIRST_FILE = f"{0:016x}-{0:016x}.wal"
-
-Fields = dict[int, list[int | bytes]]
 
 
 class EtcdEntry(NamedTuple):
@@ -90,28 +88,29 @@ def read_log(directory: str, *, disk: Disk | None = None, after: float = math.in
             data = file.read_at(0, file.size())
         try:
             for kind, record in _records(data):
-                fields = decode_fields(record)
                 if kind == _METADATA:
-                    identity = rusd_pb2.Identity(
-                        member_id=number_of(fields, 1), cluster_id=number_of(fields, 2)
-                    )
+                    ids = etcd_log_pb2.Metadata.FromString(record)
+                    identity = rusd_pb2.Identity(member_id=ids.member_id, cluster_id=ids.cluster_id)
                 elif kind == _ENTRY:
-                    entry = EtcdEntry(number_of(fields, 3), bool(number_of(fields, 1)), content_of(fields, 4))
-                    last = entry.number, number_of(fields, 2)
+                    logged = etcd_log_pb2.Entry.FromString(record)
+                    entry = EtcdEntry(logged.index, bool(logged.type), logged.data)
+                    last = logged.index, logged.term
                     while entries and entries[-1].number >= entry.number:
                         entries.pop()  # a later entry overwrites everything from its index onwards
                     if entry.number > after or entry.changes_members or entry.is_v2:
                         entries.append(entry)
                 elif kind == _STATE:
-                    hard_state = HardState(*(number_of(fields, field) for field in (1, 2, 3)))
+                    state = etcd_log_pb2.HardState.FromString(record)
+                    hard_state = HardState(state.term, state.vote, state.commit)
                 elif kind == _SNAPSHOT:
-                    snapshot = number_of(fields, 1), number_of(fields, 2)
+                    marker = etcd_log_pb2.SnapshotMarker.FromString(record)
+                    snapshot = marker.index, marker.term
                     if snapshot[1] > last[1]:  # it is from a later leader, and replaces the whole log
                         last = snapshot
                         # Leave a gap at its index, so that old entries aren't mistaken for its contents.
                         entries = [entry for entry in entries if entry.number < snapshot[0]]
                     last = max(last, snapshot)
-        except (ValueError, IndexError) as error:
+        except (ValueError, DecodeError) as error:
             raise RefusedError(f"{path} is damaged ({error}); start this etcd and stop it again") from error
     if not identity.member_id or not last[0]:
         raise RefusedError(f"{directory}: the log is empty; use the data directory of a member that has run")
@@ -122,27 +121,20 @@ def create_log(
     directory: str, identity: rusd_pb2.Identity, index: int, term: int, voters: Sequence[int]
 ) -> None:
     """Create a log that starts after entry ``index``.  The database holds the state up to that entry."""
-    configuration = b"".join(varint_field(tag(1, VARINT), voter) for voter in voters)
-    numbers = tag(1, VARINT), tag(2, VARINT), tag(3, VARINT)
-    snapshot = (
-        varint_field(numbers[0], index)
-        + varint_field(numbers[1], term)
-        + length_delimited(tag(3, LENGTH_DELIMITED), configuration)
-    )
-    metadata = varint_field(numbers[0], identity.member_id) + varint_field(numbers[1], identity.cluster_id)
-    state = varint_field(numbers[0], term) + varint_field(numbers[2], index)
+    snapshot = etcd_log_pb2.SnapshotMarker(index=index, term=term, configuration={"voters": voters})
+    metadata = etcd_log_pb2.Metadata(member_id=identity.member_id, cluster_id=identity.cluster_id)
+    state = etcd_log_pb2.HardState(term=term, commit=index)
     content, checksum = b"", 0
     # etcd begins every log with a snapshot at index 0.
     for kind, data in (
         (_CHECKSUM, b""),
-        (_METADATA, metadata),
+        (_METADATA, metadata.SerializeToString()),
         (_SNAPSHOT, b""),
-        (_STATE, state),
-        (_SNAPSHOT, snapshot),
+        (_STATE, state.SerializeToString()),
+        (_SNAPSHOT, snapshot.SerializeToString()),
     ):
         checksum = google_crc32c.extend(checksum, data)
-        record = varint_field(numbers[0], kind) + numbers[1] + varint(checksum)
-        record += length_delimited(tag(3, LENGTH_DELIMITED), data)
+        record = etcd_log_pb2.Record(type=kind, checksum=checksum, data=data).SerializeToString()
         padding = -len(record) % _LENGTH_BYTES
         content += len(record).to_bytes(_LENGTH_BYTES - 1, "little")
         content += bytes((_PADDED | padding if padding else 0,)) + record + bytes(padding)
@@ -154,7 +146,7 @@ def create_log(
 
 
 def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield each record's type and data.  Raises :class:`ValueError`."""
+    """Yield each record's type and data.  Raises :class:`ValueError` or ``DecodeError``."""
     position, checksum = 0, 0
     while length := int.from_bytes(data[position : position + _LENGTH_BYTES - 1], "little"):
         padding = data[position + _LENGTH_BYTES - 1] & ~_PADDED
@@ -162,57 +154,13 @@ def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
         position = start + length + padding
         if position > len(data):
             raise ValueError("the last record is truncated")
-        fields = decode_fields(data[start : start + length])
-        kind, expected = number_of(fields, 1), number_of(fields, 2)
-        content = content_of(fields, 3)
-        if kind == _CHECKSUM:
-            checksum = expected  # each file starts with the previous file's checksum
+        record = etcd_log_pb2.Record.FromString(data[start : start + length])
+        if not _METADATA <= record.type <= _SNAPSHOT:  # the checksum doesn't cover the type
+            raise ValueError("a record has an unknown type")
+        if record.type == _CHECKSUM:
+            checksum = record.checksum  # each file starts with the previous file's checksum
             continue
-        checksum = google_crc32c.extend(checksum, content)
-        if checksum != expected:
+        checksum = google_crc32c.extend(checksum, record.data)
+        if checksum != record.checksum:
             raise ValueError("checksum mismatch")
-        yield kind, content
-
-
-def decode_fields(message: bytes) -> Fields:
-    """Return a protobuf message's fields, keyed by field number.  Raises ValueError or IndexError."""
-    fields: Fields = {}
-    position = 0
-    while position < len(message):
-        key, position = _read_varint(message, position)
-        value: int | bytes
-        value, position = _read_varint(message, position)
-        if key & 7 == LENGTH_DELIMITED:
-            start, position = position, position + value
-            value = message[start:position]
-        elif key & 7 != VARINT:
-            raise ValueError("a field has an unknown type")
-        fields.setdefault(key >> 3, []).append(value)
-    return fields
-
-
-def _read_varint(message: bytes, position: int) -> tuple[int, int]:
-    value = shift = 0
-    while True:
-        byte = message[position]
-        position += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return value, position
-        shift += 7
-
-
-def content_of(fields: Fields, number: int) -> bytes:
-    """Return the value of a bytes, string or message field.  Raises :class:`ValueError`."""
-    value = fields.get(number, [b""])[-1]
-    if not isinstance(value, bytes):
-        raise ValueError(f"field {number} is a number")  # noqa: TRY004 - bad data, not a bug
-    return value
-
-
-def number_of(fields: Fields, number: int) -> int:
-    """Return the value of an integer field.  Raises :class:`ValueError`."""
-    value = fields.get(number, [0])[-1]
-    if not isinstance(value, int):
-        raise ValueError(f"field {number} is not a number")  # noqa: TRY004 - bad data, not a bug
-    return value
+        yield record.type, record.data

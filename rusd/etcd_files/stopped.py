@@ -19,12 +19,13 @@ from typing import TYPE_CHECKING, NamedTuple
 import attrs
 from google.protobuf.message import DecodeError
 
+from etcdpb import etcd_log_pb2
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import ENDLESS, finish, is_steps
 from rusd.etcd_files import backend
 from rusd.etcd_files.database import read_backend
 from rusd.etcd_files.errors import RefusedError
-from rusd.etcd_files.log import EtcdEntry, content_of, decode_fields, number_of, read_log
+from rusd.etcd_files.log import EtcdEntry, read_log
 from rusd.etcd_files.v2 import snapshot_has_v2_keys, writes_v2_key
 from rusd.raft import HardState
 from rusd.store.auth.errors import AuthError, InvalidChangeError, RoleNameMissingError
@@ -44,31 +45,6 @@ if TYPE_CHECKING:
     from rusd.store.state.proposal import AnyRequest
 
 V2_WARNING = "this etcd has stored v2 API keys, which rusd does not support; they were not migrated"
-
-# The fields of etcd's ``InternalRaftRequest``.
-_HEADER = 100
-_KINDS = {
-    4: RequestKind.PUT,
-    5: RequestKind.DELETE_RANGE,
-    6: RequestKind.TXN,
-    7: RequestKind.COMPACT,
-    8: RequestKind.LEASE_GRANT,
-    9: RequestKind.LEASE_REVOKE,
-    10: RequestKind.ALARM,
-    1000: RequestKind.AUTH_ENABLE,
-    1011: RequestKind.AUTH_DISABLE,
-    1100: RequestKind.USER_ADD,
-    1101: RequestKind.USER_DELETE,
-    1103: RequestKind.USER_CHANGE_PASSWORD,
-    1104: RequestKind.USER_GRANT_ROLE,
-    1105: RequestKind.USER_REVOKE_ROLE,
-    1200: RequestKind.ROLE_ADD,
-    1201: RequestKind.ROLE_DELETE,
-    1203: RequestKind.ROLE_GRANT_PERMISSION,
-    1204: RequestKind.ROLE_REVOKE_PERMISSION,
-}
-_HARMLESS = {3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301}
-"""Requests that can be skipped: reads, logins, lease checkpoints, and data republished at startup."""
 
 _ONCE_LESS_STRICT = {
     RequestKind.TXN,
@@ -175,10 +151,10 @@ class _Change(NamedTuple):
 
 
 def _change(entry: EtcdEntry) -> _Change:
-    fields = decode_fields(entry.data)
-    about = {"peerURLs": (), "name": ""} | json.loads(content_of(fields, 4) or b"{}")
-    member = Member(number_of(fields, 3), tuple(about["peerURLs"] or ()), about["name"])
-    return _Change(entry.number, number_of(fields, 2), member)
+    change = etcd_log_pb2.MembershipChange.FromString(entry.data)
+    about = {"peerURLs": (), "name": ""} | json.loads(change.context or b"{}")
+    member = Member(change.member_id, tuple(about["peerURLs"] or ()), about["name"])
+    return _Change(entry.number, change.type, member)
 
 
 def _founders(log: EtcdLog, changes: Sequence[_Change]) -> list[Member]:
@@ -250,16 +226,17 @@ def _fingerprint(machine: StateMachine) -> object:
 
 def _apply(machine: StateMachine, data: bytes) -> bool:
     """Apply a request from etcd's log.  Return False if etcd's result might differ."""
-    fields = decode_fields(data)
-    header = decode_fields(content_of(fields, _HEADER))
-    user = content_of(header, 2).decode()
-    identity = Identity(user, number_of(header, 3)) if user else None
-    for number in fields.keys() - _HARMLESS - {_HEADER}:
-        if (kind := _KINDS.get(number)) is None:
+    request = etcd_log_pb2.Request.FromString(data)
+    user = request.header.user.decode()
+    identity = Identity(user, request.header.auth_revision) if user else None
+    request.ClearField("header")
+    request.ClearField("skippable")
+    for field, encoded in request.ListFields():
+        kind = RequestKind[field.name.upper()]
+        if not _apply_request(machine, kind, DECODERS[kind](encoded), identity):
             return False
-        if not _apply_request(machine, kind, DECODERS[kind](content_of(fields, number)), identity):
-            return False
-    return True
+        request.ClearField(field.name)
+    return not request.SerializeToString()  # anything left is a request that rusd doesn't know
 
 
 def _apply_request(

@@ -11,7 +11,9 @@ import json
 import posixpath
 from typing import TYPE_CHECKING
 
-from rusd.etcd_files.log import content_of, decode_fields
+from google.protobuf.message import DecodeError
+
+from etcdpb import etcd_log_pb2
 
 if TYPE_CHECKING:
     from rusd.environment import Disk
@@ -22,12 +24,11 @@ _KEYS = "1"
 
 
 def writes_v2_key(entry: EtcdEntry) -> bool:
-    """Return whether ``entry`` sets a v2 key.  Raises :class:`ValueError` or :class:`IndexError`."""
+    """Return whether ``entry`` sets a v2 key.  Raises ``DecodeError``."""
     if not entry.is_v2:
         return False
-    fields = decode_fields(entry.data)
-    method, path = content_of(fields, 2), content_of(fields, 3)
-    return method in {b"PUT", b"POST"} and path.startswith(f"/{_KEYS}/".encode())
+    request = etcd_log_pb2.V2Request.FromString(entry.data)
+    return request.method in {b"PUT", b"POST"} and request.path.startswith(f"/{_KEYS}/".encode())
 
 
 def snapshot_has_v2_keys(disk: Disk, directory: str) -> bool:
@@ -37,8 +38,7 @@ def snapshot_has_v2_keys(disk: Disk, directory: str) -> bool:
             with contextlib.closing(disk.open(posixpath.join(directory, name))) as file:
                 content = file.read_at(0, file.size())
             # As in etcd, a damaged file is skipped.
-            with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):
-                snapshot = content_of(decode_fields(content), 2)
-                tree = json.loads(content_of(decode_fields(snapshot), 1))
+            with contextlib.suppress(DecodeError, ValueError, LookupError, TypeError, RecursionError):
+                tree = json.loads(etcd_log_pb2.SnapshotFile.FromString(content).snapshot.data)
                 return bool(tree["Root"]["Children"][_KEYS]["Children"])
     return False
