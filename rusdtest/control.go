@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"net/http"
-	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -18,7 +16,6 @@ type arguments map[string]any
 
 // refusal is the error for a request that the server rejected.
 type refusal struct {
-	status    int
 	text      string
 	needsRusd bool
 }
@@ -26,12 +23,6 @@ type refusal struct {
 func (refused refusal) Error() string { return refused.text }
 
 func (refused refusal) Is(target error) bool { return refused.needsRusd && target == ErrNeedsRusd }
-
-// isUnknownCommand reports whether err means that this rusd is too old to support the command.
-func isUnknownCommand(err error) bool {
-	var refused refusal
-	return errors.As(err, &refused) && refused.status == http.StatusNotFound
-}
 
 // controlClient uses no proxy and no keep-alive connections, which a goroutine leak check would report.
 var controlClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 5 * time.Minute}
@@ -50,14 +41,10 @@ func (etcd *Etcd) command(name string, result any, given arguments, options ...O
 	if err == nil && result != nil {
 		err = json.Unmarshal(body, &struct{ Result any }{result})
 	}
-	if err != nil && (isUnknownCommand(err) || strings.Contains(err.Error(), "no argument 'base64'")) {
-		err = fmt.Errorf("this server can't do that; if it is older than rusdtest, use a newer rusd (%w)", err)
-	}
 	etcd.check(name, err)
 }
 
 // encodeKeys base64-encodes the keys in the options if any of them is not UTF-8, because JSON would corrupt it.
-// Otherwise the keys are sent as text, so that an older rusd understands them.
 func (given arguments) encodeKeys() {
 	encoded, isText := arguments{"base64": true}, given["base64"] != true
 	encode := func(key string) []byte {
@@ -143,5 +130,5 @@ func bodyOf(response *http.Response, err error) ([]byte, error) {
 	if json.Unmarshal(body, &reply) != nil {
 		reply.Error = response.Status
 	}
-	return nil, refusal{response.StatusCode, reply.Error, reply.NeedsRusd}
+	return nil, refusal{reply.Error, reply.NeedsRusd}
 }

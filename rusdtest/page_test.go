@@ -33,7 +33,7 @@ func TestTheTimelinePage(t *testing.T) {
 	want(t, err, nil)
 	defer server.Close()
 	url, _ := server.TimelineURL()
-	control, token, _ := strings.Cut(url, "/page#token=")
+	wantText(t, url, "/page#token=")
 	folder := filepath.Join(t.TempDir(), "new", "folder")
 	t.Setenv("RUSD_TIMELINE_DIR", folder)
 	t.Setenv("RUSD_TIMELINE_VALUES", "")
@@ -74,13 +74,6 @@ func TestTheTimelinePage(t *testing.T) {
 
 	t.Setenv("RUSD_TIMELINE_DIR", filepath.Join(folder, "a-b.html"))
 	wantText(t, run("a", fail), "not a directory; set RUSD_TIMELINE_DIR to a writable folder\n")
-
-	oldFile := filepath.Join(folder, "ready.json")
-	text, _ := json.Marshal(map[string]any{"client_urls": server.URLs, "control_url": control, "control_token": token})
-	os.WriteFile(oldFile, text, 0o600)
-	output := outputOf(t, func(t testing.TB) { rusdtest.Connect(t, oldFile).TimelineURL() })
-	wantText(t, output, "TimelineURL: this rusd is too old")
-	wantText(t, output, "timeline page not saved: this rusd is too old")
 }
 
 func TestAPanicSavesThePageRelativeToTheModule(t *testing.T) {

@@ -28,7 +28,7 @@ exec %s cluster --members=1 --end-with-parent --ready-file=%s "$@"
 
 // writeProxiedEtcd writes a program that runs the real etcd behind the fault proxy, and returns its path.
 func (shared *Envtest) writeProxiedEtcd() (string, error) {
-	// Try it first, because envtest discards error messages, and an older rusd would ignore the variable.
+	// Try it first, because envtest discards error messages.
 	trial, err := startServer(1, nil)
 	if err == nil {
 		_, err = trial.stop()

@@ -73,9 +73,4 @@ func TestRusdNeverStandsInForARealEtcd(t *testing.T) {
 	_, err := rusdtest.LaunchCluster(3)
 	wantText(t, fmt.Sprint(err), "/missing")
 	want(t, errors.Is(err, rusdtest.ErrNeedsRusd), false)
-
-	launches(t, "unset RUSD_ETCD_BINARY") // like an older rusd
-	wantText(t, outputOf(t, func(t testing.TB) { rusdtest.Start(t) }), "too old for RUSD_ETCD_BINARY")
-	_, err = rusdtest.ForEnvtest()
-	wantText(t, fmt.Sprint(err), "too old for RUSD_ETCD_BINARY")
 }

@@ -108,8 +108,7 @@ def read_arguments(
     for name, value in given.items():
         if name not in parameters:
             known = ", ".join(parameters) or "none"
-            # The helpers search for "no argument 'base64'" to detect an older server.
-            raise ValueError(f"there is no argument {name!r}; valid arguments: {known}")  # frozen text
+            raise ValueError(f"there is no argument {name!r}; valid arguments: {known}")
         wanted = parameters[name].annotation
         if not _fits(value, wanted):
             text = wanted.__name__ if isinstance(wanted, type) else str(wanted)

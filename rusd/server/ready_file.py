@@ -24,6 +24,9 @@ PARENT = os.getppid()
 
 PARENT_CHECK_SECONDS = 1.0
 
+API_VERSION = 1
+"""The version of the control API.  The helpers for Go, Node and Java refuse a server with a lower one."""
+
 
 def remove_stale_ready_file(path: str) -> None:
     """Remove a ready file left by a process that has exited, because a reader would mistake it for ours.
@@ -45,8 +48,8 @@ def remove_stale_ready_file(path: str) -> None:
 
 
 def write_ready_file(path: str, content: Mapping[str, object]) -> None:
-    """Write ``content`` and this process's id as JSON.  Raises :class:`StartError`."""
-    text = json.dumps({**content, "pid": os.getpid()})
+    """Write ``content``, the API's version and this process's id as JSON.  Raises :class:`StartError`."""
+    text = json.dumps({**content, "api_version": API_VERSION, "pid": os.getpid()})
     if path == STANDARD_OUTPUT:
         try:
             print(text, flush=True)  # noqa: T201 - a program reads it

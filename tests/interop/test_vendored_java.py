@@ -174,7 +174,7 @@ def test_the_rule_on_java_8_and_a_real_etcd(tmp_path: Path) -> None:
     )
     assert take_outcomes(tmp_path / "reports") == {"reachesTheServer": "passed"}, output
 
-    (old := tmp_path / "old").write_text(f'#!/bin/sh\n: >launched\nRUSD_ETCD_BINARY= exec "{RUSD}" "$@"\n')
+    (old := tmp_path / "old").write_text("#!/bin/sh\n: >launched\necho '{}'\n")
     old.chmod(0o755)
     output = run([*command, "--include-classname=.*FirstUse"], tmp_path, RUSD_BIN=str(old), **variables)
     assert take_outcomes(tmp_path / "reports") == {"launchesEarlyAndRefusesAnOldRusd": "passed"}, output

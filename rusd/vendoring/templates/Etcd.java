@@ -93,7 +93,7 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
     /** Returns the running server or fault proxy that wrote this file with --ready-file. */
     public static Etcd connect(Path readyFile) throws IOException {
         String text = ReadyFile.readAll(Files.newInputStream(readyFile));
-        ReadyFile file = new ReadyFile(ReadyFile.cast(Json.read(text)), IllegalStateException::new);
+        ReadyFile file = new ReadyFile(ReadyFile.parse(text, "the server that wrote " + readyFile), IllegalStateException::new);
         if (file.get("control_url") == null) {
             throw new IOException("rusd: the server that wrote " + readyFile + " must be started with --control=127.0.0.1:0");
         }
@@ -306,11 +306,7 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
 
     /** Returns the URL of the live timeline page, which also works at a breakpoint. It contains the API's token. */
     public String timelineUrl() {
-        String url = file().get("timeline_url");
-        if (url == null) {
-            throw new IllegalStateException("rusd: " + RusdLifecycle.NO_PAGE);
-        }
-        return url;
+        return file().get("timeline_url");
     }
 
     /** Chooses whether the timeline shows the values of keys. */

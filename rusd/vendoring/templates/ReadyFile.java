@@ -20,6 +20,8 @@ import java.util.stream.Collectors;
 
 /** The description of a running server or process, and the client for its control API. */
 final class ReadyFile {
+    static final String NEEDED_RUSD = "rusd 0.13.0 or newer";
+    private static final int NEEDED_API_VERSION = 1;
     private static final List<String> BINARY_ARGUMENTS = listOf(@binary@);
 
     private final Map<String, Object> fields;
@@ -28,6 +30,15 @@ final class ReadyFile {
     ReadyFile(Map<String, Object> fields, Function<String, RuntimeException> needsRusd) {
         this.fields = fields;
         this.needsRusd = needsRusd;
+    }
+
+    /** Returns the fields of a ready file. Fails if {@code server}, which wrote it, is too old for this helper. */
+    static Map<String, Object> parse(String text, String server) {
+        Map<String, Object> fields = cast(Json.read(text));
+        if (((Number) fields.getOrDefault("api_version", 0)).intValue() < NEEDED_API_VERSION) {
+            throw new IllegalStateException("rusd: " + server + " is too old for this helper: use " + NEEDED_RUSD);
+        }
+        return fields;
     }
 
     Map<String, Object> fields() {
@@ -122,9 +133,7 @@ final class ReadyFile {
         if (Boolean.TRUE.equals(refusal.get("needs_rusd"))) {
             throw needsRusd.apply("rusd: " + reason);
         }
-        String advice = "this server can't do that; if it is older than this helper, use a newer rusd: ";
-        boolean mayBeOld = response.status == 404 || reason.contains("no argument 'base64'");
-        throw new IllegalStateException("rusd: " + route + ": " + (mayBeOld ? advice : "") + reason);
+        throw new IllegalStateException("rusd: " + route + ": " + reason);
     }
 
     static String readAll(InputStream stream) throws IOException {

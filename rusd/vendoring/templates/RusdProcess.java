@@ -63,9 +63,9 @@ final class RusdProcess {
         String line = new BufferedReader(new InputStreamReader(process.getInputStream(), UTF_8)).readLine();
         if (line == null) {
             String log = ReadyFile.readAll(process.getErrorStream());
-            throw new IOException("cannot run " + program + ", which must be rusd 0.6.0 or newer:\n" + log);
+            throw new IOException("cannot run " + program + ", which must be " + ReadyFile.NEEDED_RUSD + ":\n" + log);
         }
-        ready = ReadyFile.cast(Json.read(line));
+        ready = ReadyFile.parse(line, program);
     }
 
     /** Returns RUSD_BIN, or else the pinned server, which is installed first if necessary. */

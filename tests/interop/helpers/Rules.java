@@ -94,7 +94,7 @@ public class Rules {
         }
     }
 
-    /** Runs alone, with a rusd that creates the file "launched" and ignores RUSD_ETCD_BINARY. */
+    /** Runs alone, with a rusd that creates the file "launched" and is too old. */
     public static class FirstUse {
         @Test
         public void launchesEarlyAndRefusesAnOldRusd() {

@@ -1,5 +1,5 @@
 // The helper beside HTTP mocks, a watch mode and changing variables.
-const { deepEqual, equal, rejects } = require('node:assert/strict');
+const { deepEqual, equal, rejects, throws } = require('node:assert/strict');
 const children = require('node:child_process');
 const fs = require('node:fs');
 const { mock, test } = require('node:test');
@@ -45,8 +45,13 @@ test('rusd never stands in for a real etcd', async () => {
   process.env.RUSD_ETCD_BINARY = `${__dirname}/missing`;
   await rejects(launchEtcd('--tls'), (error) => error.message.includes('/missing') && !error.needsRusd);
   equal(spawned.calls[0].result.stdin.destroyed, true);
+});
 
-  fs.writeFileSync('older', `#!/bin/sh\nRUSD_ETCD_BINARY= exec '${process.env.RUSD_BIN}' "$@"`, { mode: 0o755 });
+test('a server that is too old is refused', async () => {
+  const { connect, launchEtcd } = load();
+  fs.writeFileSync('older.json', '{"control_url": "http://127.0.0.1:1", "keeps_logs": true}\n');
+  throws(() => connect('older.json'), /older.json is too old for this helper: use rusd 0.13.0 or newer/);
+  fs.writeFileSync('older', '#!/bin/sh\ncat older.json; exec cat', { mode: 0o755 });
   process.env.RUSD_BIN = './older';
-  await rejects(launchEtcd(), /too old for RUSD_ETCD_BINARY/);
+  await rejects(launchEtcd(), /older is too old for this helper/);
 });
