@@ -13,7 +13,6 @@ from typing import Any, Self
 from chaos.faults import FAULTS
 from chaos.scenarios import SCENARIOS
 from chaos.workloads import WORKLOADS
-from rusd.base.arguments import OTHER_NAMES
 from rusd.cli import MODULES
 from rusd.config.usage import COMMANDS
 from rusd.explore.envtest import plan as envtest
@@ -193,9 +192,7 @@ def _written(action: argparse.Action) -> str:
 
 def _names(action: argparse.Action) -> list[str]:
     """Return all names of a flag, starting with the usual one."""
-    names = sorted(action.option_strings, key=lambda name: not name.startswith("--"))
-    others = [other for other, usual in OTHER_NAMES.items() if usual in names]
-    return list(dict.fromkeys([*names, *others]))
+    return sorted(action.option_strings, key=lambda name: not name.startswith("--"))
 
 
 def _row(action: argparse.Action, said_above: str = "") -> Row:

@@ -52,7 +52,7 @@ def arguments(words: Sequence[str] | None) -> argparse.Namespace:
 
 def explore(words: Sequence[str], seconds: int, etcdctl: Path, output: Path) -> Search:
     """Run one search, and keep its command and all that it prints in the file `output`."""
-    command = [sys.executable, "-m", "rusd", "explore", *words, "--time", str(seconds)]
+    command = [sys.executable, "-m", "rusd", "explore", *words, "--duration", str(seconds)]
     # The programs log in if they see a user, so the caller's own settings must not reach them.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCDCTL_")}
     environment["PATH"] = os.pathsep.join([str(etcdctl.parent), *os.get_exec_path()])

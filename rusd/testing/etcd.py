@@ -31,13 +31,12 @@ class Etcd(Member, Explorable, WithBlock):
         auth: If true, authentication is enabled, and clients log in with :attr:`user` and :attr:`password`.
         **settings: Fields of :class:`rusd.Config`, which are etcd's flags.  For example,
             ``quota_backend_bytes=1_000_000`` is ``--quota-backend-bytes=1000000``.  The data stays in memory
-            even with ``data_dir``.  Strings such as ``"false"`` or ``"1s"`` are parsed like flag values.  If
-            a value is accepted here but the flag would reject it, a warning is written to :attr:`log`.  For
-            example, a boolean setting is false for ``""``, ``"no"`` or ``"off"``, and true for any
-            unrecognized word.
+            even with ``data_dir``.  Strings such as ``"false"`` or ``"1s"`` are parsed like flag values.  A
+            value that the flag would reject is an error.
 
     Raises:
         TypeError: There is no such setting.  The message suggests similar names.
+        ValueError: ``frozen_time`` is invalid.
         rusd.StartError: At the start of the block, if the server can't start, for example because a setting
             has an invalid value.  The message includes its log.
         AssertionError: At the end of the block, if a planned error was never triggered (see

@@ -154,7 +154,7 @@ class EtcdProcess(ServerProcess):
 
         ``/debug/vars`` has them in all versions, and needs no login, unlike ``Maintenance/Status``.
         """
-        hosts = read_setting("host_whitelist", self._settings.get("host_whitelist")) or ["localhost"]
+        hosts = read_setting("host_whitelist", self._settings.get("host_whitelist", ())) or ["localhost"]
         with trio.move_on_after(_STATUS_SECONDS), contextlib.suppress(*_NO_RESPONSE):
             async with await trio.open_tcp_stream("127.0.0.1", self.client_port) as stream:
                 await stream.send_all(f"GET /debug/vars HTTP/1.0\r\nHost: {max(hosts)}\r\n\r\n".encode())

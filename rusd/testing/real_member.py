@@ -48,7 +48,7 @@ def find_unsupported(settings: Mapping[str, Any]) -> str:
     """Return the name of a setting that needs rusd, or "" if a real etcd supports all of them."""
     urls = client_urls(settings)
     needs_rusd = {
-        "frozen_time": read_setting("frozen_time", settings.get("frozen_time")),
+        "frozen_time": read_setting("frozen_time", settings.get("frozen_time", False)),
         "tls": as_bool(settings.get("tls")) or any(url.is_tls for url in urls),
         "listen_client_urls": len(urls) > 1 or any(url.is_unix for url in urls),
         "listen_client_http_urls": settings.get("listen_client_http_urls"),

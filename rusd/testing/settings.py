@@ -1,4 +1,4 @@
-"""Parses settings that a test passes as strings, and warns about values that the command line would reject.
+"""Parses the settings that a test passes, and rejects the values that the command line would reject.
 
 :class:`rusd.Config` doesn't validate its values, so it would treat the string "false" as true.
 """
@@ -12,8 +12,8 @@ from typing import Any
 import attrs
 
 from rusd.base.guessing import did_you_mean
-from rusd.config import FLAGS, Config, Notice
-from rusd.config.flags import BOOL, DURATION, FEATURE_GATES, INT, STRING, UINT, UINT32, URLS, Flag, Kind
+from rusd.config import FLAGS, Config
+from rusd.config.flags import BOOL, DURATION, FEATURE_GATES, INT, STRING, UINT, UINT32, URLS, Kind
 from rusd.config.gates import GATES, STAGES
 
 _FLAGS = {flag.attribute: flag for flag in FLAGS.values()}
@@ -21,54 +21,24 @@ _FLAGS = {flag.attribute: flag for flag in FLAGS.values()}
 _ARGUMENTS: Mapping[str, Kind[Any]] = {"tls": BOOL, "auth": BOOL, "size": INT, "members": INT}
 """The ``etcd`` marker's settings that are not fields of :class:`rusd.Config`."""
 
-_TRUE_WORDS = frozenset({"true", "yes", "y", "on", "enable", "enabled"})
-_FALSE_WORDS = frozenset({"", "false", "no", "n", "off", "disable", "disabled"})
-"""The words that count as false when a boolean flag would reject them.
-
-Any other rejected string counts as true.
-"""
-
-_NUMBERS_WITH_FALLBACK = frozenset(
-    {
-        "auth_token_ttl",
-        "bcrypt_cost",
-        "max_concurrent_streams",
-        "max_learners",
-        "max_watch_bytes",
-        "self_signed_cert_validity",
-    }
-)
-"""The fields that fall back to their default if they are given an invalid string.
-
-They don't raise an error, because earlier releases accepted such strings.
-"""
-
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
 
 def read_setting(name: str, value: Any) -> Any:
     """Convert ``value`` for the :class:`rusd.Config` field ``name``.  Strings are parsed like the flag.
 
-    Raises :class:`ValueError` for a string that the flag rejects, unless earlier releases accept it.
-    :func:`find_warnings` reports those cases.
+    Raises :class:`ValueError` for a value that the flag rejects.
     """
     flag = _FLAGS.get(name)
-    if flag is None:
+    if flag is None or value is flag.default or flag.kind is STRING:  # str() would turn an enum into its name
+        return value
+    if flag.kind is URLS and not isinstance(value, str):  # Config checks these
         return value
     if flag.kind is FEATURE_GATES and isinstance(value, Mapping):
-        return {gate: _read_switch(state) for gate, state in value.items()}
-    if not isinstance(value, str) or flag.kind is STRING:  # str() would turn an enum into its name
-        return value
-    try:
-        return flag.kind.read(value)
-    except ValueError as error:
-        if flag.kind is BOOL:
-            return _read_switch(value)
-        if name in _NUMBERS_WITH_FALLBACK:
-            return flag.default
-        if _works_unread(flag, value):
-            return value
-        raise ValueError(f"{name}={value!r} is invalid: {_advice(flag.kind, value, error)}") from None
+        value = ",".join(f"{gate}={state}" for gate, state in value.items())
+    if problem := _why_refused(flag.kind, value):
+        raise ValueError(f"{name}={value!r} is invalid: {problem}")
+    return flag.kind.read(value) if isinstance(value, str) else value
 
 
 def read_option(option: str) -> tuple[str, Any]:
@@ -93,11 +63,8 @@ def read_option(option: str) -> tuple[str, Any]:
     is_list = isinstance(literal, list) and (kind is not STRING or name not in _FLAGS)
     if isinstance(literal, str) or is_list or (problem and isinstance(literal, int | float | dict)):
         return name, literal
-    # Unlike the marker, options reject unrecognized strings, because a mistyped "false" would count as true.
-    is_clear = equals and (not text or (kind is BOOL and text.lower() in _FALSE_WORDS | _TRUE_WORDS))
-    if problem and not is_clear:
+    if problem:
         raise ValueError(f"{text!r} is not a valid value for etcd's --{written} flag: {problem}")
-    read_setting(name, text)  # only a check, because the server needs the text for its warning
     return name, text
 
 
@@ -117,44 +84,12 @@ def read_size(size: int | str) -> int:
         raise TypeError(f"size must be a whole number, such as 3, not {size!r}") from None
 
 
-def find_warnings(config: Config, **arguments: object) -> list[Notice]:
-    """Return a warning for each value in ``config`` that the command line would reject.
-
-    ``arguments`` are the original, unparsed values from the test.
-    """
-    notices = []
-    for name, flag in _FLAGS.items():
-        value: Any = arguments.get(name, getattr(config, name))
-        if value is flag.default or flag.kind is URLS:  # Config has checked the URLs
-            continue
-        # Check each feature gate separately, because the flag reports only the first error.
-        is_gates = flag.kind is FEATURE_GATES and isinstance(value, Mapping)
-        for part in [{gate: state} for gate, state in value.items()] if is_gates else [value]:
-            if reason := _why_refused(flag.kind, part):
-                fields = {"setting": name, "value": repr(part), "reason": reason}
-                notices.append(Notice("warn", "the command line would reject this setting", fields))
-    return notices
-
-
 def _literal(text: str) -> Any:
     """Return the value of a Python literal, or None for other text."""
     try:
         return ast.literal_eval(text)
     except (ValueError, SyntaxError, TypeError):
         return None
-
-
-def _read_switch(state: object) -> object:
-    """Convert any string to a bool.  Return any other value unchanged."""
-    state = as_bool(state.strip() if isinstance(state, str) else state)
-    return state.lower() not in _FALSE_WORDS if isinstance(state, str) else state
-
-
-def _works_unread(flag: Flag, text: str) -> bool:
-    """Return whether a server works with ``text`` in this field, although the flag refuses it."""
-    if flag.kind in (DURATION, FEATURE_GATES, URLS):  # each start uses them, even if they have no effect
-        return False
-    return bool(flag.no_effect) or isinstance(flag.default, str | tuple)
 
 
 def _why_refused(kind: Kind[Any], value: object) -> str:

@@ -30,12 +30,12 @@ from chaos.scenarios import SCENARIOS, Scenario
 from chaos.scenarios.limits import PATIENT_FLAGS
 from rusd.config.parsing import parse
 from rusd.environment import Hooks
-from rusd.environment.memory_network import channel_pair
 from rusd.testing import FaultDisk, InlineThreads, MemoryDisk, MemoryTransport, TrioClock, make_environment
 from rusd.testing.member_environment import PausableChannel, PausableClock, PausableListener, Pause
 from rusd.testing.network.links import PIECE_BYTES, Flow, Network
 from rusd.testing.network.proxy import Directory
 from rusd.testing.process import this_rusd
+from tests.support.channels import channel_pair
 from tests.support.task_order import seed_task_order
 
 PLAYABLE = [

@@ -32,7 +32,7 @@ def with_bug(fault: str, folder: Path) -> str:
     path = shlex.quote(this_rusd().environment["PYTHONPATH"])
     program.write_text(f'#!/bin/sh\nPYTHONPATH="$PYTHONPATH":{path} exec {command} "$@"\n')
     program.chmod(0o755)
-    return f"--server={program}"
+    return f"--etcd-binary={program}"
 
 
 @pytest.mark.long
@@ -60,10 +60,11 @@ def test_a_correct_member_passes(fault: str, tmp_path: Path, capsys: pytest.Capt
 
 
 def test_a_fault_that_cannot_work_with_the_server_is_left_out(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([f"--server={shutil.which('true')}", "--faults=clock"]) == NOTHING
+    assert main([f"--etcd-binary={shutil.which('true')}", "--faults=clock"]) == NOTHING
     assert "clock is left out: it works only inside rusd" in capsys.readouterr().err
     assert (
-        main([f"--server={shutil.which('true')}", "--faults=kill,crash-point", "--show-schedule"]) == PASSED
+        main([f"--etcd-binary={shutil.which('true')}", "--faults=kill,crash-point", "--show-schedule"])
+        == PASSED
     )
     said = capsys.readouterr()
     assert "crash-point is left out" in said.err

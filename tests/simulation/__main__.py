@@ -41,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
     parser.add_argument("--seeds", default="0:100", help="one seed, or FIRST:LAST with LAST exclusive")
-    parser.add_argument("--members", "--nodes", type=int, default=3, help="the number of initial members")
+    parser.add_argument("--members", type=int, default=3, help="the number of initial members")
     parser.add_argument("--profile", choices=PROFILES, default="rough", help="the mix of faults")
     parser.add_argument("--minutes", type=float, help="stop after this many minutes")
     parser.add_argument("--seconds", type=int, help="simulated seconds of faults in each run")

@@ -69,7 +69,7 @@ class Kind:
     @property
     def options(self) -> str:
         """The equivalent options of ``python -m tests.simulation``."""
-        return f"--nodes {self.nodes} --profile {self.profile}{self.additions}"
+        return f"--members {self.nodes} --profile {self.profile}{self.additions}"
 
     def play(self, seed: int) -> Coverage:
         """Run one seed, and return its event counts.  Raises :class:`Violation` if it fails."""
@@ -129,8 +129,8 @@ class Campaign:
     def report(self) -> str:
         """Return a Markdown table of each event's count: in total, per schedule, and by cluster size."""
         total, done = self._sum(""), sum(self.schedules.values())
-        small, large = self._sum("--nodes 3"), self._sum("--nodes 5")
-        few = sum(count for options, count in self.schedules.items() if options.startswith("--nodes 3"))
+        small, large = self._sum("--members 3"), self._sum("--members 5")
+        few = sum(count for options, count in self.schedules.items() if options.startswith("--members 3"))
         lines = [
             f"{done:,} schedules in {self.cpu_seconds / 3600:.2f} hours of CPU time, "
             f"{len(self.failures)} failed; seeds {FIRST_SEED} to {self.next_seed - 1}, "

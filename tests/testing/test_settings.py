@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import json
+import re
 import urllib.error
 import urllib.request
 from typing import Any
@@ -13,8 +13,6 @@ import rusd
 from rusd.config import FLAGS
 from rusd.testing import Cluster, Etcd, Member, local_config
 from rusd.testing.settings import read_option
-
-WARNING = "the command line would reject this setting"
 
 
 def has_gateway(etcd: Member) -> bool:
@@ -39,7 +37,6 @@ def test_text_takes_effect_in_the_constructor_and_in_configure() -> None:
         etcd.configure(enable_grpc_gateway="true", max_request_bytes="1000")
         etcd.restart()
         assert has_gateway(etcd)
-        assert WARNING not in etcd.log
 
 
 @pytest.mark.parametrize("gates", ["FastLeaseKeepAlive=false", {"FastLeaseKeepAlive": "false"}])
@@ -55,9 +52,7 @@ def test_the_arguments_of_a_cluster_can_be_text() -> None:
         assert not cluster[0].components.inputs.config.trusted_ca_file
 
 
-@pytest.mark.parametrize(
-    ("text", "is_frozen"), [("false", False), ("true", True), ("yes", True), ("no", False), ("maybe", True)]
-)
+@pytest.mark.parametrize(("text", "is_frozen"), [("false", False), ("true", True)])
 def test_frozen_time_can_be_text(text: str, is_frozen: bool) -> None:
     with Etcd(frozen_time=text) as etcd:
         before = etcd.lease_clock.monotonic()
@@ -78,21 +73,14 @@ def test_an_unparsable_size_is_rejected_by_the_constructor() -> None:
         ("feature_gates", "LeaseChekpoint=true", "Did you mean LeaseCheckpoint"),
         ("feature_gates", "LeaseCheckpoint", "LeaseCheckpoint=true"),
         ("listen_metrics_urls", "127.0.0.1", "use URLs such as"),
-    ],
-)
-def test_unparsable_text_fails_startup_and_explains_the_fix(name: str, value: Any, advice: str) -> None:
-    with pytest.raises(rusd.StartError, match=f"^{name}=.* is invalid: .*{advice}"), Etcd(**{name: value}):
-        pass
-
-
-@pytest.mark.parametrize(
-    ("name", "value", "advice"),
-    [
         ("feature_gates", {"LeaseChekpoint": True}, "Did you mean LeaseCheckpoint?"),
         ("feature_gates", {"LeaseCheckpoint": "on"}, "true or false"),
         ("enable_grpc_gateway", "yes", "true or false"),
         ("enable_grpc_gateway", "off", "true or false"),
-        ("frozen_time", "yes", "true or false"),
+        ("enable_grpc_gateway", "nope", "true or false"),
+        ("enable_grpc_gateway", "", "true or false"),
+        ("bcrypt_cost", "low", "whole number"),
+        ("auth_token_ttl", "", "whole number"),
         ("discovery_fallback", "wait", "exit, proxy"),
         ("max_txn_ops", -1, "from 0"),
         ("max_request_bytes", 1e6, "whole number"),
@@ -102,40 +90,25 @@ def test_unparsable_text_fails_startup_and_explains_the_fix(name: str, value: An
         ("cors", "example.com", "example.com"),
     ],
 )
-def test_a_value_that_only_the_command_line_refuses_is_kept_with_a_warning(
-    name: str, value: Any, advice: str
-) -> None:
-    with Etcd(log_format="json", **{name: value}) as etcd:
-        (warning,) = [json.loads(line) for line in etcd.log.splitlines() if WARNING in line]
-    assert (warning["level"], warning["setting"]) == ("warn", name)
-    assert advice in warning["reason"]
+def test_an_invalid_value_fails_startup_and_explains_the_fix(name: str, value: Any, advice: str) -> None:
+    pattern = f"^{name}=.* is invalid: .*{re.escape(advice)}"
+    with pytest.raises(rusd.StartError, match=pattern), Etcd(**{name: value}):
+        pass
 
 
-@pytest.mark.parametrize("text", ["", "maybe"])
-def test_text_that_earlier_releases_accepted_gets_a_value_and_a_warning(text: str) -> None:
-    numbers = ["auth_token_ttl", "bcrypt_cost", "max_concurrent_streams", "max_learners", "max_watch_bytes"]
-    expected = {name: getattr(rusd.Config(), name) for name in [*numbers, "self_signed_cert_validity"]}
-    expected["enable_grpc_gateway"] = bool(text)
-    given = dict.fromkeys(expected, text) | {"feature_gates": {"LeaseCheckpoint": text}}
-    with Etcd(log_format="json", **given) as etcd:
-        config = etcd.components.inputs.config
-        warned = {json.loads(line)["setting"] for line in etcd.log.splitlines() if WARNING in line}
-    assert {name: getattr(config, name) for name in expected} == expected
-    assert config.feature_gates["LeaseCheckpoint"] is bool(text)
-    assert warned == given.keys()
+@pytest.mark.parametrize("make", [Etcd, Cluster])
+@pytest.mark.parametrize("name", ["frozen_time", "client_cert_auth", "tls", "auth"])
+def test_a_mistyped_switch_is_never_taken_for_true(make, name: str) -> None:
+    with pytest.raises((ValueError, TypeError, rusd.StartError), match=f"{name}.*'nope'"):
+        with make(**{"tls": True, name: "nope"}):
+            pass
 
 
-def test_each_unknown_gate_is_named_after_configure() -> None:
+def test_an_invalid_value_from_configure_fails_the_restart() -> None:
     with Etcd() as etcd:
-        etcd.configure(feature_gates={"One": True, "Other": False})
-        etcd.restart()
-        assert "no feature gate One" in etcd.log
-        assert "no feature gate Other" in etcd.log
-
-
-def test_a_word_meaning_false_disables_client_certificates() -> None:
-    with Etcd(tls=True, client_cert_auth="no") as etcd:
-        assert not etcd.components.inputs.config.trusted_ca_file
+        etcd.configure(feature_gates={"One": True})
+        with pytest.raises(rusd.StartError, match="no feature gate One"):
+            etcd.restart()
 
 
 @pytest.mark.parametrize(
@@ -145,8 +118,6 @@ def test_a_word_meaning_false_disables_client_certificates() -> None:
         ("max_txn_ops = 5", "max_txn_ops", "5"),
         ("auth", "auth", True),
         ("tls = True", "tls", "True"),
-        ("pre-vote = off", "pre_vote", "off"),
-        ("auth_token_ttl =", "auth_token_ttl", ""),
         ("name = 1", "name", "1"),
         ('log_level = "debug"', "log_level", "debug"),
         ("cors = ['*']", "cors", ["*"]),
@@ -167,6 +138,8 @@ def test_an_option_is_written_like_a_flag_or_like_the_marker(option: str, name: 
         ("max-request-bytes=1MB", "use a whole number"),
         ("auth-token-ttl", "use a whole number"),
         ("max-learners=two", "use a whole number"),
+        ("pre-vote = off", "use true or false"),
+        ("auth_token_ttl =", "use a whole number"),
         ("frozen-time=flse", "use true or false"),
         ("pre-vote=false  # a comment", "use true or false"),
         ("pre-vote=false,auth=true", "use true or false"),

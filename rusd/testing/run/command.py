@@ -264,14 +264,14 @@ def _say(message: str) -> None:
 
 def _parse(parser: Parser, arguments: Sequence[str]) -> argparse.Namespace:
     """Parse the options.  The command starts after ``--``, or at the first word that isn't part of a flag."""
-    words = parser.with_usual_names(arguments)
+    words = list(arguments)
     end = 0
     while end < len(words) and words[end].startswith("-") and words[end] != "--":
         if not parser.knows(words[end].partition("=")[0]):
             _refuse_flag_of_server(parser, words[end])
         end += 2 if words[end] in _WITH_VALUE else 1
     options = parser.parse_args(words[:end])
-    options.command = list(arguments[end + (words[end : end + 1] == ["--"]) :])
+    options.command = words[end + (words[end : end + 1] == ["--"]) :]
     if not options.command or not options.command[0]:
         parser.error("specify a command, as in `rusd run -- make test`; to start only a server, run `rusd`")
     if not 0 <= options.members <= MAX_MEMBERS:

@@ -172,7 +172,6 @@ def test_a_late_signal_prevents_a_pass(flag, step, tmp_path: Path, monkeypatch, 
     for module in ("command.local", "command.endpoints"):
         monkeypatch.setattr(f"chaos.{module}.run", AsyncMock(return_value=ModelServer().history()))
     monkeypatch.setattr(f"chaos.{step}", interrupted)
-    monkeypatch.setattr("chaos.command.endpoints.LongHistory", History)  # a short run keeps its verdict
     assert main([flag, f"--report={tmp_path}"]) == NOTHING
     assert "PASS" not in capsys.readouterr().out
     assert "The run was interrupted" in (tmp_path / "report.html").read_text()

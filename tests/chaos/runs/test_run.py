@@ -170,10 +170,10 @@ def test_a_commands_calls_are_recorded_and_a_fault_must_hit_them(
         with grpc.insecure_channel(os.environ["MINE"]) as channel:
             channel.unary_unary("/etcdserverpb.KV/Range")(b"\\n\\1a")
     """
-    which = "rusd" if server == "rusd" else str(etcd_binary())
+    which = "--server=rusd" if server == "rusd" else f"--etcd-binary={etcd_binary()}"
     port = str(free_port())
     command = shlex.join([sys.executable, "-c", script, port])
-    flags = [f"--server={which}", "--members=1", "--faults=none", f"--port={port}", "--env=MINE"]
+    flags = [which, "--members=1", "--faults=none", f"--port={port}", "--env=MINE"]
     status, happened = played(tmp_path, *flags, f"--command={command}")
     assert status == NOTHING
     assert "no fault hit the command" in capsys.readouterr().out.splitlines()[-1]
@@ -273,7 +273,7 @@ async def test_a_cluster_leaves_no_process_behind(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_three_etcds_pass_with_all_faults(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--members=3", "--duration=60", "--seed=1"]
-    status, happened = played(tmp_path, f"--server={etcd_binary()}", *arguments)
+    status, happened = played(tmp_path, f"--etcd-binary={etcd_binary()}", *arguments)
     assert status == PASSED, capsys.readouterr().out
     assert len(happened.faults) > 5
     assert len({one.hash for one in happened.of(Hash)}) == 1
@@ -284,8 +284,8 @@ def test_three_etcds_pass_with_all_faults(tmp_path: Path, capsys: pytest.Capture
 def test_a_proxy_that_serves_stale_reads_is_caught(
     server: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    which = "rusd" if server == "rusd" else str(etcd_binary())
+    which = "--server=rusd" if server == "rusd" else f"--etcd-binary={etcd_binary()}"
     arguments = ["--members=1", "--duration=10", "--seed=2", "--faults=none", "--stale-reads"]
-    status, _ = played(tmp_path, f"--server={which}", *arguments)
+    status, _ = played(tmp_path, which, *arguments)
     assert status == BROKEN
     assert "linearizability" in capsys.readouterr().out.splitlines()[-1]

@@ -92,8 +92,8 @@ def test_a_missing_tool_is_named(tmp_path) -> None:
 @pytest.mark.full
 @pytest.mark.parametrize("server", ["rusd", pytest.param("etcd", marks=pytest.mark.long)])
 def test_a_correct_server_never_fails(server, tmp_path, capsys) -> None:
-    program = etcd_binary() if server == "etcd" else server
-    status = main([f"--server={program}", "--scenarios=large-data", f"--report={tmp_path}"])
+    which = f"--etcd-binary={etcd_binary()}" if server == "etcd" else "--server=rusd"
+    status = main([which, "--scenarios=large-data", f"--report={tmp_path}"])
     said = capsys.readouterr().out
     assert "0 of 1 done" in said
     if status == NOTHING and " within " in said:

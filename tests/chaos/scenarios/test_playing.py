@@ -84,11 +84,13 @@ def test_a_member_that_exits_fails_with_a_report_a_recording_and_a_command(
     server.chmod(0o755)
     monkeypatch.setenv("PYTHONPATH", this_rusd().environment["PYTHONPATH"])
     lines = f"open('{tmp_path}/end', 'w').close()", "await scene.until(lambda: False, 'it lives')"
-    arguments = (f"--server={server}", "--seed=3", f"--junit={tmp_path / 'result.xml'}")
+    arguments = (f"--etcd-binary={server}", "--seed=3", f"--junit={tmp_path / 'result.xml'}")
     assert play(tmp_path, *lines, arguments=arguments) == BROKEN
     said = capsys.readouterr().out
     assert re.search(r"✗ mine +exit: n0 exited without a fault \(status 3\)", said)
-    assert f"again:   rusd chaos --server={server} --seed=3 --scenarios={tmp_path}/mine.py:mine\n" in said
+    assert (
+        f"again:   rusd chaos --etcd-binary={server} --seed=3 --scenarios={tmp_path}/mine.py:mine\n" in said
+    )
     report = Path(re.findall(r"report: +(.*)", said)[0])
     assert report.with_name("recording.html").exists()
     assert (
@@ -104,8 +106,8 @@ def test_a_member_that_exits_fails_with_a_report_a_recording_and_a_command(
 def test_a_correct_server_passes_every_scenario(
     server: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    program = etcd_binary() if server == "etcd" else server
-    status = main([f"--server={program}", "--scenarios=all", "--allow=all", f"--report={tmp_path}"])
+    which = f"--etcd-binary={etcd_binary()}" if server == "etcd" else "--server=rusd"
+    status = main([which, "--scenarios=all", "--allow=all", f"--report={tmp_path}"])
     said = capsys.readouterr().out
     assert (status, "not reached" in said) == (PASSED, False), said
 

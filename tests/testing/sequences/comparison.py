@@ -18,7 +18,7 @@ from typing import Any
 
 import attrs
 
-from tests.support.release import RELEASES
+from tests.support.release import LAST_RELEASE
 from tests.testing.sequences.scripts import PUT, WATCH, Step
 
 THIS_CODE = ("env", f"PYTHONPATH={Path(__file__).parents[3]}", sys.executable, "-P")
@@ -259,7 +259,7 @@ def _without(keys: list[str], unwanted: Any) -> list[str]:
 
 Reason = Callable[[Difference, History], bool]
 
-SETTINGS = {"06f48161": "served", "d2d91e08": "arrived", RELEASES[-1]: ""}
+SETTINGS = {"06f48161": "served", "d2d91e08": "arrived", LAST_RELEASE: ""}
 """The releases to compare with, and the value of ``RUSD_WAIT_FOR_CALL`` that their tests need."""
 
 INTENDED: dict[str, tuple[Reason, ...]] = {
@@ -277,7 +277,7 @@ INTENDED: dict[str, tuple[Reason, ...]] = {
         waiting_streams_outlast_an_outage,
         resumed_calls_race_with_raft,
     ),
-    RELEASES[-1]: (resumed_calls_race_with_raft,),
+    LAST_RELEASE: (resumed_calls_race_with_raft,),
 }
 """The intended differences from each release.  Each function's docstring gives the reason."""
 

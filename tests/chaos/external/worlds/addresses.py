@@ -8,9 +8,10 @@ from contextlib import suppress
 import trio
 
 from rusd.config import Url
-from rusd.environment.memory_network import MemoryChannel, channel_pair
+from rusd.environment.memory_network import MemoryChannel
 from tests.chaos.external.worlds.plan import Harm, Way
 from tests.chaos.external.worlds.world import LEARNER, TOOL, World
+from tests.support.channels import channel_pair
 
 PASSWORD = "the password of the tool"
 _PORT = 2379
