@@ -1,4 +1,4 @@
-"""Read ``frozen.txt``, the list of the names that later releases must keep."""
+"""Read ``frozen.txt``, which says which names of the reference's modules and classes are public."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from pathlib import Path
 
 LIST = Path(__file__).with_name("frozen.txt")
 
-_ROW = re.compile(r"(public|kept) ([\w.]+):([\w\s]+)")
+_ROW = re.compile(r"(public|internal) ([\w.]+):([\w\s]+)")
 
 
 def parse(text: str) -> dict[str, dict[str, str]]:
-    """Return the mark of each name, "public" or "kept", by the path of its module or class."""
+    """Return the mark of each name, "public" or "internal", by the path of its module or class."""
     marks: dict[str, dict[str, str]] = {}
     for row in re.findall(r"^[^#\n].*(?:\n .*)*", text, re.MULTILINE):
         match = _ROW.fullmatch(row)
         if not match:
             raise ValueError(
-                f"a row of {LIST.name} must be `public PATH: NAMES` or `kept PATH: NAMES`: {row}"
+                f"a row of {LIST.name} must be `public PATH: NAMES` or `internal PATH: NAMES`: {row}"
             )
         mark, owner, names = match.groups()
         for name in names.split():

@@ -35,7 +35,7 @@ _PACKET_BYTES = 16 * 1024
 _ANY = ("", "0.0.0.0", "::")  # noqa: S104 - compared with, not bound to
 
 
-class _Pipe:
+class Pipe:
     """One direction of a connection: bytes in a bounded buffer."""
 
     def __init__(
@@ -155,7 +155,7 @@ class MemoryChannel:
     fails with a broken pipe error.
     """
 
-    def __init__(self, incoming: _Pipe, outgoing: _Pipe, peer: str) -> None:
+    def __init__(self, incoming: Pipe, outgoing: Pipe, peer: str) -> None:
         self._incoming = incoming
         self._outgoing = outgoing
         self._peer = peer
@@ -231,14 +231,6 @@ class MemoryChannel:
             raise trio.ClosedResourceError("another task closed this channel")
 
 
-def channel_pair(
-    first: str = "127.0.0.1:1", second: str = "127.0.0.1:2", *, buffer_bytes: int = BUFFER_BYTES
-) -> tuple[MemoryChannel, MemoryChannel]:
-    """Return a pair of connected channels with the addresses ``first`` and ``second``."""
-    there, back = _Pipe(buffer_bytes), _Pipe(buffer_bytes)
-    return MemoryChannel(back, there, second), MemoryChannel(there, back, first)
-
-
 class MemoryListener:
     """An in-memory implementation of :class:`rusd.environment.Listener`."""
 
@@ -249,7 +241,6 @@ class MemoryListener:
         self._waiting: deque[MemoryChannel] = deque()
         self._changed = trio.lowlevel.ParkingLot()
         self._closed = False
-        self._errors: deque[OSError] = deque()
 
     @property
     def address(self) -> tuple[str, int]:
@@ -269,8 +260,6 @@ class MemoryListener:
     def try_accept(self) -> MemoryChannel | None:
         if self._closed:
             raise trio.ClosedResourceError("this listener is closed")
-        if self._errors:
-            raise self._errors.popleft()
         return self._waiting.popleft() if self._waiting else None
 
     def close(self) -> None:
@@ -281,11 +270,6 @@ class MemoryListener:
         for channel in self._waiting:  # connected, never accepted
             channel.reset()
         self._waiting.clear()
-        self._changed.unpark_all()
-
-    def fail_next_accept(self, error: OSError) -> None:
-        """Make the next :meth:`accept` raise ``error``."""
-        self._errors.append(error)
         self._changed.unpark_all()
 
     def enqueue(self, channel: MemoryChannel) -> None:
@@ -321,7 +305,7 @@ class MemoryTransport:
         self._listeners: dict[tuple[str, int], MemoryListener] = {}
         self._next_port = FIRST_PORT
         self._cut: frozenset[tuple[str, str]] = frozenset()
-        self._pipes: WeakSet[_Pipe] = WeakSet()  # one for each direction of each connection
+        self._pipes: WeakSet[Pipe] = WeakSet()  # one for each direction of each connection
         self._cut_changed = trio.lowlevel.ParkingLot()
 
     def machine(self, name: str) -> Machine:
@@ -417,8 +401,8 @@ class MemoryTransport:
             if not links & self._cut:
                 break
             await self._cut_changed.park()  # as with TCP, the attempt just hangs
-        there = _Pipe(self._buffer_bytes, (machine, listener.machine), self._latency, self._bandwidth)
-        back = _Pipe(self._buffer_bytes, (listener.machine, machine), self._latency, self._bandwidth)
+        there = Pipe(self._buffer_bytes, (machine, listener.machine), self._latency, self._bandwidth)
+        back = Pipe(self._buffer_bytes, (listener.machine, machine), self._latency, self._bandwidth)
         self._pipes |= {there, back}
         client = join_address("127.0.0.1", self._free_port()) if port else "@"
         listener.enqueue(MemoryChannel(there, back, client))

@@ -453,13 +453,6 @@ class Node(Elections):
         """A snapshot from the leader that the caller has not yet received in a ``Ready``, or None."""
         return self._snapshot
 
-    def pending_reads(self) -> int:
-        """Return the number of reads that this leader has yet to confirm, including those of followers.
-
-        On a follower the result is 0, because a follower passes its reads on and does not remember them.
-        """
-        return len(self._gathering) + len(self._confirming)
-
     def check(self) -> None:
         """Check all invariants.  This is slow, because it looks at every entry of the log.
 

@@ -6,7 +6,8 @@ import pytest
 import trio
 import trio.testing
 
-from rusd.environment.memory_network import MemoryTransport, channel_pair
+from rusd.environment.memory_network import MemoryTransport
+from tests.support.channels import channel_pair
 
 
 async def test_bytes_arrive_in_order_followed_by_the_end_of_the_stream() -> None:

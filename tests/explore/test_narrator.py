@@ -13,7 +13,7 @@ from tests.explore.histories import HistoryBuilder
 
 TIMEOUT = StatusError(Code.UNAVAILABLE, "etcdserver: request timed out")
 LONG = "x" * 60
-SHORT = f"{LONG[:40]}…"
+SHORT = f"{LONG[:47]}…"
 
 
 def read(builder, key, value, **named):

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from rusd.base.logs import make_logger
-from rusd.environment.memory_network import MemoryChannel, channel_pair
+from rusd.environment.memory_network import MemoryChannel
 from rusd.rpc.grpc import Deadlines
 from rusd.rpc.net.http import HttpRequest, HttpResponse
 from rusd.rpc.net.http1 import HttpConnection
@@ -21,6 +21,7 @@ from rusd.rpc.net.limits import ConnectionLimits
 from rusd.rpc.net.sniff import Protocol, sniff, wait_readable
 from rusd.testing import ListSink, ManualClock
 from tests.fuzz.source import Source
+from tests.support.channels import channel_pair
 
 PIECES: Final = (
     b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n",

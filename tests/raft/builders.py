@@ -128,3 +128,8 @@ def silence(node: Node, *peers: int) -> None:
 def tick(node: Node, count: int) -> None:
     for _ in range(count):
         node.tick()
+
+
+def pending_reads(node: Node) -> int:
+    """Return the number of reads that a leader has yet to confirm, including those of followers."""
+    return len(node._gathering) + len(node._confirming)

@@ -46,9 +46,10 @@ from tests.raft.builders import (
     make_leader,
     make_node,
     message,
+    pending_reads,
     tick,
 )
-from tests.support.release import RELEASES, python_of
+from tests.support.release import LAST_RELEASE, python_of
 
 SNAPSHOT = Snapshot(5, 2, Configuration(frozenset({1, 2, 3}), frozenset({4})))
 CLASSES = [name for name in rusd.raft.__all__ if isinstance(getattr(rusd.raft, name), type)]
@@ -85,7 +86,7 @@ def busy_leader() -> Node:
     node.propose(b"y")
     node.tick()
     assert (node.progress[2].flow, node.progress[4].flow) == (Flow.REPLICATE, Flow.SNAPSHOT)
-    assert node.pending_reads() == 2
+    assert pending_reads(node) == 2
     assert not node.may_change_configuration()
     return node
 
@@ -101,7 +102,7 @@ def leaders_future(node: Node) -> Iterator[object]:
     node.report_snapshot(4)
     acknowledge(node, 4, 4)
     assert node.may_change_configuration()
-    assert node.pending_reads() == 0
+    assert pending_reads(node) == 0
     for _ in range(100):  # long enough for several random timeouts
         node.tick()
         yield node.role, node.ticks_left, contents(carry_out(node))
@@ -209,6 +210,6 @@ sys.stdout.buffer.write(pickle.dumps(pickle.load(sys.stdin.buffer)))
 @pytest.mark.full
 def test_pickled_values_can_be_exchanged_with_the_last_release_in_pure_python() -> None:
     values = [example(name) for name in ("Entry", "HardState", "Message", "Ready", "Snapshot")]
-    command = [*python_of(RELEASES[-1]), "-c", ECHO]
+    command = [*python_of(LAST_RELEASE), "-c", ECHO]
     answer = subprocess.check_output(command, input=pickle.dumps(values), timeout=100)
     assert contents(pickle.loads(answer)) == contents(values)

@@ -15,6 +15,7 @@ from tests.raft.builders import (
     make_leader,
     make_node,
     message,
+    pending_reads,
     response_to,
     sent,
     tick,
@@ -88,7 +89,7 @@ def test_a_new_leader_answers_only_after_committing_in_its_term(voters: tuple[in
     assert not node.may_serve_reads()
     assert not node.is_sole_leader
     ready = node.ready()
-    assert (ready.reads, node.pending_reads()) == ([], 1)
+    assert (ready.reads, pending_reads(node)) == ([], 1)
     node.persisted(*ready.mark)
     for peer in voters[1:]:
         acknowledge(node, peer, 3)
@@ -98,7 +99,7 @@ def test_a_new_leader_answers_only_after_committing_in_its_term(voters: tuple[in
         if m.type is HEARTBEAT:
             node.step(message(RESPONSE, 2, from_=m.to, index=m.index))
     carry_out(node)
-    assert node.pending_reads() == 0
+    assert pending_reads(node) == 0
 
 
 def test_a_quorum_of_one_confirms_at_once() -> None:
@@ -171,7 +172,7 @@ def test_a_leader_that_steps_down_forgets_its_reads() -> None:
     node.read_index(b"r")
     carry_out(node)
     node.step(append(9, 1, 1))
-    assert node.pending_reads() == 0
+    assert pending_reads(node) == 0
     assert carry_out(node).reads == []
 
 
@@ -214,7 +215,7 @@ def test_a_request_confirms_a_read_only_for_a_majority(voters: int, follower: in
     """8 is a learner, and 9 is not a member."""
     leader = settled_leader(voters=range(1, voters + 1), learners=(8,))
     assert ask(leader, follower) == expected
-    assert leader.pending_reads() == 1 - len(expected)
+    assert pending_reads(leader) == 1 - len(expected)
 
 
 @pytest.mark.parametrize(
@@ -245,7 +246,7 @@ def test_a_request_confirms_no_read_before_the_leader_has_committed_in_its_term(
 def test_a_request_of_another_term_confirms_no_read(term: int) -> None:
     leader = settled_leader(terms=[1])
     assert ask(leader, 2, term=term) == []
-    assert leader.pending_reads() == 0
+    assert pending_reads(leader) == 0
 
 
 def test_a_request_confirms_no_other_read() -> None:
@@ -254,7 +255,7 @@ def test_a_request_confirms_no_other_read() -> None:
     leader.read_index(b"own")
     carry_out(leader)
     assert ask(leader, 2) == [1]
-    assert leader.pending_reads() == 1
+    assert pending_reads(leader) == 1
 
 
 @pytest.mark.parametrize("read_shortcut", [True, False])

@@ -184,7 +184,7 @@ def test_a_failure_says_what_is_missing(machine):
     assert "neither uv nor Python 3.11" in message()
 
 
-def test_the_installer_class_keeps_its_released_interface(machine, tmp_path, monkeypatch):
+def test_the_installer_writes_the_requirements_that_it_installed(machine, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(machine.home))
     with open(tmp_path / "lock", "w") as lock:
         installer = Installer(tmp_path / "server", source="rusd.whl", requirements="trio", lock=lock.fileno())

@@ -25,7 +25,7 @@ from rusd.explore.findings.memory import FOLDER, Memory
 from rusd.explore.findings.report import write_report
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.summary import describe_result
-from rusd.explore.frontends.flags import parse_flags
+from rusd.explore.frontends.flags import make_parser, parse_flags
 from rusd.explore.frontends.jobs import interrupt_once
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import player, run_exploration
@@ -35,6 +35,8 @@ from rusd.explore.runs.arrivals import Surroundings, describe_rejection
 from rusd.explore.runs.trial import current_trial
 from rusd.explore.schedules.coverage import Stop
 from rusd.explore.waits import GIVING_UP, MIN_CONNECT_SECONDS
+
+__all__ = ["main", "make_parser"]  # rusd.cli finds both in each command's module
 
 _NOT_REPLAYED = ("--replay", "--baseline", "--write-baseline")
 _SHOWN_LINES = 20

@@ -61,7 +61,6 @@ _NO_INDEX: Final = 2**64
 
 _ENTRY_TYPES: Final = {int(kind): kind for kind in EntryType}
 _MESSAGE_TYPES: Final = {int(kind): kind for kind in MessageType}
-_NORMAL: Final = EntryType.NORMAL
 
 
 class MalformedError(ValueError):

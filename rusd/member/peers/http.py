@@ -75,7 +75,7 @@ async def fetch_removed(
 ) -> list[int]:
     """Fetch the ids of removed members.
 
-    Raises :class:`PeerError` on failure, or if the peer runs a release older than 0.5.0.
+    Raises :class:`PeerError` on failure.
     """
     _, body = await get(
         environment, url, "/members/removed", timeout=timeout, connect_timeout=connect_timeout, dialer=dialer

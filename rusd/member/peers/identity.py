@@ -21,10 +21,10 @@ _CLUSTER = "x-etcd-cluster-id"
 _VERSION = "x-server-version"
 _URLS = "x-peerurls"
 _USES = "x-rusd-peer-format"
-_READS = "x-rusd-reads-format"  # rusd 0.1.0 does not send it
+_READS = "x-rusd-reads-format"
 _BLANK = "x-rusd-blank"
 _NEWCOMER = "x-rusd-newcomer"
-_WAY_BACK = "x-rusd-way-back"  # rusd 0.2.0 does not send it, and so gets no messages as responses
+_WAY_BACK = "x-rusd-way-back"
 
 REMOVED_TEXT = "the member has been permanently removed from the cluster"
 MISMATCH_TEXT = "cluster ID mismatch"

@@ -58,7 +58,7 @@ class LinkWarnings:
 
         If the peer's clock is ahead, the peer logs the warning instead.
 
-        ``response`` is the peer's time in nanoseconds since the epoch.  Releases before 0.5.0 leave it empty.
+        ``response`` is the peer's time in nanoseconds since the epoch.
         ``sent_at`` is in seconds since the epoch, ``seconds`` is the round-trip time, and ``now`` is the
         monotonic time.
         """
@@ -85,5 +85,5 @@ class LinkWarnings:
 
 
 def probe_response(time: float) -> bytes:
-    """Return the response to a probe at ``time``, in seconds since the epoch.  Older releases ignore it."""
+    """Return the response to a probe at ``time``, in seconds since the epoch."""
     return int(time * 1e9).to_bytes(_TIME_BYTES, "big", signed=True)

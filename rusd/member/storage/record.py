@@ -98,21 +98,6 @@ class MalformedPayloadError(ValueError):
     """
 
 
-def encode_payload(
-    hard_state: HardState,
-    entries: Sequence[Entry],
-    *,
-    opening: Opening | None = None,
-    marker: SnapshotMarker | None = None,
-    resets_log: bool = False,
-) -> bytes:
-    """Return the payload of one batch.  The indexes of ``entries`` must be consecutive.
-
-    This takes about 0.5 µs per entry.
-    """
-    return b"".join(payload_parts(hard_state, entries, opening=opening, marker=marker, resets_log=resets_log))
-
-
 def payload_parts(
     hard_state: HardState,
     entries: Sequence[Entry],

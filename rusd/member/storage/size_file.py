@@ -9,7 +9,7 @@ little-endian, and sizes are in bytes::
     CRC-32C of all the above 4
 
 The file holds no data of clients.  So if it is missing, damaged or of an unknown version, the member starts
-as if it had been defragmented at its snapshot.  Releases before 0.8.0 ignore the file.
+as if it had been defragmented at its snapshot.
 """
 
 from __future__ import annotations

@@ -403,11 +403,6 @@ class Wal:
         return tuple(self._markers)
 
     @property
-    def batch_number(self) -> int:
-        """The number of the last batch."""
-        return self._number - 1
-
-    @property
     def bytes_written(self) -> int:
         """The total size in bytes of the batches written since the log was opened."""
         return self._bytes_written

@@ -34,8 +34,6 @@ class Code(IntEnum):
     DATA_LOSS = 15
     UNAUTHENTICATED = 16
 
-    CANCELED = 1  # Go's spelling
-
 
 GO_NAMES: Final = (
     "OK",

@@ -6,7 +6,7 @@ import contextlib
 from collections import deque
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from rusd.config import Config
     from rusd.environment import Channel, Environment
 
-T = TypeVar("T")
 
 RECONNECT_SECONDS = 1.0
 MIN_KEEPALIVE_SECONDS = 10.0

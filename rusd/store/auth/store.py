@@ -39,8 +39,6 @@ ROOT = "root"
 
 FIRST_REVISION = 1
 
-READ = auth_pb2.Permission.READ
-WRITE = auth_pb2.Permission.WRITE
 
 _ROOT_PERMISSION = auth_pb2.Permission(permType=READWRITE, key=b"", range_end=b"\0")
 

@@ -18,7 +18,7 @@ hash, which was computed with the previous compact revision.  So two hashes can 
 values of :class:`HashKv` are known.  Snapshots don't contain these hashes.  As in etcd, a restart can
 lose them.
 
-For a revision without keys, etcd and older releases of rusd remember a hash that differs from the one they
+For a revision without keys, etcd remembers a hash that differs from the one it
 returned before the compaction.  Here it stays the same.
 
 Source: ``server/storage/mvcc/hash.go`` and ``key_index.go`` in etcd.
@@ -51,7 +51,7 @@ _pack_revision = struct.Struct(">QcQ").pack
 class HashKv:
     """A hash of the history up to ``hash_revision``, and the compact revision when it was computed.
 
-    ``other_hash`` is the hash that an older release returns after compacting this revision.  It is None if
+    ``other_hash`` is the hash that etcd returns after compacting this revision.  It is None if
     that hash is the same as ``hash``.
     """
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from rusd.base.compiling import mypyc_attr
 from rusd.base.sizes import SIZES
-from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
+from rusd.base.steps import Steps, TimeBudget
 from rusd.store.lease.errors import LeaseNotFoundError
 from rusd.store.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError
 from rusd.store.mvcc.ranges import RangeResult, View, evaluate, evaluate_steps
@@ -138,26 +138,10 @@ def apply_put(transaction: WriteTransaction, request: PutRequest, lease_exists: 
     return PutResult(record.mod_revision, record, previous if request.prev_kv else None)
 
 
-def apply_delete(transaction: WriteTransaction, request: DeleteRangeRequest) -> DeleteResult:
-    """Apply a DeleteRange request to ``transaction``."""
-    return finish(delete_steps(transaction, request, ENDLESS))
-
-
-def apply_txn(transaction: WriteTransaction, request: TxnRequest, lease_exists: LeaseExists) -> TxnResult:
-    """Apply a Txn request to ``transaction``.
-
-    Raises :class:`CompactedError`, :class:`FutureRevisionError`, :class:`LeaseNotFoundError` or
-    :class:`KeyNotFoundError` before changing anything.
-    """
-    if is_short(request):
-        return apply_short_txn(transaction, request, lease_exists)
-    return finish(txn_steps(transaction, request, lease_exists, ENDLESS))
-
-
 def apply_short_txn(
     transaction: WriteTransaction, request: TxnRequest, lease_exists: LeaseExists
 ) -> TxnResult:
-    """Apply a short Txn (see :func:`is_short`).  Raises the same errors as :func:`apply_txn`."""
+    """Apply a short Txn (see :func:`is_short`).  Raises the same errors as :func:`txn_steps`."""
     return apply_short_branch(transaction, request, keys_compare(transaction.get, request), lease_exists)
 
 
@@ -232,7 +216,11 @@ def _delete_key(transaction: WriteTransaction, request: DeleteRangeRequest) -> D
 def txn_steps(
     transaction: WriteTransaction, request: TxnRequest, lease_exists: LeaseExists, budget: TimeBudget
 ) -> Steps[TxnResult]:
-    """Incremental version of :func:`apply_txn`.  Raises the same errors, before changing anything."""
+    """Apply a Txn request to ``transaction``, in steps.
+
+    Raises :class:`CompactedError`, :class:`FutureRevisionError`, :class:`LeaseNotFoundError` or
+    :class:`KeyNotFoundError` before changing anything.
+    """
     plan = yield from _choose(transaction, request, budget)
     yield from _check(transaction, plan, lease_exists, budget)
     if len(plan.operations) > 1:
@@ -290,17 +278,12 @@ def comparisons_steps(view: View, request: TxnRequest, budget: TimeBudget) -> St
     return plan.succeeded
 
 
-def compare_holds(view: View, compare: Compare) -> bool:
+def _compare_range(view: View, compare: Compare, budget: TimeBudget) -> Steps[bool]:
     """Return whether a comparison holds for every key in its range.
 
     If the range has no keys, the revisions, version and lease are treated as 0, and a value comparison is
     always false.
     """
-    return finish(_compare_range(view, compare, ENDLESS))
-
-
-def _compare_range(view: View, compare: Compare, budget: TimeBudget) -> Steps[bool]:
-    """Incremental version of :func:`compare_holds`."""
     result = yield from view.range_steps(compare.key, compare.range_end, budget)
     if len(result.records) <= budget.page:
         return _compare_records(compare, result.records)

@@ -314,11 +314,6 @@ class Store:
         return job
 
     @property
-    def last_compaction(self) -> Compaction | None:
-        """The most recent unfinished compaction, or None."""
-        return self.compactions[-1] if self.compactions else None
-
-    @property
     def has_much_garbage(self) -> bool:
         """Whether compacted records take so much memory that removing them should not wait."""
         return garbage.is_much(self)

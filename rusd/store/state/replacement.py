@@ -10,8 +10,7 @@ pair the same way.  Four rules hide the intermediate state from clients:
    appends the grant before anything else.
 4. A member applies the revocation and the next entry in a single step, with no snapshot in between.
 
-Both entries end with a protobuf field that their request types don't define.  Releases up to 0.4.0 ignore it,
-so a leader running one of them appends only the grant.
+Both entries end with a protobuf field that their request types don't define.
 """
 
 from __future__ import annotations

@@ -95,7 +95,6 @@ class History(Facts[Entry]):
         super().__init__(server_name, entry_name)
         self.applied_entries: dict[int, Entry] = {}
         self.reads_asked: dict[bytes, int] = {}
-        self.reads_answered = 0
         self._commit_terms: dict[int, int] = {}  # by index: the term in which the entry was seen committed
 
     def observe(self, node: Node) -> None:
@@ -178,7 +177,6 @@ class History(Facts[Entry]):
 
         Raises :class:`SafetyViolation`.
         """
-        self.reads_answered += 1
         if index < self.reads_asked[context]:
             raise SafetyViolation(
                 f"{self._server(host)} answers a read without entry {self.reads_asked[context]}, "

@@ -11,12 +11,12 @@ import pytest
 import trio
 
 from rusd.environment import real_environment
-from rusd.environment.memory_network import channel_pair
 from rusd.member.peers import PeerError, fetch_members, fetch_version
 from rusd.member.peers.http import fetch_downgrade_enabled, fetch_removed
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.state.members import Member
 from rusd.testing import make_environment
+from tests.support.channels import channel_pair
 
 # The response of etcd 3.5.1, byte for byte.
 MEMBERS = (

@@ -11,9 +11,9 @@ import pytest
 from rusd.environment.memory import MemoryDisk
 from rusd.member.storage import CorruptionError, FormatError, SnapshotMarker, wal
 from rusd.member.storage.batch import CONTINUATION, END, MAGIC, SECTOR_BYTES, encode_batch, read_header
-from rusd.member.storage.record import encode_payload
 from rusd.member.storage.recovery import scan
 from rusd.raft.messages import Entry, EntryType, HardState
+from tests.support.payloads import encode_payload
 
 DIRECTORY = "/wal"
 LIMIT = 8 * SECTOR_BYTES

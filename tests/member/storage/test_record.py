@@ -12,10 +12,10 @@ from rusd.member.storage.record import (
     SnapshotMarker,
     decode_contents,
     decode_entries,
-    encode_payload,
     read_prefix,
 )
 from rusd.raft.messages import Configuration, Entry, EntryType, HardState
+from tests.support.payloads import encode_payload
 
 u64 = st.integers(0, 2**64 - 1)
 ids = st.frozensets(u64, max_size=5)

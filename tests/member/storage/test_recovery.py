@@ -10,11 +10,12 @@ from rusd.environment.memory import MemoryDisk
 from rusd.member.formats import newest_format
 from rusd.member.storage import CorruptionError, wal
 from rusd.member.storage.batch import SECTOR_BYTES, encode_batch
-from rusd.member.storage.record import Opening, encode_payload
+from rusd.member.storage.record import Opening
 from rusd.member.storage.recovery import is_own_log, scan
 from rusd.member.storage.segment import read_batches
 from rusd.raft.messages import Entry, HardState
 from tests.member.storage.test_damage import DIRECTORY, disk_with
+from tests.support.payloads import encode_payload
 
 FIRST, SECOND = (f"{sequence:016x}-{sequence:016x}.wal" for sequence in (1, 2))
 PATH = f"{DIRECTORY}/{FIRST}"

@@ -71,11 +71,12 @@ def test_a_second_log_in_the_same_directory_is_refused() -> None:
 
 def test_nothing_is_written_if_nothing_has_changed() -> None:
     log = wal.create(MemoryDisk(), DIRECTORY, b"id")
+    before = log.bytes_written
     log.write(None, ())
     log.write(log.hard_state, ())
-    assert log.batch_number == 1  # the one that opens the segment
+    assert log.bytes_written == before
     log.write(HardState(1, 0, 0), ())
-    assert log.batch_number == 2
+    assert log.bytes_written > before
 
 
 @pytest.mark.parametrize("changed", [HardState(4, 0, 0), HardState(3, 2, 0), HardState(3, 0, 1)])

@@ -53,10 +53,6 @@ def test_a_status_error_prints_as_go_prints_it() -> None:
     assert str(error) == "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 
 
-def test_both_spellings_of_cancelled_are_one_code() -> None:
-    assert Code.CANCELED is Code.CANCELLED
-
-
 @pytest.mark.parametrize(
     ("raw", "quoted"),
     [

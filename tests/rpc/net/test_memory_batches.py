@@ -10,11 +10,12 @@ from trio.testing import wait_all_tasks_blocked
 import rusd
 from rusd.base.logs import make_logger
 from rusd.environment import SocketChannel
-from rusd.environment.memory_network import MemoryTransport, channel_pair
+from rusd.environment.memory_network import MemoryTransport
 from rusd.rpc.net import connect
 from rusd.rpc.net.poller import Poller
 from rusd.testing import MemoryDisk, local_config, make_environment
 from rusd.testing.member_environment import MemberTransport, PausableChannel, Pause
+from tests.support.channels import channel_pair
 
 
 async def watch(nursery, channel, callback):

@@ -13,13 +13,13 @@ import trio
 import trio.testing
 from google.protobuf.wrappers_pb2 import StringValue
 
-from rusd.environment.memory_network import channel_pair
 from rusd.rpc.grpc import Code, StatusError
 from rusd.rpc.http2 import PREFACE, Connection, Role, Settings
 from rusd.rpc.net import ConnectionLimits, HttpRequest, HttpResponse, connect
 from rusd.rpc.net.grpc_connection import GrpcConnection
 from rusd.rpc.net.sniff import Protocol, classify
 from rusd.testing.clock import ManualClock
+from tests.support.channels import channel_pair, fail_next_accept
 
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
 
@@ -161,7 +161,7 @@ async def test_the_server_waits_and_retries_when_it_runs_out_of_file_descriptors
 ) -> None:
     clock = ManualClock()
     async with serve(service.registry, transport=network, clock=clock) as running:
-        running.listener.fail_next_accept(OSError(errno.EMFILE, "Too many open files"))
+        fail_next_accept(running.listener)
         await trio.testing.wait_all_tasks_blocked()
         channel = await running.connect()
         await trio.testing.wait_all_tasks_blocked()

@@ -13,12 +13,12 @@ import trio
 import trio.testing
 
 from rusd.environment import Channel, SocketTransport
-from rusd.environment.memory_network import channel_pair
 from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.openssl import Session
 from rusd.rpc.net.tls import TlsChannel
 from rusd.rpc.net.tls_files import make_context
 from rusd.testing.certificates import Authority
+from tests.support.channels import channel_pair
 
 Pair = tuple[TlsChannel, TlsChannel]
 

@@ -19,7 +19,6 @@ import trio.testing
 
 from rusd.base.logs import make_logger
 from rusd.environment import Channel
-from rusd.environment.memory_network import channel_pair
 from rusd.rpc.http2 import PREFACE
 from rusd.rpc.net import ConnectionLimits, HttpRequest, HttpResponse, connect
 from rusd.rpc.net.certificates import TlsSettings
@@ -28,6 +27,7 @@ from rusd.rpc.net.tls import TlsDialer, TlsListener
 from rusd.testing import ListSink, ManualClock, make_environment
 from rusd.testing.certificates import CLIENT, SERVER, Authority, Issued
 from rusd.testing.threads import InlineThreads
+from tests.support.channels import channel_pair
 from tests.support.waiting import until
 
 REFUSED = "rejected connection on client endpoint"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -15,6 +14,7 @@ from rusd.member.peers import PeerError, fetch_members
 from rusd.rpc.http2 import PREFACE
 from rusd.server.bootstrap.peer_port import MAX_CONNECTIONS, REQUEST_SECONDS, answer_before_founding
 from rusd.testing import MemoryTransport, TrioClock, make_environment
+from tests.support.channels import fail_next_accept
 
 PORT = 2380
 
@@ -24,7 +24,7 @@ async def member_without_cluster(failed_accepts: int = 0) -> AsyncIterator[Envir
     environment = make_environment(clock=TrioClock(), transport=MemoryTransport())
     listener = await environment.transport.listen("127.0.0.1", PORT)
     for _ in range(failed_accepts):
-        listener.fail_next_accept(OSError(errno.EMFILE, "Too many open files"))
+        fail_next_accept(listener)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer_before_founding, [listener], environment.clock)
         yield environment

@@ -182,7 +182,7 @@ def test_changes_made_during_the_job_are_left_out(player) -> None:
     job.step(1)
     player.put(b"a")
     player.store.compact(5)
-    player.store.last_compaction.step(100)
+    player.store.compactions[-1].step(100)
     while not job.step(1):
         pass
     assert job.result == expected

@@ -21,15 +21,14 @@ from rusd.store.mvcc import (
     PutResult,
     RangeResult,
     TxnResult,
-    apply_delete,
     apply_put,
-    apply_txn,
 )
-from rusd.store.mvcc.operations import compare_holds, is_short, read_only, txn_steps
+from rusd.store.mvcc.operations import is_short, read_only, txn_steps
 from rusd.store.mvcc.requests import WideTxn
 from rusd.store.state import RequestKind, StateMachine
 from tests.support.requests import decoded, decoded_compare
 from tests.support.slices import Sliced
+from tests.support.transactions import apply_delete, apply_txn, compare_holds
 
 LEASES = {7, 8}
 

@@ -17,6 +17,7 @@ from rusd.store import mvcc
 from rusd.store.lease import LeaseNotFoundError
 from tests.store.mvcc.test_store_machine import Entry, Model, entry_of, in_range
 from tests.support.requests import decoded
+from tests.support.transactions import apply_txn
 
 KEYS = [b"\0", b"k1\0", *(b"k%d" % number for number in range(40))]
 LEASES = {0, 7, 8}
@@ -144,7 +145,7 @@ def described(result):
 def applied(store: mvcc.Store, request: TxnRequest, budget: TimeBudget | None):
     transaction = store.begin()
     if budget is None:
-        result = mvcc.apply_txn(transaction, decoded(request), LEASES.__contains__)
+        result = apply_txn(transaction, decoded(request), LEASES.__contains__)
         transaction.publish()
     else:
         result = finish(mvcc.txn_steps(transaction, decoded(request), LEASES.__contains__, budget))

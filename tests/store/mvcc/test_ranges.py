@@ -159,7 +159,7 @@ def test_a_job_does_not_see_changes_made_during_it(fruit) -> None:
     fruit.delete(b"a", b"\x00")
     fruit.put(b"blueberry")
     fruit.store.compact(7)
-    fruit.store.last_compaction.step(100)
+    fruit.store.compactions[-1].step(100)
     while not job.step(1):
         pass
     assert [record.key for record in job.result.records] == [b"apple", b"banana", b"cherry"]

@@ -97,7 +97,7 @@ def test_a_dump_leaves_out_writes_made_during_it(player) -> None:
     chunks = [cut.next_chunk(1), cut.next_chunk(1)]
     player.put(b"a")
     player.store.compact(7)
-    assert not any(player.store.last_compaction.step(100) for _ in range(5))
+    assert not any(player.store.compactions[-1].step(100) for _ in range(5))
     while (chunk := cut.next_chunk(1)) is not None:
         chunks.append(chunk)
     cut.close()

@@ -324,7 +324,7 @@ def test_a_compaction_removes_changes_only_after_all_pins_are_released(abc) -> N
     other.release()
     while not job.step(100):
         pass
-    assert abc.store.last_compaction is None
+    assert not abc.store.compactions
 
 
 def test_a_compaction_only_waits_for_reads_below_its_revision(abc) -> None:
@@ -363,7 +363,7 @@ def test_overlapping_reads_do_not_stop_compactions(abc) -> None:
 
 def test_compactions_run_one_after_the_other(abc) -> None:
     first, second = abc.store.compact(3), abc.store.compact(4)
-    assert abc.store.last_compaction is second
+    assert abc.store.compactions[-1] is second
     while not second.step(1):
         assert abc.keys(4) == [b"a", b"b", b"c"]
     assert first.done

@@ -122,7 +122,8 @@ def hashed(machine: StateMachine) -> object:
 
 def compacted(machine: StateMachine) -> None:
     """Run the pending compactions."""
-    while (job := machine.store.last_compaction) is not None:
+    while machine.store.compactions:
+        job = machine.store.compactions[-1]
         if job.step(5):
             break
 

@@ -75,7 +75,7 @@ def test_writes_between_the_chunks_of_a_large_state_do_not_show(make: Callable[.
     for number in range(3000):
         put(number, 2000)
     machine.apply((RequestKind.COMPACT, rpc_pb2.CompactionRequest(revision=1500)))
-    job = machine.machine.store.last_compaction
+    job = machine.machine.store.compactions[-1]
     picture, history, hashed = machine.picture(), machine.history(), machine.hash()
     cut = snapshot.cut(machine.machine, 10, 2, {7}, ())
 
