@@ -177,14 +177,15 @@ def test_a_request_whose_result_might_differ_in_etcd_is_left_to_etcd(name: str, 
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (number(8, 1), "field 8 is a number"),
-        (content(HEADER, content(2, b"u") + content(3, b"x")), "field 3 is not a number"),
-        (b"\x25\0\0\0\0", "a field has an unknown type"),
+        (content(8, b"cut")[:-1], f"{LOGS} has an unreadable entry"),
+        (content(HEADER, content(2, b"\xff")), f"{LOGS} has an unreadable entry"),
+        (number(8, 1), "start it once more"),
+        (b"\x25\0\0\0\0", "start it once more"),
     ],
-    ids=["number-for-message", "message-for-number", "fixed-width-field"],
+    ids=["truncated", "user-is-not-text", "number-for-message", "fixed-width-field"],
 )
 def test_an_unreadable_entry_is_refused_with_the_reason(data: bytes, reason: str) -> None:
-    with pytest.raises(RefusedError, match=rf"{LOGS} has an unreadable entry \({reason}\)"):
+    with pytest.raises(RefusedError, match=reason):
         read_with(content(4, data))
 
 

@@ -124,7 +124,7 @@ def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
         ("--members=0", "--members must be 1 to 25"),
         ("5", "use --members 5"),
         ("--data-dir=here", "the members keep no data"),
-        ("--sise=5", "Did you mean --members?"),
+        ("--size=5", "Did you mean --members?"),
         ("--port=2379,2380", "--port has 2 ports, but --members is 3"),
         ("--port=1,2,3,4", "--port has 4 ports, but --members is 3"),
         ("--port=1,2,2", "port 2 is repeated"),

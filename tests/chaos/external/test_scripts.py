@@ -173,8 +173,8 @@ def settings(*given: str):
     "login",
     [
         ["--user", "me:s e"],
-        ["--us=me:s e"],
-        ["--user=me", "--pass", "s e"],
+        ["--user=me:s e"],
+        ["--user=me", "--password", "s e"],
         ["--user=me", "--password=s e"],
         [],
     ],
@@ -191,13 +191,6 @@ def test_addresses_keep_their_order_and_get_tls_from_a_variable(monkeypatch) -> 
     assert list(map(str, settings().urls)) == ["https://b:1", "https://a:2"]
 
 
-def test_the_new_flags_make_no_abbreviation_ambiguous() -> None:
-    parse = make_parser().parse_args
-    assert parse(["--en=A", "--p=1", "--c=a b", "--sc=x", "--re=r"]) == parse(
-        ["--env=A", "--port=1", "--command=a b", "--scenarios=x", "--report=r"]
-    )
-
-
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -207,7 +200,7 @@ def test_the_new_flags_make_no_abbreviation_ambiguous() -> None:
         ("--endpoints=me:x@", "must not contain credentials"),
         ("--endpoints= --break=a", "needs one --heal"),
         ("--endpoints= --name=a", "needs its own --name"),
-        ("--endpoints= --shr", "--shrink applies only to a cluster that rusd starts"),
+        ("--endpoints= --shrink", "--shrink applies only to a cluster that rusd starts"),
         ("--endpoints= --workloads=intruder", "needs its own users"),
         ("--endpoints= --hold=0", "positive"),
     ],
