@@ -29,10 +29,14 @@ def describe_invisible(content: str | bytes, path: str) -> str:
 
     Raises :class:`UnicodeDecodeError` for damaged UTF-16.
     """
-    text = decode_text(content, "surrogateescape") if isinstance(content, bytes) else content
+    text = (
+        decode_text(content, "surrogateescape")
+        if isinstance(content, bytes)
+        else content.removeprefix("\ufeff")
+    )
     found = [
         (number, column, character)
-        for number, line in enumerate(_LINE_END.split(text.removeprefix("\ufeff")), 1)
+        for number, line in enumerate(_LINE_END.split(text), 1)
         for column, character in enumerate(_COMMENT.sub("", line), 1)
         if _is_invisible(character)
     ]

@@ -35,8 +35,8 @@ from rusd.testing.variables import MAX_MEMBERS, add_ports_flag
 DESCRIPTION = """\
 Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
 ports unless you pass --port. Once the cluster has a leader, the command prints one line of JSON with \
-`client_urls`, `control_url`, `control_token`, `timeline_url`, `members`, `pid`, and etcdctl's variables in \
-`env`.
+`client_urls`, `control_url`, `control_token`, `timeline_url`, `members`, `api_version`, `pid`, and \
+etcdctl's variables in `env`.
 
 Other flags of `rusd --help` are passed on to all members. For example, \
 --heartbeat-interval=20 --election-timeout=200 makes elections five times as fast. Flags for data \

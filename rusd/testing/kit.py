@@ -111,7 +111,7 @@ def local_config(**settings: Any) -> Config:
 
     Raises:
         TypeError: There is no such field.
-        ValueError: A string can't be parsed.
+        ValueError: A value is one that the flag would reject.
 
     Example:
         import rusd.testing

@@ -14,7 +14,7 @@ from rusd.config import Url, parse_url, parse_urls
 from rusd.control.api import ControlPort
 from rusd.environment import LogOutputs, LogSink, SocketTransport
 from rusd.environment.log_outputs import path_of
-from rusd.server.ready_file import write_ready_file
+from rusd.server.ready_file import API_VERSION, write_ready_file
 from rusd.testing.cluster import Cluster
 from rusd.testing.control_port import control_variables
 from rusd.testing.member import Member
@@ -171,6 +171,7 @@ class ServedCluster(Cluster):
             "client_urls": self.urls,
             "members": members,
             **self._port.describe(),
+            "api_version": API_VERSION,
             "env": self.env,
             "etcd_binary": self[0].etcd_binary or None,
             "ca_file": self.ca_file,

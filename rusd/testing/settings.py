@@ -30,12 +30,16 @@ def read_setting(name: str, value: Any) -> Any:
     Raises :class:`ValueError` for a value that the flag rejects.
     """
     flag = _FLAGS.get(name)
-    if flag is None or value is flag.default or flag.kind is STRING:  # str() would turn an enum into its name
+    if flag is None or value is flag.default:
+        return value
+    if flag.kind is STRING:  # Paths and enums stay as they are.
+        if isinstance(value, int | float):
+            raise ValueError(f"{name}={value!r} is invalid: use a string, such as '{value}'")
         return value
     if flag.kind is URLS and not isinstance(value, str):  # Config checks these
         return value
     if flag.kind is FEATURE_GATES and isinstance(value, Mapping):
-        value = ",".join(f"{gate}={state}" for gate, state in value.items())
+        return dict(read_setting(name, ",".join(f"{gate}={state}" for gate, state in value.items())))
     if problem := _why_refused(flag.kind, value):
         raise ValueError(f"{name}={value!r} is invalid: {problem}")
     return flag.kind.read(value) if isinstance(value, str) else value
@@ -96,7 +100,8 @@ def _why_refused(kind: Kind[Any], value: object) -> str:
     """Return why a flag of this kind would refuse ``value``, or "" if it accepts it."""
     text = str(value)
     try:
-        text = value if isinstance(value, str) else kind.show(value)
+        if not isinstance(value, str) and kind is not BOOL:  # BOOL.show() takes anything
+            text = kind.show(value)
         kind.read(text)
     except (ValueError, TypeError, ArithmeticError, AttributeError) as error:  # show() can fail in any way
         return _advice(kind, text, error)

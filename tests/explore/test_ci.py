@@ -157,7 +157,9 @@ def test_a_baseline_is_the_same_however_it_was_saved_or_joined(tmp_path, encodin
         (b"# fine\n\nno-recovry: a", "known:3: there is no rule 'no-recovry'. Did you mean no-recovery?"),
         (b"hang: a\n<<<<<<< HEAD", "known:2: expected a # comment, or a bug"),
         (b"hang:", "known:1: expected"),
-        (b"\n\xff", "known:2: this line is not UTF-8"),
+        (b"\n\xff", "known:2: cannot decode this line"),
+        (b"\r\r\xff", "known:3: cannot decode this line"),
+        ("\n\n#".encode("utf-16")[:-1], "known:3: cannot decode this line"),
         (None, "--write-baseline"),
     ],
 )

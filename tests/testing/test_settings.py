@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 import urllib.error
 import urllib.request
@@ -23,6 +24,11 @@ def has_gateway(etcd: Member) -> bool:
     except urllib.error.HTTPError as error:
         error.close()
         return False
+
+
+def test_a_config_with_feature_gates_can_be_copied() -> None:
+    config = local_config(feature_gates={"LeaseCheckpoint": True})
+    assert copy.deepcopy(config).feature_gates == {"LeaseCheckpoint": True}
 
 
 def test_each_setting_can_be_parsed_from_a_string() -> None:
@@ -79,6 +85,9 @@ def test_an_unparsable_size_is_rejected_by_the_constructor() -> None:
         ("enable_grpc_gateway", "off", "true or false"),
         ("enable_grpc_gateway", "nope", "true or false"),
         ("enable_grpc_gateway", "", "true or false"),
+        ("pre_vote", ["false"], "true or false"),
+        ("pre_vote", 5, "true or false"),
+        ("auto_compaction_retention", 1, "such as '1'"),
         ("bcrypt_cost", "low", "whole number"),
         ("auth_token_ttl", "", "whole number"),
         ("discovery_fallback", "wait", "exit, proxy"),

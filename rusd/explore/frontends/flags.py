@@ -97,7 +97,7 @@ def _complete(flags: argparse.Namespace) -> None:
                 for name in ("runs", "depth", "patience", "time", "endpoints", "port")
             }
         )
-    except ValueError as error:
+    except ValueError as error:  # It names explore()'s arguments, of which `time` has another name here.
         raise ValueError(f"--{error}".replace("--time ", "--duration ")) from None
     for name in ("allow", "strict"):
         setattr(flags, name, [rule for names in getattr(flags, name) for rule in choose_rules(name, names)])

@@ -203,8 +203,8 @@ def make_parser() -> Parser:
         "--ready-file",
         metavar="FILE",
         default="",
-        help="once the proxy is ready, write client_urls, control_url, control_token, timeline_url and pid "
-        "to this file as JSON; the file is not deleted on exit; - means standard output",
+        help="once the proxy is ready, write client_urls, control_url, control_token, timeline_url, "
+        "api_version and pid to this file as JSON; the file is not deleted on exit; - means standard output",
     )
     parser.add_argument("--open", action="store_true", help=OPEN_HELP)
     return parser

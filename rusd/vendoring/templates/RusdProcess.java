@@ -65,7 +65,12 @@ final class RusdProcess {
             String log = ReadyFile.readAll(process.getErrorStream());
             throw new IOException("cannot run " + program + ", which must be " + ReadyFile.NEEDED_RUSD + ":\n" + log);
         }
-        ready = ReadyFile.parse(line, program);
+        try {
+            ready = ReadyFile.parse(line, program);
+        } catch (RuntimeException tooOld) {
+            process.destroy();
+            throw tooOld;
+        }
     }
 
     /** Returns RUSD_BIN, or else the pinned server, which is installed first if necessary. */
