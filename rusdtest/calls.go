@@ -12,7 +12,8 @@ type Call struct {
 	Request map[string]any // as in etcd's JSON gateway, so keys and values are in base64
 }
 
-// Calls returns the calls of all clients, oldest first.
+// Calls returns the calls of all clients, oldest first. The server keeps the latest 10,000, and the test fails if it has
+// forgotten some. To keep more, set a variable such as RUSD_MAX_CALLS=100000.
 func (etcd *Etcd) Calls() (calls []Call) {
 	etcd.t.Helper()
 	etcd.query("calls", &calls)
@@ -26,14 +27,13 @@ func (etcd *Etcd) CallsMatching(method string, options ...Option) (calls []Call)
 	return calls
 }
 
-// WaitForCall waits until a matching call has arrived, and returns it. Past calls count too.
+// WaitForCall waits until a matching call has succeeded, and returns it. Past calls count too. See [Etcd.Fail] for the
+// method argument.
 //
-// Unless a fault blocks the call, it also waits until the call completes or is queued for a lock. For example, after
-// WaitForCall("Watch/Watch"), the watch exists. See [Etcd.Fail] for the method argument.
+// A call has succeeded once its client has a response without an error, its watch exists, or it has its place in a
+// lock's queue. So after a fault, this waits for the retry. With [Unserved], every call counts when it arrives.
 //
-// A call at a paused member counts when it is served, or at once if all running members are paused. Other calls that
-// no member has served count only when the time is up. With RUSD_WAIT_FOR_CALL=arrived in the environment, every call
-// counts at once. With RUSD_WAIT_FOR_CALL=served, only served calls count.
+// When the time is up, the test fails. The message lists any matching calls that have failed or have no response yet.
 //
 // Options: [Key], [Prefix], [Client], [Skip], [Count], [Timeout], [Unserved].
 func (etcd *Etcd) WaitForCall(method string, options ...Option) (call Call) {

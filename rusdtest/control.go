@@ -109,6 +109,7 @@ func newRequest(method, url, token string, given arguments) (request *http.Reque
 	}
 	if request, err = http.NewRequest(method, url, bytes.NewReader(body)); err == nil {
 		request.Header.Set("Authorization", "Bearer "+token)
+		request.Header.Set("Rusd-Language", "Go") // so that errors name this package's methods
 	}
 	return request, err
 }

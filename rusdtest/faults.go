@@ -17,10 +17,26 @@ func (etcd *Etcd) Fail(method, text string, options ...Option) {
 	etcd.command("fail", nil, arguments{"method": method, "error": text}, options...)
 }
 
-// Delay makes every matching call take longer. Options: [Key], [Prefix], [Client], [Skip], [Times], [Always].
-func (etcd *Etcd) Delay(method string, delay time.Duration, options ...Option) {
+// A Delay makes calls take longer until [Delay.End] is called or the test ends.
+type Delay struct {
+	etcd *Etcd
+	id   int
+}
+
+// Delay makes every matching call take longer. A call is applied even if its client gives up in the meantime.
+// Options: [Key], [Prefix], [Client], [Skip], [Times], [Always].
+func (etcd *Etcd) Delay(method string, delay time.Duration, options ...Option) *Delay {
 	etcd.t.Helper()
-	etcd.command("delay", nil, arguments{"method": method, "seconds": delay.Seconds()}, options...)
+	planned := &Delay{etcd: etcd}
+	etcd.command("delay", &planned.id, arguments{"method": method, "seconds": delay.Seconds()}, options...)
+	return planned
+}
+
+// End ends the delay, and waits until the server has applied the calls that were still delayed. Ending a delay again
+// does nothing.
+func (delay *Delay) End() {
+	delay.etcd.t.Helper()
+	delay.etcd.command("end-delay", nil, arguments{"delay": delay.id})
 }
 
 // DropAnswer applies the next matching call, but never responds to it.
@@ -152,7 +168,8 @@ func (outage *Outage) End() {
 }
 
 // BreakRenewals fails the lease keep-alive streams with an error such as "no leader", and returns the count.
-// The leases stay until they expire. Option: [Client].
+// The leases stay until they expire. If the client opens a stream for each renewal, use [Etcd.Fail] instead.
+// Option: [Client].
 func (etcd *Etcd) BreakRenewals(text string, options ...Option) (count int) {
 	etcd.t.Helper()
 	etcd.command("break-renewals", &count, arguments{"error": text}, options...)
@@ -172,14 +189,16 @@ func (etcd *Etcd) StaleReads(share float64, options ...Option) {
 	etcd.command("stale-reads", nil, arguments{"share": share}, options...)
 }
 
-// ClearFaults drops the planned faults and crashes, releases all holds, and ends all outages.
+// ClearFaults drops the planned faults and crashes, releases all holds, and ends all outages. It also says that it was
+// intended if a fault has hit nothing. So to end one fault, prefer [Hold.Release], [Delay.End] or [Outage.End].
 func (etcd *Etcd) ClearFaults() {
 	etcd.t.Helper()
 	etcd.command("clear-faults", nil, nil)
 	etcd.crashPoint.Store(nil)
 }
 
-// Unmet describes the planned faults that have not been triggered.
+// Unmet describes the faults that have hit nothing, or fewer calls than planned. They fail the test when it ends.
+// An outage needs a connection or a call at its address, at any time in the test.
 func (etcd *Etcd) Unmet() (faults []string) {
 	etcd.t.Helper()
 	etcd.query("unmet", &faults)

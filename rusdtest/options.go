@@ -40,7 +40,7 @@ func Applied() Option { return option("applied", true) }
 // For more than one call, a hold needs [Times] or [Always].
 func Count(count int) Option { return option("count", count) }
 
-// Unserved makes [Etcd.WaitForCall] count a call at once even if its member is paused or has refused it.
+// Unserved makes [Etcd.WaitForCall] count every call when it arrives, even if it fails or gets no response.
 func Unserved() Option { return option("unserved", true) }
 
 // Timeout limits how long a method waits. The default is 10 seconds, and 30 for [Etcd.WaitForCrash].

@@ -21,7 +21,7 @@ func testLog() string {
 }
 
 // resultVariables are the variables with which rusd can give a test another result.
-var resultVariables = []string{"RUSD_ETCD_BINARY", "RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"}
+var resultVariables = []string{"RUSD_ETCD_BINARY", "RUSD_MAX_CALLS"}
 
 // readVariables logs resultVariables during m.Run. Passing them on with os.Environ doesn't log them.
 func readVariables() {

@@ -41,8 +41,8 @@ RESULTS = """\
 
 | path | response |
 |---|---|
-| `/calls` | the list of all calls |
-| `/unmet` | a list that describes the planned faults that haven't hit a call |
+| `/calls` | the list of all calls, or an error if the server has forgotten some |
+| `/unmet` | a list that describes the faults that have hit nothing, or too few calls |
 | `/timeline.txt`, `/timeline` | the timeline as text, or as JSON. `?values=true` adds the values of keys. |
 | `/objects.txt` | the timeline [in Kubernetes' terms](../kubernetes.md#what-a-failed-test-shows) |
 | `/ready-file` | a cluster's current ready file, which changes with its members |

@@ -28,8 +28,7 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; children w
 # https://github.com/grpc/grpc/issues/43055
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "false"
 os.environ.pop("RUSD_ETCD_BINARY", None)  # these are the tests of rusd
-for _name in ("RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"):  # a test that needs one of these sets it
-    os.environ.pop(_name, None)
+os.environ.pop("RUSD_MAX_CALLS", None)  # a test that needs it sets it
 
 # By default, Hypothesis fails a test if one example takes longer than 200 ms, or if its inputs take long to
 # generate.  Both happen to correct code on a busy machine.  Each run tries the same examples, so that no

@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 import json
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any, Literal
 
@@ -20,6 +20,18 @@ SHOWN_BYTES = 200
 
 _TO_THE_END = b"\0"
 _MAX_FORGOTTEN_RANGES = 100
+
+FORGOTTEN = (
+    "the server has forgotten older calls of this test. To keep more, raise the environment variable "
+    "RUSD_MAX_CALLS (default: 10000). If the older calls don't matter, call clear_calls() before the step "
+    "that you check"
+)
+
+
+class InconclusiveError(AssertionError):
+    """The kit can't say that a call was never made, because such a call has failed, has no response yet, or
+    may have been forgotten.  The message says what to change.
+    """
 
 
 def show(data: bytes, max_bytes: int = SHOWN_BYTES) -> str:
@@ -83,14 +95,17 @@ class Access:
 class SeenCall(str):
     """A call that a server received.  It is a ``str`` with the method name, so ``call == "KV/Put"`` works."""
 
-    __slots__ = ("_access", "_request", "client", "has_watch", "is_refused", "number", "served_number")
+    __slots__ = ("_access", "_request", "client", "has_succeeded", "is_refused", "number", "served_number")
 
     _access: Access | None
     _request: Message | bytes  # bytes in the proxy, which forwards requests without decoding them
     client: str
     """The name of the address that the client connected to, or "" for the server's own address."""
-    has_watch: bool
-    """Whether this call requested a watch and the server created it."""
+    has_succeeded: bool | None
+    """Whether the client got a response without an error, its watch, or its place in a lock's queue.
+
+    It is None until that is known.
+    """
     is_refused: bool
     """Whether the server refused this call so early that no fault could hit it."""
     number: int
@@ -103,7 +118,7 @@ class SeenCall(str):
         call._access = None
         call._request = request
         call.client = client
-        call.has_watch = call.is_refused = False
+        call.has_succeeded, call.is_refused = None, False
         call.number = call.served_number = 0
         return call
 
@@ -151,9 +166,13 @@ class ForgottenCalls:
 
 
 class CallLog:
-    """A log of the most recent calls, limited to ``max_calls`` calls and ``max_bytes`` of request data."""
+    """A log of the most recent calls, limited to ``max_calls`` calls and ``max_bytes`` of request data.
 
-    def __init__(self, max_calls: int, max_bytes: int) -> None:
+    ``test_began`` returns the number of the last call before the current test.
+    """
+
+    def __init__(self, max_calls: int, max_bytes: int, test_began: Callable[[], int] = lambda: 0) -> None:
+        self._test_began = test_began
         self._max_calls = max_calls
         self._max_bytes = max_bytes
         self._calls: deque[SeenCall] = deque()
@@ -163,8 +182,13 @@ class CallLog:
         """The total number of calls ever added."""
         self.last_cleared = 0
         """The timeline's number at the latest :meth:`clear`."""
-        self.forgotten: defaultdict[tuple[str, str, str], ForgottenCalls] = defaultdict(ForgottenCalls)
-        """The calls evicted since :meth:`clear`, by method, client and :attr:`Access.kind`."""
+        self._forgotten: defaultdict[tuple[str, str, str], ForgottenCalls] = defaultdict(ForgottenCalls)
+
+    @property
+    def forgotten(self) -> dict[tuple[str, str, str], ForgottenCalls]:
+        """This test's calls that were evicted since :meth:`clear`, by method, client and ``Access.kind``."""
+        began = self._test_began()
+        return {key: calls for key, calls in self._forgotten.copy().items() if calls.last_number > began}
 
     @property
     def calls(self) -> list[SeenCall]:
@@ -192,14 +216,17 @@ class CallLog:
                 access = call.access
             except RecursionError:  # a deeply nested Txn must not fail the call that evicts it
                 access = Access("write", writes=(KeyRange.of_prefix(b""),))
-            self.forgotten[str(call), call.client, access.kind].add(call.number, access)
+            forgotten = self._forgotten[str(call), call.client, access.kind]
+            if forgotten.last_number <= self._test_began():  # these keys are an earlier test's
+                forgotten.ranges = set()
+            forgotten.add(call.number, access)
 
     def clear(self, last_number: int = 0) -> None:
         """Forget all calls.  ``last_number`` is the timeline's current number."""
         self.last_cleared = last_number
         self._calls.clear()
         self._sizes.clear()
-        self.forgotten.clear()
+        self._forgotten.clear()
         self._bytes = 0
 
 

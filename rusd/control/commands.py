@@ -29,7 +29,7 @@ _SKIP = Argument("skip", Kind.INTEGER, "Let this many selected calls pass first.
 _COUNT = Argument("count", Kind.INTEGER, "How many calls or events to wait for.", 1)
 _TIMEOUT = Argument("timeout", Kind.SECONDS, "The maximum time to wait.", WAIT_SECONDS)
 _UNSERVED = Argument(
-    "unserved", Kind.BOOLEAN, "Count a call at once even if its member is paused or has refused it.", False
+    "unserved", Kind.BOOLEAN, "Count every call on arrival, even if it fails or gets no response.", False
 )
 _HOLD = Argument("hold", Kind.HOLD, "The result of `hold`, `hold_events` or `lag_events`.")
 _LEASE = Argument("lease", Kind.LEASE_ID, "Select only the lease with this id.", None)
@@ -61,14 +61,22 @@ _CALLS = (
     ),
     Command(
         "delay",
-        "Delay the selected calls before the server applies them.",
+        "Delay the selected calls before the server applies them. The test fails if no call arrives.",
         [
             _METHOD,
             Argument("seconds", Kind.SECONDS, "How long each call waits."),
             evolve(_TIMES, default=None),
             *_CALL_FILTERS,
         ],
+        Kind.DELAY,
         by="faults",
+    ),
+    Command(
+        "end_delay",
+        "End a delay, and wait until the server has applied the calls that were still delayed. "
+        "A second call does nothing.",
+        [Argument("delay", Kind.DELAY, "The result of `delay`.")],
+        by="handles",
     ),
     Command(
         "drop_answer",
@@ -78,7 +86,8 @@ _CALLS = (
     ),
     Command(
         "hold",
-        "Hold back the next selected calls until `release`. Use this to test a race.",
+        "Hold back the next selected calls until `release`. Use this to test a race. The test fails if "
+        "no call arrives.",
         [_METHOD, _TIMES, *_CALL_FILTERS],
         Kind.HOLD,
         by="faults",
@@ -109,11 +118,10 @@ _CALLS = (
     ),
     Command(
         "wait_for_call",
-        "Wait until clients have made the selected calls, and return the last one. Past calls count too. "
-        "A call at a paused member counts when it is served, or at once if all running members are paused. "
-        "Other calls that no member has served count only when the time is up. "
-        "If the server's environment sets `RUSD_WAIT_FOR_CALL` to `arrived`, every call counts at once. "
-        "With `served`, only served calls count.",
+        "Wait until selected calls have succeeded, and return the last one. Past calls count too. A call has "
+        "succeeded if its client has a response without an error, its watch exists, or it has its place in a "
+        "lock's queue. When the time is up, the wait fails. It is a timeout only if no selected call has "
+        "failed, has no response yet, or may be forgotten.",
         [
             _ANY_METHOD,
             evolve(_COUNT, about="How many calls to wait for."),
@@ -127,13 +135,17 @@ _CALLS = (
     Command(
         "calls_matching",
         "Return the selected past calls, oldest first. The server keeps the latest 10,000 calls, or more if "
-        'its environment sets `RUSD_MAX_CALLS`. If older ones may match, it gives a "forgotten-calls" hint.',
+        "its environment sets `RUSD_MAX_CALLS`. If older ones may match, this fails.",
         [_ANY_METHOD, *_CALL_FILTERS],
         Kind.CALLS,
         by="faults",
     ),
     Command("clear_calls", "Clear the recorded calls and the timeline."),
-    Command("clear_faults", "Drop all planned faults, release all holds, and end all outages."),
+    Command(
+        "clear_faults",
+        "Drop all planned faults, release all holds, and end all outages. After this, the test doesn't fail "
+        "for the faults that have hit nothing.",
+    ),
 )
 
 _STREAMS = (
@@ -146,14 +158,15 @@ _STREAMS = (
     ),
     Command(
         "hold_events",
-        "Hold back the watch events of the selected keys until `release`. The writes themselves succeed.",
+        "Hold back the watch events of the selected keys until `release`. The writes themselves succeed. "
+        "The test fails if no event is held.",
         _KEY_FILTERS,
         Kind.HOLD,
         by="faults",
     ),
     Command(
         "lag_events",
-        "Delay each watch event for the selected keys, until `release`.",
+        "Delay each watch event for the selected keys, until `release`. The test fails if there is none.",
         [Argument("seconds", Kind.SECONDS, "How long each event waits."), *_KEY_FILTERS],
         Kind.HOLD,
         by="faults",
@@ -161,14 +174,15 @@ _STREAMS = (
     Command(
         "break_watches",
         "End each stream that has a selected watch, and return the number of streams. The error "
-        '"required revision has been compacted" compacts the history and cancels the watches instead.',
+        '"required revision has been compacted" compacts the history and cancels the watches instead. '
+        "The test fails if there is no such watch.",
         [_STREAM_ERROR, *_KEY_FILTERS, _WATCH],
         Kind.INTEGER,
     ),
     Command(
         "break_renewals",
         "End the lease keep-alive streams, and return how many there were. The leases stay until they "
-        "expire.",
+        "expire. The test fails if there is no such stream.",
         [_STREAM_ERROR, _CLIENT],
         Kind.INTEGER,
         by="faults",
@@ -178,7 +192,8 @@ _STREAMS = (
 _SERVER = (
     Command(
         "outage",
-        "Make the server unavailable until the outage is ended.",
+        "Make the server unavailable until the outage is ended. The test fails if no client uses the "
+        "address at any time in the test.",
         [
             Argument(
                 "kind",
@@ -203,7 +218,7 @@ _SERVER = (
     ),
     Command(
         "expire_logins",
-        "Expire the clients' auth tokens, and return how many there were.",
+        "Expire the clients' auth tokens, and return how many there were. The test fails if there is none.",
         [_CLIENT],
         Kind.INTEGER,
     ),
@@ -335,12 +350,13 @@ _HINTS = (
     ),
     Command(
         "ignore_hint",
-        "Suppress a hint until `take_hints`, which the helpers call at the end of each test.",
+        "Suppress a hint until `take_hints`, which the helpers call at the end of each test. With "
+        '"no-watch", `break_watches` may find no watch. With "forgotten-calls", older calls may be missing.',
         [
             Argument(
                 "name",
                 Kind.TEXT,
-                '"no-watch", "missed-nothing", "renewed-lease", "forgotten-calls" or "unserved-call".',
+                '"no-watch", "missed-nothing", "renewed-lease" or "forgotten-calls".',
             )
         ],
         by="faults.hints.ignore",

@@ -47,11 +47,16 @@ class Listeners:
     """Combines several listeners into one.
 
     The combined listener has the same address as the listener ``first``.  ``is_silent`` returns whether
-    output to a client is currently blocked.  ``on_close`` is called when the server shuts down.
+    output to a client is currently blocked.  ``on_connection`` is called with the client's name for each new
+    connection, and ``on_close`` when the server shuts down.
     """
 
     def __init__(
-        self, first: Listener, is_silent: Callable[[str], bool], on_close: Callable[[], None]
+        self,
+        first: Listener,
+        is_silent: Callable[[str], bool],
+        on_connection: Callable[[str], None],
+        on_close: Callable[[], None],
     ) -> None:
         self.address, self.name = first.address, first.name
         self.is_closed = False
@@ -62,6 +67,7 @@ class Listeners:
         self.opened: Counter[str] = Counter()
         """How many connections each client has opened."""
         self._is_silent = is_silent
+        self._on_connection = on_connection
         self._on_close = on_close
         self._listeners = {OWN: first}
         self._accepted: deque[Channel] = deque()
@@ -123,6 +129,7 @@ class Listeners:
         self.connections.add(connection)
         self.clients.add(origin.client)
         self.opened[origin.client] += 1
+        self._on_connection(origin.client)
         return connection
 
 

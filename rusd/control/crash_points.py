@@ -191,7 +191,7 @@ class CrashPoints:
         invalid arguments.
         """
         if times is not None and (type(times) is not int or times < 1):
-            raise ValueError(f"times must be at least 1 (or None for no limit), not {times!r}")
+            raise ValueError(f"times must be at least 1, not {times!r} (for no limit, pass times=None)")
         _check_sleep(seconds)
         count = "" if times is None else f"{times}*"
         self._plan(point, f'{_skipping(skip)}{count}sleep("{abs(seconds):.6f}s")')

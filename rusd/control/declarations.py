@@ -36,6 +36,7 @@ class Kind(enum.Enum):
     CLIENT = "name"
     LEASE_ID = "lease id"
     HOLD = "hold id"
+    DELAY = "delay id"
     OUTAGE = "outage id"
     CHECKPOINT = "checkpoint id"
 

@@ -10,7 +10,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from rusd.control.calls import KeyRange, SeenCall
-from rusd.control.methods import RANGE_STREAM, response_type
+from rusd.control.methods import RANGE_STREAM, RENEWAL, WATCH, response_type
 from rusd.rpc.grpc import Call, StatusError
 from rusd.store.mvcc.nesting import parse
 
@@ -36,6 +36,7 @@ class Entry:
       waiting for its client to read more of a large streamed range
     * ``is_hindered``: whether the call was held or delayed, or arrived during an outage
     * ``was_paused``, ``is_paused``: whether the call arrived at a paused member, and if it is still paused
+    * ``is_unanswered``: whether a fault drops the call's response
     * ``lacks_request``: whether the call ended before the server could read its request, which is then empty
     * ``is_proxied``: whether the call goes through the proxy
     * ``cut_bytes``: the original size of a response that was too large to store in full, otherwise 0
@@ -64,6 +65,7 @@ class Entry:
     is_hindered: bool = attrs.field(default=False, kw_only=True)
     was_paused: bool = attrs.field(default=False, kw_only=True)
     is_paused: bool = attrs.field(default=False, kw_only=True)
+    is_unanswered: bool = attrs.field(default=False, kw_only=True)
     lacks_request: bool = attrs.field(default=False, kw_only=True)
     peer: str = attrs.field(default="", kw_only=True)
     agent: bytes | None = attrs.field(default=None, kw_only=True)
@@ -119,9 +121,19 @@ class Entry:
 
     def finish(self) -> None:
         """Mark the call as finished."""
+        if self.kind == "call" and self.call is not None and not self.call.has_succeeded:
+            self.call.has_succeeded = self._has_succeeded()
         self._gave_up, self.source = self.gave_up, None
         self.is_done = True
         self.set_waiting(False)
+
+    def _has_succeeded(self) -> bool:
+        """Return whether the client gets a response without an error, now that the call is finished."""
+        if not self.applied or self.error is not None or self.is_unanswered or self.gave_up:
+            return False
+        if self.payload is not None and self.call == RENEWAL:
+            return bool(self.response.TTL > 0)
+        return self.payload is None or self.call != WATCH or not self.response.canceled
 
     @property
     def is_settled(self) -> bool:

@@ -1,4 +1,4 @@
-"""Numeric ids for holds, outages and checkpoints, which stand in for Python objects in the control API."""
+"""Numeric ids for holds, delays, outages and checkpoints, which stand in for objects in the control API."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from rusd.control.arguments import check_seconds
 from rusd.control.calls import SeenCall
 from rusd.control.data import Checkpoint
 from rusd.control.faults import Faults
-from rusd.control.holds import EventHold, Hold
+from rusd.control.holds import EventHold, Hold, end_hold
 from rusd.control.outages import Power
 
 
 class Handles:
-    """Maps ids to the holds, outages and checkpoints of one server, cluster or proxy.
+    """Maps ids to the holds, delays, outages and checkpoints of one server, cluster or proxy.
 
     ``power`` is required for "down" outages.  Methods raise :class:`ValueError` for invalid arguments.
     """
@@ -25,6 +25,7 @@ class Handles:
         self._checkpoints: OrderedDict[int, Checkpoint] = OrderedDict()
         self._last_checkpoint = 0
         self._last_hold = 0
+        self._last_delay = 0
         self._last_outage = 0
 
     @property
@@ -47,14 +48,24 @@ class Handles:
         """Release a hold, and wait for its calls.  Does nothing if it was already released."""
         check_seconds("timeout", timeout)
         if (held := self._faults.holds.get(hold)) is not None:
-            held.release()
-            await held.wait_released(timeout)
+            await end_hold(held, timeout)
         elif not 0 < hold <= self._last_hold:
             raise ValueError(self._no_such_hold(hold))
 
     def _no_such_hold(self, hold: int) -> str:
         known = ", ".join(map(str, self._faults.holds)) or "none"
         return f"there is no hold {hold}; the active holds from /hold and /hold-events are: {known}"
+
+    def add_delay(self, delay: int) -> int:
+        """Register the id of a new delay, and return it."""
+        self._last_delay = delay
+        return delay
+
+    async def end_delay(self, delay: int) -> None:
+        """End a delay.  Does nothing if it has already ended."""
+        if not 0 < delay <= self._last_delay:
+            raise ValueError(f"there is no delay {delay}; pass the id that /delay returned")
+        await self._faults.end_delay(delay)
 
     async def outage(self, kind: str, client: str | None) -> int:
         """Begin an outage, and return its id."""

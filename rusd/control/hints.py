@@ -1,6 +1,7 @@
-"""Hints warn that a buggy program could also pass the test, for example because a fault had no effect.
+"""Hints warn that a buggy program could also pass the test, although the test may well be right.
 
-A hint never fails a test.  pytest shows it in its summary, and the Go package logs it.
+A hint never fails a test, because a correct program can cause it too.  pytest shows it in its summary, and
+the Go package logs it.
 """
 
 from __future__ import annotations
@@ -17,30 +18,23 @@ NO_WATCH = "no-watch"
 MISSED_NOTHING = "missed-nothing"
 RENEWED_LEASE = "renewed-lease"
 FORGOTTEN_CALLS = "forgotten-calls"
-UNSERVED_CALL = "unserved-call"
 
 TEXTS: Mapping[str, str] = {
-    NO_WATCH: 'break_watches() found no watch to break. Call wait_for_call("Watch/Watch") first. '
-    "If an earlier watch has already ended, call clear_calls() before you wait.",
     MISSED_NOTHING: "The history was compacted, but the watch had not missed any events. Change two keys "
     'during hold_events(), and then call break_watches("required revision has been compacted").',
     RENEWED_LEASE: "advance() expired a lease that its client had renewed. To expire only some leases, call "
     "expire_leases(). To check that renewals have stopped, wait for a short TTL to run out.",
-    FORGOTTEN_CALLS: "The server has forgotten older calls that may match what the test asked for. To keep "
-    "more, raise the environment variable RUSD_MAX_CALLS (default: 10000). If the older calls don't matter, "
-    "call clear_calls() before the step that you check.",
-    UNSERVED_CALL: "wait_for_call() waited until its time was up, and then counted a call that no member had "
-    "served, because the member was paused or refused it. To count such calls at once, pass the option "
-    '"unserved" (in Python: unserved=True). For all tests, set the environment variable RUSD_WAIT_FOR_CALL '
-    'to "arrived", or to "served" if such calls must never count.',
 }
 """The text of each hint, keyed by name."""
+
+_NAMES = (*TEXTS, NO_WATCH, FORGOTTEN_CALLS)
+"""What a test can ignore.  The last two are failures otherwise."""
 
 
 def check_name(name: object) -> None:
     """Raise :class:`ValueError` unless ``name`` is a known hint."""
-    if not isinstance(name, str) or name not in TEXTS:
-        raise ValueError(f"there is no hint {name!r}; choose from: {', '.join(TEXTS)}")
+    if not isinstance(name, str) or name not in _NAMES:
+        raise ValueError(f"there is no hint {name!r}; choose from: {', '.join(_NAMES)}")
 
 
 class Hints:
@@ -54,42 +48,53 @@ class Hints:
         self._streams = streams
         self._max_leases = max_leases
         self._given: set[str] = set()
-        self._ignored: set[str] = set()
-        self._is_muted = False
+        self.ignored: set[str] = set()
+        """The names that this test ignores.  The next test gets a new set."""
+        self.test_number = 0
+        """How many tests have ended.  Each helper calls :meth:`take` between two tests."""
+        self._mutes = 0
         self._refusals_at_compaction: int | None = None
         self._single_renewals: OrderedDict[int, Callable[[], bool]] = OrderedDict()
 
     def ignore(self, name: str) -> None:
         """Suppress the hint ``name`` until the next :meth:`take`."""
         check_name(name)
-        self._ignored.add(name)
+        self.ignored.add(name)
+        self._timeline.must_be_complete = FORGOTTEN_CALLS not in self.ignored
 
     def is_ignored(self, name: str) -> bool:
         """Return whether the test has suppressed the hint ``name``."""
-        return name in self._ignored
+        return name in self.ignored
 
     def take(self) -> dict[str, str]:
         """Return the collected hints as a mapping of name to text, and reset for the next test."""
         if self._refusals_at_compaction == self._timeline.compacted_refusals:
             self._given.add(MISSED_NOTHING)
-        names = self._given - self._ignored
-        self._given, self._ignored, self._refusals_at_compaction = set(), set(), None
+        names = self._given - self.ignored
+        self._given, self.ignored, self._refusals_at_compaction = set(), set(), None
+        self.test_number += 1
+        self._timeline.must_be_complete = True
         return {name: text for name, text in TEXTS.items() if name in names}
+
+    @property
+    def is_muted(self) -> bool:
+        """Whether the faults come from the explorer or the timeline page, and not from the test."""
+        return self._mutes > 0
 
     @contextmanager
     def muted(self) -> Iterator[None]:
-        """Suppress hints inside this block.  Used when the explorer, not the test, injects the faults."""
-        self._is_muted = True
+        """Exempt the faults inside this block from hints, and from the check that they hit something."""
+        self._mutes += 1
         try:
             yield
         finally:
-            self._is_muted = False
+            self._mutes -= 1
 
     # -- what the test does
 
     def give(self, name: str) -> None:
         """Record the hint ``name``, unless hints are muted."""
-        if not self._is_muted:
+        if not self.is_muted:
             self._given.add(name)
 
     def compacting(self) -> None:
@@ -98,7 +103,7 @@ class Hints:
         If a watch is open, the test gets a hint unless a client later receives a compaction error.
         """
         has_watch = any(stream.watches for stream in self._streams.of_watches())
-        if has_watch and not self._is_muted and self._refusals_at_compaction is None:
+        if has_watch and not self.is_muted and self._refusals_at_compaction is None:
             self._refusals_at_compaction = self._timeline.compacted_refusals
 
     def advancing(self, ending: Collection[int]) -> None:

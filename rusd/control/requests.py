@@ -16,6 +16,7 @@ from typing import Any, get_args, get_origin
 
 from rusd.api.gateway.browsers import host_name
 from rusd.api.responses import json_response
+from rusd.control.calls import InconclusiveError
 from rusd.rpc.net import HttpRequest, HttpResponse
 
 
@@ -145,6 +146,9 @@ def refusal_response(error: Exception) -> HttpResponse:
     """Return the response to a command that raised ``error``."""
     if isinstance(error, NeedsRusdError):
         return json_response({"error": str(error), "needs_rusd": True}, status=400)
+    if isinstance(error, TimeoutError | InconclusiveError):
+        kind = "timed_out" if isinstance(error, TimeoutError) else "inconclusive"
+        return json_response({"error": str(error), kind: True}, status=400)
     return error_response(400, str(error))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import json
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
@@ -14,6 +15,7 @@ import trio
 
 from rusd.api.responses import TEXT, json_response
 from rusd.control import declarations
+from rusd.control.calls import FORGOTTEN, InconclusiveError
 from rusd.control.commands import COMMANDS, commands_for
 from rusd.control.data import Data
 from rusd.control.declarations import Target
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
 Command = Callable[..., Any]
 
 _PAGES = ("/calls", "/unmet", "/timeline", "/timeline.txt", "/timeline.html", "/objects.txt")
-_REFUSALS = (ValueError, TimeoutError, RuntimeError)
+_REFUSALS = (ValueError, TimeoutError, InconclusiveError, RuntimeError)
 """Exceptions that become status 400.  RuntimeError means that the member is killed or paused."""
 
 
@@ -135,7 +137,7 @@ class Routes:
             return await self._members[int(index)].respond(request, f"/{rest}")
         match request.method, path:
             case "GET", "/calls":
-                return HttpResponse(200, [JSON], encode_calls(self._faults.search_calls()[0]))
+                return self._calls()
             case "GET", "/unmet":
                 everywhere = (self, *self._members)
                 return json_response([text for routes in everywhere for text in routes._unmet()])
@@ -146,7 +148,8 @@ class Routes:
             case "GET", _ if path in self._pages:
                 return json_response(self._pages[path]())
             case "POST", _ if path in self._declared and (implementation := self._implementation(path)):
-                return await self._run(self._declared[path], implementation, request.body)
+                with self._faults.hints.muted() if request.query == "by=page" else nullcontext():
+                    return await self._run(self._declared[path], implementation, request.body)
             case "POST", _ if path in self._commands:
                 return await run_command(self._commands[path], request.body, _REFUSALS)
         paths = dict.fromkeys([*filter(self._implementation, self._declared), *self._commands])
@@ -167,6 +170,11 @@ class Routes:
             return [Server(each._faults, each._data, each._status()) for each in self._members or [self]]
 
         return PageRoutes(State(self._faults, servers, self._handles.has_power), self._handles)
+
+    def _calls(self) -> HttpResponse:
+        if self._faults.may_have_forgotten():
+            return refusal_response(InconclusiveError(f"the list of calls is incomplete: {FORGOTTEN}"))
+        return HttpResponse(200, [JSON], encode_calls(self._faults.calls))
 
     def _implementation(self, path: str) -> Command | None:
         command = self._declared[path]

@@ -54,12 +54,12 @@ class Selection:
         """Return the matching ``calls``, without the first ``skip``."""
         return [call for call in calls if self.matches(call)][self.skip :]
 
-    def may_match_forgotten(self, log: CallLog, since: int = 0) -> bool:
-        """Return whether ``log`` may have evicted a matching call with a number above ``since``."""
+    def may_match_forgotten(self, log: CallLog) -> bool:
+        """Return whether ``log`` may have evicted a matching call of this test."""
         return any(
             self.keys is None or any(self.keys.overlaps(KeyRange(*each)) for each in calls.ranges.copy())
-            for (method, client, kind), calls in log.forgotten.copy().items()  # copies are thread-safe
-            if method in self.methods and self.client in (None, client) and calls.last_number > since
+            for (method, client, kind), calls in log.forgotten.items()
+            if method in self.methods and self.client in (None, client)
             if self.method not in _KINDS or self.method == kind
         )
 
@@ -108,7 +108,7 @@ def select(
         )
     if client is not None and (not isinstance(client, str) or client not in clients):
         known = f"; the known clients are: {', '.join(map(repr, sorted(clients)))}" if clients else ""
-        raise ValueError(f"no client is named {client!r}; use address_for to name a client{known}")
+        raise ValueError(f"no client is named {client!r}; use address_for() to name a client{known}")
     return Selection(method, methods, keys, client, checked_count("skip", skip, least=0))
 
 

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Literal
 
 import attrs
 
 from rusd.control.commands import commands_for
-from rusd.control.declarations import Argument, Kind, Target
+from rusd.control.declarations import Argument, Command, Kind, Target
 
 JAVA_NAMES = {"wait": "await", "notify": "notifyClients"}
 """Replacements for names that clash with methods of Java's ``Object``."""
 
-_VARIABLES = {Kind.HOLD: "hold", Kind.OUTAGE: "outage", Kind.CHECKPOINT: "checkpoint"}
+_VARIABLES = {Kind.HOLD: "hold", Kind.DELAY: "delay", Kind.OUTAGE: "outage", Kind.CHECKPOINT: "checkpoint"}
 
 
 @attrs.frozen
@@ -35,6 +35,15 @@ Statement = Invocation | float | str
 _Given = dict[Argument, Any]
 
 
+def _command_of(invocation: Invocation) -> Command:
+    return {each.name: each for each in commands_for(invocation.target)}[invocation.name]
+
+
+def _handles_of(invocation: Invocation) -> list[str]:
+    """Return the variables that an invocation reads."""
+    return [_VARIABLES[each.kind] for each in _command_of(invocation).arguments if each.kind in _VARIABLES]
+
+
 class Language:
     """The syntax of one language's test kit.  The attributes are format strings."""
 
@@ -48,17 +57,26 @@ class Language:
     def write(self, statements: Iterable[Statement]) -> list[str]:
         """Return a line for each statement.  Raises :class:`KeyError` for an unknown or missing name."""
         lines, declared, statements = [], set[str](), list(statements)
+        used = {name for each in statements if isinstance(each, Invocation) for name in _handles_of(each)}
         for each in statements:
             if isinstance(each, Invocation):
-                lines.append(self._invoke(each, declared, is_alone=len(statements) == 1))
+                lines.append(self._invoke(each, declared, used))
             elif isinstance(each, str):
                 lines.append(self.comment.format(each))
             else:
                 lines.append(self.sleep.format(self._literal(Kind.SECONDS, each), ms=round(each * 1000)))
         return lines
 
-    def _invoke(self, invocation: Invocation, declared: set[str], *, is_alone: bool) -> str:
-        command = {each.name: each for each in commands_for(invocation.target)}[invocation.name]
+    def method_name(self, command: str) -> str:
+        """Return the name of a command's method."""
+        return command
+
+    def option(self, name: str, value: Literal[True] | None) -> str:
+        """Return an option that is true, or that has no limit."""
+        return f"{name}={value}"
+
+    def _invoke(self, invocation: Invocation, declared: set[str], used: set[str]) -> str:
+        command = _command_of(invocation)
         receiver = self.cluster if invocation.target is Target.CLUSTER else "etcd"
         values = dict(invocation.arguments)
         positional: _Given = {}
@@ -80,8 +98,8 @@ class Language:
         line = self.statement.format(
             call=f"{receiver}.{self._call(method, positional, options, invocation.target)}"
         )
-        # A single line declares nothing.  Go rejects an unused variable, and a test may paste two such lines.
-        if not is_alone and (name := _VARIABLES.get(command.result)):
+        # Declare only a variable that another line uses, because Go rejects an unused one.
+        if (name := _VARIABLES.get(command.result)) in used:
             start = self.assignment if name in declared else self.declaration
             line = start.format(name=name, type=name.title()) + line
             declared.add(name)
@@ -141,6 +159,12 @@ class _Go(Language):
     sleep = "time.Sleep({})"
     declaration = "{name} := "
 
+    def method_name(self, command: str) -> str:
+        return _pascal_case(command)
+
+    def option(self, name: str, value: Literal[True] | None) -> str:
+        return self._option(Argument(name, Kind.BOOLEAN, ""), value)
+
     def _call(self, method: str, positional: _Given, options: _Given, target: Target) -> str:
         for each in (given := positional | options):
             if variant := _GO_VARIANTS.get((method, each.name)):
@@ -169,6 +193,12 @@ class _Node(Language):
     statement = "await {call};"
     declaration = "let {name} = "
 
+    def method_name(self, command: str) -> str:
+        return camel_case(command)
+
+    def option(self, name: str, value: Literal[True] | None) -> str:
+        return f"{{ {camel_case(name)}: {json.dumps(value)} }}"
+
     def _call(self, method: str, positional: _Given, options: _Given, target: Target) -> str:
         named = [f"{camel_case(each.name)}: {self._literal(each.kind, it)}" for each, it in options.items()]
         arguments = self._literals(positional) + ([f"{{ {', '.join(named)} }}"] if named else [])
@@ -186,12 +216,18 @@ class _Java(Language):
     statement = "{call};"
     declaration = "Etcd.{type} {name} = "
 
+    def method_name(self, command: str) -> str:
+        return JAVA_NAMES.get(command, camel_case(command))
+
+    def option(self, name: str, value: Literal[True] | None) -> str:
+        return f"Option.{'always' if value is None else self.method_name(name)}()"
+
     def _call(self, method: str, positional: _Given, options: _Given, target: Target) -> str:
         arguments = self._of_one_type([(each.kind, value) for each, value in positional.items()])
         for each, value in options.items():
-            name = "always" if value is None else JAVA_NAMES.get(each.name, camel_case(each.name))
+            name = "always" if value is None else self.method_name(each.name)
             arguments.append(self._option_call(f"Option.{name}", each, value))
-        return f"{JAVA_NAMES.get(method, camel_case(method))}({', '.join(arguments)})"
+        return f"{self.method_name(method)}({', '.join(arguments)})"
 
     def _of_one_type(self, values: list[tuple[Kind, Any]]) -> list[str]:
         """Return literals for one overload, which takes either strings or byte arrays."""

@@ -26,7 +26,7 @@ JSON = (b"Content-Type", b"application/json")
 
 _JSON_TYPES: dict[Kind, Any] = {
     Kind.BOOLEAN: bool,
-    **dict.fromkeys((Kind.INTEGER, Kind.REVISION, Kind.HOLD, Kind.OUTAGE, Kind.CHECKPOINT), int),
+    **dict.fromkeys((Kind.INTEGER, Kind.REVISION, Kind.HOLD, Kind.DELAY, Kind.OUTAGE, Kind.CHECKPOINT), int),
     **dict.fromkeys((Kind.NUMBER, Kind.SECONDS), float),
     **dict.fromkeys((Kind.TEXT, Kind.BYTES, Kind.CLIENT), str),
     Kind.PREFIXES: list[str],
@@ -106,6 +106,8 @@ class Codec:
                 return self._address(result)
             case Kind.HOLD:
                 return self._handles.add_hold(result)
+            case Kind.DELAY:
+                return self._handles.add_delay(result)
             case Kind.CHECKPOINT:
                 return self._handles.add_checkpoint(result)
         return result

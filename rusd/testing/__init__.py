@@ -34,7 +34,7 @@ from rusd.testing.patched_python import real_files
 from rusd.version import platform_problem
 
 if TYPE_CHECKING:
-    from rusd.control.calls import SeenCall
+    from rusd.control.calls import InconclusiveError, SeenCall
     from rusd.control.data import Checkpoint
     from rusd.control.leases import Lease
     from rusd.control.timeline import Timeline
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from rusd.testing.cluster import Cluster
     from rusd.testing.etcd import Etcd
     from rusd.testing.fault_disk import FaultDisk
-    from rusd.testing.handles import Address, Held, Outage
+    from rusd.testing.handles import Address, Delay, Held, Outage
     from rusd.testing.kit import ApplyGate, ListSink, local_config, make_environment
     from rusd.testing.member import Member
     from rusd.testing.threads import InlineThreads
@@ -55,9 +55,11 @@ __all__ = [
     "ApplyGate",
     "Checkpoint",
     "Cluster",
+    "Delay",
     "Etcd",
     "FaultDisk",
     "Held",
+    "InconclusiveError",
     "InlineThreads",
     "Lease",
     "ListSink",
@@ -81,9 +83,11 @@ _MODULES = {
     "ApplyGate": "rusd.testing.kit",
     "Checkpoint": "rusd.control.data",
     "Cluster": "rusd.testing.cluster",
+    "Delay": "rusd.testing.handles",
     "Etcd": "rusd.testing.etcd",
     "FaultDisk": "rusd.testing.fault_disk",
     "Held": "rusd.testing.handles",
+    "InconclusiveError": "rusd.control.calls",
     "InlineThreads": "rusd.testing.threads",
     "Lease": "rusd.control.leases",
     "ListSink": "rusd.testing.kit",

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 from urllib.parse import urlsplit
 
 import attrs
@@ -15,20 +14,19 @@ import trio
 from rusd.config import Config
 from rusd.control import Control, Faults, SeenCall, Timeline
 from rusd.control.arguments import Text
-from rusd.control.hints import FORGOTTEN_CALLS, TEXTS
 from rusd.control.holds import WAIT_SECONDS
 from rusd.control.outages import Power
 from rusd.environment import RealClock
+from rusd.testing.call_list import LatestCalls
 from rusd.testing.etcd_binary import refuse
 from rusd.testing.event_loop import EventLoop
-from rusd.testing.handles import Address, Held, Outage, name_of
+from rusd.testing.handles import Address, Delay, Held, Outage, name_of
 from rusd.testing.patched_python import real_files
 from rusd.testing.threads import EndingThreads
 
 if TYPE_CHECKING:
     from rusd.control.api import ControlPort
     from rusd.control.routes import Routes
-    from rusd.control.selection import Selection
     from rusd.control.watches import Watch
     from rusd.testing.proxy.grpc_proxy import ProxyControl
 
@@ -38,7 +36,7 @@ __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
 
 class UnmetFaultError(AssertionError):
-    """A test planned a fault that was never triggered."""
+    """A test planned a fault that hit nothing, or too few calls."""
 
 
 class Faulty:
@@ -74,6 +72,8 @@ class Faulty:
         """The calls that clients have made, in order, for example ``["KV/Put", "KV/Range"]``.  The latest
         10,000 calls are kept, or fewer if their requests exceed 64 MiB in total.  To keep more, set an
         environment variable before the server starts: ``RUSD_MAX_CALLS=100000`` raises both limits tenfold.
+        If calls of the current test are gone, you can still print the list, and find a call in it.  Any other
+        use raises :class:`~rusd.testing.InconclusiveError`.
 
         Each call is a ``str`` with two attributes.  ``request`` is etcd's protobuf message.  ``client`` is
         the name from :meth:`address_for`, or "" for the server's own address.
@@ -82,7 +82,8 @@ class Faulty:
         too, as are those that wait at a paused member.  If the server couldn't read a request, for example
         because it was too large, then ``request`` is empty.  A cluster lists the calls to all its members.
         """
-        return self._search_calls()
+        calls = self._faults.calls
+        return cast("list[SeenCall]", LatestCalls(calls)) if self._faults.may_have_forgotten() else calls
 
     @property
     def timeline(self) -> Timeline:
@@ -177,6 +178,7 @@ class Faulty:
         Raises:
             ValueError: The method or the client is unknown, or ``key`` or ``prefix`` is given for a method
                 without keys.
+            rusd.testing.InconclusiveError: The server has forgotten calls of this test that may match.
 
         Example:
             def test_the_job_is_written_once(etcd, client):
@@ -186,17 +188,7 @@ class Faulty:
                 assert call == "KV/Put"
                 assert call.request.value == b"done"
         """
-        return self._search_calls(self._faults.select(method, **_selected(key, prefix, client, skip)))
-
-    def _search_calls(self, selection: Selection | None = None) -> list[SeenCall]:
-        """Return the selected calls.  A hint is also a warning, because only the fixtures report hints."""
-        found, has_hint = self._faults.search_calls(selection)
-        if has_hint:
-            try:
-                warnings.warn(f"rusd hint {FORGOTTEN_CALLS}: {TEXTS[FORGOTTEN_CALLS]}", stacklevel=3)
-            except UserWarning as warning:  # a hint never fails a test, even with -W error
-                warnings.showwarning(warning, UserWarning, "rusd.testing", 0)
-        return found
+        return self._faults.calls_matching(method, **_selected(key, prefix, client, skip))
 
     def watches(
         self, *, key: Text | None = None, prefix: Text | None = None, client: str | Address | None = None
@@ -237,26 +229,22 @@ class Faulty:
         skip: int = 0,
         unserved: bool = False,
     ) -> SeenCall:
-        """Wait until clients have made a matching call.  Use this instead of sleeping.
+        """Wait until a client's matching call has succeeded.  Use this instead of sleeping.
+
+        A call has succeeded once its client has a response without an error, its watch exists, or it has its
+        place in the queue of a lock or an election.  A transaction whose comparison fails has succeeded, but
+        a renewal of an expired lease has not.  So after a fault, this waits for the program's retry.
 
         Earlier calls in the same test count too, as long as they are still in :attr:`calls`.  So to wait for
         a second write, or for the new watch after a restart, pass ``count=2``, or call :meth:`clear_calls`
-        after the first.  A client library's own retries count too.  So while calls fail, ``count=3`` can be
-        reached within one attempt of your program.
+        after the first.
 
-        For "Watch/Watch", only the requests for a new watch count, and only once the server has created it.
-        For other calls, this also waits up to a second until they complete or are queued for a lock.  That
-        extra wait is skipped if they are held or delayed, or arrived during an outage.
+        With ``unserved=True``, every call counts when it arrives.  Use that to wait for a call that fails, is
+        held, or hangs at a paused member.  A client library's own retries count too, so ``count=3`` can be
+        reached within one attempt of your program.  If no fault is in their way, the calls get up to a second
+        to complete.
 
-        A call that waits at a paused member counts when it is served, or at once if all running members are
-        paused.  So after a failover, this returns the program's retry.  A call that rusd itself refuses on
-        arrival doesn't count either, for example after :meth:`Cluster.lose_leader`.  If there are too few
-        other calls when the time is up, such *unserved* calls do count, and the test gets a hint.  Calls that
-        :meth:`fail`, :meth:`outage` or a real etcd refuses count at once.
-
-        To change this rule, set the environment variable ``RUSD_WAIT_FOR_CALL`` before the server starts.
-        With ``arrived``, every call counts at once, in the order of arrival.  With ``served``, unserved calls
-        never count.  Neither affects a wait with ``unserved=True``.
+        To check that a program doesn't make a call, use ``pytest.raises(TimeoutError)``.
 
         This blocks the thread.  In an event loop, use :meth:`wait_for_call_async`.
 
@@ -270,13 +258,15 @@ class Faulty:
             client: Select only calls from this client.  Pass an address from :meth:`address_for`, or its
                 name.
             skip: The number of matching calls to skip first.
-            unserved: If true, a call counts at once even if its member is paused or has refused it.
+            unserved: If true, every call counts when it arrives, even if it fails or gets no response.
 
         Returns:
             The last of the ``count`` calls, with ``request`` and ``client`` attributes.
 
         Raises:
             TimeoutError: Too few calls arrived within ``timeout``.  The message shows what happened instead.
+            rusd.testing.InconclusiveError: Too few calls succeeded, and other matching calls have failed,
+                have no response yet, or may be forgotten.  The message lists them.
             ValueError: An argument is invalid, such as an unknown method or client.
 
         Example:
@@ -316,7 +306,7 @@ class Faulty:
             client: Select only calls from this client.  Pass an address from :meth:`address_for`, or its
                 name.
             skip: The number of matching calls to skip first.
-            unserved: If true, a call counts at once even if its member is paused or has refused it.
+            unserved: If true, every call counts when it arrives, even if it fails or gets no response.
 
         Example:
             import asyncio
@@ -401,24 +391,28 @@ class Faulty:
         prefix: Text | None = None,
         client: str | Address | None = None,
         skip: int = 0,
-    ) -> None:
+    ) -> Delay:
         """Delay the matching calls before the server applies them.
 
-        If a client gives up during the delay, its call is never applied.  Use :meth:`hold` for a call that
-        arrives after its timeout.  The test does not fail if no call arrives.
+        A call is applied even if its client gives up during the delay.  The test fails if no call is delayed
+        (see :meth:`check_faults`).
 
-        This simulates a slow network, except that a real one still delivers a call whose client has given up.
+        This simulates a slow network.
 
         Args:
             method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
                 ``"KV/*"``.  See :meth:`calls_matching` for details.
             seconds: How long to delay each call.
-            times: The number of calls to delay.  None delays all of them, until :meth:`clear_faults`.
+            times: The number of calls to delay.  None delays all of them, until the delay is ended.
             key: Select only calls that name this key, or a range that includes it.
             prefix: Select only calls that name a key with this prefix.  Pass ``key`` or ``prefix``, not both.
             client: Select only calls from this client.  Pass an address from :meth:`address_for`, or its
                 name.
             skip: The number of matching calls to let through first.
+
+        Returns:
+            A :class:`~rusd.testing.Delay`.  Use it in a ``with`` block, or call :meth:`Delay.end`.  Otherwise
+            the delay lasts until the end of the test.
 
         Raises:
             ValueError: An argument is invalid, such as an unknown method or client.  The message says what is
@@ -428,13 +422,14 @@ class Faulty:
             import time
 
             def test_a_slow_read(etcd, client):
-                etcd.delay("read", 0.2)
                 began = time.monotonic()
-                client.get("jobs/1")
+                with etcd.delay("read", 0.2):
+                    client.get("jobs/1")
                 assert time.monotonic() - began >= 0.2
         """
         which = _selected(key, prefix, client, skip)
-        self._loop.call(lambda: self._faults.delay(method, seconds, times=times, **which))
+        delay = self._loop.call(lambda: self._faults.delay(method, seconds, times=times, **which))
+        return Delay(self._loop, partial(self._faults.end_delay, delay))
 
     def drop_answer(
         self,
@@ -498,7 +493,7 @@ class Faulty:
         Use this to test a race: hold one call, and let something else happen in the meantime.  The method
         returns immediately.  A held call blocks its client, so run that client in another thread.
 
-        The test does not fail if no call arrives, unless it calls :meth:`Held.wait`.  Further calls fail with
+        The test fails if no call is held (see :meth:`check_faults`).  Further calls fail with
         "too many requests" once 10,000 calls or 64 MiB are held.
 
         This simulates a request that is stuck on its way to the leader, and arrives later.
@@ -543,7 +538,8 @@ class Faulty:
         """Hold back watch events for the selected keys, while the writes themselves succeed.
 
         Later events on the same watch wait behind them, and so do progress notifications.  Events for other
-        keys in the same response wait too.  Without arguments, all events are held.
+        keys in the same response wait too.  Without arguments, all events are held.  The test fails if
+        nothing is held (see :meth:`check_faults`).
 
         This simulates a connection that stalls, except that its other calls are still answered.
 
@@ -582,7 +578,8 @@ class Faulty:
     ) -> Held:
         """Delay each watch event for the selected keys.
 
-        Each watch stays in order.  Progress notifications wait only behind events.
+        Each watch stays in order.  Progress notifications wait only behind events.  The test fails if no
+        event is delayed (see :meth:`check_faults`).
 
         This simulates a slow connection, except that its other calls are answered immediately.
 
@@ -668,6 +665,9 @@ class Faulty:
 
         The leases stay until they expire, so a client that opens a new stream keeps them.
 
+        The test fails if there is no such stream (see :meth:`check_faults`).  If the client opens a stream
+        for each renewal, use ``fail("Lease/LeaseKeepAlive", "no leader")`` instead.
+
         This simulates a member that has had no leader for a few seconds.  etcd then ends only the streams of
         clients that require a leader, and their watches too.
 
@@ -703,6 +703,9 @@ class Faulty:
 
     def clear_faults(self) -> None:
         """Drop all planned errors, delays and dropped responses, release all holds, and end all outages.
+
+        This also says that it was intended if a fault has hit nothing, even if that fault has ended.  So to
+        end a hold, a delay or an outage, prefer its ``with`` block, which keeps :meth:`check_faults` working.
 
         This waits until the released calls are applied.  A call that is already being delayed still waits out
         its delay, and a dropped response is never sent.
@@ -740,16 +743,24 @@ class Faulty:
         self._loop.call(self._faults.forget_calls)
 
     def check_faults(self) -> None:
-        """Check that the planned errors, dropped responses and crashes have happened.
+        """Check that each fault has hit something, so that a mistyped prefix can't make a test pass.
 
         The fixtures do this at the end of each test, and so does the end of the server's ``with`` block.
-        This keeps a test from passing just because its fault never happened.
 
-        Delays, holds, outages and sleeps are not checked.  A cluster also checks its members' faults.
+        * :meth:`fail` and :meth:`drop_answer` need as many calls as planned, or one with ``times=None``.
+        * :meth:`delay` and :meth:`hold` need a call.
+        * :meth:`hold_events` and :meth:`lag_events` need an event.
+        * :meth:`break_watches`, :meth:`break_renewals` and :meth:`expire_logins` need a watch, a stream and
+          a token.
+        * :meth:`outage` needs a connection or a call at its address, at any time in the test.  The server
+          can't see a connection that it refuses.
+        * A member must reach its crash point.
+
+        If a fault is meant to hit nothing, call :meth:`clear_faults` after it.  Faults from the explorer or
+        the timeline page are not checked.  A cluster also checks its members' faults.
 
         Raises:
-            AssertionError: Fewer calls arrived than :meth:`fail` or :meth:`drop_answer` planned for, or a
-                member has not reached its crash point.  With ``times=None``, one call is enough.
+            AssertionError: A fault has hit too little.  The message says what to change.
 
         Example:
             import pytest
@@ -769,7 +780,6 @@ class Faulty:
         A hint says that a step did not test what you meant, so that a program with a bug could pass too.
         pytest shows one line for each kind in its summary.  A hint never fails a test.  These are the names:
 
-        * "no-watch": :meth:`break_watches` found no watch.  Call :meth:`wait_for_call` first.
         * "missed-nothing": :meth:`break_watches` cancelled watches with a compaction error, although no event
           was held for them.  Or :meth:`compact` was called while a watch was open, and no client got a
           compaction error.  Change keys during :meth:`hold_events` first.
@@ -777,12 +787,12 @@ class Faulty:
           fault in the way.  Use :meth:`expire_leases` instead.  The server can't see that a client has
           stopped renewing, unless it closes its stream.  If it opens a stream for each renewal, the hint
           appears only if other leases end too.
-        * "forgotten-calls": :attr:`calls`, :meth:`calls_matching` or :meth:`wait_for_call` may have missed
-          calls that the server no longer keeps.  The first two also show a Python warning.  Raise
-          ``RUSD_MAX_CALLS``, or call :meth:`clear_calls` before the step that you check.
-        * "unserved-call": :meth:`wait_for_call` waited until its time was up, and then counted a call whose
-          member was paused or had refused it.  If you meant that call, pass ``unserved=True``.
-          ``RUSD_WAIT_FOR_CALL`` changes the rule for all waits.
+
+        Two more names turn off a check that would fail the test:
+
+        * "no-watch": :meth:`break_watches` may find no watch.
+        * "forgotten-calls": :attr:`calls`, :meth:`calls_matching`, :meth:`wait_for_call` and ``in`` on the
+          :attr:`timeline` consider only the calls that the server still has.
 
         To suppress a hint for more than one test, list it under ``etcd_ignore_hints`` in ``pytest.ini``.  The
         summary only includes hints from the fixtures' servers.  For a server of your own, call
@@ -809,9 +819,12 @@ class Faulty:
             The text of each hint, keyed by name.
 
         Example:
-            def test_a_watch_is_broken_too_early(etcd):
-                etcd.break_watches()
-                assert "no-watch" in etcd.take_hints()
+            def test_a_compaction_hits_a_watch_that_is_up_to_date(etcd, client):
+                events, cancel = client.watch("config")
+                etcd.wait_for_call("Watch/Watch")
+                etcd.compact()
+                assert "missed-nothing" in etcd.take_hints()
+                cancel()
         """
         return self._loop.call(self._faults.hints.take)
 
@@ -948,7 +961,7 @@ class FaultyServer(Faulty):
 
         Other watches on these streams end too, and many clients have only one stream.  Events that are held
         for a watch end with it.  This hits only open watches, so first wait for your program's watch with
-        :meth:`wait_for_call`.
+        :meth:`wait_for_call`.  The test fails if there is none (see :meth:`check_faults`).
 
         A real compaction cancels only a watch that has missed changes.  To test that your program reads its
         keys again, change two keys during :meth:`hold_events`, and then call this method with the compaction
@@ -991,6 +1004,8 @@ class FaultyServer(Faulty):
         Calls and new watches with these tokens fail with "invalid auth token".  Open watches continue, and a
         new login works.  In a cluster, the other members still accept the tokens, unless you call
         :meth:`Cluster.expire_logins` instead.
+
+        The test fails if there is no such token (see :meth:`check_faults`).
 
         This simulates a token that has gone unused for longer than ``--auth-token-ttl``.
 

@@ -1,4 +1,4 @@
-"""Handles that tests use to target and end faults: per-client addresses, holds and outages."""
+"""Handles that tests use to target and end faults: per-client addresses, holds, delays and outages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from rusd.control import SeenCall
 from rusd.control.arguments import check_seconds
-from rusd.control.holds import WAIT_SECONDS, EventHold, Hold
+from rusd.control.holds import WAIT_SECONDS, EventHold, Hold, end_hold
 from rusd.testing.event_loop import EventLoop
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
@@ -132,6 +132,7 @@ class Held:
         calls in order.
 
         This does not wait for a call to etcd's Lock or Election service that is queued behind another client.
+        If the hold has caught nothing, this first waits up to a second for a call or an event.
 
         Args:
             timeout: How many seconds each call may take.
@@ -142,7 +143,7 @@ class Held:
         """
         check_seconds("timeout", timeout)
         with suppress(RuntimeError):  # the server has stopped, so the hold is gone
-            self._loop.run(self._release, timeout)
+            self._loop.run(end_hold, self._hold, timeout)
 
     def __enter__(self) -> Self:
         return self
@@ -154,29 +155,44 @@ class Held:
             if kind is None:  # otherwise the test's own error matters more
                 raise
 
-    async def _release(self, timeout: float) -> None:
-        self._hold.release()
-        await self._hold.wait_released(timeout)
 
-
-class Outage:
-    """A period during which the server is unavailable.  :meth:`Member.outage` returns this object.  Use it in
-    a ``with`` block, which calls :meth:`end` on exit.
-    """
+class _Period:
+    """A fault that lasts until ``end`` is awaited, or until its ``with`` block ends."""
 
     def __init__(self, loop: EventLoop, end: Callable[[], Awaitable[None]]) -> None:
         self._loop = loop
         self._end = end
 
-    def end(self) -> None:
-        """End the outage.  When this returns, clients can connect again, and their blocked calls have
-        resumed.  After a "down" outage, the server has restarted.  A second call does nothing.
-        """
-        with suppress(RuntimeError):  # the server has stopped, so the outage is over
+    def _finish(self) -> None:
+        with suppress(RuntimeError):  # the server has stopped, so the fault is over
             self._loop.run(self._end)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_details: object) -> None:
-        self.end()
+        self._finish()
+
+
+class Delay(_Period):
+    """A delay of calls.  :meth:`Member.delay` returns this object.  Use it in a ``with`` block, which ends it
+    on exit.
+    """
+
+    def end(self) -> None:
+        """End the delay, and wait until the server has applied the calls that were still delayed.  A second
+        call does nothing.
+        """
+        self._finish()
+
+
+class Outage(_Period):
+    """A period during which the server is unavailable.  :meth:`Member.outage` returns this object.  Use it in
+    a ``with`` block, which ends it on exit.
+    """
+
+    def end(self) -> None:
+        """End the outage.  When this returns, clients can connect again, and their blocked calls have
+        resumed.  After a "down" outage, the server has restarted.  A second call does nothing.
+        """
+        self._finish()

@@ -32,6 +32,7 @@ def target(running_target: Any, other: Client) -> Iterator[Any]:
     everything = rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0")
     other.call("KV/DeleteRange", everything, rpc_pb2.DeleteRangeResponse)
     running_target.break_watches()
+    running_target.clear_faults()  # there may have been no watch
     running_target.clear_calls()
     yield running_target
     running_target.clear_faults()

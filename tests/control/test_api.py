@@ -100,7 +100,7 @@ def test_other_users_see_neither_the_token_nor_passwords(server: Running, api: A
 
 def test_commands_take_the_same_argument_names_as_in_python(api: Api) -> None:
     assert api("/calls") == (200, [])
-    assert api("/delay", {"method": "KV/Put", "seconds": 1}) == (200, {})
+    assert api("/delay", {"method": "KV/Put", "seconds": 1})[0] == 200
     assert api("/advance", {"seconds": 3600}) == (200, {})
     assert api("/break-watches", {"error": "no leader"}) == (200, {"result": 0})
     status, response = api("/compact", {})
@@ -330,10 +330,10 @@ def test_a_test_waits_for_a_call_deletes_a_key_and_takes_its_hints(api: Api, cli
     assert api("/delete", {"prefix": "await"}) == (200, {"result": 1})
     api("/take-hints", {})
     api("/break-watches", {})
-    assert list(api("/take-hints", {})[1]["result"]) == ["no-watch"]
-    api("/break-watches", {})
+    assert "found no watch" in str(api("/unmet"))
     assert api("/ignore-hint", {"name": "no-watch"}) == (200, {})
     assert api("/take-hints", {}) == (200, {"result": {}})
+    assert api("/unmet") == (200, [])
 
 
 def test_the_server_is_down_until_its_outage_ends(server: Running, api: Api) -> None:

@@ -8,8 +8,9 @@ import pytest
 import trio
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.testing import Etcd
-from tests.control.targets import Watches
+from rusd.testing import Etcd, InconclusiveError
+from tests.control.targets import Renewals, Watches, refusal
+from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
 
@@ -37,20 +38,70 @@ def test_the_test_sees_the_effect_of_the_call(target, other):
         writing.result()
 
 
-def test_a_held_call_counts_as_arrived(target, other):
+def test_a_held_call_counts_when_it_is_applied_or_with_unserved(target, other):
     with target.hold("KV/Put"):
         writing = begin_put(other, b"k")
-        assert target.wait_for_call("KV/Put", timeout=SECONDS).client == "other"
-        assert target.get("k") is None
+        assert target.wait_for_call("KV/Put", unserved=True, timeout=SECONDS).client == "other"
+        with pytest.raises(InconclusiveError, match=r"1 call failed or had no response yet.*\n.*KV/Put k"):
+            target.wait_for_call("KV/Put", timeout=0)
+    target.wait_for_call("KV/Put", timeout=0)
     writing.result()
 
 
-def test_a_lock_call_counts_once_it_is_queued():
-    with Etcd() as etcd, Client(etcd.endpoint) as client:
-        requests = [v3lock_pb2.LockRequest(name=b"lock", lease=client.grant(60)) for _ in range(2)]
-        calls = [client.begin("Lock/Lock", each, v3lock_pb2.LockResponse, "v3lockpb") for each in requests]
-        etcd.wait_for_call("Lock/Lock", count=2, timeout=SECONDS)
-        assert len(etcd.items("lock/")) == len(calls)
+FAULTS = {
+    "fail": lambda etcd: etcd.fail("write", "no leader"),
+    "applied": lambda etcd: etcd.fail("write", "request timed out", applied=True),
+    "drop_answer": lambda etcd: etcd.drop_answer("write"),
+    "delay": lambda etcd: etcd.delay("write", 3600),
+    "hold": lambda etcd: etcd.hold("write"),
+    "no leader": lambda etcd: etcd.outage("no leader"),
+    "cut off": lambda etcd: etcd.outage("cut off"),
+    "silent": lambda etcd: etcd.outage("silent"),
+}
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_only_the_retry_counts_and_the_attempt_is_no_timeout(target, other, name):
+    other.get(b"connect")
+    fault = FAULTS[name](target)
+    attempt = begin_put(other, b"attempt")
+    target.wait_for_call("write", unserved=True, timeout=SECONDS)
+    attempt.cancel()
+    (entry,) = (each for each in target.timeline if each.call == "KV/Put")
+    eventually(lambda: entry.is_done or entry.gave_up, "the client has given up")
+    if fault is not None:
+        fault.__exit__(None, None, None)  # a late write is applied, but its client has no response
+    with pytest.raises(InconclusiveError, match="pass unserved=True"):
+        target.wait_for_call("write", timeout=0)
+    with pytest.raises(TimeoutError):
+        target.wait_for_call("write", key="another", timeout=0)
+    other.put(b"retry", b"")
+    assert target.wait_for_call("write", timeout=0).request.key == b"retry"
+
+
+def test_a_failed_comparison_counts_but_an_error_or_an_expired_renewal_does_not(target, other):
+    compare = {"key": b"k", "target": "VERSION", "version": 7}
+    other.call("KV/Txn", rpc_pb2.TxnRequest(compare=[compare]), rpc_pb2.TxnResponse)
+    target.wait_for_call("KV/Txn", timeout=0)
+    assert "lease not found" in refusal(other.put, b"k", b"v", 404)
+    with Renewals(other) as stream:
+        assert stream.renew(404) == (404, 0)
+        for method in ("KV/Put", "Lease/LeaseKeepAlive"):
+            with pytest.raises(InconclusiveError):
+                target.wait_for_call(method, timeout=0)
+        stream.renew(lease := other.grant(60))
+        assert target.wait_for_call("Lease/LeaseKeepAlive", timeout=0).request.ID == lease
+
+
+@pytest.mark.parametrize("has_lease", [True, False])
+def test_a_lock_call_counts_once_it_is_queued(target, other, has_lease):
+    calls = []
+    for count in (1, 2):
+        request = v3lock_pb2.LockRequest(name=b"lock", lease=other.grant(60) if has_lease else 0)
+        calls.append(other.begin("Lock/Lock", request, v3lock_pb2.LockResponse, "v3lockpb"))
+        target.wait_for_call("Lock/Lock", count=count, timeout=SECONDS)
+        assert len(target.items("lock/")) == count
+    calls[1].cancel()
 
 
 def test_a_watch_counts_only_once_it_exists(target, other):
@@ -58,7 +109,7 @@ def test_a_watch_counts_only_once_it_exists(target, other):
         with target.hold("Watch/Watch") as held:
             watches.send(create_request={"key": b"k"})
             held.wait(SECONDS)
-            with pytest.raises(TimeoutError, match="a watch was requested, but not created"):
+            with pytest.raises(InconclusiveError, match="watch k"):
                 target.wait_for_call("Watch/Watch", timeout=0)
         target.wait_for_call("Watch/Watch", key="k", timeout=SECONDS)
         target.put("k", "v")
@@ -101,7 +152,7 @@ def test_a_program_in_the_same_event_loop_runs_during_the_wait(run):
     seen, writes = [], []
 
     async def wait_for_call():
-        seen.append(await etcd.wait_for_call_async("write", timeout=SECONDS))
+        seen.append(await etcd.wait_for_call_async("write", unserved=True, timeout=SECONDS))
 
     async def wait_for_hold():
         seen.append(await held.wait_async(SECONDS))
@@ -128,6 +179,7 @@ def test_a_wait_that_blocks_an_event_loop_suggests_the_async_method(run):
 
     with Etcd() as etcd:
         run(main)
+        etcd.clear_faults()
 
 
 def test_a_wait_can_be_cancelled():

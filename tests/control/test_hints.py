@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-
 import grpc
 import pytest
 
@@ -19,17 +17,6 @@ def hints(target):
     """A function that returns the names of the hints given since its last call."""
     target.take_hints()
     return lambda: list(target.take_hints())
-
-
-@pytest.mark.parametrize("error", ["no leader", COMPACTED])
-def test_breaking_watches_before_one_exists_gives_a_hint(target, other, hints, error):
-    target.break_watches(error)
-    assert hints() == ["no-watch"]
-    with Watches(other, b"other/"):
-        target.break_watches(error, prefix="jobs/")
-        assert "no-watch" in hints()
-        target.break_watches(error)
-        assert "no-watch" not in hints()
 
 
 def test_cancelling_an_up_to_date_watch_as_compacted_gives_a_hint(target, other, hints):
@@ -63,14 +50,17 @@ def test_a_compaction_during_a_watch_gives_a_hint_unless_a_client_is_refused(tar
             assert hints() == (["missed-nothing"] if is_watch is None else [])
 
 
-def test_a_hint_is_ignored_until_the_end_of_the_test(target, hints):
-    target.break_watches()
-    target.ignore_hint("no-watch")
-    assert hints() == []
-    target.break_watches()
-    target.clear_faults()
-    assert hints() == ["no-watch"]
-    with pytest.raises(ValueError, match="choose from: no-watch, missed-nothing, renewed-lease"):
+def test_a_hint_is_ignored_until_the_end_of_the_test(target, other, hints):
+    with Watches(other, b"jobs/"):
+        target.put("k", "v")
+        target.compact()
+        target.ignore_hint("missed-nothing")
+        assert hints() == []
+        target.put("k", "v")
+        target.compact()
+        target.clear_faults()
+        assert hints() == ["missed-nothing"]
+    with pytest.raises(ValueError, match="choose from: missed-nothing, renewed-lease, no-watch"):
         target.ignore_hint("watch")
 
 
@@ -94,7 +84,7 @@ def test_expiring_a_lease_that_is_being_renewed_gives_a_hint(kind):
     [
         (lambda etcd: etcd.outage("silent", client="a"), True),
         (lambda etcd: etcd.hold("Lease/LeaseKeepAlive"), True),
-        (lambda etcd: nullcontext(etcd.delay("Lease/*", 60, client="a")), True),
+        (lambda etcd: etcd.delay("Lease/*", 60, client="a"), True),
         (lambda etcd: etcd.outage("silent", client=etcd.address_for("b")), False),
         (lambda etcd: etcd.hold("write"), False),
     ],
@@ -104,6 +94,7 @@ def test_there_is_no_hint_if_the_test_blocks_the_renewals(fault, is_intended):
         stream.renew(a.grant(60))
         with fault(etcd):
             etcd.advance(61)
+            etcd.clear_faults()
         assert bool(etcd.take_hints()) != is_intended
 
 

@@ -22,3 +22,4 @@ def test_a_fault_scans_the_sockets_only_for_a_page(monkeypatch, tmp_path, fault,
         client.put(b"k", b"v")
         getattr(etcd, fault)()
         assert scan.called == (page != "none")
+        etcd.clear_faults()

@@ -82,7 +82,6 @@ def test_the_examples_with_a_pause_pass_on_rusd_and_on_etcd_and_notice_a_missing
     for flags in ([], [f"--etcd-binary={etcd_binary()}"]):
         result = run_pytest(tmp_path, *flags, python=python)
         assert "2 passed" in result.output
-        assert "unserved-call" not in result.output
 
     broken = retrying.replace("in members:", "in members[:1]:").replace(
         '"jobs/1")\n', '"jobs/1", timeout=3)\n'

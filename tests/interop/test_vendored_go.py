@@ -187,7 +187,7 @@ def test_a_cached_result_does_not_count_for_another_rule_of_waits(source, tmp_pa
     (module / "p0/p_test.go").write_text(source)
     variables = {"RUSD_BIN": os.path.join(os.path.dirname(sys.executable), "rusd"), "GOFLAGS": ""}
     go_test = partial(run, program("go"), "test", "-vet=off", "-v", "./p0", folder=module, **variables)
-    _, again, switched = (go_test(RUSD_WAIT_FOR_CALL=value) for value in ("", "", "served"))
+    _, again, switched = (go_test(RUSD_MAX_CALLS=value) for value in ("", "", "20000"))
     assert "(cached)" in again
     assert "(cached)" not in switched
 

@@ -137,7 +137,7 @@ def test_the_end_of_a_test(runner: str, project: Path, installed: dict[str, str]
         "key-of-hung",
         "key-of-unmet",
         "but no matching call arrived",
-        "hint no-watch",
+        "breakWatches() found no watch",
     ):
         assert text in output, output
     assert "put key-of-passed" not in output
@@ -159,7 +159,7 @@ def test_a_real_etcd_skips_the_tests_that_need_rusd(runner: str, project: Path, 
 def test_mocks_watch_mode_and_changing_variables(project: Path, installed: dict[str, str]) -> None:
     shutil.copy(HELPERS / "surroundings.test.cjs", project)
     command = [program("node"), "--test", "--test-reporter=tap"]
-    assert len(run(command, folder=project, extra=rusd_bin(installed))) == 5
+    assert len(run(command, folder=project, extra=rusd_bin(installed))) == 6
 
 
 def test_hooks_subtests_and_skips_under_node_test(project: Path, installed: dict[str, str]) -> None:

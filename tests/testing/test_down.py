@@ -59,6 +59,7 @@ def test_methods_that_need_the_server_report_that_it_is_down(etcd):
             with pytest.raises(RuntimeError, match='not running during a "down" outage'):
                 method()
     assert etcd.items() == {}
+    etcd.clear_faults()  # no client has used the server
 
 
 def test_the_server_starts_after_the_last_outage_or_when_the_faults_are_cleared(etcd):
@@ -89,10 +90,13 @@ def test_a_restart_in_another_thread_does_not_end_the_outage(etcd):
                 assert restarting.exception() is None or "not running during" in str(restarting.exception())
                 assert not any(member.is_running for member in members)
             assert etcd.put("k", "v")
+    etcd.clear_faults()  # no client has used the server
 
 
 def test_the_port_is_kept_and_freed_with_the_server():
     with Etcd() as etcd:
+        with Client(etcd.endpoint) as client:
+            client.get(b"k")
         outage = etcd.outage("down")
         with socket.socket() as thief, pytest.raises(OSError, match="in use"):
             thief.bind((etcd.host, etcd.port))

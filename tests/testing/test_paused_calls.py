@@ -12,7 +12,7 @@ import subprocess
 import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 
 import grpc
 import pytest
@@ -24,7 +24,7 @@ from rusd.control import Faults, SeenCall, Timeline
 from rusd.control.entries import Entry
 from rusd.control.pauses import PausedCalls
 from rusd.environment import RealClock
-from rusd.testing import Cluster, TrioClock
+from rusd.testing import Cluster, InconclusiveError, TrioClock
 from rusd.testing.ports import free_port
 from rusd.testing.run.recording import Recorder
 from tests.support.tools import etcd_binary
@@ -32,7 +32,6 @@ from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 from tests.testing.test_visible_calls import NEEDS_LEADER, NO_LEADER, working
 
-AT_ONCE, IN_THE_END = [], ["unserved-call"]
 SERVERS = ["rusd", pytest.param("etcd", marks=pytest.mark.full)]
 
 
@@ -52,9 +51,11 @@ def worker(request):
 
 
 def awaited(target, method="write", **options):
-    """Return the key of the call that ``wait_for_call`` finds now, and the hints."""
-    call = target.wait_for_call(method, timeout=0, **options)
-    return call.request.key.decode(), list(target.take_hints())
+    """Return the key of the call that ``wait_for_call`` finds now, or None if only failed calls match."""
+    try:
+        return target.wait_for_call(method, timeout=0, **options).request.key.decode()
+    except InconclusiveError:
+        return None
 
 
 def keys(target):
@@ -92,83 +93,57 @@ def test_a_failover_is_awaited_instead_of_the_attempt_that_hangs(worker):
     cluster.pause(worker.index)
     first = worker.put("first")
     for target in (cluster, cluster[worker.index]):
-        assert awaited(target) == ("first", IN_THE_END)
-        assert awaited(target, unserved=True) == ("first", AT_ONCE)
+        assert awaited(target) is None
+        assert awaited(target, unserved=True) == "first"
     with Client(cluster[cluster.leader].endpoint) as other:
         other.put(b"retry", b"")
-    assert awaited(cluster) == ("retry", AT_ONCE)
-    assert awaited(cluster, count=2) == ("retry", IN_THE_END)
+    assert awaited(cluster) == "retry"
+    assert awaited(cluster, count=2) is None
     with pytest.raises(TimeoutError, match="only 2 of 3 calls"):
-        awaited(cluster, count=3)
+        awaited(cluster, count=3, unserved=True)
     cluster.resume(worker.index)
     first.result()
-    assert awaited(cluster) == ("retry", AT_ONCE)
-    assert awaited(cluster, skip=1) == ("first", AT_ONCE)
+    assert awaited(cluster) == "retry"
+    assert awaited(cluster, skip=1) == "first"
 
 
-def test_a_waiting_call_counts_at_once_while_all_running_members_are_paused(worker):
-    cluster, (one, other) = worker.cluster, {0, 1, 2} - {worker.index}
-    cluster.pause(worker.index)
-    worker.put("a")
-    cluster.pause(one)
-    assert awaited(cluster) == ("a", IN_THE_END)
-    cluster.kill(other)
-    assert awaited(cluster) == ("a", AT_ONCE)
-    cluster.restart(other)
-    eventually(lambda: awaited(cluster) == ("a", IN_THE_END), "the member has started")
-    with ThreadPoolExecutor() as threads:
-        waiting = threads.submit(cluster.wait_for_call, timeout=SECONDS)
-        cluster.pause(other)
-        assert waiting.result() == "KV/Put"
-    assert not cluster.take_hints()
-
-
-def test_a_call_that_was_lost_or_refused_does_not_count_at_once_during_a_pause(alone):
+def test_a_call_that_was_lost_or_refused_counts_only_with_unserved(alone):
     cluster = alone.cluster
     cluster.pause(0)
     alone.put("lost")
     cluster.restart(0)
     alone.channel.unary_unary("/etcdserverpb.KV/Put").future(b"\xff", wait_for_ready=True).exception()
     cluster.pause(0)
-    assert awaited(cluster, "KV/Put") == ("lost", IN_THE_END)
-    assert awaited(cluster, "KV/Put", count=2) == ("", IN_THE_END)
+    assert awaited(cluster, "KV/Put") is None
+    assert awaited(cluster, "KV/Put", count=2, unserved=True) == ""
 
 
 def test_a_retry_is_awaited_instead_of_the_attempt_without_a_leader(alone):
     cluster = alone.cluster
     cluster.lose_leader(3600)
     assert alone.put("first", metadata=NEEDS_LEADER).details() == NO_LEADER
-    assert awaited(cluster) == ("first", IN_THE_END)
-    assert awaited(cluster, unserved=True) == ("first", AT_ONCE)
+    assert awaited(cluster) is None
+    assert awaited(cluster, unserved=True) == "first"
     cluster.lose_leader(0)
     alone.put("retry").result()
-    assert awaited(cluster) == ("retry", AT_ONCE)
+    assert awaited(cluster) == "retry"
 
 
-def test_a_call_that_a_fault_refuses_counts_at_once(alone):
-    alone.cluster.fail("write", "no leader")
-    assert alone.put("fail").details() == NO_LEADER
-    with alone.cluster.outage("no leader"):
-        assert alone.put("outage").details() == NO_LEADER
-    assert awaited(alone.cluster, count=2) == ("outage", AT_ONCE)
-
-
-def test_an_abandoned_write_counts_when_it_is_served_but_an_abandoned_campaign_never_is(worker):
+def test_an_abandoned_call_never_counts_although_a_write_is_applied(worker):
     cluster = worker.cluster
     cluster.pause(worker.index)
     worker.give_up(worker.begin("/v3electionpb.Election/Campaign", v3election_pb2.CampaignRequest(name=b"b")))
     worker.give_up(worker.put("a"))
     cluster.resume(worker.index)
-    assert awaited(cluster) == ("a", AT_ONCE)
-    cluster.wait_for_call("Election/Campaign", timeout=0)
-    assert list(cluster.take_hints()) == IN_THE_END
+    eventually(lambda: list(cluster.items("a")) == [b"a"] and worker.entries[-1].is_done, "it is applied")
+    assert awaited(cluster) is None
 
 
 def test_a_watch_request_at_a_paused_member_counts_only_when_the_watch_exists(alone):
     alone.cluster.pause(0)
     stream = watch(alone)
-    with pytest.raises(TimeoutError, match="a watch was requested, but not created"):
-        alone.cluster.wait_for_call("Watch/Watch", timeout=0, unserved=True)
+    alone.cluster.wait_for_call("Watch/Watch", timeout=0, unserved=True)
+    assert awaited(alone.cluster, "Watch/Watch") is None
     alone.cluster.resume(0)
     alone.cluster.wait_for_call("Watch/Watch", timeout=SECONDS)
     assert len(alone.cluster.watches()) == 1
@@ -178,12 +153,13 @@ def test_a_watch_request_at_a_paused_member_counts_only_when_the_watch_exists(al
 def test_a_call_from_the_previous_test_counts_only_if_it_is_served_in_this_one(alone):
     cluster = alone.cluster
     cluster.pause(0)
-    alone.put("a")
+    put = alone.put("a")
     cluster.timeline.test_began = cluster.timeline.last_number
     with pytest.raises(TimeoutError):
         awaited(cluster)
     cluster.resume(0)
-    assert awaited(cluster) == ("a", AT_ONCE)
+    put.result()
+    assert awaited(cluster) == "a"
 
 
 def test_the_option_must_be_a_boolean(alone):
@@ -191,110 +167,10 @@ def test_the_option_must_be_a_boolean(alone):
         awaited(alone.cluster, unserved="no")
 
 
-# -- RUSD_WAIT_FOR_CALL
-
-
-@pytest.fixture
-def setting(request, monkeypatch):
-    """Sets the variable.  It must come before the fixture that starts the server."""
-    monkeypatch.setenv("RUSD_WAIT_FOR_CALL", request.param)
-    return request.param
-
-
-def with_setting(*values):
-    return pytest.mark.parametrize("setting", values, indirect=True)
-
-
-@with_setting("arrived")
-def test_with_arrived_calls_count_at_once_in_their_order(setting, worker):
-    cluster = worker.cluster
-    cluster.pause(worker.index)
-    first = worker.put("first")
-    for target in (cluster, cluster[worker.index]):
-        assert awaited(target) == ("first", AT_ONCE)
-    with Client(cluster[cluster.leader].endpoint) as other:
-        other.put(b"retry", b"")
-        other.put(b"later", b"")
-    assert awaited(cluster, skip=1) == ("retry", AT_ONCE)
-    cluster.resume(worker.index)
-    first.result()
-    assert awaited(cluster) == ("first", AT_ONCE)
-    assert awaited(cluster, unserved=True) == ("retry", AT_ONCE)  # as without the variable
-
-
-@with_setting("served")
-def test_with_served_a_call_counts_only_when_it_is_served(setting, worker):
-    cluster = worker.cluster
-    cluster.pause(worker.index)
-    first = worker.put("first")
-    for target in (cluster, cluster[worker.index]):
-        with pytest.raises(TimeoutError, match=r"no call matched .*RUSD_WAIT_FOR_CALL=served leaves out 1"):
-            awaited(target)
-        assert awaited(target, unserved=True) == ("first", AT_ONCE)
-    cluster.resume(worker.index)
-    first.result()
-    assert awaited(cluster) == ("first", AT_ONCE)
-
-
-@with_setting("served")
-def test_with_served_neither_a_refusal_nor_a_pause_of_all_members_counts_but_a_fault_does(setting, alone):
-    cluster = alone.cluster
-    cluster.fail("write", "no leader")
-    assert alone.put("fault").details() == NO_LEADER
-    cluster.lose_leader(3600)
-    assert alone.put("refused", metadata=NEEDS_LEADER).details() == NO_LEADER
-    cluster.pause(0)
-    alone.put("waiting")
-    with pytest.raises(TimeoutError, match=r"only 1 of 2 calls .* leaves out 2"):
-        awaited(cluster, count=2)
-
-
-@with_setting("arrived")
-def test_with_arrived_a_refused_call_counts_at_once_but_a_watch_must_exist(setting, alone):
-    cluster = alone.cluster
-    cluster.pause(0)
-    stream = watch(alone)
-    with pytest.raises(TimeoutError, match="a watch was requested, but not created"):
-        cluster.wait_for_call("Watch/Watch", timeout=0)
-    cluster.resume(0)
-    cluster.wait_for_call("Watch/Watch", timeout=SECONDS)
-    stream.cancel()
-    cluster.lose_leader(3600)
-    assert alone.put("refused", metadata=NEEDS_LEADER).details() == NO_LEADER
-    assert awaited(cluster) == ("refused", AT_ONCE)
-
-
-@with_setting("arrived")
-def test_with_arrived_calls_from_before_a_clear_or_the_test_do_not_count(setting, alone):
-    cluster = alone.cluster
-    cluster.pause(0)
-    cleared = alone.put("cleared")
-    cluster.clear_calls()
-    cluster.resume(0)
-    cleared.result()
-    alone.put("next").result()
-    assert (keys(cluster), awaited(cluster)) == (["cleared", "next"], ("next", AT_ONCE))
-    cluster.timeline.test_began = cluster.timeline.last_number
-    with pytest.raises(TimeoutError):
-        awaited(cluster)
-
-
-@with_setting("")
-def test_an_empty_variable_is_the_default_and_the_hint_names_it(setting, alone):
-    alone.cluster.lose_leader(3600)
-    alone.put("refused", metadata=NEEDS_LEADER).exception()
-    alone.cluster.wait_for_call(timeout=0)
-    assert "RUSD_WAIT_FOR_CALL" in alone.cluster.take_hints()["unserved-call"]
-
-
-@with_setting("Arrived", "1", " ")
-def test_another_value_is_refused(setting):
-    with pytest.raises(ValueError, match=f"must be 'arrived', 'served' or empty, not '{setting}'"):
-        Cluster(1)
+# -- RUSD_MAX_CALLS
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"])
 @pytest.mark.parametrize(
     "command",
     [
@@ -306,26 +182,27 @@ def test_another_value_is_refused(setting):
         "fault-proxy --upstream http://127.0.0.1:1 --listen http://127.0.0.1:0",
     ],
 )
-def test_each_command_names_a_variable_with_a_wrong_value(command, name, monkeypatch, tmp_path):
-    monkeypatch.setenv(name, "wrong")
+def test_each_command_names_a_variable_with_a_wrong_value(command, monkeypatch, tmp_path):
+    monkeypatch.setenv("RUSD_MAX_CALLS", "wrong")
     line = [sys.executable, "-m", "rusd", *command.split()]
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.returncode == 2
-    assert f"error: {name} must be" in done.stderr
+    assert "error: RUSD_MAX_CALLS must be" in done.stderr
 
 
-@pytest.mark.parametrize("name", ["RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"])
-def test_recorders_that_offer_no_wait_ignore_a_wrong_value(name, monkeypatch):
-    monkeypatch.setenv(name, "wrong")
+def test_recorders_that_offer_no_wait_ignore_a_wrong_value(monkeypatch):
+    monkeypatch.setenv("RUSD_MAX_CALLS", "wrong")
     assert Faults(RealClock(), max_calls=0).calls == []  # as for each watch in the lab
     assert Recorder("unused", last=1)
 
 
-def test_a_call_counts_at_once_if_the_server_has_read_it_before_it_finds_it_too_large(alone):
+def test_a_write_that_is_too_large_to_be_read_may_have_had_any_key(alone):
     assert "request is too large" in alone.put("read", bytes(1_600_000)).details()
-    assert awaited(alone.cluster) == ("read", AT_ONCE)
+    assert awaited(alone.cluster, key="read") is None
+    with pytest.raises(TimeoutError):
+        awaited(alone.cluster, key="unread")
     assert "larger than max" in alone.put("unread", bytes(2 << 20)).details()
-    assert awaited(alone.cluster, skip=1) == ("", IN_THE_END)
+    assert awaited(alone.cluster, key="unread") is None
 
 
 # -- clear_calls
@@ -336,7 +213,7 @@ def test_a_cleared_call_is_listed_again_once_when_it_is_served(alone, is_member)
     cluster, member = alone.cluster, alone.cluster[0]
     target = member if is_member else cluster
     cluster.pause(0)
-    alone.put("cleared")
+    cleared = alone.put("cleared")
     target.clear_calls()
     target.clear_calls()
     with pytest.raises(TimeoutError):
@@ -347,11 +224,11 @@ def test_a_cleared_call_is_listed_again_once_when_it_is_served(alone, is_member)
     cluster.pause(0)
     cluster.resume(0)
     assert sorted(keys(member)) == sorted(keys(cluster)) == ["cleared", "later"]
-    assert awaited(target) == ("cleared", AT_ONCE)
+    cleared.result()
+    assert awaited(target) == "cleared"
 
 
-@with_setting("", "arrived")
-def test_a_wait_counts_a_call_once_although_it_was_listed_twice(setting, worker, monkeypatch):
+def test_a_wait_counts_a_call_once_although_it_was_listed_twice(worker, monkeypatch):
     cluster, waits, wait_until = worker.cluster, queue.Queue(), Timeline.wait_until
 
     async def report_and_wait(timeline, condition, seconds):
@@ -510,12 +387,11 @@ def test_a_json_renewal_is_served_although_its_client_has_left(alone, is_held):
     cluster.pause(0)
     with http_to(cluster[0]) as connection:
         connection.request("POST", "/v3/lease/keepalive", json.dumps({"ID": lease}))
-        cluster.wait_for_call("Lease/LeaseKeepAlive", timeout=SECONDS)
+        cluster.wait_for_call("Lease/LeaseKeepAlive", timeout=SECONDS, unserved=True)
     eventually(lambda: alone.entries[-1].gave_up, "the connection is closed")
-    held = cluster.hold("Lease/LeaseKeepAlive" if is_held else "KV/Put")
-    cluster.resume(0)
-    assert len(held.calls) == is_held
-    held.release()
+    with cluster.hold("Lease/LeaseKeepAlive") if is_held else nullcontext() as held:
+        cluster.resume(0)
+        assert not is_held or len(held.calls) == 1
     eventually(lambda: alone.entries[-1].is_done, "the renewal is served")
     cluster.advance(20)
     assert [each.id for each in cluster.leases()] == [lease]
@@ -528,7 +404,7 @@ def test_a_health_check_starts_only_after_the_pause(alone):
         connection.request("GET", "/health")
         with http_to(member) as later:  # the member reads new connections in order
             later.request("POST", "/v3/kv/range", '{"key": "YQ=="}')
-            alone.cluster.wait_for_call("read", timeout=SECONDS)
+            alone.cluster.wait_for_call("read", timeout=SECONDS, unserved=True)
         with resumed_without_leader(alone.cluster):
             assert json.load(connection.getresponse())["reason"] == "RAFT NO LEADER"
 
@@ -554,7 +430,7 @@ def test_a_refused_outage_drops_the_waiting_calls_of_its_clients(worker, ends_fi
         cluster.resume(worker.index)
         kept.result()
     assert sorted(cluster.items("")) == [b"connect", b"kept"]
-    assert awaited(cluster) == ("kept", AT_ONCE)
+    assert awaited(cluster) == "kept"
 
 
 def test_a_members_outage_drops_only_its_own_calls(worker):
@@ -565,6 +441,7 @@ def test_a_members_outage_drops_only_its_own_calls(worker):
     assert not worker.entries[-1].is_done
     cluster[worker.index].outage("refused").end()
     assert put.exception() and worker.entries[-1].is_done
+    cluster.clear_faults()  # the leader has no client
 
 
 def test_an_outage_keeps_the_calls_at_a_second_client_url_because_it_stays_open():
@@ -577,7 +454,7 @@ def test_an_outage_keeps_the_calls_at_a_second_client_url_because_it_stays_open(
         client.get(b"connect")
         cluster.pause(0)
         put = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"a"), rpc_pb2.PutResponse)
-        cluster.wait_for_call("write", timeout=SECONDS)
+        cluster.wait_for_call("write", timeout=SECONDS, unserved=True)
         cluster.outage("refused").end()
         cluster.resume(0)
         assert put.result().header.revision == 2

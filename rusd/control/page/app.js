@@ -55,7 +55,7 @@ class App {
     const body = inBase64(given);
     try {
       const lines = await this.source.query("lines", { command, arguments: body });
-      await this.source.post(command.replaceAll("_", "-"), body);
+      await this.source.post(`${command.replaceAll("_", "-")}?by=page`, body);
       this.injected.push({ given, lines });
       this.set({ refusal: "", selected: null, isFollowing: true, refreshes: this.refreshes + 1 });
     } catch (error) {

@@ -116,6 +116,8 @@ class _Test:
             seconds = math.ceil(hit.at - fault.at)
             self._plan("delay", hit.call, seconds=2 * seconds if hit.entry.gave_up else seconds, times=1)
             if hit.entry.gave_up:
+                if hit.call.access.kind != "read":  # after the delay alone, the call would be applied
+                    self._plan("fail", hit.call, error=short_text(errors.TIMEOUT.text))
                 return
         if hit.entry.error is None or hit.entry.error.message not in known_errors():
             raise _InexpressibleError
@@ -137,11 +139,12 @@ class _Test:
         """Wait for each program's last watch, and for the last kind of call that it began to make."""
         firsts: dict[object, Call] = {}
         for each in before:
-            if isinstance(each, Call) and each.is_answered and each.call.number > self._planned_after:
+            if isinstance(each, Call) and each.call.has_succeeded and each.call.number > self._planned_after:
                 firsts.setdefault((*self._filter(each.call).values(), bool(each.call.access.leases)), each)
         lasts = {(each.actor, each.call == WATCH, each.call == RENEWAL): each for each in firsts.values()}
         for each in sorted(lasts.values(), key=lambda each: each.at):
-            count = 1 + sum(call != WATCH or call.has_watch for call in self._earlier(each.call, 0))
+            earlier = [call for call in self._earlier(each.call, 0) if call != WATCH or call.access.reads]
+            count = 1 + sum(bool(call.has_succeeded) for call in earlier)
             which = self._filter(each.call)
             self.statements.append(_do("wait_for_call", **which, count=count, timeout=_timeout(each, before)))
 

@@ -76,7 +76,8 @@ With `--members 0`, it gets only the last two.
 If RUSD_TIMELINE_DIR names a folder, a failed run saves its timeline page there. The page has the keys' \
 values only with RUSD_TIMELINE_VALUES=1.
 
-The exit status is normally the command's. It is 2 for an invalid flag, 125 if the server or --setup fails, \
+The exit status is normally the command's. It is 1 if the command succeeds although one of its faults hit \
+nothing, 2 for an invalid flag, 125 if the server or --setup fails, \
 126 if the command can't be run, and 127 if it is not found."""
 
 SHOWN_LINES = 30
@@ -165,7 +166,7 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
 
 def _run_command(job: Job, options: argparse.Namespace, variables: Mapping[str, str], programs: Path) -> int:
     began = time.monotonic()
-    status = job.run(options.command, variables)
+    status = job.run(options.command, variables) or _check_faults(job)
     is_long = time.monotonic() - began > MOMENT_SECONDS and status >= 0 and not job.interruption
     if status > 0 or (status and options.verbose):
         calls = job.take_calls(SHOWN_LINES)  # this also reports a server that has died
@@ -186,6 +187,15 @@ def _run_command(job: Job, options: argparse.Namespace, variables: Mapping[str, 
     if status not in (0, -signal.SIGINT):
         _save_page(job, os.path.basename(options.command[0]))  # its arguments may hold passwords
     return status
+
+
+def _check_faults(job: Job) -> int:
+    """Return the status of a command that has succeeded, which is 1 if one of its faults has hit nothing."""
+    with contextlib.suppress(RunError):  # the command may have crashed the server on purpose
+        if unmet := job.find_unmet_faults():
+            _say(f"the command succeeded, but has not tested all its faults: {unmet}")
+            return 1
+    return 0
 
 
 def _save_page(job: Job, title: str) -> None:

@@ -124,6 +124,13 @@ class Job:
         self.was_server_used = message.get("was_used", True)
         return message.get("calls")
 
+    def find_unmet_faults(self) -> str:
+        """Describe the faults that have hit nothing, or return "".  Raises :class:`RunError` as above."""
+        if not self._has_server:
+            return ""
+        self.supervisor.link.send(check=True)
+        return str(self._receive().get("unmet", ""))
+
     def save_page(self, title: str) -> str:
         """Save the timeline page.  Return a line for the user, or "" if there is no server."""
         if not self._has_server:

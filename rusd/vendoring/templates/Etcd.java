@@ -382,6 +382,23 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
         }
     }
 
+    /** A delay of calls. It lasts until you end it or the test finishes. */
+    public final class Delay implements AutoCloseable {
+        private final long id;
+
+        Delay(long id) {
+            this.id = id;
+        }
+
+        @Delay@
+
+        /** Calls {@link #end}. */
+        @Override
+        public void close() {
+            end();
+        }
+    }
+
     /** A period during which the server is unavailable. It lasts until you end it or the test finishes. */
     public final class Outage implements AutoCloseable {
         private final long id;

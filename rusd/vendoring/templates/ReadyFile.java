@@ -133,6 +133,9 @@ final class ReadyFile {
         if (Boolean.TRUE.equals(refusal.get("needs_rusd"))) {
             throw needsRusd.apply("rusd: " + reason);
         }
+        if (Boolean.TRUE.equals(refusal.get("inconclusive"))) { // so that it can't be mistaken for a timeout
+            throw new AssertionError("rusd: " + route + ": " + reason);
+        }
         throw new IllegalStateException("rusd: " + route + ": " + reason);
     }
 

@@ -32,6 +32,7 @@ final class RusdHttp {
         String request = (body == null ? "GET " : "POST ") + uri.getRawPath() + query + " HTTP/1.1\r\n"
                 + "Host: " + uri.getRawAuthority() + "\r\n"
                 + "Authorization: Bearer " + token + "\r\n"
+                + "Rusd-Language: Java\r\n"
                 + "Content-Length: " + content.getBytes(UTF_8).length + "\r\n"
                 + "Connection: close\r\n\r\n" + content;
         InetSocketAddress address = new InetSocketAddress(uri.getHost(), uri.getPort() < 0 ? 80 : uri.getPort());

@@ -21,7 +21,7 @@ final class RusdProcess {
     private static final Path SCRIPT = Paths.get(@script@);
     private static final int PARTS_IN_PACKAGE = @parts@;
 
-    private static final String[] VARIABLES = {"RUSD_ETCD_BINARY", "RUSD_WAIT_FOR_CALL", "RUSD_MAX_CALLS"};
+    private static final String[] VARIABLES = {"RUSD_ETCD_BINARY", "RUSD_MAX_CALLS"};
 
     /** One process for each setting of VARIABLES, because some test libraries change the environment. */
     private static final Map<Map<String, String>, RusdProcess> LAUNCHED = new HashMap<>();

@@ -96,6 +96,11 @@ export interface Hold {
   @Hold@
 }
 
+/** A delay of calls. It lasts until you end it or the test finishes. */
+export interface Delay {
+  @Delay@
+}
+
 /** A period during which the server is unavailable. It lasts until you end it or the test finishes. */
 export interface Outage {
   @Outage@

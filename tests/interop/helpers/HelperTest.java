@@ -145,6 +145,7 @@ class HelperTest {
         @Test
         void first() {
             etcd.put("k", etcd.user());
+            put(etcd.url(), "k").join(); // An outage needs an address that is in use.
             etcd.outage("down");
         }
 

@@ -88,9 +88,9 @@ public class Rules {
 
             java.lang.reflect.Field wrapped = System.getenv().getClass().getDeclaredField("m");
             wrapped.setAccessible(true);
-            ((java.util.Map<String, String>) wrapped.get(System.getenv())).put("RUSD_WAIT_FOR_CALL", "wrong");
+            ((java.util.Map<String, String>) wrapped.get(System.getenv())).put("RUSD_MAX_CALLS", "wrong");
             Exception error = assertThrows(Exception.class, () -> Etcd.server().apply(empty, test).evaluate());
-            assertTrue(error.getMessage(), error.getMessage().contains("RUSD_WAIT_FOR_CALL must be"));
+            assertTrue(error.getMessage(), error.getMessage().contains("RUSD_MAX_CALLS must be"));
         }
     }
 

@@ -74,6 +74,7 @@ test('a launched server serves one test after the other', async (t) => {
   deepEqual([etcd.user, etcd.url], ['root', `https://${etcd.host}:${etcd.port}`]);
   await (t as any).test('first', async (first: TestContext) => {
     await (await etcd.use(first)).put('k', 'stays');
+    await put(etcd.url, 'k').catch(() => {}); // An outage needs an address that is in use.
     await etcd.outage('down');
     await rejects(etcd.use(first), /another test is using this server/);
   });

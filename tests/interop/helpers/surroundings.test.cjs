@@ -34,10 +34,10 @@ test('HTTP mocks see no request', async (t) => {
   deepEqual(await etcd.items(), { ü: large });
 });
 
-test('a changed RUSD_WAIT_FOR_CALL reaches the server', async () => {
-  process.env.RUSD_WAIT_FOR_CALL = 'wrong';
-  await rejects(load().launchEtcd(), /RUSD_WAIT_FOR_CALL must be/);
-  delete process.env.RUSD_WAIT_FOR_CALL;
+test('a changed RUSD_MAX_CALLS reaches the server', async () => {
+  process.env.RUSD_MAX_CALLS = 'wrong';
+  await rejects(load().launchEtcd(), /RUSD_MAX_CALLS must be/);
+  delete process.env.RUSD_MAX_CALLS;
 });
 
 test('rusd never stands in for a real etcd', async () => {

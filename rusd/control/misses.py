@@ -1,0 +1,69 @@
+"""Finds the faults that have hit nothing, so that a mistyped prefix can't make a test pass."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from rusd.base.values import frozen
+from rusd.control.hints import Hints
+
+_INTENDED = "If that is intended, call clear_faults()"
+
+
+@frozen
+class _Expectation:
+    problem: str
+    has_hit: Callable[[], object]
+
+
+class Misses:
+    """The faults of one server or cluster that must still hit something, although they may have ended.
+
+    Faults that begin while ``hints`` are muted are exempt, because the test has not asked for them.  A member
+    also tells its ``cluster`` which addresses are in use.
+    """
+
+    def __init__(self, hints: Hints, cluster: Misses | None = None) -> None:
+        self._hints = hints
+        self._cluster = cluster
+        self._last_uses: dict[str | None, int] = {}  # the test's number, by client, and None for any client
+        self._open: list[_Expectation] = []
+
+    @property
+    def is_checking(self) -> bool:
+        """Whether a fault that begins now must hit something."""
+        return not self._hints.is_muted
+
+    def expect(self, has_hit: Callable[[], object], problem: str) -> None:
+        """Report ``problem`` unless ``has_hit`` becomes true.  Once true, it must stay true."""
+        if self.is_checking:
+            self._open = [
+                each for each in (*self._open, _Expectation(problem, has_hit)) if not each.has_hit()
+            ]
+
+    def add(self, problem: str) -> None:
+        """Record that a fault which takes effect at once has hit nothing."""
+        self.expect(lambda: False, problem)
+
+    def note_use(self, client: str) -> None:
+        """Record a connection or a call at the address of ``client``."""
+        self._last_uses[client] = self._last_uses[None] = self._hints.test_number
+        if self._cluster is not None:
+            self._cluster.note_use(client)
+
+    def expect_use(self, client: str | None, problem: str) -> None:
+        """Report ``problem`` unless this test uses the address of ``client`` (None: any) at some time.
+
+        An outage can't ask for more, because the server doesn't see the connections that are refused.
+        """
+        test = self._hints.test_number
+        self.expect(lambda: self._last_uses.get(client, -1) >= test, problem)
+
+    def describe(self) -> list[str]:
+        """Return a message for each fault that has hit nothing.  Safe to call from any thread."""
+        problems = dict.fromkeys(each.problem for each in self._open if not each.has_hit())
+        return [f"{problem}. {_INTENDED}" for problem in problems]
+
+    def clear(self) -> None:
+        """Accept that the faults so far have hit nothing."""
+        self._open = []
