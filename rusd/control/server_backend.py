@@ -103,6 +103,7 @@ class ServerBackend:
             return rpc_pb2.LeaseTimeToLiveResponse.FromString(await self._lease_service.look_up(lease_id))
 
     async def delete(self, key: bytes, range_end: bytes) -> int:
+        await self._reach_leader()
         with translated_refusals():
             result = await self._propose(rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)).wait()
         assert isinstance(result, DeleteResult)
@@ -120,6 +121,7 @@ class ServerBackend:
     async def change(self, requests: Sequence[Message]) -> int:
         revision, refusals = 0, []
         for first in range(0, len(requests), _PROPOSED_TOGETHER):
+            await self._reach_leader()
             # Proposals made in one event loop iteration are adjacent in the log, so no client write can come
             # between them.
             waiting = [(each, self._submit(each)) for each in requests[first : first + _PROPOSED_TOGETHER]]
@@ -157,6 +159,11 @@ class ServerBackend:
         proposed = decode_txn_lazily(request.SerializeToString()) if kind is RequestKind.TXN else request
         self._context.replica.propose(kind, proposed, future.settle, identity=_ROOT)
         return future
+
+    async def _reach_leader(self) -> None:
+        """Wait until a leader responds, because a write that is forwarded to a dead leader is lost."""
+        if not self._context.replica.is_leader:
+            await self._catch_up()
 
     async def _catch_up(self) -> None:
         """Wait until this member has applied all acknowledged writes.

@@ -231,7 +231,14 @@ class Lifecycle:
                 await self._components.replication.transfers.wait_for_installation()
                 attempts.start_soon(attempt)
 
+        async def repeat_after_lost_leaders() -> None:
+            # An attempt is lost together with its leader.
+            while True:
+                await self._wait_for_loss_of_leader()
+                attempts.start_soon(attempt)
+
         async with trio.open_nursery() as attempts:
+            attempts.start_soon(repeat_after_lost_leaders, name="publish again to the next leader")
             attempts.start_soon(repeat_after_snapshots, name="publish again after a snapshot")
             while not published.is_set():
                 # An attempt may have been lost on its way to the leader, so the next one doesn't wait for it
@@ -254,6 +261,13 @@ class Lifecycle:
             cluster_id=f"{member.cluster_id:x}",
             publish_timeout=timeout,
         )
+
+    async def _wait_for_loss_of_leader(self) -> None:
+        """Wait until this member has a leader, and then until it loses that leader."""
+        replica = self._replica
+        await replica.wait_until(lambda: bool(replica.leader_id))
+        followed = (replica.leader_id, replica.term)
+        await replica.wait_until(lambda: (replica.leader_id, replica.term) != followed)
 
     async def _propose_attributes(self) -> None:
         config = self._config

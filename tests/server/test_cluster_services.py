@@ -113,17 +113,15 @@ async def test_a_new_leader_resets_each_lease_to_its_full_ttl(autojump_clock: An
         assert (await time_to_live(follower, lease)).TTL == -1
 
 
-async def test_calls_that_need_a_leader_are_answered_as_soon_as_a_new_one_is_elected(
+async def test_lease_calls_are_answered_as_soon_as_a_new_leader_is_elected(
     autojump_clock: Any,
 ) -> None:
-    async with running_cluster("a", "b", "c", strict_reconfig_check=False) as cluster:
+    async with running_cluster("a", "b", "c") as cluster:
         leader, follower = await cluster.leader(), (await cluster.followers())[0]
-        lease, gone = await grant(leader, 20), leader.id
+        lease = await grant(leader, 20)
         await cluster.stop(leader.name)
         stopped = trio.current_time()
         async with trio.open_nursery() as nursery:
-            remove = rpc_pb2.MemberRemoveRequest(ID=gone)
-            nursery.start_soon(follower.call, "Cluster/MemberRemove", remove)
             nursery.start_soon(time_to_live, follower, lease)
             assert await keep_alive(follower, lease) == 20
         assert trio.current_time() - stopped < 5  # two elections at most, less than the request timeout

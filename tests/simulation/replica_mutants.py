@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 
 from rusd.member.replica import Core
+from rusd.member.replica.forwarding import HeldProposal
 from rusd.member.replica.group_commit import GroupCommit
 from rusd.member.replica.leadership import Leadership
 from rusd.member.replica.outbox import Outbox
@@ -91,13 +92,13 @@ class ReadsBeforeApplying(Core):
 class ForwardsToEachLeader(Core):
     """Breaks this rule: a follower does not forward a proposal again when there is a new leader."""
 
-    _forwarded: tuple[tuple[int, int, bytes], ...] = ()
+    _forwarded: tuple[tuple[int, HeldProposal], ...] = ()
 
     def _redirect(self, error, number, entry_type, data) -> None:
         before = len(self.forwards)
         super()._redirect(error, number, entry_type, data)
         if len(self.forwards) > before:
-            self._forwarded += ((number, entry_type, data),)
+            self._forwarded += ((number, HeldProposal(entry_type, data)),)
 
     def _follow_leadership(self) -> None:
         before = self.status

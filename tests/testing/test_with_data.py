@@ -263,3 +263,19 @@ def test_errors_for_invalid_arguments_explain_the_fix() -> None:
             etcd.checkpoint(exclude=3)
         with pytest.raises(ValueError, match="until_quiet must be a finite number of seconds"):
             etcd.restore(etcd.checkpoint(), until_quiet=-1)
+
+
+@pytest.mark.full
+def test_the_commands_of_a_follower_wait_for_the_election_after_its_leader_is_killed():
+    with Cluster(3, heartbeat_interval=20, election_timeout=200) as cluster:
+        for command in (
+            lambda member: member.put("a", "1"),
+            lambda member: member.compact(),
+            lambda member: member.delete("a"),
+            lambda member: member.fill_quota(),
+        ):
+            leader = cluster.leader
+            cluster.kill(leader)
+            command(cluster[(leader + 1) % 3])
+            cluster.restart(leader)
+        assert cluster.items() == {}

@@ -117,15 +117,6 @@ DIFFERENCES = [
         "TTL after the last one.",
         {"session": ("done", "open")},
     ),
-    Difference(
-        ("kill-leader-write",),
-        "An etcd follower loses a write that it can't send to its dead leader.  A rusd follower keeps "
-        "it for the next leader.  fail() can cause etcd's error: see the row fail-leader-failure.",
-        {
-            "call": ("ok", "Unavailable: request timed out, possibly due to previous leader failure"),
-            "read afterwards": ("new", "old"),
-        },
-    ),
 ]
 
 

@@ -56,10 +56,13 @@ class Rule:
     ``without_leader`` creates the error.  If it is None, the call works without a quorum, as in etcd.  It
     then waits for at most an election timeout, or not at all if the member knows of no leader.  After that,
     the member uses its local copy of the permissions.
+
+    ``is_write`` says that etcd proposes the call at once, and so loses it if the leader has just failed.
     """
 
     when: When
     without_leader: Callable[[], StatusError] | None
+    is_write: bool = False
 
 
 DENIAL: Final = "denial"
@@ -69,6 +72,8 @@ OUTDATED_RENEWAL: Final = "outdated renewal"
 WATCH: Final = "/etcdserverpb.Watch/Watch"
 
 _LIKE_A_WRITE: Final = errors.TIMEOUT_LEADERLESS
+_WRITE_WITH_LOGIN: Final = Rule(When.BEFORE_HANDLER, _LIKE_A_WRITE, is_write=True)
+_ADMIN_WRITE: Final = Rule(When.ALWAYS, _LIKE_A_WRITE, is_write=True)
 
 
 def _methods(service: str, names: str, rule: Rule) -> dict[str, Rule]:
@@ -77,20 +82,20 @@ def _methods(service: str, names: str, rule: Rule) -> dict[str, Rule]:
 
 RULES: Final[Mapping[str, Rule]] = {
     # Applying these checks for the "root" role, but doesn't check that the token is still valid.
-    **_methods("Auth", "AuthEnable AuthDisable", Rule(When.BEFORE_HANDLER, _LIKE_A_WRITE)),
-    **_methods("Auth", "RoleAdd RoleDelete", Rule(When.BEFORE_HANDLER, _LIKE_A_WRITE)),
-    **_methods("Auth", "RoleGrantPermission RoleRevokePermission", Rule(When.BEFORE_HANDLER, _LIKE_A_WRITE)),
-    **_methods("Auth", "UserAdd UserDelete UserChangePassword", Rule(When.BEFORE_HANDLER, _LIKE_A_WRITE)),
-    **_methods("Auth", "UserGrantRole UserRevokeRole", Rule(When.BEFORE_HANDLER, _LIKE_A_WRITE)),
+    **_methods("Auth", "AuthEnable AuthDisable", _WRITE_WITH_LOGIN),
+    **_methods("Auth", "RoleAdd RoleDelete", _WRITE_WITH_LOGIN),
+    **_methods("Auth", "RoleGrantPermission RoleRevokePermission", _WRITE_WITH_LOGIN),
+    **_methods("Auth", "UserAdd UserDelete UserChangePassword", _WRITE_WITH_LOGIN),
+    **_methods("Auth", "UserGrantRole UserRevokeRole", _WRITE_WITH_LOGIN),
     # For these, only the member that receives the call checks the login.
-    **_methods("Lease", "LeaseGrant LeaseRevoke", Rule(When.BEFORE_HANDLER, _LIKE_A_WRITE)),
+    **_methods("Lease", "LeaseGrant LeaseRevoke", _WRITE_WITH_LOGIN),
     **_methods("Lease", "LeaseTimeToLive", Rule(When.BEFORE_HANDLER, errors.NO_LEADER)),
     # These changes aren't authorized again when they are applied, and they can't be undone.
-    **_methods("Cluster", "MemberAdd MemberRemove", Rule(When.ALWAYS, errors.TIMEOUT)),
+    **_methods("Cluster", "MemberAdd MemberRemove", Rule(When.ALWAYS, errors.TIMEOUT, is_write=True)),
     **_methods("Cluster", "MemberPromote", Rule(When.ALWAYS, errors.NO_LEADER)),
-    **_methods("Cluster", "MemberUpdate", Rule(When.ALWAYS, _LIKE_A_WRITE)),
-    **_methods("KV", "Compact", Rule(When.ALWAYS, _LIKE_A_WRITE)),
-    **_methods("Maintenance", "Alarm", Rule(When.ALWAYS, _LIKE_A_WRITE)),  # except for listing alarms
+    **_methods("Cluster", "MemberUpdate", _ADMIN_WRITE),
+    **_methods("KV", "Compact", _ADMIN_WRITE),
+    **_methods("Maintenance", "Alarm", _ADMIN_WRITE),  # except for listing alarms
     # These change no data, and read only local data.  Without a quorum, a transfer fails anyway.
     **_methods("Maintenance", "Defragment Hash HashKV Snapshot MoveLeader", Rule(When.IF_ROOT_EXISTS, None)),
     # Only the first watch on a stream waits (rusd.api.services.watch_checks).
@@ -131,8 +136,9 @@ class CatchingUp:
         """
         if not self.is_needed(reason):
             return True
-        if (without_leader := RULES[reason].without_leader) is not None:
-            await self._ask_leader(without_leader)
+        rule = RULES[reason]
+        if rule.without_leader is not None:
+            await self._ask_leader(rule.without_leader, is_write=rule.is_write)
             return True
         if self._replica.leader_id:
             # Use Trio's clock, because the call must be answered even while a test's clock is frozen.
@@ -141,16 +147,18 @@ class CatchingUp:
                 return True
         return False
 
-    async def _ask_leader(self, without_leader: Callable[[], StatusError]) -> None:
+    async def _ask_leader(self, without_leader: Callable[[], StatusError], *, is_write: bool = False) -> None:
         """Wait until this member has applied all acknowledged changes.
 
         A leader asks too, because it may have been deposed.  Unlike a read, this keeps waiting through an
-        election.
+        election.  But a write that arrived under a failed leader times out.
         """
-        had_leader = bool(self._replica.leader_id)
+        replica = self._replica
+        wait = replica.wait_linearizable_for_write if is_write else replica.wait_linearizable
+        had_leader = bool(replica.leader_id)
         while True:
             try:
-                await self._replica.wait_linearizable()
+                await wait()
             except LeaderChangedError:
                 had_leader = True
                 continue

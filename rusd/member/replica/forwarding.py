@@ -8,7 +8,9 @@ A proposal is forwarded only once.  If the connection breaks, the follower can't
 received the proposal.  If the follower sent the proposal again, the write might happen twice.  So the
 follower lets the client's request time out.
 
-While there is no leader, proposals wait in :class:`HeldProposals`.
+While there is no leader, proposals wait in :class:`HeldProposals`.  So does a proposal that can't be sent to
+the leader, but only as long as the follower follows that leader.  Sending it to the next leader would be
+safe.  But etcd loses such a write, so a client without retries would work with rusd and fail with etcd.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from collections.abc import Callable
 
 from rusd.base.values import frozen
 from rusd.member.replica.errors import TooManyRequestsError
-from rusd.raft import EntryType
+from rusd.raft import NOBODY, EntryType
 
 MAX_HELD_PROPOSALS = 50_000
 """The maximum number of proposals that may wait for a leader."""
@@ -40,42 +42,55 @@ class Forward:
     data: bytes
 
 
+@frozen
+class HeldProposal:
+    """A proposal that waits for a leader to accept it.
+
+    If it could not be sent, ``leader`` and ``term`` identify the only leader that may still get it.
+    Otherwise they are 0, and any leader may.
+    """
+
+    type: EntryType
+    data: bytes
+    leader: int = NOBODY
+    term: int = 0
+
+
 class HeldProposals:
     """Proposals waiting for a leader to accept them, oldest first.
 
-    There is no leader during an election, and a leader doesn't accept proposals while it is transferring
-    leadership.  In both cases, etcd holds writes rather than rejecting them.
+    There is no leader during an election, a leader doesn't accept proposals while it is transferring
+    leadership, and the connection to the leader may be broken or full.
     """
 
     def __init__(self) -> None:
-        self._proposals: OrderedDict[int, tuple[EntryType, bytes]] = OrderedDict()  # by number
+        self._proposals: OrderedDict[int, HeldProposal] = OrderedDict()  # by number
         self._bytes = 0
         self._without_leader: set[int] = set()
 
     def __bool__(self) -> bool:
         return bool(self._proposals)
 
-    def add(self, number: int, entry_type: EntryType, data: bytes, *, had_leader: bool) -> None:
+    def add(self, number: int, held: HeldProposal, *, had_leader: bool) -> None:
         """Add a proposal.  ``had_leader`` says whether there was a leader when the client made the proposal.
 
         Raises :class:`TooManyRequestsError` if too many proposals are waiting already.
         """
-        if len(self._proposals) >= MAX_HELD_PROPOSALS or self._bytes + len(data) > MAX_HELD_BYTES:
+        if len(self._proposals) >= MAX_HELD_PROPOSALS or self._bytes + len(held.data) > MAX_HELD_BYTES:
             raise TooManyRequestsError
-        self._proposals[number] = (entry_type, data)
-        self._bytes += len(data)
+        self._proposals[number] = held
+        self._bytes += len(held.data)
         if not had_leader:
             self._without_leader.add(number)
 
-    def offer(self, take: Callable[[int, EntryType, bytes], bool]) -> None:
+    def offer(self, take: Callable[[int, HeldProposal], bool]) -> None:
         """Pass each proposal to ``take``, oldest first, and remove it if ``take`` returns True.
 
         Stops as soon as ``take`` returns False.
         """
         while self._proposals:
             number = next(iter(self._proposals))
-            entry_type, data = self._proposals[number]
-            if not take(number, entry_type, data):
+            if not take(number, self._proposals[number]):
                 return
             self.remove(number)
 
@@ -84,7 +99,7 @@ class HeldProposals:
         held = self._proposals.pop(number, None)
         if held is None:
             return False
-        self._bytes -= len(held[1])
+        self._bytes -= len(held.data)
         self._without_leader.discard(number)
         return True
 
@@ -100,5 +115,5 @@ class HeldProposals:
 
     def check(self) -> None:
         """Raise :class:`AssertionError` if the total size or the index doesn't match the proposals."""
-        assert self._bytes == sum(len(data) for _, data in self._proposals.values()), "the total size"
+        assert self._bytes == sum(len(held.data) for held in self._proposals.values()), "the total size"
         assert self._without_leader <= set(self._proposals), "a proposal is listed, but no longer held"

@@ -34,9 +34,9 @@ class TimeoutCauses:
             self._led_term, self._elected_at = node.term, self._last_tick
         self._last_tick = now
 
-    def unreachable(self, peer: int, now: float) -> None:
-        """Record that the connection to ``peer`` broke at time ``now``."""
-        self._unreachable_at[peer] = now
+    def unreachable(self, peer: int, when: float) -> None:
+        """Record that the connection to ``peer`` was broken at time ``when``."""
+        self._unreachable_at[peer] = max(when, self._unreachable_at.get(peer, when))
 
     def error(self, since: float) -> RequestTimeoutError:
         """Return the timeout error for a proposal made at time ``since``."""

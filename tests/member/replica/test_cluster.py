@@ -17,6 +17,7 @@ from rusd.member.replica import (
     Core,
     Forward,
     LeaderChangedError,
+    LeaderFailedError,
     NoLeaderError,
     RequestTimeoutError,
 )
@@ -513,6 +514,39 @@ def test_proposals_that_could_not_be_sent_are_forwarded_at_the_next_tick(cluster
     cluster.tick(2)
     cluster.settle()
     assert outcomes == [[(b"k", None)], [(9, None)]]
+
+
+@pytest.mark.parametrize(
+    ("leaders", "error"),
+    [([3], RequestTimeoutError), ([2], LeaderFailedError), ([3, 1], ConnectionLostError)],
+    ids=["another member", "this member", "the same member in a later term"],
+)
+def test_a_proposal_that_could_not_be_sent_never_reaches_the_next_leader(cluster, leaders, error):
+    core = cluster.cores[2]
+    outcomes = [cluster.put(2, b"k"), cluster.change(2, rusd_pb2.ConfigurationChange.ADD_LEARNER, 9)]
+    unsent = core.take_forwards()
+    cluster.tick(2)
+    core.return_forwards(unsent)
+    for leader in leaders:
+        cluster.cores[core.node.leader_id].node.transfer_leadership(leader)
+        cluster.settle()
+    cluster.tick(2)
+    assert (core.node.leader_id, outcomes) == (leaders[-1], [[], []])
+    cluster.now += 7
+    cluster.tick(2)
+    cluster.settle()
+    assert [type(each) for ((_, each),) in outcomes] == [error, error]
+    assert (cluster.machines[2].applied, core.node.configuration.learners) == ([], set())
+
+
+def test_a_proposal_that_could_not_be_sent_is_lost_even_if_no_other_leader_came_between(cluster):
+    core = cluster.cores[2]
+    cluster.put(2, b"k")
+    core.return_forwards(core.take_forwards())
+    core.node.step(Message(type=MessageType.HEARTBEAT, from_=1, to=2, term=core.node.term + 1))
+    cluster.tick(2)
+    assert core.node.leader_id == 1
+    assert core.take_forwards() == []
 
 
 # -- timeouts -------------------------------------------------------------------------------------
