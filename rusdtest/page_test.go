@@ -25,6 +25,8 @@ func savedPage(t *testing.T, output, path string) string {
 	wantText(t, output, "\ntimeline page: "+path+"\n")
 	page, err := os.ReadFile(path)
 	want(t, err, nil)
+	info, _ := os.Stat(path)
+	want(t, info.Mode().Perm(), os.FileMode(0o600))
 	return string(page)
 }
 

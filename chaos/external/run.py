@@ -10,6 +10,7 @@ from pathlib import Path
 import attrs
 import trio
 
+from rusd.base.private_files import open_private
 from rusd.base.quoting import shell_line
 from rusd.base.words import counted, listed
 
@@ -64,7 +65,7 @@ async def run(settings: Settings, folder: Path, progress: Progress, playing: tri
     """
     progress.begin("connecting")
     began = trio.current_time()
-    with (folder / HISTORY).open("w") as file:
+    with open_private(folder / HISTORY, "w") as file:
         recorder = _CountingFromOne(lambda: round(trio.current_time() - began, 6), file)
         confinement = Confinement(settings.prefix)
         remote = Remote(settings.urls, settings.credentials, confinement, settings.environment, recorder)

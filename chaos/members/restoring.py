@@ -8,6 +8,7 @@ from pathlib import Path
 
 import trio
 
+from rusd.base.private_files import write_private
 from rusd.testing.ports import free_ports
 from rusd.testing.process import Program, this_rusd
 
@@ -40,8 +41,8 @@ async def restore(server: Program, backup: bytes, folder: Path) -> Member:
     client_port, peer_port = free_ports(2)
     member = Member(0, client_port, peer_port, peer_port, folder, folder.name, program=server)
     flags = [flag for flag in member.flags() if flag.startswith(RESTORE_FLAGS)]
-    await trio.Path(folder).mkdir()
-    await trio.Path(file).write_bytes(backup)
+    await trio.Path(folder).mkdir(0o700)
+    await trio.to_thread.run_sync(write_private, file, backup)
     await trio.run_process(
         [*tool, "snapshot", "restore", file, *flags],
         env=server.variables(),

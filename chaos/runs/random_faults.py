@@ -13,6 +13,7 @@ from contextlib import closing
 
 import trio
 
+from rusd.base.private_files import open_private
 from rusd.testing.variables import with_addresses
 
 from ..clients.client import CallError, opened
@@ -115,7 +116,7 @@ class RandomFaults:
 
     async def _play_command(self, variables: dict[str, str]) -> None:
         command, transcript = self._settings.application, Transcript(self._recorder)
-        with (self._settings.folder / OUTPUT).open("w", encoding="utf-8") as file, closing(transcript):
+        with open_private(self._settings.folder / OUTPUT, "w") as file, closing(transcript):
 
             def on_line(line: str, is_error: bool) -> None:
                 file.write(line + "\n")

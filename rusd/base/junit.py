@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from rusd.base.printable import printable
+from rusd.base.private_files import write_private
 
 _TOTALS = {"tests": "testcase", "failures": "failure", "errors": "error", "skipped": "skipped"}
 """Maps each attribute of a suite to the tag that it counts."""
@@ -26,4 +26,4 @@ def write_suite(path: str | os.PathLike[str], suite: Element) -> None:
     root = Element("testsuites")
     root.append(suite)
     indent(root)
-    Path(path).write_bytes(tostring(root, encoding="utf-8", xml_declaration=True) + b"\n")
+    write_private(path, tostring(root, encoding="utf-8", xml_declaration=True) + b"\n")

@@ -13,6 +13,7 @@ from typing import Any
 import attrs
 
 import rusd
+from rusd.base.private_files import private
 from rusd.config import FLAGS
 from rusd.isolation import caller_environment, own_environment, python_variables
 from rusd.testing.kit import member_settings
@@ -172,7 +173,7 @@ class ServerProcess:
         command = [*self.program.command, *self.flags(more)]
         self.folder.mkdir(parents=True, exist_ok=True)
         nothing = subprocess.DEVNULL
-        with self.log_path.open("ab") as log:
+        with open(self.log_path, "ab", opener=private) as log:
             guard = subprocess.Popen(  # noqa: S603 - a constant
                 GUARD, stdin=subprocess.PIPE, stdout=nothing, stderr=nothing, process_group=0
             )

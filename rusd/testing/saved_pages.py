@@ -10,6 +10,7 @@ import traceback
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from rusd.base.private_files import private
 from rusd.testing.patched_python import real_files
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ class PageFolder:
         stem = re.sub(r"[^A-Za-z0-9._-]+", "-", name).lstrip(".-")[:100] or "test"
         for number in itertools.count(1):
             path = self._path / (f"{stem}-{number}.html" if number > 1 else f"{stem}.html")
-            with contextlib.suppress(FileExistsError), open(path, "xb") as file:
+            with contextlib.suppress(FileExistsError), open(path, "xb", opener=private) as file:
                 file.write(page)
                 break
         return os.path.abspath(path)

@@ -81,6 +81,7 @@ def test_a_baseline_accepts_one_cause_and_not_another(tmp_path):
     assert re.search(r"Accepted by \S+known:4: Two(?s:.*)No new bug, 1 accepted: ", describe_result(result))
     write_report(tmp_path / "page.html", result)
     assert "ACCEPTED" in (tmp_path / "page.html").read_text()
+    assert (tmp_path / "page.html").stat().st_mode & 0o777 == 0o600
     result = explore(counting(increment, first=True), baseline=baseline)
     assert [finding.faults for finding in result.failures] == [["applied"]]
     assert "Not found this time" in describe_result(explore(counting(retrying_increment), baseline=baseline))

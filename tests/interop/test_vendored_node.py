@@ -53,6 +53,7 @@ def saved_pages(output: str, folder: Path) -> dict[str, str]:
     """Return the timeline pages by name.  The output must name each file in ``folder`` that isn't empty."""
     paths = [path for path in folder.iterdir() if path.stat().st_size]
     assert sorted(re.findall(r"timeline page: (.*)", output)) == sorted(map(str, paths)), output
+    assert all(path.stat().st_mode & 0o777 == 0o600 for path in paths)
     return {path.name.removesuffix(".html"): path.read_text() for path in paths}
 
 

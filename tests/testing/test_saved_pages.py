@@ -104,6 +104,7 @@ def test_only_a_failed_block_saves_a_page(tmp_path, monkeypatch, capsys) -> None
     assert "the-key" in first.read_text()
     assert "hunter2" not in first.read_text()
     assert "hunter2" in second.read_text()
+    assert second.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.parametrize("values", ["0", "1"])
