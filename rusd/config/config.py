@@ -751,7 +751,7 @@ class Config:
         STRING,
         "",
         'the token that requests to --control must send, in the header "Authorization: Bearer TOKEN" '
-        "(default: a random one, which is written to the log and the ready file)",
+        "(default: a random one, which is written to the ready file, or else to standard error)",
     )
     frozen_time: bool = flag(
         BOOL,

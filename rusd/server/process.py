@@ -248,6 +248,7 @@ def _open_control(
         return None
     from rusd.control.api import ControlPort
 
+    stderr = make_logger(LogOutputs(["stderr"]), environment.clock, format=config.log_format)
     try:
         return ControlPort(
             config.control,
@@ -257,6 +258,7 @@ def _open_control(
             log,
             frozen_time=config.frozen_time,
             points=points,
+            token_log=None if config.ready_file else stderr,
         )
     except ValueError as error:
         raise StartError(str(error)) from error

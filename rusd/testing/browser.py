@@ -29,10 +29,15 @@ _LAUNCHER = 'if read -r _; then "$@" & fi; read -r _; command -p rm -f "$0"'
 
 
 @contextlib.contextmanager
-def opened_page(url: str) -> Iterator[bool]:
-    """Print ``url``, and yield whether a browser was started for it.  The browser outlives the block."""
+def opened_page(url: str, *, has_ready_file: bool = False) -> Iterator[bool]:
+    """Print ``url``, and yield whether a browser was started for it.  The browser outlives the block.
+
+    If a ready file has the URL, only a terminal gets its token, because anything else is a log.
+    """
+    is_hidden = has_ready_file and not sys.stderr.isatty()
+    shown = f"{url.partition('#')[0]} (the ready file has the URL with its token)" if is_hidden else url
     with contextlib.suppress(OSError):  # always printed, because a sandboxed browser can't read the file
-        sys.stderr.write(f"timeline page: {url}\n")
+        sys.stderr.write(f"timeline page: {shown}\n")
     with contextlib.ExitStack() as stack:
         has_started = False
         with contextlib.suppress(OSError, ValueError):

@@ -112,13 +112,11 @@ def _make_checked(
 ) -> ServedCluster:
     """Validate the command's arguments, and create the cluster.  ``members`` is the default size."""
     options.members = _checked_size(members if options.members is None else options.members)
-    control, token, logs_token = options.control, options.control_token, not options.ready_file
     return make_cluster(
         options,
         flags,
-        control=control,
-        token=token,
-        logs_token=logs_token,
+        control=options.control,
+        token=options.control_token,
         client_port=options.port,
         streams=streams,
     )
@@ -161,8 +159,7 @@ def _prepare_for_demand(options: argparse.Namespace, flags: Sequence[str]) -> Ca
     environment = real_environment(log_sink=stderr)
     log = make_logger(environment.log_sink, environment.clock, level=settings.get("log_level", "info"))
     hosts = settings.get("host_whitelist", ())
-    logs_token = not options.ready_file
-    port = ControlPort(options.control, options.control_token, hosts, environment, log, logs_token=logs_token)
+    port = ControlPort(options.control, options.control_token, hosts, environment, log)
     return partial(serve_on_demand, port, make, stderr, options.ready_file, options.end_with_parent)
 
 
@@ -182,7 +179,6 @@ def make_cluster(
     *,
     control: str = "127.0.0.1:0",
     token: str = "",
-    logs_token: bool = True,
     client_port: int | Sequence[int] = 0,
     is_quiet: bool = False,
     streams: Mapping[str, LogSink] | None = None,
@@ -211,7 +207,7 @@ def make_cluster(
     level = "error" if is_quiet else settings.get("log_level", "info")
     log = make_logger(environment.log_sink, environment.clock, level=level)
     hosts = settings.get("host_whitelist", ())
-    port = ControlPort(control, token, hosts, environment, log, logs_token=logs_token)
+    port = ControlPort(control, token, hosts, environment, log)
     if etcd:
         from rusd.testing.real_member import find_unsupported
 
@@ -227,7 +223,7 @@ async def _serve(cluster: ServedCluster, options: argparse.Namespace) -> int:
             sys.stderr.writelines(f"rusd cluster: {printable(text)}\n" for text in cluster.warnings)
             write_ready_file(options.ready_file, cluster.describe())
             if options.open:
-                stack.enter_context(opened_page(cluster.timeline_url))
+                stack.enter_context(opened_page(cluster.timeline_url, has_ready_file=True))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(end_with_parent, options.ready_file, options.end_with_parent)
                 received = await anext(signals)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
 import sys
 
 import pytest
@@ -60,18 +62,20 @@ def test_a_command_opens_its_page_and_leaves_no_file_when_killed(command, tmp_pa
             assert poll(url)["summary"]["faults"] == [active]
         finally:
             server.kill()
-        assert f"timeline page: {url}\n" in server.log_path.read_text()
+        assert f"timeline page: {url.partition('#')[0]} (the ready file" in server.log_path.read_text()
+        assert url not in server.log_path.read_text()
         assert "noise" not in server.log_path.read_text()
         eventually(lambda: not file.exists(), "the file is removed")
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("token", ["", "hunter2"])
-def test_a_server_logs_the_url_but_not_a_chosen_token(token, tmp_path) -> None:
+def test_a_server_with_a_ready_file_logs_the_url_but_not_the_token(token, tmp_path) -> None:
     with running(tmp_path, "--control=:0", f"--control-token={token}", data=":memory:") as server:
         url = server.ready["timeline_url"]
         (line,) = server.log("tests can control this server; never use it for real data")
-        assert line["timeline-url"] == url.replace("hunter2", "YOUR_CONTROL_TOKEN")
+        assert line["timeline-url"] == url.replace(server.ready["control_token"], "YOUR_CONTROL_TOKEN")
+        assert server.ready["control_token"] not in server.log_path.read_text()
         api_of(url)("/sleep-at", {"point": "snapshotBeforeSend", "seconds": 2})
         assert poll(url)["summary"]["faults"] == ["sleep 2 s at snapshotBeforeSend"]
         api_of(url)("/outage", {"kind": "down"})
@@ -85,3 +89,19 @@ def test_open_needs_a_server(command, flags, capsys) -> None:
     with pytest.raises(SystemExit, match="2"):
         command.main(["--open", *flags])
     assert "error: --open " in capsys.readouterr().err
+
+
+@pytest.mark.full
+def test_without_a_ready_file_only_standard_error_gets_the_token(tmp_path) -> None:
+    urls = [f"--listen-{kind}-urls=http://127.0.0.1:0" for kind in ("client", "peer")]
+    flags = ["--data-dir=:memory:", "--advertise-client-urls=http://127.0.0.1:0", "--control=:0"]
+    command = [sys.executable, "-m", "rusd", *urls, *flags, f"--log-outputs={tmp_path / 'log'}"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE) as server:
+        try:
+            assert server.stderr is not None
+            line = json.loads(server.stderr.readline())
+            eventually(lambda: states(line["timeline-url"]) == ["running"], "the token works")
+        finally:
+            server.kill()
+    log = (tmp_path / "log").read_text()
+    assert "tests can control this server" in log and line["token"] not in log

@@ -60,7 +60,10 @@ def main(arguments: Sequence[str]) -> NoReturn:
         if options.user and ":" not in options.user:
             raise ValueError("--user must be NAME:PASSWORD")
         hosts = [name for name in options.host_whitelist.split(",") if name]
-        control = ControlPort(options.control, options.control_token, hosts, environment, log)
+        token_log = None if options.ready_file else log
+        control = ControlPort(
+            options.control, options.control_token, hosts, environment, log, token_log=token_log
+        )
     except ValueError as error:
         parser.error(str(error))
     end_at(signal.SIGINT)
@@ -112,7 +115,8 @@ async def _serve(
         log.info("forwarding calls to etcd", listen=url, upstream=[str(upstream) for upstream in upstreams])
         if options.ready_file:
             write_ready_file(options.ready_file, {"client_urls": [url], **control.describe()})
-        with opened_page(control.timeline_url) if options.open else contextlib.nullcontext():
+        page = opened_page(control.timeline_url, has_ready_file=bool(options.ready_file))
+        with page if options.open else contextlib.nullcontext():
             await end_with_parent(options.ready_file, options.end_with_parent)
             await trio.sleep_forever()
 
@@ -167,7 +171,8 @@ def make_parser() -> Parser:
         "--control-token",
         metavar="TOKEN",
         default="",
-        help="the token that requests to --control must carry (default: a random token, which is logged)",
+        help="the token that requests to --control must carry (default: a random token, which is written to "
+        "the ready file, or else to standard error)",
     )
     parser.add_argument(
         "--host-whitelist",
