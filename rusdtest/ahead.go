@@ -44,11 +44,11 @@ func noteStart(current setting, flags []string) {
 	if pool.streak.tests == 0 || !pool.streak.setting.equals(current) || !slices.Equal(pool.streak.flags, flags) {
 		pool.streak = streak{setting: current, flags: flags}
 	}
-	if time.Since(pool.streak.began) > maxTestDuration {
+	if realNow().Sub(pool.streak.began) > maxTestDuration {
 		pool.streak.tests = 0
 	}
 	pool.streak.tests++
-	pool.streak.began = time.Now()
+	pool.streak.began = realNow()
 }
 
 // prestart asks a newly idle process to prestart a server for the next test. The pool must be locked.
@@ -62,7 +62,7 @@ func prestart(rusd *process) {
 		return
 	}
 	if link, err := rusd.sendStart(latest.flags); err == nil {
-		rusd.ahead = &prestartedServer{link, latest.flags, time.Now()}
+		rusd.ahead = &prestartedServer{link, latest.flags, realNow()}
 	}
 	hasSibling := slices.ContainsFunc(pool.processes, func(other *process) bool {
 		return other != rusd && other.setting.equals(rusd.setting)
@@ -77,7 +77,7 @@ func prestart(rusd *process) {
 func (rusd *process) takeServer(ahead *prestartedServer, flags []string) (file ready, err error) {
 	if ahead != nil {
 		err = rusd.receive(ahead.link, &file, startTimeout)
-		if err == nil && slices.Equal(ahead.flags, flags) && time.Since(ahead.sent) < maxServerAge {
+		if err == nil && slices.Equal(ahead.flags, flags) && realNow().Sub(ahead.sent) < maxServerAge {
 			return file, nil
 		}
 		if err == nil {

@@ -88,8 +88,8 @@ func (etcd *Etcd) WaitForCrash(options ...Option) (point string) {
 		etcd.t.Fatal("rusdtest: no crash is planned: call CrashAt before WaitForCrash")
 	}
 	limit := duration(given["timeout"].(float64))
-	for start := time.Now(); !etcd.hasCrashed(); time.Sleep(10 * time.Millisecond) {
-		if time.Since(start) > limit {
+	for start := realNow(); !etcd.hasCrashed(); time.Sleep(10 * time.Millisecond) {
+		if realNow().Sub(start) > limit {
 			etcd.t.Fatalf("rusdtest: the server has not reached %s within %v", *planned, limit)
 		}
 	}

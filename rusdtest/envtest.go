@@ -76,7 +76,7 @@ func (shared *Envtest) Use(t testing.TB) *Etcd {
 	t.Cleanup(etcd.finish)
 	t.Cleanup(func() { // runs first, because released calls and the reset need a leader
 		t.Helper()
-		if until := etcd.leaderless.Load(); until != nil && time.Now().Before(*until) {
+		if until := etcd.leaderless.Load(); until != nil && realNow().Before(*until) {
 			etcd.LoseLeader(0)
 		}
 	})

@@ -212,6 +212,6 @@ func (etcd *Etcd) FillQuota() {
 func (etcd *Etcd) LoseLeader(duration time.Duration) {
 	etcd.t.Helper()
 	etcd.command("lose-leader", nil, arguments{"seconds": duration.Seconds()})
-	until := time.Now().Add(duration)
+	until := realNow().Add(duration)
 	etcd.leaderless.Store(&until)
 }
