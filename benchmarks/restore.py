@@ -34,7 +34,7 @@ def measure(etcd: Etcd | Cluster) -> list[float]:
 def main() -> None:
     """Print the times for a server and for a cluster of three."""
     for kind in Etcd, Cluster:
-        with kind() as etcd:
+        with kind(etcd_binary="") as etcd:
             times = measure(etcd)
         print(f"{kind.__name__}: median {statistics.median(times):.0f} ms, at most {max(times):.0f} ms")
 

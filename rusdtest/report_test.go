@@ -31,7 +31,7 @@ func TestReported(t *testing.T) {
 		}
 		t.Fail()
 	case "warning":
-		rusdtest.Start(t, "--cert-file=server.pem")
+		rusdtest.Start(t, "--peer-auto-tls")
 	}
 }
 
@@ -73,6 +73,6 @@ func TestAPassingTestShowsWarningsAboutFlags(t *testing.T) {
 	for _, verbose := range []string{"-test.v=false", "-test.v"} {
 		output := reported(t, "warning", verbose)
 		wantText(t, output, "PASS")
-		want(t, strings.Count(output, "--cert-file has no effect: the members serve http"), 1)
+		want(t, strings.Count(output, "--peer-auto-tls has no effect"), 1)
 	}
 }

@@ -252,7 +252,9 @@ class _PytestParser:
         return self
 
     def addoption(self, *names: str, **more: Any) -> None:
-        self.options.append(_row(argparse.ArgumentParser().add_argument(*names, **more)))
+        written, default, meaning = _row(argparse.ArgumentParser().add_argument(*names, **more))
+        # With a space, pytest would take the value for a test's path when it looks for its configuration.
+        self.options.append((written.replace(" ", "=", 1), default, meaning))
 
     def addini(self, name: str, about: str, *, default: object = "", **_: str) -> None:
         self.settings.append((code(name), code(str(default).lower()) or "none", prose(about)))

@@ -24,7 +24,7 @@ def main() -> None:
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
         tab = browser.new_page(viewport={"width": 1280, "height": 700}, device_scale_factor=1.5)
-        with Etcd() as etcd:
+        with Etcd(etcd_binary="") as etcd:
             tab.goto(etcd.timeline_url)
             play(etcd, tab)
             save(tab.screenshot(), "timeline")

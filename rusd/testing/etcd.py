@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Self, cast
 
 from rusd.environment.memory_network import MemoryTransport
 from rusd.testing.credentials import Credentials
-from rusd.testing.etcd_binary import warn_if_ignored
+from rusd.testing.etcd_binary import chosen_etcd, refuse, skip
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.explorable import Explorable
 from rusd.testing.kit import member_settings
 from rusd.testing.member import Member
 from rusd.testing.member_environment import MemberTransport, listen_peer_url, peer_url
+from rusd.testing.settings import check_tls
 from rusd.testing.with_block import WithBlock
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
@@ -29,6 +30,9 @@ class Etcd(Member, Explorable, WithBlock):
             expire.
         tls: If true, clients must use TLS, and trust :attr:`ca_file`.
         auth: If true, authentication is enabled, and clients log in with :attr:`user` and :attr:`password`.
+        etcd_binary: The path of a real etcd to run instead (docs/testing/real-etcd.md), or "" for rusd.  The
+            default is the value of ``RUSD_ETCD_BINARY``.  Methods and settings that need rusd raise
+            :class:`unittest.SkipTest` if the variable chose etcd, and :class:`ValueError` if you passed it.
         **settings: Fields of :class:`rusd.Config`, which are etcd's flags.  For example,
             ``quota_backend_bytes=1_000_000`` is ``--quota-backend-bytes=1000000``.  The data stays in memory
             even with ``data_dir``.  Strings such as ``"false"`` or ``"1s"`` are parsed like flag values.  A
@@ -36,7 +40,7 @@ class Etcd(Member, Explorable, WithBlock):
 
     Raises:
         TypeError: There is no such setting.  The message suggests similar names.
-        ValueError: ``frozen_time`` is invalid.
+        ValueError: ``frozen_time`` or ``RUSD_ETCD_BINARY`` is invalid, or a setting needs ``tls=True``.
         rusd.StartError: At the start of the block, if the server can't start, for example because a setting
             has an invalid value.  The message includes its log.
         AssertionError: At the end of the block, if a planned error was never triggered (see
@@ -51,15 +55,29 @@ class Etcd(Member, Explorable, WithBlock):
             assert etcd.get("greeting") == b"hello"
     """
 
+    def __new__(cls, *arguments: Any, **settings: Any) -> Self:
+        """Return a real etcd instead if the caller or ``RUSD_ETCD_BINARY`` asks for one."""
+        given = settings.pop("etcd_binary", None)
+        if cls is not Etcd or arguments or not (path := chosen_etcd() if given is None else given):
+            return super().__new__(cls)
+        from rusd.testing.real_etcd import RealEtcd, SkippingEtcd
+
+        return cast("Self", (SkippingEtcd if given is None else RealEtcd)(path, **settings))
+
     def __init__(
         self,
         *,
         frozen_time: bool | str = False,
         tls: bool | str = False,
         auth: bool | str = False,
+        etcd_binary: str | None = None,
         **settings: Any,
     ) -> None:
-        warn_if_ignored("Etcd")
+        if etcd_binary:
+            refuse("a subclass of Etcd")
+        if etcd_binary is None and chosen_etcd():
+            skip("a subclass of Etcd")
+        check_tls(settings, tls=tls)
         defaults = member_settings(settings.get("name", "default"), "http://127.0.0.1:0", peer_url(0))
         defaults["listen_peer_urls"] = listen_peer_url(0)
         transport = MemberTransport(MemoryTransport())

@@ -9,13 +9,13 @@ import functools
 import os
 import shutil
 import subprocess
-import sys
-import warnings
 from typing import NoReturn
 
 VARIABLE = "RUSD_ETCD_BINARY"
 
 _VERSION_SECONDS = 60.0
+
+__tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
 
 def chosen_etcd() -> str:
@@ -60,8 +60,8 @@ def refuse(what: str) -> NoReturn:
     raise NeedsRusdError(f"{what} needs rusd, and {reason}")
 
 
-def warn_if_ignored(name: str) -> None:
-    """Warn if the variable is set, and a user's code has called the constructor of the class ``name``."""
-    if os.environ.get(VARIABLE) and not sys._getframe(2).f_globals.get("__name__", "").startswith("rusd."):
-        text = f"{name}() runs rusd although {VARIABLE} is set; use the pytest fixtures or `rusd run` instead"
-        warnings.warn(text, stacklevel=3)
+def skip(what: str) -> NoReturn:
+    """Skip a test that asks for a feature that the variable's etcd lacks."""
+    import unittest
+
+    raise unittest.SkipTest(f"{what} needs rusd, and {VARIABLE} runs a real etcd")

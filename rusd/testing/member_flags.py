@@ -13,6 +13,7 @@ from rusd.config.errors import Notice
 from rusd.config.old_flags import WITHOUT_SUCCESSOR, check_new_member
 from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, with_current_names
 from rusd.testing.kit import local_config
+from rusd.testing.settings import find_unapplied_tls
 
 _DATA = "the members keep no data after they end"
 _PEERS = "rusd connects the members"
@@ -56,6 +57,9 @@ def read_settings(
     given = _read_flags(words, notices, for_etcd=for_etcd)
     urls = [url for name, value in given.items() if fnmatchcase(name, "listen-*-urls") for url in value]
     has_tls = tls or any(url.is_tls for url in urls)
+    fields = {name.replace("-", "_"): value for name, value in given.items()}
+    if not has_tls and (name := find_unapplied_tls(fields, tls=tls)):
+        raise ValueError(f"--{name.replace('_', '-')} can't be used: {_PLAIN}")
     refused = _REFUSED | (_SINGLE_MEMBER_ONLY if size > 1 else {})
     idle = _WITHOUT_EFFECT | ({} if has_tls else _ONLY_WITH_TLS) | ({} if for_etcd else _ONLY_FOR_ETCD)
     settings = {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from typing import Any
+from typing import Any, NoReturn
 
 import attrs
 import trio
@@ -13,6 +13,7 @@ from rusd.config import Url
 from rusd.environment import SocketTransport
 from rusd.environment.system.ports import reserve_fixed_port, reserve_port
 from rusd.testing.credentials import Credentials
+from rusd.testing.etcd_binary import skip
 from rusd.testing.etcd_process import EtcdProcess
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.explorable import Explorable
@@ -20,6 +21,7 @@ from rusd.testing.faulty import check_names
 from rusd.testing.member_environment import reachable
 from rusd.testing.proxy.grpc_proxy import SharedState
 from rusd.testing.real_member import RealMember, client_urls, find_unsupported
+from rusd.testing.settings import check_tls
 from rusd.testing.variables import describe_port_error
 from rusd.testing.with_block import WithBlock
 
@@ -42,6 +44,7 @@ class RealEtcd(RealMember, Explorable, WithBlock):
         check_names(settings)
         if name := find_unsupported({"tls": tls, **settings}):
             self._refuse(name)
+        check_tls(settings, tls=tls)
         credentials, (url,) = Credentials(auth=auth), client_urls(settings)
         self._port = _reserve(url)
         url = attrs.evolve(url, port=self._port.getsockname()[1])
@@ -70,6 +73,13 @@ class RealEtcd(RealMember, Explorable, WithBlock):
         super()._close()  # first, so that no command can restart etcd afterwards
         self._process.__exit__()
         self._port.close()
+
+
+class SkippingEtcd(RealEtcd):
+    """The etcd that ``RUSD_ETCD_BINARY`` names.  It skips a test that asks for what only rusd can do."""
+
+    def _refuse(self, what: str) -> NoReturn:
+        skip(what)
 
 
 def _reserve(url: Url) -> socket.socket:

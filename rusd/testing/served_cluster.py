@@ -130,10 +130,7 @@ class ServedCluster(Cluster):
         await super()._open()
         await self._serve_api(self._port, pages={"/ready-file": self.describe})
         if path := self._settings.get("ready_file"):
-            try:
-                write_ready_file(path, self.describe())
-            except rusd.StartError as error:
-                self.warnings.append(f"--ready-file has no effect: {error}")
+            write_ready_file(path, self.describe())
 
     def _open_log(self) -> None:
         config = rusd.Config(**self._log_settings)
@@ -142,11 +139,10 @@ class ServedCluster(Cluster):
             others = [output for output, path in paths.items() if path not in self._streams]
             self._log_copies = [self._log_files.enter_context(LogOutputs(others, config.log_rotation))]
         except (OSError, ValueError) as error:
-            self.warnings.append(f"--log-outputs has no effect: {error}")
-        else:
-            self._log_format = config.log_format
-            if "/dev/null" not in paths:  # which silences all outputs
-                self._log_copies += {self._streams[path] for path in paths.values() if path in self._streams}
+            raise rusd.StartError(f"cannot open --log-outputs: {error}") from error
+        self._log_format = config.log_format
+        if "/dev/null" not in paths:  # which silences all outputs
+            self._log_copies += {self._streams[path] for path in paths.values() if path in self._streams}
 
     def _prepare(self, member: Member) -> None:
         super()._prepare(member)

@@ -21,6 +21,12 @@ _FLAGS = {flag.attribute: flag for flag in FLAGS.values()}
 _ARGUMENTS: Mapping[str, Kind[Any]] = {"tls": BOOL, "auth": BOOL, "size": INT, "members": INT}
 """The ``etcd`` marker's settings that are not fields of :class:`rusd.Config`."""
 
+_FOR_TLS = (
+    *("cert_file", "key_file", "auto_tls", "cipher_suites", "tls_min_version", "tls_max_version"),
+    *("client_cert_auth", "trusted_ca_file", "client_crl_file", "client_cert_allowed_hostname"),
+)
+"""The settings that say what a client's TLS connection must be like."""
+
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
 
@@ -39,6 +45,26 @@ def read_setting(name: str, value: Any) -> Any:
     if problem := _why_refused(flag.kind, value):
         raise ValueError(f"{name}={value!r} is invalid: {problem}")
     return flag.kind.read(value) if isinstance(value, str) else value
+
+
+def find_unapplied_tls(settings: Mapping[str, Any], *, tls: bool | str) -> str:
+    """Return the name of a TLS setting that a plain client could ignore, or "".
+
+    The default client URL has no TLS.  A test that names its own URLs gets them, as from etcd.
+    """
+    if as_bool(tls) or settings.get("listen_client_urls"):
+        return ""
+    others = (settings.get(name) for name in ("listen_client_http_urls", "listen_metrics_urls"))
+    if any("https" in str(urls) or "unixs" in str(urls) for urls in others):
+        return ""
+    values = {name: read_setting(name, settings[name]) for name in _FOR_TLS if name in settings}
+    return next((name for name, value in values.items() if value and value != _FLAGS[name].default), "")
+
+
+def check_tls(settings: Mapping[str, Any], *, tls: bool | str) -> None:
+    """Raise :class:`ValueError` for a TLS setting that would have no effect."""
+    if name := find_unapplied_tls(settings, tls=tls):
+        raise ValueError(f"{name} needs TLS: add tls=True, or pass an https URL as listen_client_urls")
 
 
 def read_option(option: str) -> tuple[str, Any]:

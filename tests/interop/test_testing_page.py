@@ -122,7 +122,7 @@ def test_the_unittest_example_shows_the_timeline_of_a_failure(project: Path, val
     done = subprocess.run(
         [python_with(RUSD_AND_ETCD3GW), "-m", "unittest", "--buffer"],
         cwd=project,
-        env=os.environ | {"PYTHONPATH": str(ROOT), "RUSD_ETCD_BINARY": "/no/such/etcd"},
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
         timeout=60,
@@ -131,7 +131,6 @@ def test_the_unittest_example_shows_the_timeline_of_a_failure(project: Path, val
     assert "Ran 1 test" in done.stderr
     assert done.returncode == (value == "wrong"), done.stderr
     assert ("Put jobs/1" in done.stdout + done.stderr) == (value == "wrong")
-    assert ("runs rusd although RUSD_ETCD_BINARY is set" in done.stderr) == (value == "wrong")
 
 
 def paste(begin: str, server: Running) -> str:

@@ -15,6 +15,7 @@ import rusd
 from rusd.config import FLAGS
 from rusd.config.old_flags import GATE_FLAGS, RENAMED
 from rusd.config.parsing import KINDS
+from rusd.testing import Cluster, Etcd
 from rusd.testing.certificates import write_certificates
 from rusd.testing.cluster_command import make_cluster
 from rusd.testing.member_flags import read_settings
@@ -23,6 +24,8 @@ ANY_PORT = "http://127.0.0.1:0"
 VALUES = ("7", "7s", "true", ANY_PORT, "LeaseCheckpoint=true", "existing", "on")
 REFUSED = (
     r"(data|wal)-dir|.*-peer-urls|initial-cluster(-state)?|discovery(-srv|-endpoints|-token)?|proxy|version"
+    r"|(cert|key|trusted-ca|client-crl)-file|auto-tls|cipher-suites|tls-m..-version"
+    r"|client-cert-(auth|allowed-hostname)"
 )
 SINGLE_MEMBER_ONLY = r"name|(?!listen-client-urls).*-urls"
 
@@ -94,9 +97,17 @@ def test_a_single_member_takes_its_name_and_its_addresses_from_a_file(tmp_path: 
 
 
 @pytest.mark.parametrize("flag", ["--log-outputs", "--ready-file"])
-def test_an_unwritable_file_causes_a_warning(flag: str, tmp_path: Path) -> None:
-    with cluster_with(f"{flag}={tmp_path}/missing/file") as cluster:
-        assert re.fullmatch(f"{flag} has no effect: .*No such file.*", *cluster.warnings)
+def test_an_unwritable_file_is_refused(flag: str, tmp_path: Path) -> None:
+    with pytest.raises(rusd.StartError, match="No such file"), cluster_with(f"{flag}={tmp_path}/no/file"):
+        pass
+
+
+def test_a_tls_setting_is_refused_if_clients_could_ignore_it() -> None:
+    for kind in Etcd, Cluster:
+        with pytest.raises(ValueError, match="client_cert_auth needs TLS: add tls=True"):
+            kind(client_cert_auth="true")
+    for flags in (["--client-cert-auth=false"], ["--client-cert-auth", f"--listen-client-urls={ANY_PORT}"]):
+        assert "has no effect" in read_settings(flags, 1, tls=False)[1][0]  # as on etcd
 
 
 @pytest.mark.full

@@ -28,11 +28,17 @@ def test_the_fixtures_and_reports_work(version, summary, of_explorer, tmp_path):
     (project := tmp_path / "project").mkdir()
     (project / "test_case.py").write_text(UNITTEST)
     (project / "test_it.py").write_text(EXPLORED)
+    old = {
+        "PYTHONPATH": f"{packages}{os.pathsep}{with_rusd_installed(tmp_path)['PYTHONPATH']}",
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
     output = run_pytest(
         project,
         *("-p", "rusd.testing.pytest_plugin", "--etcd-restore", "-k", "test_case or good or bad"),
-        PYTHONPATH=f"{packages}{os.pathsep}{with_rusd_installed(tmp_path)['PYTHONPATH']}",
-        PYTEST_DISABLE_PLUGIN_AUTOLOAD="1",
+        **old,
     ).output
     assert f"pytest-{version}" in output and summary in output, output
     assert "jobs/test_fails" in output and of_explorer in output
+    (project / "pytest.ini").touch()
+    output = run_pytest(project, "-p", "rusd.testing.pytest_plugin", "--etcd-binary", "/bin/sh", **old).output
+    assert "write --etcd-binary=/bin/sh" in output

@@ -224,9 +224,9 @@ def test_each_server_can_keep_its_own_log(rusd):
 
 def test_a_start_returns_the_warnings_about_its_own_flags(rusd, tmp_path):
     (file := tmp_path / "etcd.yml").write_text("log-level: error\n")
-    with rusd.server("--cert-file=server.pem") as plain, rusd.server(f"--config-file={file}") as configured:
+    with rusd.server("--peer-auto-tls") as plain, rusd.server(f"--config-file={file}") as configured:
         assert [text.split(";")[0] for text in plain["warnings"]] == [
-            "--cert-file has no effect: the members serve http"
+            "--peer-auto-tls has no effect: rusd connects the members, without TLS"
         ]
         assert configured["warnings"] == []
 

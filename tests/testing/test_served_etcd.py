@@ -8,6 +8,7 @@ import subprocess
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from unittest import SkipTest
 
 import grpc
 import psutil
@@ -184,10 +185,32 @@ def test_the_variable_must_name_a_program_other_than_rusd(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize("kind", [Etcd, Cluster])
-def test_the_classes_warn_that_they_ignore_the_variable(kind, monkeypatch):
-    monkeypatch.setenv(VARIABLE, "etcd")
-    with pytest.warns(UserWarning, match="runs rusd although") as caught, kind():
-        assert [each.filename for each in caught] == [__file__]
+@pytest.mark.full
+def test_the_classes_run_the_etcd_of_the_variable(kind, monkeypatch):
+    monkeypatch.setenv(VARIABLE, path := str(etcd_binary()))
+    with kind(heartbeat_interval=20, election_timeout=200) as server:
+        assert (server if kind is Etcd else server[0]).etcd_binary == path
+        with pytest.raises(SkipTest, match=f"advance needs rusd, and {VARIABLE}"):
+            server.advance(1)
+    with pytest.raises(SkipTest, match="tls needs rusd"):
+        kind(tls=True)
+    with pytest.raises(ValueError, match="tls needs rusd"):
+        kind(tls=True, etcd_binary=path)
+
+
+def test_rusd_never_stands_in_for_the_etcd_of_the_variable(monkeypatch, tmp_path):
+    class Own(Etcd):
+        pass
+
+    monkeypatch.setenv(VARIABLE, "/no/etcd")
+    for kind in Etcd, Cluster, Own:
+        with pytest.raises(ValueError, match="not an executable file"):
+            kind()
+    with Etcd(etcd_binary="", frozen_time=True) as etcd:
+        etcd.advance(1)
+    monkeypatch.setenv(VARIABLE, script(tmp_path / "etcd", ""))
+    with pytest.raises(SkipTest, match="a subclass of Etcd needs rusd"):
+        Own()
 
 
 @pytest.mark.parametrize(

@@ -36,8 +36,8 @@ class Host:
     def server(self, settings: Mapping[str, Any], etcd_binary: str | None) -> Any:
         """Return a run's server as a context manager.  Uses a real etcd if ``etcd_binary`` is set."""
         server: WithBlock
-        if etcd_binary is None:
-            server = Etcd(**settings)
+        if not etcd_binary:
+            server = Etcd(etcd_binary="", **settings)
         else:
             from rusd.testing.real_etcd import RealEtcd
 
