@@ -13,13 +13,13 @@ from functools import partial
 
 import trio
 
-from chaos.scenarios.limits import LeftOut, NotReached
 from rusd.base.groups import leaves
 
 from ..faults import Stage
 from ..history import Aim, Load
 from ..scenarios.base import Scenario
 from ..scenarios.files import as_scenario_error
+from ..scenarios.limits import LeftOut, NotReached
 from ..scenarios.scene import PREFIX, Scene
 from .probes import ask_every_member
 from .recovery import Recovery

@@ -6,11 +6,10 @@ assertions only for state that they don't cover, such as users and alarms.
 ``SCENARIOS`` contains all scenarios by name.  ``docs/chaos/scenarios.md`` explains how to write one.
 """
 
-from chaos.scenarios.limits import NotReached
-
 from ..model import Answer, Compare, Delete, KeepAlive, KeyValue, Lock, Put, Range, Revoke, Txn, Unlock
 from . import disks, large, leases, logs, membership, promises, quota, reads, snapshots, state, votes, watches
 from .base import Scenario, scenario
+from .limits import NotReached
 from .scene import Scene
 from .wires import Wires, between
 

@@ -7,12 +7,11 @@ from functools import partial
 
 import trio
 
-from chaos.scenarios.limits import NotReached
-
 from ..checkers.lease import overdue_after
 from ..faults.clock import WALL
 from ..model import KeepAlive, Lock, Range, Revoke, Unlock, prefix_end
 from .base import scenario
+from .limits import NotReached
 from .scene import Scene
 
 TTL = 3

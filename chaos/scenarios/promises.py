@@ -6,7 +6,6 @@ from functools import partial
 
 import trio
 
-from chaos.scenarios.limits import NotReached
 from etcdpb import rpc_pb2
 from rusd.rpc.grpc import StatusError
 
@@ -17,6 +16,7 @@ from ..model import Compare, Delete, Lock, Range, Revoke, Txn, Unlock
 from .admin import DENIED, Admin
 from .base import scenario
 from .leases import queued
+from .limits import NotReached
 from .scene import KEYS, ONCE_SECONDS, Scene
 from .stored import access
 from .votes import MESSAGE_SECONDS

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import trio
 
-from chaos.scenarios.limits import NotReached
-
 from .base import scenario
+from .limits import NotReached
 from .scene import EVERY_KEY, Scene
 from .wires import between
 

@@ -13,7 +13,6 @@ from functools import partial
 import attrs
 import trio
 
-from chaos.scenarios.limits import NotReached
 from rusd.environment import real_environment
 
 from ...clients.client import Address, CallError, opened
@@ -22,6 +21,7 @@ from ...faults.crash_point import ABSENCE_SECONDS
 from ...members.cluster import Member
 from ...members.restoring import find_tool, restore
 from ..base import scenario
+from ..limits import NotReached
 from ..scene import Scene
 from .jobs import Backup, Jobs
 from .load import COMPACTION, ConcurrentJobs, Job
