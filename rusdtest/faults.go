@@ -117,10 +117,10 @@ func (etcd *Etcd) BreakWatches(text string, options ...Option) (count int) {
 
 // The kinds of [Outage].
 const (
-	Refused  = "refused"   // connections are closed, and new ones are refused, at a member's first client URL
+	Refused  = "refused"   // connections are closed, and new ones are refused
 	NoLeader = "no leader" // streams end and calls fail with this error
 	Silent   = "silent"    // connections stay open, but nothing responds; the calls are applied afterwards
-	CutOff   = "cut off"   // the member has no leader: it answers serializable reads, and other calls time out
+	CutOff   = "cut off"   // the member has no leader: serializable reads get stale data, and other calls time out
 	Down     = "down"      // the server is killed, and restarts at the end, which resets leases to their full TTL
 )
 

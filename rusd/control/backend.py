@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from google.protobuf.message import Message
 
@@ -24,6 +24,14 @@ class Item(Protocol):
 
     @property
     def lease(self) -> int: ...
+
+
+class LocalState(NamedTuple):
+    """What a member can report without a leader, apart from its keys.  Leases and members are ids."""
+
+    status: rpc_pb2.StatusResponse
+    leases: Sequence[int]
+    members: frozenset[int]
 
 
 class TooLargeError(ValueError):
@@ -47,6 +55,9 @@ class Backend(Protocol):
 
     async def header(self) -> rpc_pb2.ResponseHeader:
         """Return a response header with the current revision and the member id."""
+
+    async def local_state(self) -> LocalState:
+        """Return the member's state.  If it has a leader, that includes all acknowledged writes."""
 
     async def leases(self) -> dict[int, int]:
         """Return the granted TTL of each lease, in seconds."""

@@ -183,10 +183,10 @@ _SERVER = (
             Argument(
                 "kind",
                 Kind.TEXT,
-                '"refused" closes and refuses connections, but only at a member\'s first client URL. '
+                '"refused" closes and refuses connections. '
                 '"down" kills the server, and restarts it when the outage ends. '
                 '"no leader" fails all calls with that error. "cut off" acts like a partitioned '
-                'member. "silent" keeps connections open, but never responds.',
+                'member, whose data gets stale. "silent" keeps connections open, but never responds.',
                 "refused",
                 is_leading=True,
             ),

@@ -19,6 +19,7 @@ from rusd.environment import Channel, Listener
 
 if TYPE_CHECKING:
     from rusd.rpc.grpc import Call
+    from rusd.rpc.net import HttpRequest
 
 
 class Origin(NamedTuple):
@@ -35,7 +36,7 @@ OWN = Origin()
 """The server's own address."""
 
 
-def origin_of(call: Call) -> Origin:
+def origin_of(call: Call | HttpRequest) -> Origin:
     """Return the address that ``call`` arrived on."""
     if "@" not in call.peer:
         return OWN
@@ -66,6 +67,12 @@ class Listeners:
         self._listeners = {OWN: first}
         self._accepted: deque[Channel] = deque()
         self._waiting = trio.CancelScope()
+
+    def sibling(self, listener: Listener) -> Listeners:
+        """Wrap a listener that the server serves separately.  Its connections are listed here too."""
+        other = Listeners(listener, self._is_silent, self._on_close)
+        other.connections, other.clients, other.opened = self.connections, self.clients, self.opened
+        return other
 
     def listens_at(self, origin: Origin) -> bool:
         """Return whether connections to this address are accepted."""

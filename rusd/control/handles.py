@@ -6,7 +6,7 @@ from collections import OrderedDict
 
 from rusd.control.arguments import check_seconds
 from rusd.control.calls import SeenCall
-from rusd.control.data import Checkpoint
+from rusd.control.data import Checkpoint, Data
 from rusd.control.faults import Faults
 from rusd.control.holds import EventHold, Hold
 from rusd.control.outages import Power
@@ -18,8 +18,9 @@ class Handles:
     ``power`` is required for "down" outages.  Methods raise :class:`ValueError` for invalid arguments.
     """
 
-    def __init__(self, faults: Faults, power: Power | None, max_checkpoints: int) -> None:
+    def __init__(self, faults: Faults, data: Data, power: Power | None, max_checkpoints: int) -> None:
         self._faults = faults
+        self._data = data
         self._power = power
         self._max_checkpoints = max_checkpoints
         self._checkpoints: OrderedDict[int, Checkpoint] = OrderedDict()
@@ -58,7 +59,7 @@ class Handles:
 
     async def outage(self, kind: str, client: str | None) -> int:
         """Begin an outage, and return its id."""
-        outage = await self._faults.cause_outage(kind, client, self._power)
+        outage = await self._faults.cause_outage(kind, client, self._power, self._data.local_state)
         self._last_outage = max(self._last_outage, outage.id)
         return outage.id
 

@@ -23,6 +23,7 @@ RENEWAL = "Lease/LeaseKeepAlive"
 TIME_TO_LIVE = "Lease/LeaseTimeToLive"
 LOGIN = "Auth/Authenticate"
 RANGE_STREAM = "KV/RangeStream"
+OBSERVE = "Election/Observe"
 
 RANGES = frozenset(("KV/Range", RANGE_STREAM))
 """The methods that read a range of keys.  They take the same request and return the same data."""

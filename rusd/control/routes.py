@@ -115,7 +115,7 @@ class Routes:
         self._data = data
         self._status = status
         self._faults = faults
-        self._handles = Handles(faults, power, max_checkpoints)
+        self._handles = Handles(faults, data, power, max_checkpoints)
         self._parts = {"faults": faults, "data": data, "handles": self._handles}
         self._commands = commands
         self._declared = _declared(target)

@@ -12,7 +12,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import Context, errors
 from rusd.api.services.lease import LeaseService
 from rusd.base.steps import Steps, TimeBudget
-from rusd.control.backend import Item, TooLargeError
+from rusd.control.backend import Item, LocalState, TooLargeError
 from rusd.member.peers.context import LARGE_REQUEST_BYTES
 from rusd.member.replica import LeaderChangedError, StoppedError
 from rusd.member.replica.future import Future
@@ -92,6 +92,21 @@ class ServerBackend:
     async def header(self) -> rpc_pb2.ResponseHeader:
         revision = self._context.machine.store.current_revision
         return rpc_pb2.ResponseHeader(member_id=self._context.header.member_id, revision=revision)
+
+    async def local_state(self) -> LocalState:
+        context, replica = self._context, self._context.replica
+        if replica.leader_id:
+            await self._catch_up()
+        status = rpc_pb2.StatusResponse(
+            header={"revision": context.machine.store.current_revision, "raft_term": replica.term},
+            raftIndex=replica.commit_index,
+            raftAppliedIndex=replica.applied_index,
+            raftTerm=replica.term,
+            dbSize=context.quota.size,
+            dbSizeInUse=context.quota.size_in_use,
+        )
+        members = frozenset(member.id for member in context.machine.members.all())
+        return LocalState(status, list(context.machine.leases.ids()), members)
 
     async def leases(self) -> dict[int, int]:
         await self._catch_up()

@@ -112,8 +112,13 @@ class Hooks:
         Raise an :class:`OSError` to make the sync fail, which stops the server.
         """
 
-    async def before_health_check(self) -> None:
-        """Awaited before the server handles ``/health``, ``/livez`` or ``/readyz``."""
+    def wrap_health(self, handler: Any) -> Any:
+        """Return the HTTP handler for the health checks and ``/metrics``, by default ``handler``."""
+        return handler
+
+    def wrap_listener(self, listener: Listener) -> Listener:
+        """Return the listener for a client URL other than the first, by default ``listener``."""
+        return listener
 
     def wrap_handler(self, method: Any) -> Callable[..., Any]:
         """Return the handler for the gRPC method ``method``.  By default, this returns ``method.handler``,

@@ -190,8 +190,7 @@ def build(inputs: Inputs) -> Components:
         shrink_disk=replication.snapshotter.shrink,
         snapshots=SnapshotFiles(context, threads=inputs.environment.threads),
     )
-    before_check = inputs.environment.hooks.before_health_check
-    health = Health(replication.replica, context.machine, context.header.member_id, inputs.log, before_check)
+    health = Health(replication.replica, context.machine, context.header.member_id, inputs.log)
     registry = Registry()
     services.register(registry)
     registry.wrap_handlers(inputs.environment.hooks.wrap_handler)
@@ -217,6 +216,7 @@ def build(inputs: Inputs) -> Components:
             apply_seconds=replication.timed_machine.seconds,
         )
     )
+    metrics = inputs.environment.hooks.wrap_health(metrics)
     client_servers, gateway_calls = _build_client_servers(
         inputs, replication, context, registry, slow_calls, metrics
     )
@@ -503,7 +503,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
     context: Context,
     registry: Registry,
     slow_calls: SlowCalls,
-    metrics: Metrics,
+    metrics: HttpHandler,
 ) -> tuple[Sequence[NetServer], InternalCalls | None]:
     config, environment, log = inputs.config, inputs.environment, inputs.log
     machine = context.machine
@@ -535,7 +535,9 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
     if config.enable_grpc_gateway:
         gateway_calls = InternalCalls(make_server(registry, None), environment, log)
         gateway = GatewayOnDemand(gateway_calls, replication.work, environment.threads, _json_values(config))
-    routes: HttpHandler = Routes(metrics, lambda: machine.cluster_version, gateway, environment.command_line)
+    routes: HttpHandler = Routes(
+        metrics, context.replica, lambda: machine.cluster_version, gateway, environment.command_line
+    )
     if config.enable_pprof:
         routes = TaskTree(routes, trio.lowlevel.current_task())
     routes = BrowserChecks(
@@ -559,7 +561,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
 
 
 def _build_metrics_servers(
-    inputs: Inputs, replication: ReplicaComponents, metrics: Metrics, budget: Budget
+    inputs: Inputs, replication: ReplicaComponents, metrics: HttpHandler, budget: Budget
 ) -> Sequence[NetServer]:
     slots = Slots(inputs.listeners.shares().metrics, closes_idle=True)
     return [

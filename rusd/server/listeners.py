@@ -134,6 +134,13 @@ async def bind(config: Config, environment: Environment, log: Logger) -> Listene
             bound.callback(extended.close)
             client = [extended if each is client[0] else each for each in client]
         client_http = await listen(config.listen_client_http_urls, "--listen-client-http-urls")
+        if client:
+            wrapped = {client[0]: client[0]}
+            for listener in (*client, *client_http):
+                if listener not in wrapped:
+                    wrapped[listener] = environment.hooks.wrap_listener(listener)
+                    bound.callback(wrapped[listener].close)
+            client, client_http = [wrapped[it] for it in client], [wrapped[it] for it in client_http]
         metrics = await listen(config.listen_metrics_urls, "--listen-metrics-urls")
         bound.pop_all()
     config = attrs.evolve(

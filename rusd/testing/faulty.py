@@ -27,6 +27,7 @@ from rusd.testing.threads import EndingThreads
 
 if TYPE_CHECKING:
     from rusd.control.api import ControlPort
+    from rusd.control.backend import LocalState
     from rusd.control.routes import Routes
     from rusd.control.selection import Selection
     from rusd.control.watches import Watch
@@ -621,14 +622,14 @@ class Faulty:
         outage:
 
         * "refused": Connections are closed, and new ones are refused.  This simulates a network or a proxy
-          that fails while etcd runs.  If a member has several client URLs, this covers only the first.
+          that fails while etcd runs.
         * "down": The server dies as with ``kill -9``, and starts again at the end.  As in etcd, each lease is
           then reset to its full TTL, and clients must log in again.
         * "no leader": Streams end, and calls fail with this error.  This simulates a member that is cut off,
           but etcd treats only the clients that require a leader in this way.
         * "cut off": The server acts like a member that is partitioned from the others, which keep running.
-          It answers serializable reads, but other calls time out after 7 s.  Watches stay open without
-          events.  Unlike on a real member, its data is never stale.
+          It answers serializable reads with the data from the beginning of the outage.  If that revision has
+          been compacted, they time out after 7 s, as all other reads and writes do.
         * "silent": Connections stay open, but nothing is answered.  The waiting calls are applied when the
           outage ends.  This simulates a network that stops forwarding, or SIGSTOP.  etcd applies only some of
           the writes whose clients have given up.
@@ -637,8 +638,11 @@ class Faulty:
         server, such as :meth:`put` and :meth:`restart`, raise :class:`RuntimeError`.  During the other kinds,
         leases keep ageing, and the test's own methods work.
 
-        With "cut off", a client that requires a leader gets "no leader" immediately.  An outage on a cluster
-        affects all its members.
+        With "cut off", a client that requires a leader gets "no leader" immediately.  Other watches stay
+        open without events.  With "cut off" and "no leader", a ``Lock`` or ``Campaign`` that already waits
+        gets no response until the end, and ``/health`` and ``/readyz`` answer 503.
+
+        An outage covers all client URLs of a member.  On a cluster, it affects all members.
 
         Args:
             kind: One of the five kinds.
@@ -660,8 +664,13 @@ class Faulty:
                     client.get("jobs/1")
                 assert client.get("jobs/1") == []
         """
-        outage = self._loop.run(self._faults.cause_outage, kind, name_of(client), self.power)
+        outage = self._loop.run(
+            self._faults.cause_outage, kind, name_of(client), self.power, self._local_state
+        )
         return Outage(self._loop, partial(self._faults.end_outage, outage))
+
+    async def _local_state(self) -> LocalState:
+        raise NotImplementedError
 
     def break_renewals(self, error: str = "no leader", *, client: str | Address | None = None) -> int:
         """End the open streams that renew leases, that is, the "Lease/LeaseKeepAlive" calls.

@@ -7,6 +7,7 @@ from typing import Any
 import grpc
 
 from etcdpb import rpc_pb2
+from rusd.control.methods import path_of, request_type, response_type
 
 SECONDS = 60.0  # only a test that hangs takes this long
 
@@ -53,6 +54,13 @@ class Client:
         )
         request = rpc_pb2.RangeRequest(key=prefix, range_end=prefix + b"\xff", **options)
         return call(request, timeout=SECONDS, wait_for_ready=True)
+
+    def responses(self, method: str, **fields: Any) -> Any:
+        """Send one request to any method, such as ``Lock/Lock``.  The result yields the responses."""
+        call = self._channel.unary_stream(
+            path_of(method), request_type(method).SerializeToString, response_type(method).FromString
+        )
+        return call(request_type(method)(**fields), timeout=SECONDS)
 
     def watch(self, requests: Any) -> Any:
         """Open a watch stream."""

@@ -567,7 +567,7 @@ def test_a_members_outage_drops_only_its_own_calls(worker):
     assert put.exception() and worker.entries[-1].is_done
 
 
-def test_an_outage_keeps_the_calls_at_a_second_client_url_because_it_stays_open():
+def test_an_outage_drops_the_calls_at_a_second_client_url():
     ports = sorted((free_port(), free_port()), key=str)
     urls = ",".join(f"http://127.0.0.1:{port}" for port in ports)
     with (
@@ -580,4 +580,5 @@ def test_an_outage_keeps_the_calls_at_a_second_client_url_because_it_stays_open(
         cluster.wait_for_call("write", timeout=SECONDS)
         cluster.outage("refused").end()
         cluster.resume(0)
-        assert put.result().header.revision == 2
+        assert put.exception().code() is grpc.StatusCode.UNAVAILABLE
+        assert cluster.get("a") is None

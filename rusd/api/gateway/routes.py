@@ -10,7 +10,6 @@ import attrs
 
 from rusd.api.gateway.clean_paths import CleanPaths
 from rusd.api.gateway.debug import debug_vars
-from rusd.api.metrics.page import Metrics
 from rusd.api.responses import json_response, method_not_allowed
 from rusd.rpc.net import HttpHandler, HttpRequest, HttpResponse
 from rusd.rpc.net.http import WebSocketResponse
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
     from rusd.api.gateway.internal_calls import InternalCalls
     from rusd.base.tasks.long_work import LongWork
     from rusd.environment import Threads
+    from rusd.member.replica import Replica
 
 MAX_VALUES = 100_000
 """The maximum number of JSON values in a request body, unless the request limits are raised.
@@ -50,12 +50,14 @@ class Routes:
 
     def __init__(
         self,
-        metrics: Metrics,
+        metrics: HttpHandler,
+        replica: Replica,
         cluster_version: Callable[[], str],
         gateway: HttpHandler | None,
         command_line: Sequence[str],
     ) -> None:
         self._metrics = metrics
+        self._replica = replica
         self._cluster_version = cluster_version
         self._gateway = gateway
         self._command_line = command_line
@@ -71,7 +73,7 @@ class Routes:
         if self._gateway is not None and request.path.startswith("/v3/"):
             return await self._gateway(request)
         if request.path == "/debug/vars":
-            return debug_vars(request, self._metrics.sources.context.replica, self._command_line)
+            return debug_vars(request, self._replica, self._command_line)
         if request.path != "/version":
             return await self._metrics(request)
         if request.method != "GET":

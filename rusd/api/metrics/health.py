@@ -29,20 +29,11 @@ class CheckFailedError(Exception):
 
 
 class Health:
-    """The HTTP handler for the health checks.  Other paths return 404.  Failures are written to ``log``.
-
-    ``before_check`` is a hook that lets a test delay each request.
-    """
+    """The HTTP handler for the health checks.  Other paths return 404.  Failures are written to ``log``."""
 
     def __init__(
-        self,
-        replica: Replica,
-        machine: StateMachine,
-        member_id: int,
-        log: Logger | None = None,
-        before_check: Check | None = None,
+        self, replica: Replica, machine: StateMachine, member_id: int, log: Logger | None = None
     ) -> None:
-        self._before_check = before_check
         self._log = log
         self._member_id = member_id
         self._replica = replica
@@ -70,8 +61,6 @@ class Health:
             return not_found()
         if request.method != "GET":
             return method_not_allowed("GET")
-        if self._before_check is not None:
-            await self._before_check()
         if checks is None:
             return await self._health(request.query)
         return await self._run(endpoint, checks, name, request.query)

@@ -116,6 +116,8 @@ class _Test:
             seconds = math.ceil(hit.at - fault.at)
             self._plan("delay", hit.call, seconds=2 * seconds if hit.entry.gave_up else seconds, times=1)
             if hit.entry.gave_up:
+                if hit.call.access.kind != "read" and not hit.entry.applied:  # a delay alone would apply it
+                    self._plan("fail", hit.call, error="request timed out", applied=False)
                 return
         if hit.entry.error is None or hit.entry.error.message not in known_errors():
             raise _InexpressibleError

@@ -1,6 +1,6 @@
 """Forwards the fault proxy's non-RPC HTTP/1.1 requests, such as health checks and metrics.
 
-Faults don't apply to these requests.  Each one uses its own connection to etcd.
+Each request uses its own connection to etcd.
 """
 
 from __future__ import annotations
