@@ -31,7 +31,7 @@ func TestAWaitThatOnlyFindsFailedCallsSaysSo(t *testing.T) {
 			etcd.WaitForCall("write", rusdtest.Key(key), rusdtest.Timeout(0))
 		})
 	}
-	wantText(t, wait("a"), "1 call failed or had no response yet. To count such calls too, pass rusdtest.Unserved().")
+	wantText(t, wait("a"), "to wait for such a call, pass rusdtest.Unserved().")
 	wantText(t, wait("b"), "no call matched")
 }
 

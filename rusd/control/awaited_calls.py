@@ -6,6 +6,7 @@ that waits for the retry would pass for a program that never retries.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from operator import attrgetter
 
 from rusd.base.words import counted
@@ -79,6 +80,7 @@ async def wait_for_call(
     timeline: Timeline,
     hints: Hints,
     selection: Selection,
+    blind_spot: Callable[[], str],
     *,
     count: int,
     timeout: float,
@@ -86,7 +88,7 @@ async def wait_for_call(
 ) -> SeenCall:
     """Wait until ``count`` matching calls have succeeded, and return the last one.
 
-    With ``unserved``, every call counts when it arrives.
+    With ``unserved``, every call counts when it arrives.  ``blind_spot`` returns why calls can't arrive now.
 
     Raises :class:`TimeoutError` only if the program has certainly made too few such calls, because tests use
     that error to check for a forbidden call.  Otherwise raises :class:`InconclusiveError`.
@@ -94,7 +96,7 @@ async def wait_for_call(
     check_wait(timeout, count)
     check_flag("unserved", unserved)
     arrivals = _Arrivals(log, selection, timeline.test_began, on_arrival=unserved)
-    needed = selection.skip + count
+    needed, unseen = selection.skip + count, blind_spot()
     if await timeline.wait_until(lambda: arrivals.update() >= needed, timeout):
         calls = list(arrivals.counted.values())[selection.skip : needed]
         if unserved:
@@ -112,11 +114,16 @@ async def wait_for_call(
         shown = [entry for entry in timeline if entry.kind == "call" and entry.id in others][-_SHOWN_CALLS:]
         raise InconclusiveError(
             f"{too_few} succeeded for {selection} within {timeout:g} s, and {counted(len(others), 'call')} "
-            "failed or had no response yet. To count such calls too, pass unserved=True. The latest ones:\n"
-            + "\n".join(as_lines(shown))
+            "failed or had no response yet. The program may not have recovered. Only if the test means "
+            "to wait for such a call, pass unserved=True. The latest ones:\n" + "\n".join(as_lines(shown))
         )
     if selection.may_match_forgotten(log) and not hints.is_ignored(FORGOTTEN_CALLS):
         raise InconclusiveError(f"cannot tell whether there were enough calls of {selection}: {FORGOTTEN}")
+    if unseen := unseen or blind_spot():
+        raise InconclusiveError(
+            f"{too_few} matched {selection} within {timeout:g} s, but calls {unseen} can't be seen. To check "
+            f"that a client makes no call, first let it reach a server{describe_activity(timeline)}"
+        )
     raise TimeoutError(f"{too_few} matched {selection} within {timeout:g} s{describe_activity(timeline)}")
 
 

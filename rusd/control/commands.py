@@ -75,7 +75,13 @@ _CALLS = (
         "end_delay",
         "End a delay, and wait until the server has applied the calls that were still delayed. "
         "A second call does nothing.",
-        [Argument("delay", Kind.DELAY, "The result of `delay`.")],
+        [
+            Argument(
+                "delay",
+                Kind.DELAY,
+                "The result of `delay`. Between tests, send 0 to apply all delayed calls.",
+            )
+        ],
         by="handles",
     ),
     Command(

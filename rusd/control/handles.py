@@ -64,6 +64,9 @@ class Handles:
 
     async def end_delay(self, delay: int) -> None:
         """End a delay.  Does nothing if it has already ended."""
+        if delay == 0:
+            await self._faults.end_delays()
+            return
         if not 0 < delay <= self._last_delay:
             raise ValueError(f"there is no delay {delay}; pass the id that /delay returned")
         await self._faults.end_delay(delay)

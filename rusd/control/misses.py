@@ -51,6 +51,12 @@ class Misses:
         if self._cluster is not None:
             self._cluster.note_use(client)
 
+    @property
+    def clients(self) -> set[str]:
+        """The clients whose addresses this test has used."""
+        test = self._hints.test_number
+        return {client for client, last in self._last_uses.items() if client is not None and last >= test}
+
     def expect_use(self, client: str | None, problem: str) -> None:
         """Report ``problem`` unless this test uses the address of ``client`` (None: any) at some time.
 

@@ -43,8 +43,7 @@ class Etcd(Member, Explorable, WithBlock):
         ValueError: ``frozen_time`` or ``RUSD_ETCD_BINARY`` is invalid, or a setting needs ``tls=True``.
         rusd.StartError: At the start of the block, if the server can't start, for example because a setting
             has an invalid value.  The message includes its log.
-        AssertionError: At the end of the block, if a planned error was never triggered (see
-            :meth:`check_faults`).
+        AssertionError: At the end of the block, if a fault hit nothing (see :meth:`check_faults`).
 
     Example:
         import rusd.testing

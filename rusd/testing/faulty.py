@@ -763,13 +763,13 @@ class Faulty:
           a token.
         * :meth:`outage` needs a connection or a call at its address, at any time in the test.  The server
           can't see a connection that it refuses.
-        * A member must reach its crash point.
+        * A member must reach its crash point, unless it only sleeps there.
 
         If a fault is meant to hit nothing, call :meth:`clear_faults` after it.  Faults from the explorer or
         the timeline page are not checked.  A cluster also checks its members' faults.
 
         Raises:
-            AssertionError: A fault has hit too little.  The message says what to change.
+            AssertionError: A fault hit nothing, or too few calls.  The message says what to change.
 
         Example:
             import pytest
@@ -843,6 +843,10 @@ class Faulty:
         Implementations import the API lazily, because few tests need it.
         """
         raise NotImplementedError
+
+    def _end_delays(self) -> None:
+        """Apply the calls that are still delayed."""
+        self._loop.run(self._faults.end_delays)
 
     def _describe_waiting(self) -> list[str]:
         """Say which clients are waiting for a paused member, for the report of a failed test."""

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.testing import Etcd, InconclusiveError
+from rusd.testing import Cluster, Etcd, InconclusiveError
 from tests.control.targets import Renewals, Watches, refusal
 from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
@@ -196,3 +196,69 @@ def test_a_wait_can_be_cancelled():
         trio.run(under_trio)
         asyncio.run(under_asyncio())
         assert etcd.put("k", "v")
+
+
+@pytest.mark.parametrize("kind", ["refused", "silent"])
+def test_a_wait_is_inconclusive_while_the_client_cannot_reach_the_server(target, worker, other, kind):
+    worker.get(b"k"), other.get(b"k")
+    with target.outage(kind, client="worker"):
+        for client in ("worker", None):
+            with pytest.raises(InconclusiveError, match=f'calls during the "{kind}" outage for worker'):
+                target.wait_for_call("write", client=client, timeout=0)
+        with pytest.raises(TimeoutError):
+            target.wait_for_call("write", client="other", timeout=0)
+    with pytest.raises(TimeoutError):
+        target.wait_for_call("write", client="worker", timeout=0)
+
+
+def test_a_wait_is_inconclusive_until_a_client_has_left_its_killed_member():
+    with Cluster(heartbeat_interval=20, election_timeout=200) as cluster:
+        killed = (cluster.leader + 1) % 3
+        with Client(cluster[killed].endpoint) as first, Client(cluster[killed - 1].endpoint) as second:
+            first.get(b"k")
+            cluster.kill(killed)
+            with pytest.raises(InconclusiveError, match=f"to member{killed} while it is stopped"):
+                cluster.wait_for_call("write", timeout=0)
+            second.get(b"k", serializable=True)
+            with pytest.raises(TimeoutError):
+                cluster.wait_for_call("write", timeout=0)
+
+
+@pytest.mark.parametrize("by_client", [False, True])
+def test_a_watch_from_a_compacted_revision_does_not_count(target, other, by_client):
+    revision = [target.put("k", "v") for _ in range(2)][-1]
+    if by_client:
+        other.begin(
+            "KV/Compact", rpc_pb2.CompactionRequest(revision=revision), rpc_pb2.CompactionResponse
+        ).result()
+    else:
+        target.compact()
+    with Watches(other) as watches:
+        watches.create(b"k/", start=revision - 1)
+        with pytest.raises(InconclusiveError):
+            target.wait_for_call("Watch/Watch", timeout=0)
+        assert watches.next().compact_revision
+        watches.create(b"k/", start=revision)
+        target.wait_for_call("Watch/Watch", timeout=SECONDS)
+
+
+def test_a_delayed_call_does_not_count_while_an_outage_blocks_its_response(target, other):
+    delay = target.delay("write", 3600)
+    writing = begin_put(other, b"k")
+    target.wait_for_call("write", unserved=True, timeout=SECONDS)
+    with target.outage("silent", client="other"):
+        delay.end()
+        with pytest.raises(InconclusiveError, match="no response yet"):
+            target.wait_for_call("write", timeout=0)
+    target.wait_for_call("write", timeout=SECONDS)
+    writing.result(SECONDS)
+
+
+def test_the_end_of_a_delay_keeps_the_order_of_the_writes(target, other):
+    with target.delay("write", 3600):
+        writes = []
+        for count in range(1, 11):
+            writes.append(begin_put(other, b"%d" % count))
+            target.wait_for_call("write", unserved=True, count=count, timeout=SECONDS)
+    revisions = [each.result(SECONDS).header.revision for each in writes]
+    assert revisions == sorted(revisions)

@@ -187,3 +187,31 @@ def test_a_message_uses_the_names_of_its_language(language, expected):
     assert respell("clear_faults(), fail(x), address_for, unserved=True, times=None", language) == expected
     unchanged = "the hold of jobs/clear_faults may fail, see /hold_events and my_address_for"
     assert respell(unchanged, language) == unchanged
+
+
+def test_a_progress_notification_is_no_hit_for_a_mistyped_key(target, other):
+    with Watches(other, b"config/") as watches, target.hold_events(key="config/mistyped"):
+        watches.send(progress_request={})
+        watches.send(create_request={"key": b"other"})
+        target.wait_for_call("Watch/Watch", key="other", timeout=SECONDS)
+    with pytest.raises(AssertionError, match="config/mistyped"):
+        target.check_faults()
+    target.clear_faults()
+
+
+@pytest.mark.parametrize("by_wait", [False, True])
+def test_a_check_for_no_call_fails_if_the_program_has_the_wrong_address(by_wait):
+    with Etcd() as etcd, Client(etcd.endpoint) as misdirected:
+        address = etcd.address_for("standby")
+        misdirected.put(b"k", b"v")
+        assert not etcd.calls_matching("read", client=address)
+        etcd.check_faults()
+        if by_wait:
+            with pytest.raises(TimeoutError):
+                etcd.wait_for_call("write", client=address, timeout=0)
+        else:
+            assert not etcd.calls_matching("write", client=address)
+        with pytest.raises(AssertionError, match=r"Give the program the address from address_for"):
+            etcd.check_faults()
+        with Client(address.endpoint) as standby:
+            standby.get(b"k")

@@ -117,6 +117,27 @@ def test_a_waiting_lock_is_granted_only_after_the_outage(target, worker, other, 
     assert waiting.result(SECONDS).key
 
 
+@pytest.mark.parametrize("gives_up", [False, True])
+@pytest.mark.parametrize("kind", ["cut off", "no leader"])
+def test_a_turn_during_an_outage_is_lost_with_the_lease_or_the_call(target, worker, other, kind, gives_up):
+    held = ask(other, "Lock/Lock", name=b"l")
+    request = v3lock_pb2.LockRequest(name=b"l", lease=worker.grant(60))
+    waiting = worker.begin("Lock/Lock", request, v3lock_pb2.LockResponse, "v3lockpb")
+    target.wait_for_call("Lock/Lock", client="worker", timeout=SECONDS)
+    with target.outage(kind, client="worker"):
+        ask(other, "Lock/Unlock", key=held.key)
+        with pytest.raises(grpc.FutureTimeoutError):
+            waiting.result(0.1)
+        if gives_up:
+            waiting.cancel()
+            eventually(lambda: "gave up" in target.timeline, "the cancellation")
+        else:
+            target.expire_leases(client="worker")
+    if not gives_up:
+        assert waiting.exception(SECONDS).details() == "mutex: session is expired"
+    eventually(lambda: not target.items("l/"), "the key is deleted")
+
+
 def test_a_client_that_is_cut_off_keeps_its_place_in_the_queue_until_the_end(target, worker, other):
     ask(other, "Election/Campaign", name=b"e")
     request = v3election_pb2.CampaignRequest(name=b"e")

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from operator import attrgetter
@@ -55,6 +55,12 @@ It is called with True when the wait starts, and with False when the call is wok
 
 ON_GRANT: ContextVar[Callable[[int], None] | None] = ContextVar("on_grant", default=None)
 """Test hook, called with the id of any lease that the server grants for this task's call."""
+
+BEFORE_TURN: ContextVar[Callable[[], Awaitable[bool]] | None] = ContextVar("before_turn", default=None)
+"""A test hook that can keep this task's call from learning that it has become the first in its queue.
+
+It returns whether it has waited.
+"""
 
 _WAITING_BYTES = 12 * 1024
 """The memory of a waiting call's task, watcher and protobuf messages."""
@@ -265,6 +271,8 @@ class Recipes:
         """Wait until ``entry`` is first in its queue.  Return None if its key was deleted in the meantime."""
         while True:
             await self.wait_until_first(call, entry.prefix, entry.revision)
+            if (before_turn := BEFORE_TURN.get()) is not None:
+                await before_turn()
             own = await self.range(call, rpc_pb2.RangeRequest(key=entry.key))
             if not own.kvs:
                 return None

@@ -1,4 +1,4 @@
-"""Finds out when a Lock or Campaign has its place in etcd's queue, because its response doesn't say so."""
+"""Follows a Lock or Campaign through etcd's queue, which the proxy sees only from outside."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from contextlib import suppress
 
 import trio
 
-from etcdpb import rpc_pb2
-from rusd.api.services.recipes import ON_WAIT
+from etcdpb import rpc_pb2, v3election_pb2, v3lock_pb2
+from rusd.api.services.recipes import BEFORE_TURN, ON_WAIT
 from rusd.control.calls import KeyRange, SeenCall
-from rusd.rpc.grpc import StatusError
+from rusd.rpc.grpc import Call, Code, StatusError
 
 _FIRST_POLL_SECONDS = 0.02
 _MAX_POLL_SECONDS = 0.5
@@ -44,3 +44,24 @@ async def report_place(query: rpc_pb2.RangeRequest, read: Read, scope: trio.Canc
                     on_wait(True)
                     return
             seconds = min(2 * seconds, _MAX_POLL_SECONDS)
+
+
+async def wait_for_turn(call: Call, response: bytes, send: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+    """Hold back etcd's ``response`` during an outage, and then act as a member that has only now caught up.
+
+    ``send`` calls a method of etcd as the call's user.  An outage also postpones the call's cancellation.
+    """
+    if (before_turn := BEFORE_TURN.get()) is None or not await before_turn():
+        return
+    is_lock = call.path.endswith("/Lock")
+    if is_lock:
+        key = v3lock_pb2.LockResponse.FromString(response).key
+    else:
+        key = v3election_pb2.CampaignResponse.FromString(response).leader.key
+    with trio.CancelScope(shield=True):
+        if is_lock:  # etcd doesn't check this for a Campaign
+            query = rpc_pb2.RangeRequest(key=key, keys_only=True).SerializeToString()
+            if not rpc_pb2.RangeResponse.FromString(await send("KV/Range", query)).kvs:
+                raise StatusError(Code.UNKNOWN, "mutex: session is expired")
+        if call.is_abandoned():
+            await send("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=key).SerializeToString())

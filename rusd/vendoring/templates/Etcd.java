@@ -382,6 +382,15 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
         }
     }
 
+    /** A wait has timed out. To check that a program makes no such call, expect this from waitForCall. */
+    public static final class TimedOutException extends IllegalStateException {
+        private static final long serialVersionUID = 1;
+
+        TimedOutException(String message) {
+            super(message);
+        }
+    }
+
     /** A delay of calls. It lasts until you end it or the test finishes. */
     public final class Delay implements AutoCloseable {
         private final long id;

@@ -136,6 +136,9 @@ final class ReadyFile {
         if (Boolean.TRUE.equals(refusal.get("inconclusive"))) { // so that it can't be mistaken for a timeout
             throw new AssertionError("rusd: " + route + ": " + reason);
         }
+        if (Boolean.TRUE.equals(refusal.get("timed_out"))) {
+            throw new Etcd.TimedOutException("rusd: " + route + ": " + reason);
+        }
         throw new IllegalStateException("rusd: " + route + ": " + reason);
     }
 

@@ -61,6 +61,7 @@ class HelperTest {
             assertTrue(put(etcd.url(), "k").join().contains("no leader"));
         }
         assertFalse(etcd.timelineEntries().isEmpty());
+        assertThrows(Etcd.TimedOutException.class, () -> etcd.waitForCall("KV/Compact", timeout(Duration.ZERO)));
         var refusal = assertThrows(IllegalStateException.class, () -> etcd.delay("write", Duration.ZERO, applied()));
         assertTrue(refusal.getMessage().contains("there is no argument 'applied'"));
     }
