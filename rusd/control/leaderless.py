@@ -1,6 +1,6 @@
 """Models how a member responds when it has no leader.  Sans-IO.
 
-``tests/differential/test_faults.py`` compares this with a real cluster that has lost its majority.
+``tests/twins`` and ``tests/differential/test_faults.py`` compare this with a real member.
 """
 
 from __future__ import annotations
@@ -13,6 +13,9 @@ from rusd.rpc.grpc import Call, Code, StatusError
 
 TIMEOUT_SECONDS = 7.0
 """How long etcd waits for a leader with its default election timeout."""
+
+WITHOUT_TIMEOUT = frozenset(("Cluster/MemberAdd", "Cluster/MemberRemove", "Cluster/MemberUpdate"))
+"""The methods that wait for a leader for as long as their client does."""
 
 _LOCAL = frozenset((
     WATCH, "Lease/LeaseLeases", "Maintenance/Status", "Maintenance/Hash", "Maintenance/HashKV",
@@ -47,8 +50,12 @@ def is_read(call: SeenCall) -> bool:
 
 def timeout_of(call: SeenCall) -> StatusError:
     """Return the error that a non-local call fails with after :data:`TIMEOUT_SECONDS`."""
-    if call in (RENEWAL, "Lease/LeaseTimeToLive"):
+    if call in (RENEWAL, "Lease/LeaseTimeToLive", "Cluster/MemberPromote"):
         return errors.NO_LEADER()
+    if call == "Maintenance/MoveLeader":
+        return errors.NOT_LEADER()
+    if call == "Maintenance/Downgrade":  # it begins with a read
+        return errors.TIMEOUT()
     if call == "Election/Observe":  # its stream ends as if all were well
         return StatusError(Code.OK, "")
     return as_told(call, errors.TIMEOUT() if is_read(call) else errors.TIMEOUT_LEADERLESS())

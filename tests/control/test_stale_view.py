@@ -10,13 +10,21 @@ import pytest
 from etcdpb import rpc_pb2, v3election_pb2, v3lock_pb2
 from rusd.control import leaderless
 from rusd.testing import Etcd
-from tests.control.targets import Watches, refusal
+from rusd.testing.real_etcd import RealEtcd
+from tests.control.targets import TARGETS, Watches, refusal, started
+from tests.support.tools import etcd_binary
 from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
 KEYS = {"key": b"a/", "range_end": b"a0", "serializable": True}
 FUTURE = "etcdserver: mvcc: required revision is a future revision"
 TIMEOUT = "etcdserver: request timed out"
+
+
+@pytest.fixture(scope="module", params=[*TARGETS, pytest.param("real", marks=pytest.mark.full)])
+def running_target(request):
+    with RealEtcd(str(etcd_binary())) if request.param == "real" else started(request.param) as target:
+        yield target
 
 
 @pytest.fixture
@@ -158,3 +166,12 @@ def test_without_a_known_state_local_calls_time_out(monkeypatch):
             etcd.outage("cut off")
         with Client(etcd.endpoint) as client:
             assert refusal(lambda: client.get(b"k", serializable=True)) == TIMEOUT
+
+
+def test_a_change_of_the_members_waits_for_the_end(target, worker):
+    with target.outage("cut off", client="worker"):
+        request = rpc_pb2.MemberUpdateRequest(ID=1, peerURLs=["http://member.invalid:2380"])
+        update = worker.begin("Cluster/MemberUpdate", request, rpc_pb2.MemberUpdateResponse)
+        with pytest.raises(grpc.FutureTimeoutError):
+            update.result(0.1)
+    assert refusal(update.result) == "etcdserver: member not found"

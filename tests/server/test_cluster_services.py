@@ -226,6 +226,7 @@ async def test_writes_without_a_leader_fail_with_a_distinct_error(autojump_clock
         assert await alone.refused("KV/Put", PutRequest(key=b"k")) == timed_out
         assert await alone.refused("KV/Put", PutRequest(key=b"k")) == leaderless
         assert await alone.refused("Lock/Lock", LockRequest(name=b"k", lease=1)) == leaderless
+        assert await alone.refused("Auth/UserList", rpc_pb2.AuthUserListRequest()) == leaderless
         assert await alone.refused("KV/Range", RangeRequest(key=b"k")) == timed_out
 
 
