@@ -2,16 +2,31 @@
 
 from __future__ import annotations
 
+import enum
+from fnmatch import fnmatchcase
+
 import attrs
+
+
+class Rule(enum.Enum):
+    """The only reasons for which a difference may stay.  Any other one could let a wrong program pass."""
+
+    HARDER = "The kit is the harder case for a program."
+    ONE_KIND = "The fault says that it affects one kind of call."
+    SAVES_A_WAIT = "The kit only saves the client a wait."
 
 
 @attrs.frozen
 class Difference:
-    """Lines in which the transcripts of some rows differ.  Each label has the kit's result, and etcd's."""
+    """Lines in which the transcripts of some rows differ.  Each label has the kit's result, and etcd's.
+
+    Labels and results are patterns, with ``*`` for any text and `` | `` between alternatives.
+    """
 
     rows: tuple[str, ...]
     reason: str
     lines: dict[str, tuple[str, str]]
+    rule: Rule | None = None
 
 
 NO_LEADER = "Unavailable: no leader"
@@ -19,72 +34,115 @@ NO_LEASE = "NotFound: requested lease not found"
 LEADERLESS_WRITE = "DeadlineExceeded: context deadline exceeded"
 WATCH_ENDED, WATCH_CONTINUES = f"created, {NO_LEADER}", "created, PUT config/last 1"
 TWO_EVENTS = "created, PUT config/a 1, PUT config/a 2"
+LEADERLESS_MEMBERS = (
+    "cut-follower-calls", "cut-leader-calls", "kill-majority-calls", "lose-leader-calls",
+    "cluster-lose-leader-calls",
+)  # fmt: skip
 
 DIFFERENCES = [
+    Difference(
+        ("no-leader-calls",),
+        "This outage says that it treats each call as one that requires a leader, and those calls match.  "
+        'etcd gives other calls stale data, a timeout or a silent watch.  outage("cut off") does that too.',
+        {
+            "* by gRPC | * by JSON": ("UNAVAILABLE: no leader", "*"),
+            "* by gRPC, afterwards | * by JSON, afterwards": (
+                "",
+                "ok*",
+            ),
+        },
+        rule=Rule.ONE_KIND,
+    ),
+    Difference(
+        ("no-leader-calls", "cut-off-calls"),
+        "The kit ends a stream that requires a leader at once.  etcd does so a few seconds later.",
+        {"open Watch/Watch progress by leader": ("UNAVAILABLE: no leader", "ok stale")},
+        rule=Rule.SAVES_A_WAIT,
+    ),
+    Difference(
+        ("cut-off-calls",),
+        "Once the data has changed, the server can't hash or copy its old state, so these calls time out.",
+        {"Maintenance/Hash by * | Maintenance/Snapshot by *": ("UNAVAILABLE: request timed out", "ok*")},
+        rule=Rule.HARDER,
+    ),
+    Difference(
+        ("cut-off-calls",),
+        "A watch from an old revision gets even the old events only after the outage.",
+        {
+            "Watch/Watch history by gRPC | Watch/Watch history by JSON": ("ok stale", "ok stale, ok old"),
+            "Watch/Watch history by *, afterwards": ("ok old, ok new, ok last", "ok new, ok last"),
+        },
+        rule=Rule.HARDER,
+    ),
+    Difference(
+        LEADERLESS_MEMBERS,
+        "etcd lets a change of the members wait until its client gives up.  rusd fails it after 7 s, and the "
+        "error leaves the outcome open.",
+        {"Cluster/Member*": ("UNAVAILABLE: request timed out | DEADLINE_EXCEEDED: *", "no answer")},
+        rule=Rule.SAVES_A_WAIT,
+    ),
+    Difference(
+        ("lose-leader-calls",),
+        "With its peers down, etcd refuses a new member at once.  With the kit, the outcome stays open.",
+        {"Cluster/MemberAdd by *": ("*request timed out", "UNAVAILABLE: unhealthy cluster")},
+        rule=Rule.HARDER,
+    ),
+    Difference(
+        ("pause-calls",),
+        "After a pause of more than 5 s, an etcd follower starts the waiting calls before it reconnects.  "
+        "It loses most writes, and its reads are stale.  rusd catches up, and sends them to the same leader.",
+        {"*, afterwards": ("*", "*request timed out* | *future revision | ok, ok new, ok last")},
+        rule=None,  # a program without a retry passes, so this remains to be fixed
+    ),
     Difference(
         ("refused-is-no-kill", "cut-off-no-majority-lease", "no-leader-lease"),
         "Leases age during these outages, as if the rest of the cluster kept running.  After a start or an "
         'election, etcd gives each lease its full TTL.  outage("down") and lose_leader() do that too.',
         {"renewal afterwards": (NO_LEASE, "ok"), "lease's key afterwards": ("no key", "alive")},
+        rule=Rule.HARDER,
     ),
     Difference(
         ("silent-abandoned", "pause-abandoned"),
         "etcd gets a write together with its cancellation, and either may win.  The kit always applies the "
         "write, which is the harder case for a program.",
         {"applied": ("all", "some")},
+        rule=Rule.HARDER,
     ),
     Difference(
-        ("cut-off-events",),
-        "A single server has one copy of the data, so a serializable read is never stale.  Cluster.cut() "
-        "produces stale data.",
-        {"serializable read": ("new", "old")},
-    ),
-    Difference(
-        ("no-leader",),
-        "This outage treats each client as if it required a leader.  etcd lets the calls of other clients "
-        'time out, and answers their serializable reads.  outage("cut off") does that too.',
-        {
-            "read": (NO_LEADER, "Unavailable: request timed out"),
-            "write": (NO_LEADER, LEADERLESS_WRITE),
-            "serializable read": (NO_LEADER, "old"),
-            "new watch": (NO_LEADER, "created"),
-        },
-    ),
-    Difference(
-        ("no-leader", "break-watches"),
+        ("break-watches",),
         'The kit ends each watch with "no leader", and etcd only those that require a leader.',
         {"watch afterwards": (WATCH_ENDED, WATCH_CONTINUES)},
+        rule=Rule.ONE_KIND,
     ),
     Difference(
         ("break-watches",),
         "The kit ends only watch streams.  etcd ends all streams that require a leader.",
         {"session with leader afterwards": ("open", "done")},
+        rule=Rule.ONE_KIND,
     ),
     Difference(
         ("break-renewals",),
         "The kit ends only keep-alive streams.  etcd ends all streams that require a leader.",
         {"watch with leader afterwards": (WATCH_CONTINUES, WATCH_ENDED)},
+        rule=Rule.ONE_KIND,
     ),
     Difference(
         ("fail-no-leader-plain",),
         'fail() can fail any call in any way.  etcd fails a write with "no leader" only if it requires one.',
         {"call": (NO_LEADER, LEADERLESS_WRITE)},
-    ),
-    Difference(
-        ("delay",),
-        "The kit drops a call whose client gives up during the delay.  A slow network delays the "
-        "cancellation too, so the write is applied.  hold() does that.",
-        {"read afterwards": ("old", "new")},
+        rule=Rule.ONE_KIND,
     ),
     Difference(
         ("drop-answer",),
         "The kit drops one response.  A network that loses it also blocks the events on that connection.",
         {"watch": ("created, PUT config/a 1", "created")},
+        rule=Rule.ONE_KIND,
     ),
     Difference(
         ("hold-events-read",),
         "The kit holds only events.  A network that holds them also holds the responses on that connection.",
         {"read": ("1", "no answer")},
+        rule=Rule.ONE_KIND,
     ),
     Difference(
         ("break-watches-up-to-date",),
@@ -96,6 +154,7 @@ DIFFERENCES = [
                 f"{TWO_EVENTS}, PUT config/a 3",
             )
         },
+        rule=Rule.HARDER,
     ),
     Difference(
         ("advance-renewed",),
@@ -110,12 +169,14 @@ DIFFERENCES = [
             "renewal": (NO_LEASE, "ok"),
             "write with the lease": (NO_LEASE, "ok"),
         },
+        rule=Rule.HARDER,
     ),
     Difference(
         ("expire-leases-notify-is-early",),
         "notify=True spares the client a wait.  etcd notifies it only at its next renewal, a third of the "
         "TTL after the last one.",
         {"session": ("done", "open")},
+        rule=Rule.SAVES_A_WAIT,
     ),
     Difference(
         ("kill-leader-write",),
@@ -132,14 +193,24 @@ DIFFERENCES = [
 def mismatches(row, kit, etcd):
     """Compare the transcripts of the row named ``row``.
 
-    Return a line for each difference that is not listed, and for each listed one that is not there.
+    Return a description of each difference that is not listed, and of each listed one that is not there.  The
+    keys are their labels.
     """
-    found = {(label, kit.get(label), etcd.get(label)) for label in kit | etcd}
-    found = {(label, ours, theirs) for label, ours, theirs in found if ours != theirs}
+    found = [(label, kit.get(label, ""), etcd.get(label, "")) for label in kit | etcd]
+    found = [(label, ours, theirs) for label, ours, theirs in found if ours != theirs]
     known = [difference for difference in DIFFERENCES if row in difference.rows]
-    listed = {(label, *results) for difference in known for label, results in difference.lines.items()}
-    return [
-        f"{problem}: {label}: the kit gives {ours!r}, and etcd {theirs!r}"
-        for problem, lines in (("not listed", found - listed), ("listed, but not seen", listed - found))
-        for label, ours, theirs in sorted(lines, key=str)
-    ]
+    listed = [(label, *results) for difference in known for label, results in difference.lines.items()]
+    unlisted = [line for line in found if not any(_matches(line, patterns) for patterns in listed)]
+    unseen = [patterns for patterns in listed if not any(_matches(line, patterns) for line in found)]
+    return {
+        (problem, label): f"{problem}: {label}: the kit gives {ours!r}, and etcd {theirs!r}"
+        for problem, lines in (("not listed", unlisted), ("listed, but not seen", unseen))
+        for label, ours, theirs in lines
+    }
+
+
+def _matches(line, patterns):
+    return all(
+        any(fnmatchcase(text, each) for each in pattern.split(" | "))
+        for text, pattern in zip(line, patterns, strict=True)
+    )

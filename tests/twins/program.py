@@ -16,13 +16,14 @@ def running_program(urls, user=None, password=None):
     variables = os.environ | {"CLIENT_USER": user or "", "CLIENT_PASSWORD": password or ""}
     command, pipe = [go_program(GO_CLIENT / "twin"), *urls], subprocess.PIPE
     with started(command, stdin=pipe, stdout=pipe, text=True, env=variables) as process:
-        yield Program(process)
+        yield Program(process, urls)
 
 
 class Program:
     """The running program.  ``transcript`` maps a scene's labels to what the program observed."""
 
-    def __init__(self, process):
+    def __init__(self, process, urls):
+        self.urls = urls
         self._process = process
         self.transcript = {}
 

@@ -223,9 +223,11 @@ class RealEtcd:
         """The number of the member that a majority follows.  Reading it waits until there is one."""
 
         def find():
-            votes = Counter(self._leader_known_to(member) for member in self._awake())
+            known = {member.index: self._leader_known_to(member) for member in self._awake()}
+            votes = Counter(known.values())
             size = sum(member.belongs for member in self._cluster.members)
-            return [member for member in self._awake() if votes[member.id] > size // 2]
+            leaders = (member for member in self._awake() if known.get(member.index) == member.id)
+            return [member for member in leaders if votes[member.id] > size // 2]
 
         return wait_until(find, "a leader")[0].index
 

@@ -45,19 +45,6 @@ def idle(program, etcd, fault):
     _observe(program, etcd)
 
 
-def unreachable(program, etcd, fault):
-    """The program waits for a server that does not answer."""
-    _set_up(program)
-    with fault():
-        program.see("read", f"read job {BRIEFLY}")
-        program.see("serializable read", f"read job serializable {BRIEFLY}")
-        program.see("read with leader", f"read job leader {BRIEFLY}")
-        program.prepare("write job value=new background")
-        program.see("write", f"answer job {BRIEFLY}")
-    program.see("write at last", "answer job")
-    _observe(program, etcd)
-
-
 def missed_changes(program, etcd, fault):
     """Another client changes two keys during the fault."""
     _set_up(program)
@@ -91,34 +78,6 @@ def abandoned_writes(program, etcd, fault):
 
 
 # -- there is no leader
-
-
-def leaderless(program, etcd, fault):
-    """The program's member has no leader, for longer than etcd lets a call wait."""
-    _set_up(program)
-    with fault():
-        program.see("watch with leader", "events strict count=1")
-        program.see("session with leader", "done strict")
-        program.prepare("write job value=new once background", "read other once background")
-        program.see("read with leader", "read job leader once")
-        program.see("write with leader", "write job value=strict leader")
-        program.see("new watch with leader", "watch second leader")
-        program.see("serializable read", "read job serializable once")
-        program.see("new watch", "watch third")
-        program.see("write", "answer job")
-        program.see("read", "answer other")
-    _observe(program, etcd)
-
-
-def stale_member(program, etcd, fault):
-    """Another client changes a key while the program's member is cut off."""
-    program.prepare("watch plain", "write config/a value=old")
-    program.see("watch before", "events plain count=1")
-    with fault():
-        etcd.put("config/a", "new")
-        program.see("serializable read", "read config/a serializable")
-        program.see("watch", f"events plain count=2 {BRIEFLY}")
-    program.see("watch afterwards", "events plain count=2")
 
 
 def failover(program, etcd, fault):

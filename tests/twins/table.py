@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from tests.twins import scenes
+from tests.twins.calls import every_call
 from tests.twins.program import running_program
 from tests.twins.real import PROGRAM, wait_until
 from tests.twins.rows import FOLLOWER, LEADER, THIRD, Row, Topology
@@ -34,6 +35,11 @@ def lose_leader(etcd):
     yield
     etcd.lose_leader(0)
     etcd.put("elected", "")  # waits for the leader
+
+
+def lose_write(etcd, seconds):
+    etcd.delay("write", seconds)
+    etcd.fail("write", "request timed out")
 
 
 @contextmanager
@@ -148,54 +154,76 @@ def killed_before_the_response_arrives(etcd):
     etcd.start(LEADER)
 
 
+def every_call_row(name, topology, kit, twin, **options):
+    return Row(f"{name}-calls", every_call(**options), topology, kit, twin)
+
+
 # fmt: off
+EVERY_CALL = [
+    every_call_row("refused", PROXIED, lambda etcd: etcd.outage("refused"), lambda etcd: etcd.proxy_closed()),
+    every_call_row("down", SINGLE,
+        lambda etcd: etcd.outage("down"), lambda etcd: etcd.killed(LEADER), others_write=False),
+    every_call_row("silent", PROXIED,
+        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
+    every_call_row("silent-sigstop", SINGLE,
+        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stopped(LEADER), others_write=False),
+    every_call_row("no-leader", AS_FOLLOWER,
+        lambda etcd: etcd.outage("no leader"), lambda etcd: etcd.partitioned(FOLLOWER), is_leaderless=True),
+    every_call_row("cut-off", AS_FOLLOWER,
+        lambda etcd: etcd.outage("cut off"), lambda etcd: etcd.partitioned(FOLLOWER), is_leaderless=True),
+    every_call_row("lose-leader", AS_FOLLOWER,
+        lose_leader, others_killed, others_write=False, is_leaderless=True),
+    every_call_row("cluster-lose-leader", AT_FOLLOWER,
+        lose_leader, others_killed, others_write=False, is_leaderless=True),
+    every_call_row("pause", AT_FOLLOWER,
+        lambda cluster: pause(cluster, FOLLOWER), lambda etcd: etcd.stopped(FOLLOWER)),
+    every_call_row("pause-leader", AT_FOLLOWER,
+        lambda cluster: pause(cluster, LEADER), lambda etcd: etcd.stopped(LEADER)),
+    every_call_row("cut-follower", AT_FOLLOWER,
+        lambda cluster: cut(cluster, FOLLOWER), lambda etcd: etcd.partitioned(FOLLOWER), is_leaderless=True),
+    every_call_row("cut-leader", AT_LEADER,
+        lambda cluster: cut(cluster, LEADER), lambda etcd: etcd.partitioned(LEADER), is_leaderless=True),
+    every_call_row("kill", AT_FOLLOWER,
+        lambda cluster: kill(cluster, FOLLOWER), lambda etcd: etcd.killed(FOLLOWER)),
+    every_call_row("kill-leader", AT_FOLLOWER,
+        lambda cluster: kill(cluster, LEADER), lambda etcd: etcd.killed(LEADER)),
+    every_call_row("kill-majority", AT_FOLLOWER,
+        lambda cluster: kill(cluster, LEADER, THIRD), others_killed, others_write=False, is_leaderless=True),
+]
+"""The faults that affect all calls.  Each is compared on each kind of call."""
+
 ROWS = [
+    *EVERY_CALL,
+
     # -- the server is down
     Row("restart", scenes.idle, SINGLE,
         lambda etcd: etcd.restart(), lambda etcd: kill_and_start(etcd, LEADER)),
-    Row("down", scenes.unreachable, SINGLE,
-        lambda etcd: etcd.outage("down"), lambda etcd: etcd.killed(LEADER)),
     Row("down-lease", scenes.longer_than_a_lease, SINGLE,
         lambda etcd: etcd.outage("down"), lambda etcd: etcd.killed(LEADER)),
 
     # -- the server runs, but the program can't reach it
-    Row("refused", scenes.unreachable, PROXIED,
-        lambda etcd: etcd.outage("refused"), lambda etcd: etcd.proxy_closed()),
     Row("refused-events", scenes.missed_changes, PROXIED,
         lambda etcd: etcd.outage("refused"), lambda etcd: etcd.proxy_closed()),
     Row("refused-lease", scenes.longer_than_a_lease, PROXIED,
         lambda etcd: etcd.outage("refused"), lambda etcd: etcd.proxy_closed()),
     Row("refused-is-no-kill", scenes.longer_than_a_lease, SINGLE,
         lambda etcd: etcd.outage("refused"), lambda etcd: etcd.killed(LEADER)),
-    Row("silent", scenes.unreachable, PROXIED,
-        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-events", scenes.missed_changes, PROXIED,
         lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-lease", scenes.longer_than_a_lease, PROXIED,
         lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-abandoned", scenes.abandoned_writes, PROXIED,
         lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
-    Row("silent-sigstop", scenes.unreachable, SINGLE,
-        lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stopped(LEADER)),
     Row("silent-sigstop-lease", scenes.longer_than_a_lease, SINGLE,
         lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stopped(LEADER)),
 
     # -- the program's member has no leader
-    Row("cut-off", scenes.leaderless, AS_FOLLOWER,
-        lambda etcd: etcd.outage("cut off"), lambda etcd: etcd.partitioned(FOLLOWER)),
     Row("cut-off-lease", scenes.longer_than_a_lease, AS_FOLLOWER,
         lambda etcd: etcd.outage("cut off"), lambda etcd: etcd.partitioned(FOLLOWER)),
-    Row("cut-off-events", scenes.stale_member, AS_FOLLOWER,
-        lambda etcd: etcd.outage("cut off"), lambda etcd: etcd.partitioned(FOLLOWER)),
-    Row("cut-off-no-majority", scenes.leaderless, AS_FOLLOWER,
-        lambda etcd: etcd.outage("cut off"), others_killed),
     Row("cut-off-no-majority-lease", scenes.longer_than_a_lease, AS_FOLLOWER,
         lambda etcd: etcd.outage("cut off"), others_killed),
-    Row("no-leader", scenes.leaderless, AS_FOLLOWER,
-        lambda etcd: etcd.outage("no leader"), others_killed),
     Row("no-leader-lease", scenes.longer_than_a_lease, AS_FOLLOWER,
         lambda etcd: etcd.outage("no leader"), others_killed),
-    Row("lose-leader", scenes.leaderless, AS_FOLLOWER, lose_leader, others_killed),
     Row("lose-leader-lease", scenes.longer_than_a_lease, AS_FOLLOWER, lose_leader, others_killed),
     Row("lose-leader-abandoned", scenes.abandoned_writes, AS_FOLLOWER, lose_leader, others_killed),
     Row("break-watches", scenes.until_the_watch_ends, AS_FOLLOWER,
@@ -229,12 +257,12 @@ ROWS = [
     Row("unanswered-read-long-deadline", scenes.one_call("read job patience=10"), PROXIED,
         lambda etcd: etcd.hold("read"), lambda etcd: etcd.stalled(REQUESTS)),
     Row("unanswered-write", scenes.one_call("write job value=new patience=5"), AS_FOLLOWER,
-        lambda etcd: etcd.delay("write", 7), lambda etcd: etcd.partitioned(FOLLOWER)),
+        lambda etcd: lose_write(etcd, 7), lambda etcd: etcd.partitioned(FOLLOWER)),
     Row("prolonged-lease", scenes.longer_than_a_lease, PROXIED,
         unavailable, lambda etcd: etcd.proxy_closed()),
     Row("prolonged-events", scenes.missed_changes, PROXIED, unavailable, lambda etcd: etcd.proxy_closed()),
     Row("prolonged-write", scenes.one_call("write job value=new patience=5"), PROXIED,
-        lambda etcd: etcd.delay("write", 90), lambda etcd: etcd.proxy_closed()),
+        lambda etcd: lose_write(etcd, 90), lambda etcd: etcd.proxy_closed()),
 
     # -- calls and events are late
     Row("delay", scenes.slow_calls, PROXIED,
@@ -282,35 +310,20 @@ ROWS = [
         lambda etcd: etcd.fill_quota(), lambda etcd: etcd.write_until_full()),
 
     # -- a cluster
-    Row("kill-own-member", scenes.unreachable, AT_FOLLOWER,
-        lambda cluster: kill(cluster, FOLLOWER), lambda etcd: etcd.killed(FOLLOWER)),
     Row("kill-leader", scenes.failover, AT_ALL,
         lambda cluster: cluster.kill(LEADER), lambda etcd: etcd.kill(LEADER)),
     Row("kill-leader-write", scenes.one_call("write job value=new"), AT_FOLLOWER,
         lambda cluster: kill(cluster, LEADER), lambda etcd: etcd.killed(LEADER)),
-    Row("kill-majority", scenes.leaderless, AT_FOLLOWER,
-        lambda cluster: kill(cluster, LEADER, THIRD), others_killed),
     Row("kill-majority-lease", scenes.longer_than_a_lease, AT_FOLLOWER,
         lambda cluster: kill(cluster, LEADER, THIRD), others_killed),
     Row("restart-member", scenes.idle, AT_FOLLOWER,
         lambda cluster: cluster.restart(FOLLOWER), lambda etcd: kill_and_start(etcd, FOLLOWER)),
     Row("restart-cluster", scenes.idle, AT_ALL,
         lambda cluster: cluster.restart(), lambda etcd: kill_and_start(etcd, LEADER, FOLLOWER, THIRD)),
-    Row("pause", scenes.unreachable, AT_FOLLOWER,
-        lambda cluster: pause(cluster, FOLLOWER), lambda etcd: etcd.stopped(FOLLOWER)),
-    Row("pause-leader", scenes.failover, AT_FOLLOWER,
-        lambda cluster: pause(cluster, LEADER), lambda etcd: etcd.stopped(LEADER)),
     Row("pause-lease", scenes.longer_than_a_lease, AT_FOLLOWER,
         lambda cluster: pause(cluster, FOLLOWER), lambda etcd: etcd.stopped(FOLLOWER)),
     Row("pause-abandoned", scenes.abandoned_writes, AT_FOLLOWER,
         lambda cluster: pause(cluster, FOLLOWER), lambda etcd: etcd.stopped(FOLLOWER)),
-    Row("cut-follower", scenes.leaderless, AT_FOLLOWER,
-        lambda cluster: cut(cluster, FOLLOWER), lambda etcd: etcd.partitioned(FOLLOWER)),
-    Row("cut-follower-events", scenes.stale_member, AT_FOLLOWER,
-        lambda cluster: cut(cluster, FOLLOWER), lambda etcd: etcd.partitioned(FOLLOWER)),
-    Row("cut-leader", scenes.leaderless, AT_LEADER,
-        lambda cluster: cut(cluster, LEADER), lambda etcd: etcd.partitioned(LEADER)),
-    Row("cluster-lose-leader", scenes.leaderless, AT_FOLLOWER, lose_leader, others_killed),
     Row("move-leader", scenes.idle, AT_LEADER,
         lambda cluster: cluster.move_leader(THIRD), lambda etcd: etcd.move_leader(THIRD)),
     Row("add-member", scenes.other_members, AT_ALL,

@@ -1,8 +1,9 @@
 """Each fault in the test kit has the same effect on a client as its real cause has on etcd.
 
-One program on etcd's Go client plays the same scene twice: on rusd with the kit's fault, and on the reference
-etcd with the real cause, the fault's *twin*.  A row passes if the kit's transcript is one that etcd produces,
-apart from exactly the known differences.
+Each scene is played twice: on rusd with the kit's fault, and on the reference etcd with the real cause, the
+fault's *twin*.  A row passes if the kit's transcript is one that etcd produces, apart from exactly the known
+differences.  A fault that affects all calls gets each kind of call (:mod:`.calls`).  The other scenes use
+etcd's Go client (:mod:`.scenes`).
 
     scripts/test -m long tests/twins
 """
@@ -13,13 +14,15 @@ import inspect
 
 import pytest
 
+from rusd.control.methods import METHODS
 from rusd.control.outages import KINDS
 from rusd.testing import Cluster, Etcd
+from tests.twins.calls import requests
 from tests.twins.differences import DIFFERENCES, mismatches
-from tests.twins.table import NOT_FAULTS, ROWS, WITHOUT_A_REAL_CAUSE
+from tests.twins.table import EVERY_CALL, NOT_FAULTS, ROWS, WITHOUT_A_REAL_CAUSE
 
 BY_NAME = {row.name: row for row in ROWS}
-CHEAP = ["restart", "hold", "compact", "break-watches-compacted", "expire-leases-revoked"]
+CHEAP = ["refused-calls", "restart", "hold", "compact", "break-watches-compacted", "expire-leases-revoked"]
 
 TRIES = 15
 """The maximum number of times that etcd plays a row.  The kit plays it once.
@@ -30,12 +33,15 @@ the tries.
 
 
 def compare(row, folder):
-    kit, failures = row.play_on_the_kit(), []
+    kit, failures, always = row.play_on_the_kit(), [], None
     for attempt in range(TRIES):
         problems = mismatches(row.name, kit, row.play_on_etcd(folder / str(attempt)))
+        if row in EVERY_CALL:  # these calls are independent, so each may match in a different try
+            problems = always = {key: text for key, text in problems.items() if key in (always or problems)}
+            failures.clear()
         if not problems:
             return
-        failures.append("\n".join(problems))
+        failures.append("\n".join(problems.values()))
     pytest.fail(
         f"etcd did not produce the kit's transcript in {TRIES} tries:\n\n" + "\n\n".join(set(failures))
     )
@@ -71,9 +77,13 @@ def test_each_method_of_the_kit_has_a_twin_or_a_reason():
     assert NOT_FAULTS | set(WITHOUT_A_REAL_CAUSE) <= methods
 
 
-def test_each_kind_of_outage_has_a_twin():
-    played = [words for row in ROWS if "outage" in (words := words_of(row.kit))]
-    assert set(KINDS) <= set().union(*played)
+def test_each_outage_and_each_fault_of_a_member_gets_each_method():
+    assert {*KINDS, "pause", "cut", "kill"} <= set().union(*(words_of(row.kit) for row in EVERY_CALL))
+    assert set(requests("", 0, "")) == set(METHODS), "add a request to calls.py"
+
+
+def test_no_further_difference_lacks_a_rule():
+    assert [difference.rows for difference in DIFFERENCES if difference.rule is None] == [("pause-calls",)]
 
 
 def test_each_difference_names_rows_and_each_name_has_one_row():
@@ -82,8 +92,8 @@ def test_each_difference_names_rows_and_each_name_has_one_row():
 
 
 def test_only_the_listed_differences_pass():
-    kit, etcd = {"read afterwards": "old"}, {"read afterwards": "new"}
-    line = "read afterwards: the kit gives 'old', and etcd 'new'"
-    assert mismatches("delay", kit, etcd) == []
-    assert mismatches("hold", kit, etcd) == [f"not listed: {line}"]
-    assert mismatches("delay", etcd, etcd) == [f"listed, but not seen: {line}"]
+    kit, etcd = {"applied": "all"}, {"applied": "some"}
+    line = "applied: the kit gives 'all', and etcd 'some'"
+    assert not mismatches("pause-abandoned", kit, etcd)
+    assert list(mismatches("hold", kit, etcd).values()) == [f"not listed: {line}"]
+    assert list(mismatches("pause-abandoned", etcd, etcd).values()) == [f"listed, but not seen: {line}"]
