@@ -188,9 +188,9 @@ WITHOUT_A_LEADER = {
     "DEADLINE_EXCEEDED context deadline exceeded": """
         kv/put kv/deleterange kv/txn kv/compaction lease/grant lease/revoke maintenance/alarm lock/lock
         lock/unlock election/campaign election/proclaim election/resign cluster/member/update
-        auth/user/add auth/role/add auth/enable""",
+        auth/user/add auth/role/add auth/enable auth/status auth/role/list""",
     "UNAVAILABLE etcdserver: request timed out": """
-        kv/range auth/authenticate auth/status auth/role/list cluster/member/remove maintenance/downgrade""",
+        kv/range auth/authenticate cluster/member/remove maintenance/downgrade""",
     "UNKNOWN etcdserver: request timed out": "election/leader",
     "UNAVAILABLE etcdserver: no leader": "lease/keepalive lease/timetolive cluster/member/promote",
     "FAILED_PRECONDITION etcdserver: not leader": "maintenance/transfer-leadership",
