@@ -55,7 +55,9 @@ class Misses:
     def clients(self) -> set[str]:
         """The clients whose addresses this test has used."""
         test = self._hints.test_number
-        return {client for client, last in self._last_uses.items() if client is not None and last >= test}
+        return {
+            client for client, last in self._last_uses.copy().items() if client is not None and last >= test
+        }
 
     def expect_use(self, client: str | None, problem: str) -> None:
         """Report ``problem`` unless this test uses the address of ``client`` (None: any) at some time.
@@ -63,7 +65,8 @@ class Misses:
         An outage can't ask for more, because the server doesn't see the connections that are refused.
         """
         test = self._hints.test_number
-        self.expect(lambda: self._last_uses.get(client, -1) >= test, problem)
+        if all(each.problem != problem for each in self._open):  # a test may ask in a loop
+            self.expect(lambda: self._last_uses.get(client, -1) >= test, problem)
 
     def describe(self) -> list[str]:
         """Return a message for each fault that has hit nothing.  Safe to call from any thread."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import pytest
 import trio
@@ -200,13 +201,14 @@ def test_a_wait_can_be_cancelled():
 
 @pytest.mark.parametrize("kind", ["refused", "silent"])
 def test_a_wait_is_inconclusive_while_the_client_cannot_reach_the_server(target, worker, other, kind):
-    worker.get(b"k"), other.get(b"k")
+    other.get(b"k")
     with target.outage(kind, client="worker"):
         for client in ("worker", None):
             with pytest.raises(InconclusiveError, match=f'calls during the "{kind}" outage for worker'):
                 target.wait_for_call("write", client=client, timeout=0)
         with pytest.raises(TimeoutError):
             target.wait_for_call("write", client="other", timeout=0)
+    worker.get(b"k")
     with pytest.raises(TimeoutError):
         target.wait_for_call("write", client="worker", timeout=0)
 
@@ -221,6 +223,16 @@ def test_a_wait_is_inconclusive_until_a_client_has_left_its_killed_member():
                 cluster.wait_for_call("write", timeout=0)
             second.get(b"k", serializable=True)
             with pytest.raises(TimeoutError):
+                cluster.wait_for_call("write", timeout=0)
+
+
+def test_a_wait_is_inconclusive_while_a_client_connects_to_a_paused_member():
+    with Cluster(heartbeat_interval=20, election_timeout=200) as cluster:
+        member = cluster[number := (cluster.leader + 1) % 3]
+        cluster.pause(number)
+        with socket.create_connection((member.host, member.port)):
+            eventually(member._describe_waiting, "the connection")
+            with pytest.raises(InconclusiveError, match="while it is paused"):
                 cluster.wait_for_call("write", timeout=0)
 
 
@@ -242,12 +254,13 @@ def test_a_watch_from_a_compacted_revision_does_not_count(target, other, by_clie
         target.wait_for_call("Watch/Watch", timeout=SECONDS)
 
 
-def test_a_delayed_call_does_not_count_while_an_outage_blocks_its_response(target, other):
-    delay = target.delay("write", 3600)
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_late_call_does_not_count_while_an_outage_blocks_its_response(target, other, is_held):
+    resume = target.hold("write").release if is_held else target.delay("write", 3600).end
     writing = begin_put(other, b"k")
     target.wait_for_call("write", unserved=True, timeout=SECONDS)
     with target.outage("silent", client="other"):
-        delay.end()
+        resume()
         with pytest.raises(InconclusiveError, match="no response yet"):
             target.wait_for_call("write", timeout=0)
     target.wait_for_call("write", timeout=SECONDS)

@@ -46,22 +46,35 @@ async def report_place(query: rpc_pb2.RangeRequest, read: Read, scope: trio.Canc
             seconds = min(2 * seconds, _MAX_POLL_SECONDS)
 
 
-async def wait_for_turn(call: Call, response: bytes, send: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+async def wait_for_turn(
+    call: Call, response: bytes, send: Callable[[str, bytes], Awaitable[bytes]], nursery: trio.Nursery
+) -> None:
     """Hold back etcd's ``response`` during an outage, and then act as a member that has only now caught up.
 
-    ``send`` calls a method of etcd as the call's user.  An outage also postpones the call's cancellation.
+    ``send`` calls a method of etcd as the call's user.  If the client gives up, a task in ``nursery`` deletes
+    its key after the outage.
     """
-    if (before_turn := BEFORE_TURN.get()) is None or not await before_turn():
+    if (before_turn := BEFORE_TURN.get()) is None:
         return
     is_lock = call.path.endswith("/Lock")
     if is_lock:
         key = v3lock_pb2.LockResponse.FromString(response).key
     else:
         key = v3election_pb2.CampaignResponse.FromString(response).leader.key
-    with trio.CancelScope(shield=True):
-        if is_lock:  # etcd doesn't check this for a Campaign
+
+    async def give_up() -> None:
+        await before_turn()
+        with suppress(StatusError):  # the key then stays until its lease ends, as on etcd
+            await send("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=key).SerializeToString())
+
+    has_waited = True
+    try:
+        has_waited = await before_turn()
+        if has_waited and is_lock:  # etcd doesn't check this for a Campaign
             query = rpc_pb2.RangeRequest(key=key, keys_only=True).SerializeToString()
             if not rpc_pb2.RangeResponse.FromString(await send("KV/Range", query)).kvs:
                 raise StatusError(Code.UNKNOWN, "mutex: session is expired")
-        if call.is_abandoned():
-            await send("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=key).SerializeToString())
+    finally:
+        if has_waited and call.is_abandoned():
+            with suppress(RuntimeError):  # the proxy has stopped
+                nursery.start_soon(give_up, name="give up a place in a queue")
