@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import trio
 
+from rusd.control.calls import InconclusiveError
 from rusd.testing.patched_python import green_threads_problem
 
 T = TypeVar("T")
@@ -138,9 +139,9 @@ class EventLoop:
         """
         try:
             return self.run(function)
-        except TimeoutError as error:
+        except (TimeoutError, InconclusiveError) as error:
             advice = f"\nThis wait blocked the test's event loop. Use `await {awaitable_form}(…)` instead."
-            raise TimeoutError(f"{error}{advice if _is_in_event_loop() else ''}") from None
+            raise type(error)(f"{error}{advice if _is_in_event_loop() else ''}") from None
 
     def call(self, function: Callable[[], T]) -> T:
         """Like :meth:`run`, but for a synchronous function."""
@@ -166,7 +167,7 @@ class EventLoop:
 
 def _result(future: Future[T]) -> T:
     error = future.exception()
-    if isinstance(error, ValueError | TypeError | TimeoutError):
+    if isinstance(error, ValueError | TypeError | TimeoutError | InconclusiveError):
         raise error.with_traceback(None)  # only the caller's code matters
     return future.result()
 

@@ -275,3 +275,11 @@ def test_the_end_of_a_delay_keeps_the_order_of_the_writes(target, other):
             target.wait_for_call("write", unserved=True, count=count, timeout=SECONDS)
     revisions = [each.result(SECONDS).header.revision for each in writes]
     assert revisions == sorted(revisions)
+
+
+def test_an_inconclusive_wait_points_at_the_test(target, other):
+    target.fail("write", "no leader")
+    begin_put(other, b"k").exception(SECONDS)
+    with pytest.raises(InconclusiveError) as raised:
+        target.wait_for_call("write", timeout=0)
+    assert not [entry for entry in raised.traceback if entry.path.name == "awaited_calls.py"]
