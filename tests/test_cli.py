@@ -395,6 +395,7 @@ def test_the_ready_file_has_the_ids_and_addresses(tmp_path: Path) -> None:
         ready = server.ready
         assert sorted(ready) == [
             "advertise_client_urls",
+            "api_version",
             "client_http_urls",
             "client_urls",
             "cluster_id",
@@ -402,7 +403,6 @@ def test_the_ready_file_has_the_ids_and_addresses(tmp_path: Path) -> None:
             "member_id",
             "metrics_urls",
             "peer_urls",
-            "api_version",
             "pid",
         ]
         assert ready["advertise_client_urls"] == ready["client_urls"]

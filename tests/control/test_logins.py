@@ -84,6 +84,7 @@ def test_only_the_clients_existing_tokens_expire(etcd, pool):
         a.put(b"k", b"v")
         assert etcd.expire_logins() == 2
         assert etcd.expire_logins() == 0
+        etcd.clear_faults()
 
 
 def test_open_watches_continue_but_new_ones_and_renewals_are_refused(etcd):

@@ -87,7 +87,10 @@ def test_the_examples_with_a_pause_pass_on_rusd_and_on_etcd_and_notice_a_missing
         '"jobs/1")\n', '"jobs/1", timeout=3)\n'
     )
     (tmp_path / "test_retrying.py").write_text(broken)
-    assert "assert None == b'done'" in run_pytest(tmp_path, "test_retrying.py", python=python).output
+    assert (
+        "InconclusiveError: no call succeeded"
+        in run_pytest(tmp_path, "test_retrying.py", python=python).output
+    )
 
 
 def test_the_readme_example_fails_as_shown(tmp_path: Path) -> None:
@@ -160,7 +163,7 @@ def test_the_commands_for_a_cluster_work(tmp_path: Path) -> None:
     program("curl")
     cluster = Running(tmp_path, "cluster", "--members", *flags_after("rusd cluster --members"))
     try:
-        assert paste("cluster=", cluster).endswith('{"result":2}' + "{}" * 3)
+        assert paste("cluster=", cluster).endswith('{"result":2}{}{}{"result":1}')
     finally:
         cluster.kill()
 

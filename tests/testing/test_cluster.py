@@ -132,6 +132,7 @@ def test_a_paused_member_rejects_commands_that_it_cannot_run(cluster: Cluster) -
     put(cluster, leader, b"1")
     cluster.pause(leader)
     assert cluster.break_watches("required revision has been compacted") == 0
+    cluster.clear_faults()
     with pytest.raises(RuntimeError, match="the member is paused"):
         cluster[leader].compact()
 
@@ -283,3 +284,4 @@ def test_an_outage_kills_all_members_and_a_login_survives_it() -> None:
         with cluster.outage("down"):
             assert not any(member.is_running for member in cluster)
         assert [member.get("k") for member in cluster] == [b"1"] * 3
+        cluster.clear_faults()

@@ -133,6 +133,7 @@ def test_an_outage_restarts_only_the_members_that_it_killed():
             assert not any(member.is_running for member in cluster)
         assert [member.is_running for member in cluster] == [False, True, False, True, True]
         assert cluster[1].get("k") == b"v"
+        cluster.clear_faults()
 
 
 @pytest.mark.full

@@ -276,8 +276,8 @@ LAST_COMMANDS = {
     "/add-member": {},
 }
 """After one of these, the next command could wait for a leader."""
-READ_ONLY = "wait release end-outage calls-matching wait-for-call take-hints get items leases leader "
-READ_ONLY += "wait-for-crash crash-points watches"
+READ_ONLY = "wait release end-outage end-delay calls-matching wait-for-call take-hints get items leases "
+READ_ONLY += "leader wait-for-crash crash-points watches"
 
 
 def test_all_commands_that_change_something_are_tried(rusd):

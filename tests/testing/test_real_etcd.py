@@ -66,7 +66,7 @@ def test_a_restart_drops_held_calls_and_lets_new_calls_wait(monkeypatch):
             assert "UNAVAILABLE" in str(old())
             assert is_starting.wait(CALL_SECONDS)
             new = later.start("KV/Put", rpc_pb2.PutRequest(key=b"new"))
-            etcd.wait_for_call("write", key="new")
+            etcd.wait_for_call("write", key="new", unserved=True)
         finally:
             may_start.set()
         restarting.result()

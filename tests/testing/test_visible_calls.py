@@ -273,6 +273,7 @@ def test_a_large_abandoned_write_to_a_paused_etcd_is_listed_and_uses_up_no_fault
             cluster.resume(0)
             assert worker.entries[-1].is_done
         assert cluster.get("during an outage") is None
+        cluster.clear_faults()
 
 
 def test_abandoned_writes_are_applied_in_order_but_an_abandoned_campaign_is_not(worker):
