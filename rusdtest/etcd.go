@@ -80,7 +80,7 @@ func newEtcd(t testing.TB, file ready, lines *budget) *Etcd {
 // For returns a handle for a subtest. Its methods fail the subtest t, and not the test that owns the server.
 //
 // Its holds and outages end with the subtest. All other faults belong to the server. When the owning test ends, it
-// reports any that were never triggered, and logs the timeline if it or a subtest failed.
+// reports any that hit nothing, and logs the timeline if it or a subtest failed.
 func (etcd *Etcd) For(t testing.TB) *Etcd {
 	switch {
 	case etcd.cluster == nil:

@@ -56,7 +56,7 @@ import org.junit.runners.model.Statement;
  * <p>Each test gets a new server. If the field is static, and is both a ClassRule and a Rule, the tests of a class
 //end
  * share one server and its keys.
- * A test fails if a planned fault is never triggered, and a failed test prints the server's timeline.
+ * A test fails if one of its faults hits nothing, and a failed test prints the server's timeline.
  * If RUSD_TIMELINE_DIR names a folder, it also saves the timeline there as a web page.
  *
  * <p>Methods throw {@link IllegalStateException} if the server refuses a command. If RUSD_ETCD_BINARY names a real

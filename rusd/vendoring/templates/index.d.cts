@@ -9,7 +9,7 @@ export type Encoding = 'utf8' | 'latin1' | 'hex' | 'base64';
 export type TestContext = { onTestFinished: unknown; task: unknown } | { after: unknown } | { signal: unknown };
 
 /**
- * Starts an in-memory server that stops with the test. The test fails if a planned fault is never triggered, and a
+ * Starts an in-memory server that stops with the test. The test fails if one of its faults hits nothing, and a
  * failed test prints the server's timeline. If RUSD_TIMELINE_DIR names a folder, it also saves a web page there.
  *
  * If RUSD_ETCD_BINARY names a real etcd, that is the server, and a test that needs rusd is skipped.
