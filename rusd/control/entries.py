@@ -36,6 +36,7 @@ class Entry:
       waiting for its client to read more of a large streamed range
     * ``is_hindered``: whether the call was held or delayed, or arrived during an outage
     * ``was_paused``, ``is_paused``: whether the call arrived at a paused member, and if it is still paused
+    * ``misses_leader``: whether the pause was so long that the member had lost its peers when the call began
     * ``is_unanswered``: whether a fault drops the call's response
     * ``lacks_request``: whether the call ended before the server could read its request, which is then empty
     * ``is_proxied``: whether the call goes through the proxy
@@ -65,6 +66,7 @@ class Entry:
     is_hindered: bool = attrs.field(default=False, kw_only=True)
     was_paused: bool = attrs.field(default=False, kw_only=True)
     is_paused: bool = attrs.field(default=False, kw_only=True)
+    misses_leader: bool = attrs.field(default=False, kw_only=True)
     is_unanswered: bool = attrs.field(default=False, kw_only=True)
     lacks_request: bool = attrs.field(default=False, kw_only=True)
     peer: str = attrs.field(default="", kw_only=True)

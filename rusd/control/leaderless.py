@@ -48,6 +48,12 @@ def is_read(call: SeenCall) -> bool:
     return call.is_range or call in ("Election/Leader", "Cluster/MemberList", LOGIN)
 
 
+def is_proposal(call: SeenCall) -> bool:
+    """Return whether a follower sends a unary ``call`` to the leader as a proposal."""
+    asks_leader = call in ("Lease/LeaseTimeToLive", "Cluster/MemberPromote", "Maintenance/MoveLeader")
+    return not (asks_leader or is_local(call) or is_read(call))
+
+
 def timeout_of(call: SeenCall) -> StatusError:
     """Return the error that a non-local call fails with after :data:`TIMEOUT_SECONDS`."""
     if call in (RENEWAL, "Lease/LeaseTimeToLive", "Cluster/MemberPromote"):

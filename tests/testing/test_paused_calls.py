@@ -266,6 +266,23 @@ async def test_consecutive_calls_of_one_method_start_together():
     assert max(Counter(started).values()) < 200  # or the member would miss its heartbeats
 
 
+@pytest.mark.parametrize(("size", "is_lost"), [(1, False), (3, True)])
+def test_a_long_pause_loses_the_waiting_writes_of_a_member_with_peers(monkeypatch, size, is_lost):
+    monkeypatch.setattr("rusd.control.pauses.PEER_TIMEOUT_SECONDS", 0)
+    with working(size) as worker:
+        cluster = worker.cluster
+        put, get = (worker.channel.unary_unary(f"/etcdserverpb.KV/{each}") for each in ("Put", "Range"))
+        cluster.clear_calls()
+        cluster.pause(worker.index)
+        write = put.future(rpc_pb2.PutRequest(key=b"late", value=b"1").SerializeToString(), timeout=SECONDS)
+        read = get.future(rpc_pb2.RangeRequest(key=b"late").SerializeToString(), timeout=SECONDS)
+        cluster.wait_for_call(count=2, timeout=SECONDS, unserved=True)
+        cluster.resume(worker.index)
+        assert read.code() == grpc.StatusCode.OK
+        assert (write.details() == "etcdserver: request timed out") == is_lost
+        assert cluster.get("late") == (None if is_lost else b"1")
+
+
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_read_sees_the_writes_that_waited_before_it(size):
     with working(size) as worker:
