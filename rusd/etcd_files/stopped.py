@@ -72,14 +72,14 @@ class StoppedMember:
     """The state recovered from a stopped etcd member.
 
     ``machine`` is the state as of the entry with index ``hard_state.commit`` and term ``term``.
-    ``has_v2_keys`` is true if there are signs of v2 API keys, which are not included in ``machine``.
+    ``warnings`` tell the user how it differs from etcd's data.
     """
 
     machine: StateMachine
     identity: rusd_pb2.Identity
     hard_state: HardState
     term: int
-    has_v2_keys: bool
+    warnings: list[str]
 
 
 def read_member(
@@ -109,7 +109,7 @@ def read_member(
             require_single_member(
                 [each.id for each in source.summary.cluster.members], log.identity.member_id
             )
-        backend.load(machine, source)
+        warnings = backend.import_database(machine, source)
         if founders:
             # Before 3.5, a restore leaves the old cluster's members in the database.
             own = machine.members.get(log.identity.member_id)
@@ -123,11 +123,11 @@ def read_member(
         has_v2_keys = any(map(writes_v2_key, log.entries))
     except (ValueError, IndexError, KeyError, TypeError, DecodeError) as error:
         raise RefusedError(f"{logs} has an unreadable entry ({error}); use another copy") from error
-    if snapshots and not has_v2_keys:
-        has_v2_keys = snapshot_has_v2_keys(disk, snapshots)
+    if has_v2_keys or (snapshots and snapshot_has_v2_keys(disk, snapshots)):
+        warnings.append(V2_WARNING)
     term = max(log.last_term, source.summary.term)
     hard_state = HardState(max(term, log.hard_state.term), log.hard_state.vote, max(applied, log.last_index))
-    return StoppedMember(machine, log.identity, hard_state, term, has_v2_keys)
+    return StoppedMember(machine, log.identity, hard_state, term, warnings)
 
 
 def require_single_member(members: Sequence[int], own_id: int) -> None:

@@ -20,7 +20,7 @@ from rusd.etcd_files.bbolt import Writer
 from rusd.etcd_files.database import open_database
 from rusd.etcd_files.errors import RefusedError
 from rusd.etcd_files.log import create_log
-from rusd.etcd_files.stopped import V2_WARNING, read_member, require_single_member
+from rusd.etcd_files.stopped import read_member, require_single_member
 from rusd.member.storage import DataDir
 from rusd.member.storage.datadir import conversion_mark
 from rusd.member.storage.recovery import is_own_log
@@ -57,8 +57,8 @@ def _to_rusd(data_dir: str, logs: str, output_dir: str, timeout: float) -> None:
     with open_database(os.path.join(snapshots, "db"), timeout=timeout) as database:
         member = read_member(database, ReadOnlyDisk(), logs, snapshots=snapshots)
     continue_member(output_dir, member)
-    if member.has_v2_keys:
-        sys.stderr.write(f"Warning: {V2_WARNING}\n")
+    for warning in member.warnings:
+        sys.stderr.write(f"Warning: {warning}\n")
 
 
 def _to_etcd(data_dir: str, wal_dir: str, output_dir: str) -> None:

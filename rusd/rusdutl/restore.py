@@ -7,6 +7,7 @@ first log entries, because both are derived from ``--initial-cluster`` and ``--i
 from __future__ import annotations
 
 import os
+import sys
 from typing import TYPE_CHECKING
 
 import attrs
@@ -64,7 +65,9 @@ def restore(options: RestoreOptions) -> StateMachine:
     with open_database(
         options.snapshot, timeout=options.timeout, check_hash=not options.skip_hash_check
     ) as database:
-        backend.load(machine, read_backend(database), bump_revision=options.bump_revision)
+        source = read_backend(database)
+        for warning in backend.import_database(machine, source, bump_revision=options.bump_revision):
+            sys.stderr.write(f"Warning: {warning}\n")
     new_member = found(member_config)
     machine.members.load((), ())
     configuration = replay(machine, new_member.entries) or Configuration()

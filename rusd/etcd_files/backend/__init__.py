@@ -21,8 +21,8 @@ This package knows what is in its buckets:
 
 from __future__ import annotations
 
-from rusd.etcd_files.backend.reading import Backend, load
+from rusd.etcd_files.backend.reading import Backend, import_database, load
 from rusd.etcd_files.backend.status import Status, examine
 from rusd.etcd_files.backend.writing import Contents, write_steps
 
-__all__ = ["Backend", "Contents", "Status", "examine", "load", "write_steps"]
+__all__ = ["Backend", "Contents", "Status", "examine", "import_database", "load", "write_steps"]

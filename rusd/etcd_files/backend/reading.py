@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import DecodeError
 
 from etcdpb import auth_pb2, kv_pb2, rpc_pb2, rusd_pb2
+from rusd.base.printable import printable
 from rusd.base.steps import ENDLESS, finish
 from rusd.base.wire import length_delimited
+from rusd.base.words import counted
 from rusd.etcd_files.bbolt import PAGE_BYTES, Database, DatabaseError
 from rusd.etcd_files.bbolt.reader import Entries
 from rusd.store.mvcc import Record, SnapshotFormatError
@@ -122,8 +124,33 @@ class Backend:
             yield lease
 
 
-def load(machine: StateMachine, backend: Backend, *, bump_revision: int = 0) -> None:
+def import_database(machine: StateMachine, backend: Backend, *, bump_revision: int = 0) -> list[str]:
+    """Call :func:`load` for a new member, and return the warnings for the user.
+
+    A key whose lease is missing loses that lease's id.  See :meth:`StateMachine.stray_key` for the reason.
+    """
+    load(machine, backend, bump_revision=bump_revision)
+    keys = [key for each in machine.leases.missing.values() for key in each]
+    if not keys:
+        return []
+    strays = {(record.key, record.mod_revision) for record in map(machine.store.get, keys) if record}
+    load(machine, backend, bump_revision=bump_revision, without_lease=strays)
+    return [
+        f"the data has {counted(len(keys), 'key')} with a missing lease, such as "
+        f'"{printable(_text(keys[0]))}"; each is kept without a lease, so the hash differs from the original'
+    ]
+
+
+def load(
+    machine: StateMachine,
+    backend: Backend,
+    *,
+    bump_revision: int = 0,
+    without_lease: Collection[tuple[bytes, int]] = (),
+) -> None:
     """Replace the state of ``machine`` with the contents of an etcd database.
+
+    The puts in ``without_lease``, which are pairs of a key and a revision, lose their leases.
 
     If ``bump_revision`` is given, it is added to the current revision, and all earlier revisions are
     compacted.  A watcher that resumes then notices that it may have missed changes.
@@ -139,6 +166,8 @@ def load(machine: StateMachine, backend: Backend, *, bump_revision: int = 0) -> 
     try:
         loading.feed(encode_header(summary.current_revision, summary.compact_revision))
         for records in backend.records():
+            if without_lease:
+                records = [_clear_lease(each, without_lease) for each in records]  # noqa: PLW2901
             loading.add(records)
             count += len(records)
         loading.feed(encode_end(count))
@@ -150,6 +179,12 @@ def load(machine: StateMachine, backend: Backend, *, bump_revision: int = 0) -> 
         job = machine.store.compact(compact_revision)
         job.skip_hash()  # etcd has no hash for this compaction
         finish(job.steps(ENDLESS))
+
+
+def _clear_lease(old: Record, puts: Collection[tuple[bytes, int]]) -> Record:
+    if not old.lease or (old.key, old.mod_revision) not in puts:
+        return old
+    return put_record(old.key, old.create_revision, old.mod_revision, old.sub, old.version, old.value, 0)
 
 
 def _records(entries: Entries) -> list[Record]:

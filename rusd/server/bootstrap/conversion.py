@@ -38,7 +38,7 @@ from rusd.etcd_files.database import map_database
 from rusd.etcd_files.errors import RefusedError
 from rusd.etcd_files.locks import locked
 from rusd.etcd_files.log import log_files
-from rusd.etcd_files.stopped import V2_WARNING, StoppedMember, read_member
+from rusd.etcd_files.stopped import StoppedMember, read_member
 from rusd.member.storage import FormatError, MissingLogError, StorageError
 from rusd.member.storage.batch import MAGIC_NAME
 from rusd.member.storage.datadir import CONVERSION_MARK, KEPT_DIRECTORY, conversion_mark, make_durably
@@ -145,8 +145,8 @@ class Conversion:
                 sizes=sizes,
             )
         self._log.info("converting etcd's data directory", data_dir=self._path)
-        if member.has_v2_keys:
-            self._log.warn(V2_WARNING)
+        for warning in member.warnings:
+            self._log.warn(warning)
         try:
             self._move_to_backup(backup)
             continue_member(self._path, member, wal_directory=self._wal_directory or None, disk=disk)

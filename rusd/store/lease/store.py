@@ -99,6 +99,11 @@ class LeaseStore:
         self.sizes = sizes
         self._leases: dict[int, _Lease] = {}
         self._cuts: list[LeaseCut] = []
+        self.missing: dict[int, list[bytes]] = {}
+        """The keys that named each missing lease when a snapshot was loaded.  They may have changed since.
+
+        Only data that a release before 0.13.0 has imported from etcd has such keys.
+        """
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -251,7 +256,7 @@ class LeaseStore:
         """
         for lease_id, lease in self._leases.items() if self._cuts else ():
             self._keep(lease_id, lease)
-        former, self._leases = self._leases, other._leases
+        former, self._leases, self.missing = self._leases, other._leases, other.missing
         return former
 
     def _get(self, lease_id: int) -> _Lease:

@@ -83,8 +83,10 @@ class Loading:
         leased = iter(self._loader.leased.items())
         while pairs := list(islice(leased, budget.page)):
             for key, lease_id in pairs:
-                if leases.exists(lease_id):  # the lease can be missing in data from etcd; the key is kept
+                if leases.exists(lease_id):
                     leases.attach(key, lease_id)
+                else:
+                    leases.missing.setdefault(lease_id, []).append(key)
             budget.left -= budget.page
             if budget.left <= 0:
                 yield

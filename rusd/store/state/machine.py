@@ -446,6 +446,19 @@ class StateMachine:
 
     # -- leases ------------------------------------------------------------------
 
+    def stray_key(self, lease_id: int) -> bytes | None:
+        """Return a key that names ``lease_id`` although that lease is missing, or None if there is none.
+
+        Such an id must not be granted.  A member that loads a snapshot would attach the key to the new lease,
+        and one that applies the grant would not.  Stored grants must be applied as ever, so the check comes
+        before the proposal.  It is safe on a member that lags, because no entry creates a stray key.
+        """
+        for key in () if self.leases.exists(lease_id) else self.leases.missing.get(lease_id, ()):
+            record = self.store.get(key)
+            if record is not None and record.lease == lease_id:
+                return key
+        return None
+
     def _lease_grant(self, request: rpc_pb2.LeaseGrantRequest, _budget: TimeBudget) -> GrantResult:
         self.leases.grant(request.ID, request.TTL)
         self.observer.lease_granted(request.ID, request.TTL)

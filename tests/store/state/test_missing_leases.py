@@ -92,3 +92,22 @@ async def test_a_server_continues_after_such_a_put_and_replays_it():
             assert await etcd.remaining(MISSING) == -1
             assert await etcd.put(**KEEPING) == revision
             assert await etcd.put(b"b") == revision + 1
+
+
+@pytest.mark.parametrize("repair", ["put", "delete"])
+async def test_the_id_of_a_missing_lease_is_not_granted_while_a_key_names_it(repair):
+    disk, grant = MemoryDisk(), rpc_pb2.LeaseGrantRequest(ID=MISSING, TTL=60)
+    async with running(disk=disk) as etcd:
+        await etcd.grant(60, MISSING)
+        for key in (b"a", b"b"):
+            await etcd.put(key, lease=MISSING)
+        etcd.server.components.context.machine.leases.revoke(MISSING)
+        await etcd.call("Maintenance/Defragment", rpc_pb2.DefragmentRequest())  # takes a snapshot
+    async with running(disk=disk) as etcd:
+        await etcd.put(**KEEPING)
+        for key in (b"a", b"b"):
+            assert "lease already exists" in (await etcd.refused("Lease/LeaseGrant", grant))[1]
+            warning = etcd.events()[-1]
+            assert (int(warning["lease-id"], 16), warning["key"]) == (MISSING, key.decode())
+            await getattr(etcd, repair)(key)
+        assert await etcd.grant(60, MISSING) == MISSING
