@@ -22,6 +22,10 @@ _LOCAL = frozenset((
     "Maintenance/Snapshot", "Maintenance/Defragment", "Health/Check", "Health/List", "Health/Watch",
 ))  # fmt: skip
 
+_ASKING_THE_LEADER = frozenset((
+    "Lease/LeaseTimeToLive", "Cluster/MemberPromote", "Maintenance/MoveLeader", "Maintenance/Downgrade",
+))  # fmt: skip
+
 
 def requires_leader(call: Call | None) -> bool:
     """Return whether the client asked to fail immediately if the member has no leader."""
@@ -50,8 +54,7 @@ def is_read(call: SeenCall) -> bool:
 
 def is_proposal(call: SeenCall) -> bool:
     """Return whether a follower sends a unary ``call`` to the leader as a proposal."""
-    asks_leader = call in ("Lease/LeaseTimeToLive", "Cluster/MemberPromote", "Maintenance/MoveLeader")
-    return not (asks_leader or is_local(call) or is_read(call))
+    return not (call in _ASKING_THE_LEADER or is_local(call) or is_read(call))
 
 
 def timeout_of(call: SeenCall) -> StatusError:

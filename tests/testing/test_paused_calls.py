@@ -276,8 +276,13 @@ def test_a_long_pause_loses_the_waiting_writes_of_a_member_with_peers(monkeypatc
         cluster.pause(worker.index)
         write = put.future(rpc_pb2.PutRequest(key=b"late", value=b"1").SerializeToString(), timeout=SECONDS)
         read = get.future(rpc_pb2.RangeRequest(key=b"late").SerializeToString(), timeout=SECONDS)
-        cluster.wait_for_call(count=2, timeout=SECONDS, unserved=True)
+        local_read = rpc_pb2.RangeRequest(key=b"other", serializable=True).SerializeToString()
+        if is_lost:
+            cluster.put("other", "1")
+        stale = get.future(local_read, timeout=SECONDS)
+        cluster.wait_for_call(count=3, timeout=SECONDS, unserved=True)
         cluster.resume(worker.index)
+        assert not rpc_pb2.RangeResponse.FromString(stale.result()).kvs
         assert read.code() == grpc.StatusCode.OK
         assert (write.details() == "etcdserver: request timed out") == is_lost
         assert cluster.get("late") == (None if is_lost else b"1")

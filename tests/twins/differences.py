@@ -26,7 +26,7 @@ class Difference:
     rows: tuple[str, ...]
     reason: str
     lines: dict[str, tuple[str, str]]
-    rule: Rule | None = None
+    rule: Rule
 
 
 NO_LEADER = "Unavailable: no leader"
@@ -86,13 +86,6 @@ DIFFERENCES = [
         "With its peers down, etcd refuses a new member at once.  With the kit, the outcome stays open.",
         {"Cluster/MemberAdd by *": ("*request timed out", "UNAVAILABLE: unhealthy cluster")},
         rule=Rule.HARDER,
-    ),
-    Difference(
-        ("pause-calls",),
-        "After a pause of more than 5 s, an etcd follower starts the waiting calls before it reconnects.  "
-        "It loses most writes, and its reads are stale.  rusd catches up, and sends them to the same leader.",
-        {"*, afterwards": ("*", "*request timed out* | *future revision | ok, ok new, ok last")},
-        rule=None,  # a program without a retry passes, so this remains to be fixed
     ),
     Difference(
         ("refused-is-no-kill", "cut-off-no-majority-lease", "no-leader-lease"),

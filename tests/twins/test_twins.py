@@ -82,10 +82,6 @@ def test_each_outage_and_each_fault_of_a_member_gets_each_method():
     assert set(requests("", 0, "")) == set(METHODS), "add a request to calls.py"
 
 
-def test_no_further_difference_lacks_a_rule():
-    assert [difference.rows for difference in DIFFERENCES if difference.rule is None] == [("pause-calls",)]
-
-
 def test_each_difference_names_rows_and_each_name_has_one_row():
     assert {name for difference in DIFFERENCES for name in difference.rows} <= set(BY_NAME)
     assert len(BY_NAME) == len(ROWS)
