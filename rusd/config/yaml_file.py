@@ -230,10 +230,21 @@ def _in_lower_case(mapping: dict[Any, Any]) -> list[tuple[str, object]]:
 
 
 def _read(key: str, kind: Kind[Any], value: object) -> object:
+    if isinstance(value, list) and kind.go_type == "[]string":
+        return _read_list(key, value)
     try:
         return kind.read(_flag_text(key, kind, value))
     except ValueError as error:
         raise refusal(f"unexpected error setting up {key}: {error}") from None
+
+
+def _read_list(key: str, items: list[object]) -> tuple[str, ...]:
+    """Return the items of a list.  As in etcd, ``null`` keeps the default's item, or else is ""."""
+    defaults = dict(enumerate(FLAGS[key].default if key in FLAGS else ()))
+    return tuple(
+        defaults.get(index, "") if item is None else _flag_text(f"item {index + 1} of {key}", STRING, item)
+        for index, item in enumerate(items)
+    )
 
 
 def _flag_text(key: str, kind: Kind[Any], value: object) -> str:
@@ -251,8 +262,6 @@ def _flag_text(key: str, kind: Kind[Any], value: object) -> str:
             return f"{value}ns"
         case (int(), "int" | "int64" | "uint" | "uint32" | "uint64"):
             return str(value)
-        case (list(), "[]string") if all(isinstance(item, str) for item in value):
-            return ",".join(value)
     raise _wrong_type(key, kind, value)
 
 

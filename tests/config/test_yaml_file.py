@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rusd.config import UsageError, parse
-from rusd.config.yaml_file import INVISIBLE, MISPLACED
+from rusd.config import FLAGS, UsageError, parse
+from rusd.config.parsing import KINDS
+from rusd.config.yaml_file import INVISIBLE, MISPLACED, key_in_file, read_settings
 
 WHOLE = """
 name: a
@@ -244,7 +245,9 @@ def test_unknown_keys_cause_warnings(ask) -> None:
             "log-outputs: stderr",
             "log-outputs in the configuration file must be a list of strings, like [a, b]",
         ),
-        ("log-outputs: [1]", "must be a list of strings, like [a, b], not a list"),
+        ("log-outputs: [a, 1]", "item 2 of log-outputs in the configuration file must be a string, not a"),
+        ("peer-transport-security: {allowed-cn: [no]}", "not a boolean; put it in quotes"),
+        ("cipher-suites: [[a]]", "item 1 of cipher-suites"),
         (
             "grpc-keepalive-interval: 1.5",
             "whole number of nanoseconds, not a number with a fraction",
@@ -285,6 +288,29 @@ def test_bad_files_are_refused_with_exit_code_1_in_one_line(text, message, refus
     assert error.exit_code == 1
     assert message in error.message
     assert "\n" not in error.message
+
+
+@pytest.mark.parametrize("name", [name for name, flag in FLAGS.items() if flag.kind.go_type == "[]string"])
+@pytest.mark.parametrize(
+    ("text", "items"),
+    [
+        ('["Example, Inc.", " b"]', ("Example, Inc.", " b")),
+        ('[""]', ("",)),  # an empty list of allowed names would admit every certificate
+        ("[a, null]", ("a", "")),
+        ("[]", ()),
+    ],
+)
+def test_the_items_of_a_list_stay_as_they_are(name, text, items) -> None:
+    file = text
+    for key in reversed(key_in_file(name).split(".")):
+        file = f"{{{key}: {file}}}"
+
+    assert read_settings("rusd.yml", lambda _: file, KINDS, []) == {name: items}
+
+
+def test_a_null_item_keeps_the_item_of_the_default(ask) -> None:
+    assert ask(file="log-outputs:\n  -\n").config.log_outputs == ("default",)
+    assert ask(file="peer-transport-security: {allowed-cn: [null]}").config.peer_cert_allowed_cn == ("",)
 
 
 def test_empty_sections_are_accepted(ask) -> None:
