@@ -9,6 +9,7 @@ from typing import NamedTuple
 import attrs
 
 from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
+from rusd.base.go_json import read_struct
 from rusd.base.values import frozen
 from rusd.config.flags import (
     BOOL,
@@ -827,7 +828,16 @@ class Config:
 
         Raises :class:`ValueError` if the JSON is malformed.
         """
-        return LogRotation.from_json(self.log_rotation_config_json) if self.enable_log_rotation else None
+        if not self.enable_log_rotation:
+            return None
+        fields = {field.name: type(field.default) for field in attrs.fields(LogRotation)}
+        try:
+            options = read_struct(self.log_rotation_config_json, fields)
+        except (ValueError, TypeError) as error:
+            problem = "invalid" if isinstance(error, TypeError) else "improperly formatted"
+            raise ValueError(f"{problem} log rotation config: {error}") from None
+        # 0 is each option's default, and a negative limit would delete all old files.
+        return LogRotation(**{name: value for name, value in options.items() if value > 0})
 
     @property
     def in_memory(self) -> bool:

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import gzip
-import json
 import os
 import re
 import shutil
 import threading
 from datetime import UTC, datetime, timedelta
-from typing import BinaryIO, Self
+from typing import BinaryIO
 
 import attrs
 
@@ -47,24 +46,6 @@ class LogRotation:
     def file_bytes(self) -> int:
         """The size in bytes at which the file is rotated."""
         return (self.maxsize or 100) * 1024 * 1024
-
-    @classmethod
-    def from_json(cls, text: str) -> Self:
-        """Parse the value of ``--log-rotation-config-json``.  Raises :class:`ValueError` if it is invalid."""
-        try:
-            options = json.loads(text)
-        except (ValueError, RecursionError) as error:
-            raise ValueError(f"improperly formatted log rotation config: {error}") from None
-        if not isinstance(options, dict):
-            raise ValueError(  # noqa: TRY004 - the text is invalid, not the argument's type
-                "invalid log rotation config: it must be a JSON object, like the default"
-            )
-        known = {field.name: type(field.default) for field in attrs.fields(cls)}
-        for name, value in options.items():
-            if name in known and type(value) is not known[name]:
-                expected = "a whole number" if known[name] is int else "true or false"
-                raise ValueError(f"invalid log rotation config: {name} must be {expected}")
-        return cls(**{name: value for name, value in options.items() if name in known})
 
 
 class RotatingFile:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from rusd.config import Config
 from rusd.environment import LogOutputs
 from rusd.environment.log_rotation import LogRotation
 
@@ -143,12 +144,33 @@ def test_closing_the_log_does_not_wait_for_old_files(tmp_path: Path) -> None:
         ("{maxsize: 1}", "improperly formatted log rotation config: "),
         ("[1]", "it must be a JSON object"),
         ('{"maxsize": "1"}', "maxsize must be a whole number"),
+        ('{"MaxSize": 1.0, "maxsize": 1}', "MaxSize must be a whole number"),
+        ('{"maxage": 9223372036854775808}', "maxage must be a whole number"),
+        ('{"other": NaN}', "improperly formatted"),
         ('{"compress": 1}', "compress must be true or false"),
     ],
 )
 def test_invalid_options_are_refused(text: str, problem: str) -> None:
     with pytest.raises(ValueError, match=re.escape(problem)):
-        LogRotation.from_json(text)
+        rotation_of(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "rotation"),
+    [
+        ('{"MaxSize": 1, "MAXBACKUPS": 2, "localTime": true}', LogRotation(1, 0, 2, localtime=True)),
+        ('{"maxsize": 5, "maxage": null, "compress": null, "other": [{}]}', LogRotation(maxsize=5)),
+        ('{"maxsize": 1, "MaxSize": 2, "maxsize": 3, "maxsize": null}', LogRotation(maxsize=3)),
+        ('{"maxsize": -1, "maxage": -1, "maxbackups": -1}', LogRotation()),
+        ("null", LogRotation()),
+    ],
+)
+def test_the_options_are_read_as_go_reads_json(text: str, rotation: LogRotation) -> None:
+    assert rotation_of(text) == rotation
+
+
+def rotation_of(text: str) -> LogRotation | None:
+    return Config(enable_log_rotation=True, log_rotation_config_json=text).log_rotation
 
 
 def test_the_folder_is_created_only_with_rotation(tmp_path: Path) -> None:
