@@ -83,6 +83,7 @@ class Lifecycle:
         await self._replica.wait_until(self._is_voter_or_learner)
         await self._components.context.pass_point("beforePublishing")
         await self._publish()
+        self._components.context.is_replaying = False
         await self._serve_clients(nursery)
 
     def _is_voter_or_learner(self) -> bool:

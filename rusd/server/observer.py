@@ -160,6 +160,7 @@ class ApplyFollower:
         snapshotter: Snapshotter,
         lease_expiry: LeaseExpiry,
     ) -> None:
+        self._context = context
         self._own_id = context.header.member_id
         self._replica = context.replica
         self._members = context.machine.members
@@ -176,6 +177,7 @@ class ApplyFollower:
         self._flusher.flush()
         self._snapshotter.entries_applied()
         self._lease_expiry.follow_leadership()
+        self._context.check_applied_writes()
         if self._members.version != self._members_version:
             self._members_changed()
 
