@@ -262,6 +262,34 @@ async def test_a_disk_error_in_one_batch_of_a_large_snapshot_fails_the_transfer(
         assert installed(absent) == 1
 
 
+@pytest.mark.parametrize("operation", ["write", "sync"])
+async def test_a_late_disk_error_in_a_snapshots_last_batch_fails_the_transfer(operation, autojump_clock):
+    async with forgetful_cluster("a", "b", "c") as cluster:
+        leader, absent = await leave_behind(cluster, running=True)
+        message, header, chunks = await intercept(cluster, leader, absent)
+
+        async def fail_later():
+            await trio.sleep(0.5)
+            absent.disk.fail(operation)
+
+        async def chunks_then_fault():
+            for chunk in chunks:  # they fit into one batch
+                yield chunk
+            nursery.start_soon(fail_later)
+            seconds = iter([1.0])  # only the next call in a thread is slow
+            absent.thread_seconds = lambda: next(seconds, 0.0)
+
+        async with trio.open_nursery() as nursery:
+            with pytest.raises(PeerError, match="failed to load or store the snapshot"):
+                await absent.replica.receive_snapshot(message, header, chunks_then_fault())
+        assert installed(absent) == 0
+        cluster.network.heal()
+        await cluster.agree()
+        await cluster.crash(absent.name, survival=0.0)
+        await cluster.start(absent.name)
+        await cluster.agree()
+
+
 @pytest.mark.full
 async def test_the_leader_needs_no_snapshot_file_to_send_its_state(autojump_clock: MockClock) -> None:
     async with forgetful_cluster("a", "b", "c") as cluster:

@@ -32,6 +32,7 @@ from rusd.store.auth.tokens import Identity
 from rusd.store.mvcc import requests
 from rusd.store.state import RequestKind, StateMachine
 from rusd.store.state.proposal import AnyRequest
+from tests.support import http
 from tests.support.cluster import Cluster, Machine, running_cluster
 from tests.support.operations import get, nested
 
@@ -245,6 +246,30 @@ async def test_streams_that_require_a_leader_end_after_a_long_time_without_one(a
             await cluster.start(name)
             await alone.put(b"k", b"v")
             assert (await patient.receive()).events[0].kv.value == b"v"
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [("/v3/watch", b'{"create_request":{"key":"aw=="}}'), ("/v3/election/observe", b'{"name":"aw=="}')],
+)
+async def test_json_streams_that_require_a_leader_end_too(
+    autojump_clock: Any, path: str, body: bytes
+) -> None:
+    async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:
+        alone = (await cluster.followers())[0]
+        await alone.put(b"k/1")  # the election's leader
+
+        async def isolate_later() -> None:
+            await trio.sleep(1)
+            await isolate_from(cluster, alone)
+
+        nursery.start_soon(isolate_later)
+        url, headers = f"http://127.0.0.1:{alone.port}", [("Grpc-Metadata-hasleader", "true")]
+        with trio.fail_after(20):
+            response = await http.ask(alone.environment, url, path, "POST", body, headers)
+        first, last = response.body.splitlines()
+        assert '"result"' in first
+        assert "etcdserver: no leader" in last
 
 
 async def isolate_from(cluster: Cluster, alone: Machine) -> None:

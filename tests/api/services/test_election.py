@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 import trio.testing
 
@@ -14,6 +15,7 @@ from etcdpb.v3election_pb2 import (
     ProclaimRequest,
     ResignRequest,
 )
+from rusd.api.services.recipes import Recipes
 from tests.support.calls import Stream
 from tests.support.inprocess import Etcd, running
 
@@ -134,3 +136,26 @@ async def test_an_observer_that_stops_reading_for_a_while_misses_no_value() -> N
             for _ in range(8):  # more than the server queues for a client that doesn't read
                 await etcd.put(b"name/1", bytes(1_000_000), lease=1)
             assert [(await observed(stream))[2] for _ in range(8)] == list(range(3, 11))
+
+
+@pytest.mark.parametrize("resigns", [False, True])
+async def test_an_observer_sees_a_change_right_after_its_read(autojump_clock, monkeypatch, resigns):
+    read_first, changes = Recipes.first, []
+
+    async def read_then_change(*arguments):
+        response = await read_first(*arguments)
+        if changes:
+            await etcd.call(*changes.pop())
+        return response
+
+    monkeypatch.setattr(Recipes, "first", read_then_change)
+    async with running() as etcd, trio.open_nursery() as nursery:
+        one, _ = [await start_campaign(etcd, nursery, lease) for lease in (1, 2)]
+        if resigns:
+            changes.append(("Election/Resign", ResignRequest(leader=one.leader)))
+        else:
+            changes.append(("Election/Proclaim", ProclaimRequest(leader=one.leader, value=b"x")))
+        async with etcd.open("Election/Observe", LeaderRequest(name=b"name")) as stream:
+            assert await observed(stream) == (b"name/1", b"1", 3)
+            assert await observed(stream) == ((b"name/2", b"2", 4) if resigns else (b"name/1", b"x", 4))
+        nursery.cancel_scope.cancel()

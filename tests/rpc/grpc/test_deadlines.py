@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import random
+
 import hypothesis.strategies as st
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -69,6 +71,18 @@ def test_cancelled_entries_do_not_pile_up() -> None:
     assert len(deadlines._heap) < 3000
     assert len(deadlines) == 1
     assert kept.action is not None
+
+
+def test_timers_fire_on_time_after_the_cancelled_ones_were_removed() -> None:
+    deadlines, called = Deadlines(), []
+    times = random.Random(0).sample(range(3000), 3000)
+    for entry in [deadlines.add(at, lambda at=at: called.append(at)) for at in times]:
+        if entry.at % 10:
+            deadlines.cancel(entry)
+    deadlines.check()
+    for now in range(0, 3000, 10):
+        assert deadlines.expire(now) == 1
+        assert called[-1] == now
 
 
 def test_the_wakeup_is_rescheduled_only_for_an_earlier_deadline() -> None:

@@ -109,6 +109,15 @@ def test_responses_do_not_pile_up_for_a_client_that_does_not_read(make_pair: Any
     assert pair.server.sender.queued_bytes < pair.server.sender.low_water_mark + 11_000
 
 
+def test_a_stream_without_a_task_can_send_more_than_its_window(pair: Any, message: Message) -> None:
+    stream = pair.request(path=PATH, end=False)
+    count = 2 * pair.client.sender.peer_settings.initial_window_size // 10_000
+    for _ in range(count):
+        pair.send(stream, message("x" * 10_000))
+    assert len(pair.streams[stream].values) == count
+    assert not pair.started
+
+
 def test_a_deadline_and_a_stopping_server_end_a_stream_without_a_task(pair: Any, message: Message) -> None:
     late = pair.request(message("a"), path=PATH, grpc_timeout=b"1S", end=False)
     endless = pair.request(message("a"), path=PATH, end=False)
