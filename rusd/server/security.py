@@ -50,8 +50,8 @@ async def prepare(
     client_urls = (*config.listen_client_urls, *config.listen_client_http_urls)
     clients, peers = _client_settings(config), _peer_settings(config)
     for settings in (clients, peers):
-        try:
-            settings.check()
+        try:  # etcd finds a conflict between the two allowlists only if there is a certificate
+            (settings if settings.has_certificate else attrs.evolve(settings, allowed_hosts=())).check()
         except ValueError as error:
             raise StartError(str(error)) from error
     # Certificates are real files, even if the environment's disk is in memory.

@@ -17,6 +17,7 @@ from rusd.rpc.net.self_signed import make_certificate
 from rusd.server.listeners import StartError
 from rusd.testing import ListSink, local_config, make_environment
 from rusd.testing.certificates import Authority
+from tests.support.inprocess import running
 
 HTTPS = {"listen_client_urls": "https://127.0.0.1:0", "advertise_client_urls": "https://127.0.0.1:1"}
 PAIR = {"cert_file": "server.crt", "key_file": "server.key"}
@@ -54,7 +55,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
             "is missing an HTTP/2-required AES_128_GCM_SHA256 cipher",
         ),
         (
-            {"peer_cert_allowed_cn": "a", "peer_cert_allowed_hostname": "b"},
+            PAIR | {"client_cert_allowed_cn": "a", "client_cert_allowed_hostname": "b"},
             'exclusive (cns=["a"], hostnames=["b"])',
         ),
         (HTTPS | {"auto_tls": True, "self_signed_cert_validity": 0}, "must be greater than 0"),
@@ -202,3 +203,8 @@ trio.run(main)
 
     assert "rusd.rpc.net.tls" in modules
     assert not {"OpenSSL", "cryptography", "rusd.rpc.x509"} & set(modules)
+
+
+async def test_without_a_certificate_both_allowlists_may_have_an_empty_item() -> None:
+    async with running(peer_cert_allowed_cn=[""], peer_cert_allowed_hostname=[""]) as etcd:
+        assert await etcd.put(b"k")
