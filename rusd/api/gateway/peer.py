@@ -8,9 +8,8 @@ Paths, status codes and messages match etcd's (``server/etcdserver/api/etcdhttp/
 
 from __future__ import annotations
 
-import json
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
@@ -19,6 +18,7 @@ from rusd.api.gateway.routes import version_response
 from rusd.api.responses import json_response, method_not_allowed, not_found, text_response
 from rusd.api.services import errors
 from rusd.api.services.remote import NotLeaderHereError
+from rusd.base.go_json import read_struct
 from rusd.member.peers.context import CALL_PREFIX, HTTP2_ADVICE
 from rusd.member.peers.pacing import LogThrottle, Timing
 from rusd.member.replica.configuration_changes import latest_members
@@ -154,8 +154,8 @@ class PeerRoutes:
         if cluster and cluster != self._cluster_id:
             return text_response(412, "cluster ID mismatch")
         try:
-            revision = _revision(request.body)
-        except (ValueError, RecursionError):
+            revision = read_struct(request.body, {"revision": int}).get("revision", 0)
+        except (ValueError, TypeError):
             return text_response(400, "error unmarshalling request")
         try:
             current, result = await self._services.maintenance.history_hash(revision)
@@ -229,19 +229,6 @@ def _lease_refusal(error: StatusError, *, not_leader: int) -> HttpResponse:
 
 def _protobuf(body: bytes) -> HttpResponse:
     return HttpResponse(200, [(b"Content-Type", b"application/protobuf")], body)
-
-
-def _revision(body: bytes) -> int:
-    """Return the revision in a body like ``{"revision":7}``, or 0.  Raises :class:`ValueError`."""
-    request: Any = json.loads(body)
-    revision = request.get("revision") if isinstance(request, dict) else None
-    if request is not None and not isinstance(request, dict):
-        raise ValueError("the body must be a JSON object")
-    if revision is None:
-        return 0
-    if type(revision) is not int or not -(2**63) <= revision < 2**63:
-        raise ValueError("the revision must be a 64-bit integer")
-    return revision
 
 
 def _as_json(member: Member) -> dict[str, object]:

@@ -250,7 +250,7 @@ async def test_the_hash_over_http_matches_the_hash_over_grpc(autojump_clock: Any
         assert await status_and_text(
             cluster,
             (machine, "/members/hashkv", "GET", b'{"revision":1}'),
-            (machine, "/members/hashkv", "GET", b'{"revision":9}'),
+            (machine, "/members/hashkv", "GET", b'{"Revision":9,"revision":null}'),
             (machine, "/members/hashkv", "GET", b""),
             (machine, "/members/hashkv", "GET", b'{"revision":"1"}'),
             (machine, "/members/hashkv", "GET", b"[" * 100_000),
