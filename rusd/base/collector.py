@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import resource
 import sys
 
 import trio
@@ -38,6 +39,8 @@ This many new objects come from replaying the log at startup.
 HAS_GENERATIONS = "t" not in getattr(sys, "abiflags", "")
 """False in the free-threaded build, even if the GIL has been enabled."""
 
+_M_ARENA_MAX = -8
+
 
 def release_memory() -> None:
     """Ask the C library to return freed memory to the system.  Only glibc needs and supports this."""
@@ -45,6 +48,18 @@ def release_memory() -> None:
         import ctypes
 
         ctypes.CDLL(None).malloc_trim(0)
+
+
+def save_address_space() -> None:
+    """Make all threads share one heap if ``ulimit -v`` is set.  Call this before a thread is started.
+
+    glibc reserves 64 MiB of addresses for the heap of each thread, which count against that limit.
+    """
+    if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
+        with contextlib.suppress(ImportError, OSError, AttributeError):
+            import ctypes
+
+            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 class Collector(trio.abc.Instrument):

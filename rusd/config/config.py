@@ -768,7 +768,8 @@ class Config:
     max_watch_bytes: int = flag(
         UINT,
         536870912,
-        "how many bytes of memory all watchers together may use; 0 means no limit; a watcher counts as 768 "
+        "how many bytes of memory all watchers together may use; 0 means no limit; the default is lower "
+        "with less than 2.5 GiB of memory; a watcher counts as 768 "
         "bytes, plus its key and range end; if a new watcher doesn't fit, the server finds the connection "
         "whose watchers use the most, and closes that connection's largest watch stream with "
         "RESOURCE_EXHAUSTED; but if the new watcher belongs to that stream, only the new watcher is "

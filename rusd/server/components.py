@@ -43,6 +43,7 @@ from rusd.api.services.access import Access
 from rusd.api.services.remote import Leader
 from rusd.api.services.snapshot_files import SnapshotFiles
 from rusd.api.task_tree import TaskTree
+from rusd.base.sizes import SIZES, Sizes
 from rusd.base.tasks.long_work import LongWork
 from rusd.base.values import frozen
 from rusd.member.formats import FormatAgreement
@@ -50,7 +51,6 @@ from rusd.member.peers import DataLoss, Identity, PeerTransport, peer_limits
 from rusd.member.replica import Core, Machine, Replica, Snapshotter, SnapshotTransfers
 from rusd.member.replica.serial_queues import SerialQueues
 from rusd.rpc.grpc import Budget, CallFilter, Registry, SlowCalls
-from rusd.rpc.grpc.budget import default_limit
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpHandler
 from rusd.rpc.net import Server as NetServer
 from rusd.rpc.net.limits import GRPC_OVERHEAD_BYTES, MAX_WINDOW_BYTES
@@ -178,8 +178,9 @@ def build(inputs: Inputs) -> Components:
     config = inputs.config
     replication = _build_replication(inputs)
     observer = _observe_state(inputs, replication)
-    max_buffered_bytes = config.max_buffered_bytes or default_limit(inputs.environment.usable_memory())
-    budget = Budget(max_buffered_bytes, flag="--max-buffered-bytes")
+    sizes = inputs.member.machine.sizes
+    max_buffered_bytes = config.max_buffered_bytes or sizes.buffered_bytes
+    budget = Budget(max_buffered_bytes, sizes.open_calls, flag="--max-buffered-bytes")
     context = _build_context(inputs, replication, observer, budget)
     services = Services(
         context,
@@ -299,7 +300,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         ),
         is_removed=machine.members.is_removed,
         on_removed=replica.removed.set,
-        limits=peer_limits(config.max_request_bytes, timing),
+        limits=peer_limits(config.max_request_bytes, timing, machine.sizes.peer_bytes),
         timing=timing,
         poller=poller,
         dialer=inputs.security.dialer,
@@ -452,7 +453,7 @@ def _build_context(
         limits=Limits(
             max_txn_ops=config.max_txn_ops,
             max_request_bytes=config.max_request_bytes,
-            max_watch_bytes=config.max_watch_bytes,
+            max_watch_bytes=_max_watch_bytes(config, machine.sizes),
         ),
         work=replication.work,
         remote=replication.network,
@@ -659,3 +660,8 @@ def _build_auto_compactor(inputs: Inputs, context: Context) -> AutoCompactor | N
     if schedule is None:
         return None
     return AutoCompactor(context.replica, clock, inputs.log, schedule, lambda: machine.store.current_revision)
+
+
+def _max_watch_bytes(config: Config, sizes: Sizes) -> int:
+    is_given = "max-watch-bytes" in config.explicit or config.max_watch_bytes != SIZES.watcher_bytes
+    return config.max_watch_bytes if is_given else sizes.watcher_bytes

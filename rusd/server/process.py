@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, NoReturn
 import attrs
 import trio
 
-from rusd.base.collector import Collector, release_memory
+from rusd.base.collector import Collector, release_memory, save_address_space
 from rusd.base.default_signals import GO_STATUS, end_at, use_default_actions
 from rusd.base.groups import leaves
 from rusd.base.interruptible import call_interruptibly
@@ -84,6 +84,7 @@ def run(
     opened by :mod:`rusd.early_ports`.
     """
     config = parsed.config
+    save_address_space()
     try:
         # Opening a pipe blocks until it has a reader.
         log_outputs = call_interruptibly(partial(LogOutputs, config.log_outputs, config.log_rotation))

@@ -26,7 +26,7 @@ import trio
 
 from rusd.base.groups import leaves
 from rusd.base.logs import Logger, make_logger
-from rusd.base.sizes import SIZES
+from rusd.base.memory import plan_memory
 from rusd.base.tasks.together import with_background
 from rusd.config import Config, UsageError, listed_members, validate
 from rusd.environment import Disk, Environment, LogOutputs, real_environment
@@ -245,7 +245,8 @@ async def _open(
     *,
     check_urls: Callable[[], Awaitable[None]],
 ) -> LocalMember:
-    machine = StateMachine(max_learners=config.max_learners, sizes=environment.hooks.choose_sizes(SIZES))
+    sizes = plan_memory(environment.usable_memory(), config.max_buffered_bytes)
+    machine = StateMachine(max_learners=config.max_learners, sizes=environment.hooks.choose_sizes(sizes))
     try:
         is_new = not has_member(config, environment)
         log.info(

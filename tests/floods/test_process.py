@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import time
+from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -20,6 +21,7 @@ import pytest
 from etcdpb import rpc_pb2
 from tests.floods.attack import HOARDERS
 from tests.floods.test_frames import ATTACKS
+from tests.floods.test_vanishing import post
 from tests.support.client import Client
 from tests.support.processes import Server
 
@@ -89,6 +91,23 @@ def test_the_default_limit_fits_into_a_limited_address_space(tmp_path: Path) -> 
         put(stack.enter_context(closing(Client(server.target))), b"large", bytes(1_000_000))
         print(f"peak memory: {resident_kb(server.pid, 'VmHWM') // 1024} MB")
         assert f"{1 << 30} bytes for all clients" in server.log_path.read_text()
+
+
+def test_paused_watchers_do_not_exhaust_a_small_machine(tmp_path: Path) -> None:
+    limited = tmp_path / "limited"
+    limited.write_text(f'#!/bin/sh\nulimit -v {512 << 10}\nexec {shlex.quote(sys.executable)} -m rusd "$@"\n')
+    limited.chmod(0o755)
+    with Server(str(limited), tmp_path, sync=False) as server, ExitStack() as stack:
+        client, keys = stack.enter_context(closing(Client(server.target))), [b"a", b"b", b"c", b"d"]
+        for key in keys:
+            watcher = stack.enter_context(socket.create_connection(server.host_and_port))
+            watcher.sendall(post(b"/v3/watch", b'{"create_request":{"key":"%b"}}' % b64encode(key)))
+            assert watcher.recv(1)
+        for revision in range(5, 500, 4):
+            for key in keys:
+                put(client, key, bytes(1_400_000))
+            client.ok("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+        assert "MemoryError" not in server.log_path.read_text()
 
 
 def start_attacker(name: str, server: Server) -> subprocess.Popen[str]:

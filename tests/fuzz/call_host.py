@@ -65,6 +65,9 @@ class RecordingHost:
     def largest(self) -> int:
         return self.engine.http2.sender.largest_queue()
 
+    def unread(self) -> int:
+        return self.engine.http2.sender.unsent_bytes
+
     def evict(self) -> None:
         self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much is held")
 
@@ -87,6 +90,8 @@ class _Neighbour:
 
     def largest(self) -> int:
         return 0
+
+    unread = largest
 
     def evict(self) -> None:
         raise AssertionError("the wrong connection is evicted")
@@ -136,7 +141,7 @@ class Sender:
         if self._waits and not self.over:
             assert self._room or not self.call.writable, "the waiting sender was not woken"
 
-    def begin(self, size: int) -> None:
+    def begin(self, size: int, kept_bytes: int = 0) -> None:
         self.call.on_writable(self._on_room)
         self.call.begin_answer(size)
 

@@ -60,7 +60,7 @@ class Parts:
         self.size: int | None = None
         self.data = b""
 
-    def begin(self, size: int) -> None:
+    def begin(self, size: int, kept_bytes: int = 0) -> None:
         assert self.size is None, "begun twice"
         self.size = size
 

@@ -110,7 +110,7 @@ class JsonGateway:
             return _error_response(error)
         if len(payload) <= LARGE_BYTES:
             return HttpResponse(200, _HEADERS, _small_text(method, payload).encode())
-        body = self._large_body(method, payload)
+        body = _large_body(self._text(method, payload))
         return HttpResponse(200, _HEADERS, body, held_bytes=len(payload), is_finite=True)
 
     def _begin(self, method: Method, options: _CallOptions, request: HttpRequest) -> LocalCall:
@@ -166,17 +166,13 @@ class JsonGateway:
         body = _StreamBody(call, Lines(self._converter, method, call))
         return HttpResponse(200, _HEADERS, body, whole_lines=True)
 
-    async def _large_body(self, method: Method, payload: bytes) -> AsyncGenerator[bytes, None]:
-        async with aclosing(self._text(method, payload)) as texts:
-            async for text, _ in texts:
-                yield text.encode()
-
     async def _text(self, method: Method, payload: bytes) -> Texts:
         """Convert the response of a unary ``method`` to JSON, in slices if it is large."""
         if len(payload) <= LARGE_BYTES:
             yield _small_text(method, payload), True
             return
         pieces = encode(parse(method.response, payload))
+        del payload  # the clients' limit counts only one copy
         while True:
             async with self._work.turn():
                 text = _next_slice(pieces)
@@ -266,6 +262,12 @@ class _StreamBody:
 
     async def aclose(self) -> None:
         self._call.close()
+
+
+async def _large_body(texts: Texts) -> AsyncGenerator[bytes, None]:
+    async with aclosing(texts):
+        async for text, _ in texts:
+            yield text.encode()
 
 
 def _small_text(method: Method, payload: bytes) -> str:

@@ -6,6 +6,7 @@ All streams share one time slice of about 2.5 ms for that, because there can be 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Generator, Iterator
 from functools import partial
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 LARGE_BYTES = 16 * 1024
 """Converting a message of this size takes about a millisecond.  Larger ones are converted in slices."""
+
+_QUEUE_BYTES = (512, LARGE_BYTES)
+"""Streams wait in three queues, by how much they have to convert, so that a renewal is never late."""
 
 _URGENT_MICROSECONDS = 20_000
 """How long a partly converted line goes before other streams.  It is enough for 1.5 MB with ``prev_kv``.
@@ -46,7 +50,7 @@ class LineConverter:
     """
 
     def __init__(self, max_cached_characters: int = 1 << 20) -> None:
-        self.slice = SharedSlice()
+        self.slice = SharedSlice(queues=len(_QUEUE_BYTES) + 1)
         self._lines: dict[tuple[str, bytes], str] = {}
         self._max_characters = self._room = max_cached_characters
 
@@ -91,14 +95,20 @@ class Lines:
                 raise ConnectionAbortedError
             if self._large is None and not await self._call.wait_for_response():
                 return ""
+            run, queue = self._converter.slice.run, self._queue()
             if self._large is not None and self._urgent > 0:
-                await self._converter.slice.run(partial(self._continue_large, self._large), is_urgent=True)
+                await run(partial(self._continue_large, self._large), queue=queue, is_urgent=True)
             else:
-                await self._converter.slice.run(self._convert_some)
+                await run(partial(self._convert_some, queue), queue=queue)
         texts, self._texts = self._texts, []
         return "".join(texts)
 
-    def _convert_some(self, microseconds: int) -> int:
+    def _queue(self) -> int:
+        return bisect_left(_QUEUE_BYTES, self._call.unread()) if self._large is None else len(_QUEUE_BYTES)
+
+    def _convert_some(self, queue: int, microseconds: int) -> int:
+        if queue < self._queue() == len(_QUEUE_BYTES):  # much more has arrived while this job waited
+            return 1
         used = 0
         while used < microseconds:
             if self._large is not None:

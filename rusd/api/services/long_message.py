@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 _MEASURE_COST = 1 / 8
 """The cost of measuring one record's size, in time budget units."""
 
+POINTER_BYTES = 8
+"""The memory that a message needs for each record, because the store has the record itself."""
+
 _PART_PIECES = 2048
 """The maximum number of pieces per part.  A transaction's response can have a huge number of tiny pieces."""
 
@@ -51,7 +54,7 @@ class LongMessage:
     """A large protobuf message that is built and sent in parts.  ``size`` is its size so far, in bytes."""
 
     def __init__(self) -> None:
-        self.size = 0
+        self.size = self._records = 0
         self._items: list[bytes | _Run] = []
         self._spent: list[list[Any]] = []  # to be discarded once the message is sent
 
@@ -66,6 +69,7 @@ class LongMessage:
         self._items += content._items
         self._spent += content._spent
         self.size += content.size
+        self._records += content._records
 
     def add_records(
         self, records: Sequence[Record], budget: TimeBudget, tag: bytes = b"", *, keys_only: bool = False
@@ -80,6 +84,7 @@ class LongMessage:
             budget.left -= len(page) * (1 if keys_only else _MEASURE_COST)
             if budget.left <= 0:
                 yield
+        self._records += len(records)
         self._items.append(_Run(records, tag, keys_only))
         self.free_later(records)
 
@@ -90,7 +95,7 @@ class LongMessage:
 
     async def send(self, out: AnswerParts, work: LongWork) -> None:
         """Send the message in parts, interleaved with other long jobs."""
-        out.begin(self.size)
+        out.begin(self.size, POINTER_BYTES * self._records)
         parts = self._parts(work.sizes.part_bytes)
         try:
             while True:
@@ -136,7 +141,7 @@ class _Collected:
     def __init__(self) -> None:
         self.parts: list[bytes] = []
 
-    def begin(self, size: int) -> None:
+    def begin(self, size: int, kept_bytes: int = 0) -> None:
         pass
 
     async def send(self, part: bytes) -> None:

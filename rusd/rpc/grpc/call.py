@@ -120,9 +120,10 @@ class Call:
 class AnswerParts(Protocol):
     """The writer that a :class:`LongAnswer` uses to send its response in parts."""
 
-    def begin(self, size: int) -> None:
+    def begin(self, size: int, kept_bytes: int = 0) -> None:
         """Start a response whose total length is ``size`` bytes.
 
+        ``kept_bytes`` is the memory that the sender needs until the end, apart from the current part.
         Errors can't be reported after this point.  The client would only see an aborted response.
         """
 

@@ -198,6 +198,10 @@ class GrpcConnection:
         """Return the size of the largest buffered response, in bytes."""
         return self.engine.sender.largest_queue()
 
+    def unread(self) -> int:
+        """Return the size of all buffered responses, in bytes."""
+        return self.engine.sender.unsent_bytes + self.link.left_bytes
+
     def evict(self) -> None:
         """Close the connection, because the memory budget is exceeded and this client uses the most."""
         self.end(ErrorCode.ENHANCE_YOUR_CALM, EVICTION_REASON, limit=self._budget.describe_limit())

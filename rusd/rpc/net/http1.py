@@ -154,6 +154,10 @@ class HttpConnection:
         """Return the size of the largest buffered response.  HTTP/1.1 has only one at a time."""
         return max(self._held_bytes, self._stalled_bytes)
 
+    def unread(self) -> int:
+        """Return the size of all buffered responses, in bytes."""
+        return self.largest()
+
     def evict(self) -> None:
         """Close the connection, because the memory budget is exceeded and this client uses the most."""
         assert self._budget is not None

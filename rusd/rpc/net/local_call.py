@@ -423,6 +423,10 @@ class LocalCall(Call):
         pieces = [piece for each in self._responses if isinstance(each, list) for piece in each]
         return [memoryview(piece) for piece in pieces if len(piece) >= _GRAIN_BYTES]
 
+    def unread(self) -> int:
+        """Return the size of all buffered responses, in bytes."""
+        return self.largest()
+
     def evict(self) -> None:
         """End the call, because the server is over its memory budget and this call uses the most."""
         self._owner.log_eviction(self)
@@ -535,7 +539,7 @@ class _LongAnswerTask:
         await self._answer.send(self)
         self._call.end_parts()
 
-    def begin(self, size: int) -> None:
+    def begin(self, size: int, kept_bytes: int = 0) -> None:
         self._call.begin_parts(size)
 
     async def send(self, part: bytes) -> None:

@@ -155,8 +155,9 @@ class LongAnswerParts:
         self._room = Signal()
         call.on_writable(self._room.set)
 
-    def begin(self, size: int) -> None:
+    def begin(self, size: int, kept_bytes: int = 0) -> None:
         self._call.begin_answer(size)
+        self._call.hold(kept_bytes)
 
     async def send(self, part: bytes) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()

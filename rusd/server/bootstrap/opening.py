@@ -23,7 +23,7 @@ from rusd.base.values import frozen
 from rusd.member.storage import DataDirLockedError, StorageError
 from rusd.member.storage.datadir import KEPT_DIRECTORY, DataDir, conversion_mark
 from rusd.member.storage.recovery import is_own_log, segment_names
-from rusd.raft import Log, Node
+from rusd.raft import Log, Node, ReplicationLimits
 from rusd.server.bootstrap.force_new_cluster import sole_member_entries
 from rusd.server.bootstrap.founding import found
 from rusd.server.bootstrap.replaying import replay_steps
@@ -264,6 +264,9 @@ def _load_steps(
         random=environment.random,
         election_ticks=config.election_ticks,
         pre_vote=config.pre_vote,
+        limits=ReplicationLimits(
+            uncommitted_bytes=machine.sizes.uncommitted_bytes, kept_bytes=machine.sizes.kept_log_bytes
+        ),
     )
     return LocalMember(
         member_id=identity.member_id,

@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from rusd.base.sizes import SIZES
+
 WATCHER_BYTES: Final = 768
 """The memory overhead of a watcher, excluding its keys (``tests/store/watch/test_memory.py``)."""
 
-DEFAULT_LIMIT_BYTES: Final = 512 << 20
+DEFAULT_LIMIT_BYTES: Final = SIZES.watcher_bytes
 
 
 def watcher_bytes(key: bytes, range_end: bytes) -> int:

@@ -32,7 +32,8 @@ class Excerpts:
         self._plain: dict[int, bytes] = {}
         self._with_previous: dict[int, bytes] = {}
         self._records: list[Record] = []  # keeps the ids in use
-        self._refused_bytes = 0
+        self._pieces: dict[tuple[int, int, int], bytes] = {}
+        self._piece_bytes = self._refused_bytes = 0
         self.held = 0
         """The memory used by all excerpts, in bytes."""
 
@@ -53,6 +54,22 @@ class Excerpts:
         self._records.append(record)
         self.held += size
         return field
+
+    def share(self, piece: bytes, revision: int, offset: int) -> bytes:
+        """Return the equal piece of another watcher's response if there is one, or else ``piece``.
+
+        It begins at ``offset`` in a response whose first event has ``revision``.  Without this, a thousand
+        watchers of a transaction would hold a thousand copies.  The pieces have a limit of their own.
+        """
+        key = revision, offset, len(piece)
+        known = self._pieces.get(key)
+        if known is not None and known == piece:
+            return known
+        if self._piece_bytes + len(piece) > self._limit:
+            self._pieces, self._piece_bytes = {}, 0
+        self._pieces[key] = piece
+        self._piece_bytes += len(piece)
+        return piece
 
     def clear(self) -> None:
         """Drop all excerpts.  Call this after a compaction, because it removes previous values."""

@@ -10,7 +10,7 @@ oldest publication is dropped, and the streams that still need it read the store
 But etcd keeps 128 responses of any size for each stream, so a short pause never cancels a watch.  To match
 that, the streams drop only their later responses, and the oldest publication moves to the :class:`Reserve`.
 
-These are the default limits, from :class:`~rusd.base.sizes.Sizes`.  The newest revision may exceed them.  A
+These are the limits with 3.5 GiB or more (:mod:`rusd.base.memory`).  The newest revision may exceed them.  A
 revision is *large* if one watcher gets more than 500 of its events::
 
     unsent revisions                                    bytes     deliveries

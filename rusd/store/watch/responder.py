@@ -24,6 +24,9 @@ _DUE: Final = Notify.DUE
 _CACHED_BYTES: Final = STEP_BYTES // 4
 """Adding a cached event to a response takes as long as copying this many bytes."""
 
+_SHARED_BYTES: Final = 64 << 10
+"""The clients' memory limit notices only buffers of this size that are shared."""
+
 
 class EventOrderError(Exception):
     """A response would have repeated or skipped events, because of a bug.  The stream must be closed."""
@@ -168,5 +171,8 @@ class UnfinishedResponse:
 
     def _end_piece(self) -> None:
         if self._fields:
-            self._pieces.append(b"".join(self._fields))
+            piece = b"".join(self._fields)
+            if len(self._fields) > 1 and len(piece) >= _SHARED_BYTES and self._hub.watcher_count > 1:
+                piece = self._hub.excerpts.share(piece, self.first, self._piece_start)
+            self._pieces.append(piece)
             self._fields.clear()

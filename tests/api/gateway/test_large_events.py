@@ -93,6 +93,25 @@ async def test_watchers_convert_a_large_response_a_few_at_a_time(
         assert peak < WATCHERS * response_bytes * 3 // 4
 
 
+async def test_a_small_response_does_not_wait_for_other_clients_large_events(autojump_clock):
+    served = []
+
+    async def read(channel):
+        await read_line(channel, 1_400_000)
+        served.append(channel)
+
+    async with running_cluster("a", network=MemoryTransport(buffer_bytes=16 << 20)) as cluster:
+        etcd = cluster["a"]
+        channels = await open_watches(etcd, "HTTP/1.1")
+        async with trio.open_nursery() as nursery:
+            for channel in channels:
+                nursery.start_soon(read, channel)
+            await write(etcd, 1, 1_400_000)
+            renewal = await connect_without_reading(etcd, post(b"/v3/lease/keepalive", b'{"ID": 1}'))
+            await renewal.wait_readable()
+            assert len(served) < WATCHERS // 2
+
+
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("transport", TRANSPORTS)
 async def test_the_half_sent_events_of_paused_watchers_are_freed_above_the_limit(transport):

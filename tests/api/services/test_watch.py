@@ -578,6 +578,18 @@ async def test_streams_that_read_history_get_the_same_number_of_time_slices(
 LONG_KEY = b"k" * 30_000
 
 
+@pytest.mark.parametrize(
+    ("settings", "is_refused"),
+    [({}, True), ({"max_watch_bytes": 0}, False), ({"explicit": frozenset({"max-watch-bytes"})}, False)],
+)
+async def test_the_limit_follows_the_memory_unless_it_is_given(settings, is_refused) -> None:
+    async with (
+        running(hooks=Scaled(watcher_bytes=1000), **settings) as etcd,
+        etcd.open("Watch/Watch") as stream,
+    ):
+        assert (await watch(stream, LONG_KEY)).canceled == is_refused
+
+
 async def test_at_the_limit_a_new_watch_is_refused_and_the_others_continue() -> None:
     async with running(max_watch_bytes=100_000) as etcd, etcd.open("Watch/Watch") as stream:
         responses = [await watch(stream, LONG_KEY + b"%d" % number) for number in range(4)]

@@ -55,3 +55,20 @@ async def test_a_task_with_urgent_jobs_finishes_before_most_others_begin():
                 nursery.start_soon(work, number)
     assert len(counts) == 250
     assert max(counts) <= 4
+
+
+async def test_a_job_does_not_wait_for_all_jobs_of_another_queue():
+    shared, ran = SharedSlice(100, queues=3), []
+
+    async def submit(queue):
+        await shared.run(lambda left: ran.append(queue) or left, queue=queue)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(50):
+            nursery.start_soon(submit, 2)
+        while len(ran) < 5:
+            await trio.lowlevel.checkpoint()
+        before = len(ran)
+        await submit(0)
+    assert len(ran) == 51
+    assert ran.index(0) <= before + 3

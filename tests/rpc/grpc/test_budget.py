@@ -10,7 +10,7 @@ from google.protobuf.wrappers_pb2 import StringValue
 
 from rusd.rpc.grpc import Code, LongAnswer, PendingAnswer
 from rusd.rpc.grpc.bounds import BOUNDS
-from rusd.rpc.grpc.budget import Budget, CallLimit, default_limit
+from rusd.rpc.grpc.budget import Budget, CallLimit
 from rusd.rpc.http2 import ErrorCode, Settings
 
 
@@ -26,6 +26,8 @@ class Holder:
 
     def largest(self) -> int:
         return self.answer
+
+    unread = largest
 
     def evict(self) -> None:
         self.gone = True
@@ -113,23 +115,16 @@ def test_a_buffer_that_several_connections_hold_counts_once() -> None:
     assert budget.evicted == 1
 
 
-@pytest.mark.parametrize(("usable_gib", "limit_gib"), [(0, 1), (4, 1), (12, 3), (16, 4), (64, 4)])
-def test_the_default_limit_is_a_quarter_of_the_memory_within_bounds(usable_gib, limit_gib) -> None:
-    assert default_limit(usable_gib << 30) == limit_gib << 30
-
-
-@pytest.mark.parametrize(
-    ("usable_mib", "limit_mib"), [(256, 64), (512, 64), (1024, 128), (2048, 256), (3072, 768), (3584, 1024)]
-)
-def test_the_default_limit_is_lower_on_a_small_machine(usable_mib, limit_mib) -> None:
-    assert default_limit(usable_mib << 20) == limit_mib << 20
-
-
-def test_the_default_limit_rises_without_a_jump_and_leaves_room_for_the_process() -> None:
-    for usable in range(768 << 20, 20 << 30, 1 << 20):
-        limit = default_limit(usable)
-        assert 0 <= default_limit(usable + (1 << 20)) - limit <= 1 << 19
-        assert 3 * limit + 450_000_000 < usable
+@pytest.mark.parametrize(("paused", "is_writer_closed"), [(5, True), (9, False)])
+def test_clients_that_do_not_read_are_closed_first_if_they_hold_half_of_the_limit(paused, is_writer_closed):
+    budget = Budget(1000)
+    readers, writer = [Holder(budget) for _ in range(paused)], Holder(budget)
+    for reader in readers:
+        reader.answer = 100
+        reader.hold(100)
+    writer.hold(600 if is_writer_closed else 300)
+    assert writer.gone == is_writer_closed
+    assert sum(reader.gone for reader in readers) == (0 if is_writer_closed else 2)
 
 
 def test_a_closed_connection_is_not_counted() -> None:

@@ -11,6 +11,7 @@ from rusd.rpc.net import ConnectionLimits
 from tests.floods.conftest import FRAMES, RANGE, message, request
 from tests.floods.test_crowds import ALL, connect_without_reading
 from tests.support.inprocess import running
+from tests.support.scale import Scaled
 
 SLOTS = ConnectionLimits().long_answers
 LIST_BYTES = 300_000
@@ -140,3 +141,26 @@ async def test_several_connections_with_stalled_responses_stay_below_the_limit_t
         for proxy in proxies:
             await proxy.start_lists(3 * SLOTS)
         assert [await proxy.begun_after(1.1) for proxy in proxies] == [SLOTS] * 3
+
+
+async def test_a_stalled_response_loses_its_slot_while_another_stream_waits_for_the_link():
+    async with proxied() as (etcd, proxy):
+        for key in (b"k4", b"k5", b"k6"):
+            await etcd.put(key, bytes(1_000_000))
+        await proxy.start_lists(SLOTS + 1)
+        await proxy.read()
+        await proxy.send(FRAMES.window_update(1, PLENTY))  # this fills the socket
+        budget = etcd.server.components.context.budget
+        assert budget.exceeds(0)  # which also measures the total
+        before = budget.total
+        await etcd.pass_time(1.1)
+        assert budget.exceeds(before + LIST_BYTES // 2)
+
+
+async def test_an_unread_list_counts_with_each_of_its_keys():
+    async with running(hooks=Scaled(part_bytes=1000), max_txn_ops=10_000) as etcd:
+        puts = [{"request_put": {"key": b"k%d" % number}} for number in range(10_000)]
+        await etcd.call("KV/Txn", rpc_pb2.TxnRequest(success=puts))
+        proxy = await connect(etcd)
+        await proxy.start_lists(4)
+        assert etcd.server.components.context.budget.exceeds(4 * (8 * 10_000 + 60_000))

@@ -110,6 +110,18 @@ def test_streams_share_the_memory_of_a_large_event(make_world: Callable, limit: 
     world.hub.check()
 
 
+def test_streams_share_the_pieces_of_a_large_transaction_only_if_they_are_equal(world: World) -> None:
+    clients = [world.client() for _ in range(3)]
+    for client, prefix in zip(clients, b"aab", strict=True):
+        client.watch(bytes([prefix]), bytes([prefix + 1]))
+        client.drain()
+    world.write([(key, bytes(50_000), 0) for key in (b"a1", b"a2", b"b1", b"b2")])
+    first, second, other = (client.stream.pull(1 << 20)[0][1] for client in clients)
+    assert first is second
+    assert b"b1" in other
+    world.hub.check()
+
+
 def test_the_events_of_a_lone_live_watcher_are_not_cached(world: World) -> None:
     client = world.client()
     client.watch(b"k")
