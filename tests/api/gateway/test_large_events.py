@@ -109,7 +109,7 @@ async def test_a_small_response_does_not_wait_for_other_clients_large_events(aut
             await write(etcd, 1, 1_400_000)
             renewal = await connect_without_reading(etcd, post(b"/v3/lease/keepalive", b'{"ID": 1}'))
             await renewal.wait_readable()
-            assert len(served) < WATCHERS // 2
+            assert len(served) < 4
 
 
 @pytest.mark.usefixtures("no_collector")
