@@ -170,6 +170,7 @@ class ApplyFollower:
         self._flusher = flusher
         self._snapshotter = snapshotter
         self._lease_expiry = lease_expiry
+        self._compact_revision = 0
 
     def entries_applied(self) -> None:
         """Flush watch events and responses together, then handle leadership and membership changes."""
@@ -178,6 +179,9 @@ class ApplyFollower:
         self._snapshotter.entries_applied()
         self._lease_expiry.follow_leadership()
         self._context.check_applied_writes()
+        if self._context.machine.store.compact_revision != self._compact_revision:
+            self._compact_revision = self._context.machine.store.compact_revision
+            self._context.note_compaction()
         if self._members.version != self._members_version:
             self._members_changed()
 

@@ -19,14 +19,14 @@ def test_the_clients_limit_follows_the_memory(usable_mib, limit_mib):
 
 @pytest.mark.parametrize("usable", [0, 3584 * MIB, 4 * GIB, 64 * GIB])
 def test_only_the_clients_limit_grows_on_a_large_machine(usable):
-    assert attrs.evolve(plan_memory(usable), buffered_bytes=GIB) == SIZES
+    assert attrs.evolve(plan_memory(usable), buffered_bytes=GIB, large_write_bytes=GIB) == SIZES
 
 
 def test_no_size_falls_or_jumps_as_the_memory_grows():
     before = attrs.asdict(plan_memory(1))
     for usable in range(256 * MIB, 17 * GIB, 16 * MIB):
         sizes = attrs.asdict(plan_memory(usable))
-        assert all(0 <= sizes[name] - before[name] <= 8 * MIB for name in sizes), usable
+        assert all(0 <= sizes[name] - before[name] <= 16 * MIB for name in sizes), usable
         before = sizes
 
 

@@ -141,7 +141,10 @@ class Sender:
         if self._waits and not self.over:
             assert self._room or not self.call.writable, "the waiting sender was not woken"
 
-    def begin(self, size: int, kept_bytes: int = 0) -> None:
+    def keep(self, size: int) -> None:
+        pass
+
+    def begin(self, size: int) -> None:
         self.call.on_writable(self._on_room)
         self.call.begin_answer(size)
 

@@ -60,7 +60,10 @@ class Parts:
         self.size: int | None = None
         self.data = b""
 
-    def begin(self, size: int, kept_bytes: int = 0) -> None:
+    def keep(self, size: int) -> None:
+        pass
+
+    def begin(self, size: int) -> None:
         assert self.size is None, "begun twice"
         self.size = size
 

@@ -27,7 +27,7 @@ LARGE_BYTES = 16 * 1024
 """Converting a message of this size takes about a millisecond.  Larger ones are converted in slices."""
 
 _QUEUE_BYTES = (512, LARGE_BYTES)
-"""Streams wait in three queues, by how much they have to convert, so that a renewal is never late."""
+"""Streams wait in three queues, by how much they have to convert, so that large ones delay no renewal."""
 
 _URGENT_MICROSECONDS = 20_000
 """How long a partly converted line goes before other streams.  It is enough for 1.5 MB with ``prev_kv``.

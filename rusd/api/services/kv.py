@@ -23,7 +23,7 @@ from rusd.api.services.encoding import (
     txn_response,
 )
 from rusd.api.services.etcd_bugs import EtcdBug
-from rusd.api.services.long_message import LongMessage
+from rusd.api.services.long_message import POINTER_BYTES, LongMessage
 from rusd.api.services.open_deletes import needs_guards_steps, run_guarded
 from rusd.api.services.quota import put_cost, txn_cost, txn_cost_steps
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish, start
@@ -124,8 +124,8 @@ class KVService:
             return key_response(
                 self._header.at(store.current_revision), store.get(request.key, request.revision)
             )
-        if request.range_end and store.cost(request) > self._sizes.large_records:
-            return self._context.long_answer(lambda budget: self._range_steps(request, since, budget))
+        if request.range_end and (cost := store.cost(request)) > self._sizes.large_records:
+            return self._context.long_answer(lambda budget: self._range_steps(request, since, budget), cost)
         result = evaluate(store, request)
         if request.keys_only:
             self._note_leases(request, result)
@@ -166,7 +166,8 @@ class KVService:
         # Discard these steps and let the long response start over, because the call may be cancelled before
         # it runs.  Steps that are never resumed would pin their revision forever.
         steps.close()
-        return self._context.long_answer(lambda budget: self._long_txn_steps(request, since, budget))
+        make = partial(self._long_txn_steps, request, since)
+        return self._context.long_answer(make, self._store.key_count)
 
     def _check_txn(self, call: Call, request: TxnRequest) -> int:
         """Check permissions like :meth:`_check_range`, but for a transaction."""
@@ -207,7 +208,7 @@ class KVService:
             elif request.sort_target == SORT_BY_KEY:
                 await self._stream_by_key(request, responses)
             else:
-                await self._stream_sorted(request, responses)
+                await self._stream_sorted(call, request, responses)
             self._auth.check_unchanged(since)  # etcd also checks this after sending all chunks
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
@@ -247,13 +248,15 @@ class KVService:
                 await self._context.pass_point("beforeRangeStreamChunk")
                 records = []
 
-    async def _stream_sorted(self, request: RangeRequest, responses: Responses) -> None:
+    async def _stream_sorted(self, call: Call, request: RangeRequest, responses: Responses) -> None:
         """Stream the same result as :meth:`range`.  Sorting requires reading the whole range first.
 
         etcd 3.7.5 sorts each chunk separately, and starts the next chunk at the last key of the sorted one.
         So if the range has more than ten keys, it skips some and sends others twice.
         """
-        result = await self._evaluate(request)
+        async with self._context.collecting(self._store.cost(request)):
+            result = await self._evaluate(request)
+        call.hold(POINTER_BYTES * len(result.records))
         chunks = _RangeChunks(self._context, request, responses, result.revision)
         records = result.records if isinstance(result.records, list) else list(result.records)
         if len(records) > FIRST_CHUNK_KEYS:

@@ -54,7 +54,8 @@ class LongMessage:
     """A large protobuf message that is built and sent in parts.  ``size`` is its size so far, in bytes."""
 
     def __init__(self) -> None:
-        self.size = self._records = 0
+        self.size = self._records = self._stalled_compactions = 0
+        self._is_waiting = self._counts_whole = False
         self._items: list[bytes | _Run] = []
         self._spent: list[list[Any]] = []  # to be discarded once the message is sent
 
@@ -95,7 +96,8 @@ class LongMessage:
 
     async def send(self, out: AnswerParts, work: LongWork) -> None:
         """Send the message in parts, interleaved with other long jobs."""
-        out.begin(self.size, POINTER_BYTES * self._records)
+        out.begin(self.size)
+        out.keep(POINTER_BYTES * self._records)
         parts = self._parts(work.sizes.part_bytes)
         try:
             while True:
@@ -103,11 +105,23 @@ class LongMessage:
                     part = next(parts, None)
                 if part is None:
                     return
+                self._stalled_compactions, self._is_waiting = 0, True
                 await out.send(part)
+                self._is_waiting = False
         finally:
             self.free_later(self._items)
             for items in self._spent:
                 work.discard(items)
+
+    def note_compaction(self, out: AnswerParts) -> None:
+        """Count the whole message if its client has read nothing since the previous compaction.
+
+        The records cost no memory while the store has them too, but a compaction may have removed them there.
+        """
+        self._stalled_compactions += 1
+        if self._is_waiting and self._stalled_compactions > 1 and not self._counts_whole:
+            self._counts_whole = True
+            out.keep(self.size)
 
     def _parts(self, part_bytes: int) -> Iterator[bytes]:
         collected: list[bytes] = []
@@ -141,7 +155,10 @@ class _Collected:
     def __init__(self) -> None:
         self.parts: list[bytes] = []
 
-    def begin(self, size: int, kept_bytes: int = 0) -> None:
+    def keep(self, size: int) -> None:
+        pass
+
+    def begin(self, size: int) -> None:
         pass
 
     async def send(self, part: bytes) -> None:

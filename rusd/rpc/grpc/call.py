@@ -120,12 +120,14 @@ class Call:
 class AnswerParts(Protocol):
     """The writer that a :class:`LongAnswer` uses to send its response in parts."""
 
-    def begin(self, size: int, kept_bytes: int = 0) -> None:
+    def begin(self, size: int) -> None:
         """Start a response whose total length is ``size`` bytes.
 
-        ``kept_bytes`` is the memory that the sender needs until the end, apart from the current part.
         Errors can't be reported after this point.  The client would only see an aborted response.
         """
+
+    def keep(self, size: int) -> None:
+        """Report that the sender needs ``size`` further bytes of memory until the response has been read."""
 
     async def send(self, part: bytes) -> None:
         """Send the next part of the response, then wait until the client can take more.

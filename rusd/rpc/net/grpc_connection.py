@@ -67,6 +67,7 @@ class GrpcConnection:
         self._budget = budget
         self._http = http  # for requests that are not gRPC
         self._long_answers: ResponseSlots | None = None  # created on first use
+        self._sending: set[LongAnswerParts] = set()
         self.monotonic = clock.monotonic
         min_time = limits.keepalive_min_time
         self.engine = ServerConnection(
@@ -196,11 +197,12 @@ class GrpcConnection:
 
     def largest(self) -> int:
         """Return the size of the largest buffered response, in bytes."""
-        return self.engine.sender.largest_queue()
+        return self.engine.sender.largest_queue() + max([0, *[each.kept_bytes for each in self._sending]])
 
     def unread(self) -> int:
         """Return the size of all buffered responses, in bytes."""
-        return self.engine.sender.unsent_bytes + self.link.left_bytes
+        kept = sum([each.kept_bytes for each in self._sending])
+        return self.engine.sender.unsent_bytes + self.link.left_bytes + kept
 
     def evict(self) -> None:
         """Close the connection, because the memory budget is exceeded and this client uses the most."""
@@ -249,9 +251,11 @@ class GrpcConnection:
                 count = self._limits.long_answers
                 self._long_answers = ResponseSlots(count, self._budget, self._clock, self._deadlines)
             await self._long_answers.acquire(call)
+            self._sending.add(parts := LongAnswerParts(call))
             try:
-                await answer.send(LongAnswerParts(call))
+                await answer.send(parts)
             finally:
+                self._sending.remove(parts)
                 self._long_answers.release(call)
         else:
             await answer.send(LongAnswerParts(call))

@@ -539,8 +539,11 @@ class _LongAnswerTask:
         await self._answer.send(self)
         self._call.end_parts()
 
-    def begin(self, size: int, kept_bytes: int = 0) -> None:
+    def begin(self, size: int) -> None:
         self._call.begin_parts(size)
+
+    def keep(self, size: int) -> None:
+        pass  # the parts are collected without waiting for the client
 
     async def send(self, part: bytes) -> None:
         self._call.add_part(part)

@@ -148,16 +148,20 @@ class StreamResponses:
 class LongAnswerParts:
     """Implements :class:`rusd.rpc.grpc.call.AnswerParts` for one call, for use by a single task."""
 
-    __slots__ = ("_call", "_room")
+    __slots__ = ("_call", "_room", "kept_bytes")
 
     def __init__(self, call: ServerCall) -> None:
+        self.kept_bytes = 0
         self._call = call
         self._room = Signal()
         call.on_writable(self._room.set)
 
-    def begin(self, size: int, kept_bytes: int = 0) -> None:
+    def begin(self, size: int) -> None:
         self._call.begin_answer(size)
-        self._call.hold(kept_bytes)
+
+    def keep(self, size: int) -> None:
+        self.kept_bytes += size
+        self._call.hold(size)
 
     async def send(self, part: bytes) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()

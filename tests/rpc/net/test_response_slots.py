@@ -164,3 +164,29 @@ async def test_an_unread_list_counts_with_each_of_its_keys():
         proxy = await connect(etcd)
         await proxy.start_lists(4)
         assert etcd.server.components.context.budget.exceeds(4 * (8 * 10_000 + 60_000))
+
+
+async def test_a_list_that_stays_unread_for_two_compactions_counts_in_full():
+    async with proxied() as (etcd, proxy):
+        for key in (b"k4", b"k5", b"k6"):
+            await etcd.put(key, bytes(1_000_000))
+        await proxy.start_lists(1)
+        counts_in_full = []
+        for _ in range(3):
+            await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=await etcd.put(b"a")))
+            counts_in_full.append(etcd.server.components.context.budget.exceeds(3_000_000))
+        assert counts_in_full == [False, True, True]
+        assert not etcd.server.components.context.budget.exceeds(4_000_000)
+
+
+async def test_unread_lists_are_closed_before_a_writer():
+    async with running(
+        hooks=Scaled(part_bytes=1000), max_txn_ops=30_000, max_buffered_bytes=5_000_000
+    ) as etcd:
+        for first in range(0, 30_000, 1000):
+            puts = [{"request_put": {"key": b"k%d" % number}} for number in range(first, first + 1000)]
+            await etcd.call("KV/Txn", rpc_pb2.TxnRequest(success=puts))
+        for _ in range(15):
+            await (await connect(etcd)).start_lists(1)
+        await etcd.put(b"large", bytes(1_400_000))
+        assert etcd.server.components.context.budget.evicted
