@@ -31,14 +31,13 @@ def why_untested(history: History, rates: ResponseRates) -> str:
 
     if is_summary(history) and not any(one.outcome in (HELD, ACCEPTED) for one in history.of(Played)):
         return "no scenario reached its target situation"
-    for aim in history.of(Aim):
-        if aim.missed:
-            return f"its target situation was not reached, because {aim.missed}"
-
     if reason := usage.why_untested(history):
         return reason
     if played and all(fault.effect is Effect.IMPOSSIBLE for fault in played):
         return "none of the faults was possible"
+    if missed := next((aim.missed for aim in history.of(Aim) if aim.missed), ""):
+        is_scenario = any(run.scenario for run in history.of(Run))
+        return f"its target situation was not reached, because {missed}" if is_scenario else missed
     if rates.are_too_few:
         return (
             f"the workloads got almost no responses: {rates.overall};"

@@ -68,7 +68,11 @@ def make_agenda(options: argparse.Namespace, given: Sequence[str]) -> Agenda:
 
     if not settings.workloads and choose(options.workloads or "", WORKLOADS):
         raise ValueError(f"--workloads {options.workloads} needs --auth")
-    settings = attrs.evolve(settings, faults=[one for one in settings.faults if one.name not in impossible])
+    settings = attrs.evolve(
+        settings,
+        faults=[one for one in settings.faults if one.name not in impossible],
+        named=[name for name in named(options.faults, FAULTS) if name not in impossible],
+    )
     warnings = [f"{name} is left out: {reason}" for name, reason in impossible.items()]
     if impossible and not settings.faults:
         raise NoFaultError("\n".join(["none of these faults is possible", *warnings]))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import attrs
 
@@ -21,30 +21,43 @@ LAST_END_SECONDS = 1.0
 """All faults end this many seconds before the end of the run."""
 
 
-def make_schedule(seed: int, nodes: int, duration: float, faults: Sequence[FaultKind]) -> tuple[Plan, ...]:
+def make_schedule(
+    seed: int, nodes: int, duration: float, faults: Sequence[FaultKind], named: Collection[str] = ()
+) -> tuple[Plan, ...]:
     """Return the fault schedule for a run.  The same arguments always give the same schedule.
 
     Faults run one after another, with pauses in between, but 30% of the time a second fault overlaps the
-    first.  Most faults last about as long as an election, and some last longer.
+    first.  Most faults last about as long as an election, and some last longer.  The ``named`` faults come
+    first, once each, so that a short run can include them all.
     """
     last = duration - LAST_END_SECONDS - SHORTEST_SECONDS
-    plans = itertools.takewhile(lambda plan: plan.at <= last, _endless(seed, nodes, faults))
+    plans = itertools.takewhile(lambda plan: plan.at <= last, endless(seed, nodes, faults, named))
     return tuple(_cut(plan, duration) for plan in plans)
 
 
-def _endless(seed: int, nodes: int, faults: Sequence[FaultKind]) -> Iterator[Plan]:
+def endless(seed: int, nodes: int, faults: Sequence[FaultKind], named: Collection[str]) -> Iterator[Plan]:
     """Yield a seed's endless sequence of faults.  It ignores the duration, so fault numbers are stable."""
     rng = random.Random(f"faults {seed}")
     able = sorted((fault for fault in faults if fault.nodes <= nodes), key=lambda fault: fault.name)
+    due = [fault for fault in able if fault.name in named]
+
+    def choose(candidates: Sequence[FaultKind]) -> FaultKind:
+        chosen = rng.choice(candidates)  # drawn first, so that a seed's schedule only changes if it must
+        if due:
+            chosen = chosen if chosen in due else rng.choice([one for one in candidates if one in due])
+            due.remove(chosen)
+        return chosen
+
     at = FIRST_AT_SECONDS
     while able:
         seconds = min(LONGEST_SECONDS, SHORTEST_SECONDS + rng.expovariate(1 / 2.5))
-        fault = rng.choice(able)
+        fault = choose(able)
         yield fault.plan(rng, nodes, round(at, 3), round(seconds, 3))
         company = [other for other in able if other is not fault and not other.alone]
-        if company and not fault.alone and rng.random() < TWO_AT_ONCE:
+        is_ready = not due or any(other in due for other in company)
+        if company and not fault.alone and rng.random() < TWO_AT_ONCE and is_ready:
             offset = rng.uniform(0, seconds / 2)
-            yield rng.choice(company).plan(rng, nodes, round(at + offset, 3), round(seconds - offset, 3))
+            yield choose(company).plan(rng, nodes, round(at + offset, 3), round(seconds - offset, 3))
         at += seconds + rng.uniform(*PAUSES_SECONDS)
 
 
@@ -60,7 +73,13 @@ _MAX_NUMBER = 100_000
 
 
 def select(
-    seed: int, nodes: int, duration: float, faults: Sequence[FaultKind], only: Selection
+    seed: int,
+    nodes: int,
+    duration: float,
+    faults: Sequence[FaultKind],
+    only: Selection,
+    *,
+    named: Collection[str] = (),
 ) -> dict[int, Plan]:
     """Return the plans that ``only`` selects from a seed's schedule, keyed by number and sorted by time.
 
@@ -68,7 +87,7 @@ def select(
     :class:`ValueError` if a fault does not exist or starts too late.
     """
     highest = max((number for number, _ in only), default=0)
-    plans = list(itertools.islice(_endless(seed, nodes, faults), highest))
+    plans = list(itertools.islice(endless(seed, nodes, faults, named), highest))
     chosen = {}
     for number, moved in only:
         if number > len(plans):

@@ -7,6 +7,8 @@ time to finish.
 
 from __future__ import annotations
 
+import itertools
+import math
 import random
 import shlex
 from contextlib import closing
@@ -14,13 +16,15 @@ from contextlib import closing
 import trio
 
 from rusd.base.private_files import open_private
+from rusd.base.words import listed
 from rusd.testing.variables import with_addresses
 
 from ..clients.client import CallError, opened
 from ..clients.session import Session, pacing
 from ..faults import FAULTS, Plan, Stage
 from ..faults.base import CUT_OFF, effect_of, missed
-from ..history import COMMAND, Fault, Load, Trouble
+from ..faults.schedule import LAST_END_SECONDS, endless
+from ..history import COMMAND, Aim, Effect, Fault, Load, Trouble
 from ..programs.application import Transcript, play_application
 from ..programs.calls import Taps
 from ..workloads import Workload
@@ -31,6 +35,8 @@ from .settings import RunSettings
 
 FAULT_PATIENCE_SECONDS = 60.0
 """How long the faults that are in progress may take to finish after the clients have stopped."""
+OVERRUN_SECONDS = 5.0
+"""How much longer than planned a fault that runs alone may take, in the advice on ``--duration``."""
 OUTPUT = "output.log"
 """The file that holds the full output of the user's command."""
 APPLICATION_USER = "application"
@@ -47,6 +53,8 @@ class RandomFaults:
         self._recorder = stage.recorder
         self._progress = progress
         self._clients_stopped = trio.Event()
+        self._late = 0.0
+        """If a fault that runs alone takes longer than planned, later ones are delayed by these seconds."""
 
     async def play(self) -> None:
         """Return when the clients have stopped, and the faults have ended."""
@@ -61,6 +69,9 @@ class RandomFaults:
             self._progress.begin("recovering")
             self._clients_stopped.set()
             faults_scope.deadline = trio.current_time() + FAULT_PATIENCE_SECONDS
+        # A command decides when the run ends, so it has its own rule.  --only may leave out any fault.
+        if not command and self._settings.only is None and (shortfall := self._shortfall()):
+            self._recorder.add(Aim("", missed=shortfall))
 
     # -- the clients ------------------------------------------------------------------------
 
@@ -138,16 +149,14 @@ class RandomFaults:
         with trio.CancelScope() as scope:
             task_status.started(scope)
             async with trio.open_nursery() as nursery:
-                # If a fault that runs alone takes longer than planned, all later ones are delayed.
-                late = 0.0
                 for number, plan in self._settings.plans.items():
-                    if plan.at + late + plan.seconds > self._settings.duration:
+                    if plan.at + self._late + plan.seconds > self._settings.duration:
                         break
-                    if await self._clients_stop_before(began + late + plan.at):
+                    if await self._clients_stop_before(began + self._late + plan.at):
                         break
                     if FAULTS[plan.fault].alone:
                         await self._play_fault(number, plan)
-                        late = max(late, trio.current_time() - began - plan.at - plan.seconds)
+                        self._late = max(self._late, trio.current_time() - began - plan.at - plan.seconds)
                     else:
                         nursery.start_soon(self._play_fault, number, plan, name=f"fault {plan.fault}")
 
@@ -169,3 +178,25 @@ class RandomFaults:
             ended, effect = self._recorder.now(), effect_of(detail)
             self._recorder.add(Fault(plan.fault, begun, ended, detail, number, effect=effect))
             self._stage.fault_ended.unpark_all()
+
+    def _shortfall(self) -> str:
+        """Return which faults the run had to inject but didn't, and how long it needs, or an empty string."""
+        settings = self._settings
+        played = [one for one in self._recorder.history.of(Fault) if one.number]
+        settled = {one.name for one in played if one.effect is not Effect.MISSED}  # or found to be impossible
+        missing = [name for name in settings.named if name not in settled]
+        if missing:
+            idle = {one.name: f"{one.name} ({one.detail})" for one in played}
+            problem = f"a fault in --faults was not injected: {listed(idle.get(it, it) for it in missing)}"
+        elif any(one.happened for one in played):
+            return ""
+        else:
+            problem = "no fault was injected"
+        plans, late = endless(settings.seed, settings.nodes, settings.faults, settings.named), self._late
+        for plan in itertools.islice(plans, len(played), None):
+            missing = [name for name in missing if name != plan.fault]
+            if not missing:
+                seconds = math.ceil(plan.at + late + plan.seconds + LAST_END_SECONDS)
+                return f"{problem}; this seed needs --duration={seconds}s"
+            late += OVERRUN_SECONDS * FAULTS[plan.fault].alone
+        return ""  # the cluster supports none of the faults, or there are none

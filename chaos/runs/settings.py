@@ -61,6 +61,8 @@ class RunSettings:
     """The values of ``--env``."""
     allowed: Sequence[str] = ()
     """The value of ``--allow``."""
+    named: Sequence[str] = ()
+    """The ``faults`` that ``--faults`` lists by name, rather than through ``all``."""
 
     @property
     def has_history(self) -> bool:
@@ -82,8 +84,9 @@ class RunSettings:
     def plans(self) -> dict[int, Plan]:
         """This run's faults, keyed by number.  Raises :class:`ValueError` if ``only`` is invalid."""
         if self.only is not None:
-            return select(self.seed, self.nodes, self.duration, self.faults, self.only)
-        return dict(enumerate(make_schedule(self.seed, self.nodes, self.duration, self.faults), 1))
+            return select(self.seed, self.nodes, self.duration, self.faults, self.only, named=self.named)
+        schedule = make_schedule(self.seed, self.nodes, self.duration, self.faults, self.named)
+        return dict(enumerate(schedule, 1))
 
     @property
     def member_flags(self) -> list[str]:

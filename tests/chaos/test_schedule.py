@@ -43,6 +43,22 @@ def test_a_number_means_the_same_fault_with_and_without_only() -> None:
             assert select(seed, 3, 60, ALL, ((number, None),)) == {number: plan}
 
 
+@given(st.integers(0, 2**32), st.sets(st.sampled_from(sorted(FAULTS)), min_size=1), st.booleans())
+def test_named_faults_come_first_and_once_each(seed: int, named: set[str], with_all: bool) -> None:
+    faults = ALL if with_all else [FAULTS[name] for name in named]
+    plans = make_schedule(seed, 3, 400, faults, named)
+    assert {plan.fault for plan in plans[: len(named)]} == named
+    assert select(seed, 3, 400, faults, ((3, None),), named=named) == {3: plans[2]}
+
+
+def test_naming_faults_changes_only_a_schedule_that_repeats_one_too_early() -> None:
+    faults = [FAULTS["kill"], FAULTS["partition"]]
+    for seed in range(50):
+        plans = make_schedule(seed, 3, 60, faults)
+        is_same = plans == make_schedule(seed, 3, 60, faults, ["kill", "partition"])
+        assert is_same == (plans[0].fault != plans[1].fault)
+
+
 def test_different_seeds_give_different_schedules() -> None:
     assert len({make_schedule(seed, 3, 60, ALL) for seed in range(20)}) == 20
 
