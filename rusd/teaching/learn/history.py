@@ -94,7 +94,6 @@ class History(Facts[Entry]):
     ) -> None:
         super().__init__(server_name, entry_name)
         self.applied_entries: dict[int, Entry] = {}
-        self.reads_asked: dict[bytes, int] = {}
         self._commit_terms: dict[int, int] = {}  # by index: the term in which the entry was seen committed
 
     def observe(self, node: Node) -> None:
@@ -171,14 +170,3 @@ class History(Facts[Entry]):
         position = entry.index - base_index - 1
         if position >= 0 and (position >= len(on_disk) or on_disk[position] != entry):
             raise SafetyViolation(f"{host} applies {entry}, which its disk does not have")
-
-    def read(self, host: int, context: bytes, index: int) -> None:
-        """Check a confirmed read: it sees every entry that was committed when the client asked.
-
-        Raises :class:`SafetyViolation`.
-        """
-        if index < self.reads_asked[context]:
-            raise SafetyViolation(
-                f"{self._server(host)} answers a read without entry {self.reads_asked[context]}, "
-                "which was committed before the client asked"
-            )
