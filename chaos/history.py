@@ -337,7 +337,8 @@ class Call:
     ``ended`` is when the response arrived, or when the application or the cluster gave up.  ``text`` and
     ``answer`` are human-readable descriptions of the request and response.  A write has a ``digest``, which
     is equal for identical requests, and ``puts``, the keys and values that it may set.  ``revision`` is the
-    revision that an acknowledged write created.
+    revision that an acknowledged write created.  ``ranges`` are the keys that a write or transaction refers
+    to, as (key, range end) in Latin-1, beginning with those that it may change.
     """
 
     id: int
@@ -352,6 +353,7 @@ class Call:
     digest: str = ""
     puts: tuple[tuple[str, str], ...] = ()
     revision: int = 0
+    ranges: tuple[tuple[str, str], ...] = ()
 
 
 @attrs.frozen
@@ -402,7 +404,8 @@ class Shrunk:
 class Aim:
     """Records whether a scenario managed to set up the situation that it tests.
 
-    If it did, ``reached`` says how often.  Otherwise ``missed`` gives the reason.
+    If it did, ``reached`` says how often.  Otherwise ``missed`` gives the reason.  A run with random faults
+    has this record only if it lacks a fault that it had to inject.
     """
 
     reached: str

@@ -54,6 +54,9 @@ class Tap(Protocol):
     def client_left(self) -> None:
         """Called when the application closes its end."""
 
+    def server_left(self) -> None:
+        """Called when the member has closed its end, just before the application can notice that."""
+
     def close(self, *, refused: bool) -> None:
         """Called when the connection ends.  If it was ``refused``, nothing reached the member."""
 
@@ -248,6 +251,8 @@ class Proxy:
         back = self.network.link(connection.receiver, connection.sender)
         has_eof = await Flow(back, far.receive_some, to_near).run()
         if not connection.swallowing:
+            if connection.tap is not None:
+                connection.tap.server_left()
             await _pass_end(connection, connection.near, has_eof=has_eof)
 
     async def _identify(self, connection: Connection) -> bytes:

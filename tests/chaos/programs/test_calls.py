@@ -125,6 +125,26 @@ def test_a_call_that_the_application_gave_up_on_is_unknown() -> None:
     assert [(call.outcome, call.revision) for call in wire.calls] == [(UNKNOWN, 0)] * 3
 
 
+def test_the_application_is_not_blamed_for_closing_a_connection_after_the_member() -> None:
+    wire = Wire()
+    wire.ask(1, "/etcdserverpb.KV/Put", PUT.SerializeToString())
+    wire.ask(3, "/etcdserverpb.Watch/Watch", b"")
+    wire.receive(frames.frame(frames.DATA, 0, 3, message(b"")))
+    wire.tap.server_left()
+    wire.ask(5, "/etcdserverpb.KV/Put", PUT.SerializeToString())  # it hasn't noticed yet
+    wire.tap.client_left()
+    assert [(call.outcome, call.answer) for call in wire.calls] == [(UNKNOWN, "the connection was lost")] * 3
+
+
+def test_the_keys_of_a_transaction_are_recorded_with_the_written_ones_first() -> None:
+    wire = Wire()
+    put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"\xff"))
+    request = rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"a", range_end=b"b")], success=[put])
+    wire.ask(1, "/etcdserverpb.KV/Txn", request.SerializeToString())
+    wire.tap.client_left()
+    assert wire.calls[0].ranges == (("\xff", ""), ("a", "b"))
+
+
 @pytest.mark.parametrize(("refused", "outcome"), [(True, FAILED), (False, UNKNOWN)])
 def test_a_call_ends_with_its_connection(refused: bool, outcome: str) -> None:
     wire = Wire()

@@ -120,6 +120,17 @@ async def test_all_data_of_a_new_connection_and_its_half_close_take_one_delay(mo
         assert await exactly(near, 5) == b"still"
 
 
+async def test_a_tap_learns_that_the_member_has_left_before_the_application_does() -> None:
+    tap = Mock()
+    async with bench(only_sender=APPLICATION) as rig:
+        rig.proxy.observe(lambda _: tap)
+        near, far = await rig.connected()
+        tap.server_left.assert_not_called()
+        await far.aclose()
+        assert await near.receive_some(1) == b""
+        tap.server_left.assert_called_once()
+
+
 async def test_one_way_is_cut_while_the_other_works_and_nothing_is_lost() -> None:
     async with bench() as rig:
         near, far = await rig.connected()
