@@ -149,6 +149,8 @@ class Verdict:
         has_started_etcd = self.run is not None and not (self.run.is_rusd or self.run.endpoints)
         if has_started_etcd and found[0].rule != COMMAND:
             text += f"\n{known.remark(found, self.bugs, self.version)}"
+        if found[1:]:
+            text += f"\n… and {counted(len(found) - 1, 'more violation')}; see the report"
         return VIOLATED if self.violations else ACCEPTED, text, found[0].rule
 
     def line(self) -> str:

@@ -20,6 +20,7 @@ from typing import IO, Protocol
 import attrs
 import trio
 
+from rusd.base.words import last_lines
 from rusd.isolation import caller_environment
 
 from . import script_runner
@@ -182,7 +183,7 @@ def _report(flag: str, problem: str, invocation: Invocation, output: IO[bytes]) 
         invocation.on_line(line)
     if problem:
         heading = f"{flag} with MEMBER={invocation.variables['MEMBER']} {problem}"
-        invocation.on_problem(heading, "\n".join(lines[-SHOWN_LINES:]))
+        invocation.on_problem(heading, "\n".join(last_lines(lines, SHOWN_LINES)))
 
 
 def _uses(text: str, name: str) -> bool:

@@ -6,6 +6,7 @@ import itertools
 import json
 from typing import Any
 
+from rusd.base.words import last_lines
 from rusd.testing.process import UNKNOWN_FLAG
 
 MAX_LINES = 15
@@ -31,9 +32,10 @@ def find_cause(log: str) -> str:
         if line.startswith(UNKNOWN_FLAG):  # a long usage message follows
             return line
         if line.startswith(_GO_CRASHES):  # the stacks follow after an empty line
-            return "\n".join(itertools.takewhile(bool, others[index : index + MAX_LINES]))
+            crash = list(itertools.takewhile(bool, others[index:]))
+            return "\n".join(crash[:MAX_LINES] + ["…"] * (len(crash) > MAX_LINES))
     if text := [line for line in others if line]:  # such as a Python traceback
-        return "\n".join(text[-MAX_LINES:])
+        return "\n".join(last_lines(text, MAX_LINES))
     if errors := [record for record in records if record["level"] == "error"]:
         return f"the last error in its log is: {_describe(errors[-1])}"
     return f"its log has no error, and ends with: {records[-1]['msg']}" if records else "its log is empty"

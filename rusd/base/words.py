@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 
 def counted(number: int, noun: str) -> str:
@@ -19,3 +19,8 @@ def listed(words: Iterable[object]) -> str:
 def cut(text: str, limit: int) -> str:
     """Truncate ``text`` to at most ``limit`` characters, ending with an ellipsis if it was too long."""
     return text if len(text) <= limit else text[: limit - 1] + "…"
+
+
+def last_lines(lines: Sequence[str], limit: int) -> list[str]:
+    """Return the last ``limit`` lines.  If there are more, a first line says so."""
+    return ["… (earlier lines are left out)"] * (len(lines) > limit) + list(lines[-limit:])

@@ -94,7 +94,8 @@ def test_on_the_users_cluster_only_the_clients_reveal_a_pause(scripts, reads, wo
 @pytest.mark.parametrize("allowed", [(), BUGS])
 def test_a_known_bug_does_not_hide_a_later_failure(allowed):
     verdict = judged(stale(), Trouble(9.0, "n0 exited", True, "exit"), allowed=allowed)
-    assert verdict.outcome("") == (VIOLATED, "n0 exited\nnot a known bug in etcd 3.7.5", "exit")
+    more = "" if allowed else "\n… and 1 more violation; see the report"
+    assert verdict.outcome("") == (VIOLATED, f"n0 exited\nnot a known bug in etcd 3.7.5{more}", "exit")
 
 
 @pytest.mark.parametrize(("calls", "word"), [(1, "FAIL"), (2, "PASS")])

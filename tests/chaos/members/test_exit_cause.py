@@ -31,8 +31,10 @@ STACKS = "\n\ngoroutine 1 [running]:\n" + "main.main()\n\t/main.go:1\n" * 20
         (INFO_LINES, "its log has no error, and ends with: starting"),
         ('17\n{"level": []}\n{"cut', '17\n{"level": []}\n{"cut'),
         ("", "its log is empty"),
+        ("line\n" * 16, "… (earlier lines are left out)" + "\nline" * 15),
+        ("panic: x" + "\nline" * 15, "panic: x" + "\nline" * 14 + "\n…"),
     ],
-    ids=["fatal", "panic", "Go", "Python", "flag", "error", "routine", "odd", "empty"],
+    ids=["fatal", "panic", "Go", "Python", "flag", "error", "routine", "odd", "empty", "long", "long panic"],
 )
 def test_the_cause_is_found(log: str, cause: str) -> None:
     assert find_cause(log) == cause

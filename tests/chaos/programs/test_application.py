@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import subprocess
+import sys
 from pathlib import Path
 
 import attrs
@@ -10,9 +13,10 @@ import pytest
 import trio
 
 from chaos.checkers.judge import judge
-from chaos.checkers.repeats import find_unanswered_writes
+from chaos.checkers.repeats import UnansweredWrite, find_unanswered_writes, kit_lines
 from chaos.history import OK, STALL, UNKNOWN, Effect, Fault, Output, Record, Recorder, Traffic
 from chaos.programs.application import TERMINATED, Transcript, play_application
+from rusd.testing import Etcd
 from tests.chaos.histories import application_run, put_call
 
 KILL = Fault("kill", 3.0, 4.0, "kill -9 n0", 1)
@@ -89,7 +93,7 @@ def test_a_repeated_write_is_found_with_the_revisions_that_it_made(
 def test_an_unanswered_write_is_found_only_if_it_was_executed_or_repeated() -> None:
     lost, other = put_call(1, 0.5, UNKNOWN), attrs.evolve(put_call(2, 3.0), digest="other")
     (write,) = find_unanswered_writes(application_run(lost, other, changes=1))
-    assert (write.calls, write.revisions, write.following) == ((lost,), (2,), other)
+    assert (write.calls, write.revisions) == ((lost,), (2,))
     assert find_unanswered_writes(application_run(lost, other)) == []
     assert (
         find_unanswered_writes(application_run(put_call(1, 5.0, UNKNOWN), changes=1)) == []
@@ -98,3 +102,43 @@ def test_an_unanswered_write_is_found_only_if_it_was_executed_or_repeated() -> N
         find_unanswered_writes(application_run(put_call(1, 0.5, revision=2), put_call(2, 1.5), changes=2))
         == []
     )
+
+
+@pytest.mark.parametrize(
+    ("ranges", "selection"),
+    [
+        ((("jobs/a", ""),), ', key="jobs/a", skip=2'),
+        ((("jobs/4f1c9a02", ""), ("other", "")), ', prefix="jobs/", skip=3'),
+        ((("\xff", ""),), ", skip=4"),
+        ((), ""),
+    ],
+)
+def test_the_kits_line_selects_the_write_that_was_applied_but_not_answered(
+    ranges: tuple[tuple[str, str], ...], selection: str
+) -> None:
+    def call(at: float, key: str, end: str = "", outcome: str = OK, method: str = "KV/Txn") -> Record:
+        return attrs.evolve(put_call(int(at), at, outcome), method=method, ranges=((key, end),))
+
+    matching = call(1, "jobs/a"), call(2, "jobs/", "jobs0"), call(3, "jobs/b"), call(4, "other")
+    others = call(5, "jobs/a", method="KV/Put"), call(6, "jobs/a", outcome=UNKNOWN), call(8, "jobs/a")
+    lost = attrs.evolve(put_call(7, 7.0, UNKNOWN), method="KV/Txn", ranges=ranges)
+    write = UnansweredWrite((lost,), (2,))
+    lines = kit_lines([write], application_run(*matching, *others, lost))[write]
+    assert lines["Python"] == f'etcd.fail("KV/Txn", "request timed out", applied=True{selection})'
+
+
+def test_a_write_that_only_its_retry_applied_gets_no_line_for_the_kit() -> None:
+    history = application_run(put_call(1, 0.5, UNKNOWN), put_call(2, 0.7, revision=2), changes=1)
+    assert kit_lines(find_unanswered_writes(history), history) == {}
+
+
+@pytest.mark.full
+def test_the_kits_line_makes_a_blind_retry_apply_its_write_twice() -> None:
+    calls = [attrs.evolve(put_call(at, at), ranges=(("jobs", ""),)) for at in range(1, 4)]
+    write = UnansweredWrite((attrs.evolve(calls.pop(), outcome=UNKNOWN),), (4,))
+    command = [sys.executable, str(Path(__file__).parents[1] / "blind_retry.py"), "20"]
+    with Etcd() as etcd:
+        exec(kit_lines([write], application_run(*calls))[write]["Python"], {"etcd": etcd})
+        variables = {**os.environ, "ETCDCTL_ENDPOINTS": etcd.url}
+        ran = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=100, check=False)
+    assert "20 jobs were announced 21 times" in ran.stderr
