@@ -14,6 +14,7 @@ import attrs
 
 import rusd
 from rusd.base.private_files import private
+from rusd.base.words import last_lines
 from rusd.config import FLAGS
 from rusd.isolation import caller_environment, own_environment, python_variables
 from rusd.testing.kit import member_settings
@@ -223,7 +224,8 @@ class ServerProcess:
         if not self.log_path.exists():
             return "(no log)"
         log = self.log_path.read_text(errors="replace").splitlines()
-        return next((line for line in log if line.startswith(UNKNOWN_FLAG)), "\n".join(log[-lines:]))
+        tail = "\n".join(last_lines(log, lines))
+        return next((line for line in log if line.startswith(UNKNOWN_FLAG)), tail)
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal, if the process exists.  A paused process is resumed so that it receives it."""

@@ -95,8 +95,9 @@ class _Recorder:
         return self.events[-1]
 
     def show(self, scene: Scene, title: str, before: Scene) -> None:
-        details = "".join(f" {event.subject} {event.text}." for event in scene.events()[:8])
-        self.emit("note", text=title + details, level="info")
+        events = scene.events()
+        details = "".join(f" {event.subject} {event.text}." for event in events[:8])
+        self.emit("note", text=title + details + " …" * (len(events) > 8), level="info")
         if scene.follows_gap:
             ending = {envelope.number for _, envelope in scene.moves}
             for number in [each for each in self._in_flight if each not in ending]:

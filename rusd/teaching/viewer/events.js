@@ -11,7 +11,8 @@ export function Events({ app }) {
   const { history, player, selection } = app;
   const level = app.settings.level;
   const isParagraph = ({ event }) => history.recording.source === "lesson" && event.level === "info";
-  const past = history.linesAt(player.time, level, MAX_LINES)
+  const latest = history.linesAt(player.time, level, MAX_LINES + 1);
+  const past = latest.slice(-MAX_LINES)
     .filter((line) => !(isParagraph(line) && line.event === player.state.caption)) // it is right above the list
     .map((line) => (isParagraph(line) ? { ...line, tone: "note paragraph" } : line));
   const lines = grouped(past, player.state.members.size).reverse();
@@ -30,6 +31,7 @@ export function Events({ app }) {
           <${Line} key=${line.number} app=${app} line=${line}
             isSelected=${selection.event === line.event} />`)}
       </ol>
+      ${latest.length > MAX_LINES && html`<p class="muted">Earlier events are not shown.</p>`}
     </div>`;
 }
 
@@ -50,6 +52,7 @@ function InFlight({ app }) {
           </button>
         </li>`)}
     </ul>
+    ${lines.length > MAX_IN_FLIGHT && html`<p class="muted">… and ${lines.length - MAX_IN_FLIGHT} more</p>`}
     <h3>So far</h3>`;
 }
 

@@ -3,6 +3,7 @@
 import { nameOf } from "./model.js";
 import { html, useEffect, useState } from "../../web/vendor/preact.js";
 
+const MAX_ROWS = 200;
 const EVERY = 700; // ms between two requests
 
 export function Keys({ app }) {
@@ -33,13 +34,14 @@ export function Keys({ app }) {
         <table>
           <thead><tr><th>Key</th><th>Value</th><th>Revision</th><th>Version</th></tr></thead>
           <tbody>
-            ${keys.slice(0, 200).map((each) => html`
+            ${keys.slice(0, MAX_ROWS).map((each) => html`
               <tr key=${each.key}>
                 <th scope="row">${each.key}</th><td>${each.value}</td>
                 <td>${each.revision}</td><td>${each.version}${each.lease ? ` (lease ${each.lease})` : ""}</td>
               </tr>`)}
           </tbody>
         </table>`}
+      ${keys.length > MAX_ROWS && html`<p class="muted">There are more keys. Type a longer prefix.</p>`}
       <h3>Watches</h3>
       ${watches.length === 0 ? html`<p class="muted">There are none. Try <code>etcdctl watch --prefix ""</code>.</p>` : html`
         <ul>

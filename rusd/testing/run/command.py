@@ -19,6 +19,7 @@ from typing import NoReturn
 
 from rusd.base.arguments import Parser
 from rusd.base.printable import printable
+from rusd.base.words import last_lines
 from rusd.isolation import caller_environment
 from rusd.testing import etcdctl
 from rusd.testing.browser import OPEN_HELP, opened_page
@@ -241,7 +242,7 @@ def _set_up(job: Job, command: str, variables: Mapping[str, str]) -> None:
             job.take_calls(0)
             _save_page(job, "setup")
             output.seek(0)
-            lines = output.read().decode(errors="replace").splitlines()[-SHOWN_LINES:]
+            lines = last_lines(output.read().decode(errors="replace").splitlines(), SHOWN_LINES)
             raise RunError("\n  ".join([f"--setup failed with {describe_status(status)}", *lines]))
 
 

@@ -150,3 +150,12 @@ def test_the_page_stops_asking_for_keys_that_it_no_longer_shows(tab: Page, lab: 
     tab.evaluate("asked[0]({})")
     tab.clock.fast_forward(2000)
     assert tab.evaluate("asked.length") == 1
+
+
+def test_a_shortened_list_of_keys_says_that_there_are_more(tab: Page, lab: Lab) -> None:
+    tab.goto(lab.url)
+    leader(tab)
+    keys = [{"key": f"k{number}"} for number in range(201)]
+    tab.evaluate("(keys) => { rusd.lab.get = async () => ({ keys }); }", keys)
+    tab.get_by_role("tab", name="Keys").click()
+    tab.get_by_text("There are more keys").wait_for()

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import attrs
 
+from rusd.base.words import last_lines
 from rusd.teaching.course.foreign.encoding import Encoding, EncodingError, to_json
 from rusd.teaching.course.foreign.process import Action, Limits, Process, Response
 from rusd.teaching.course.interface import Encoded, Host, Snapshot
@@ -202,7 +203,7 @@ class _Server:
             raise ProtocolError(f'in the call "{kind}", {program.path} {response.problem}', _output(response))
         if error_text := response.end.get("error"):
             first, *stack_trace = str(error_text)[:4000].split("\n")
-            raise CodeError(first, stack_trace[-_SHOWN_LINES:])
+            raise CodeError(first, last_lines(stack_trace, _SHOWN_LINES))
         if isinstance(state := response.end.get("state"), dict):
             shown = {
                 name[:1].lower() + name[1:]: program.encoding.readable(each) for name, each in state.items()
