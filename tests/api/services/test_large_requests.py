@@ -10,7 +10,7 @@ from tests.support.inprocess import running
 from tests.support.scale import Scaled
 
 
-async def test_large_writes_are_refused_only_while_too_many_are_unanswered(autojump_clock, monkeypatch):
+async def test_large_writes_are_refused_only_while_too_many_are_unanswered(autojump_clock):
     results = []
 
     async def put(size):
@@ -20,8 +20,10 @@ async def test_large_writes_are_refused_only_while_too_many_are_unanswered(autoj
         except StatusError as error:
             results.append((size, error.message))
 
-    monkeypatch.setattr("rusd.server.server.plan_memory", lambda *_: Sizes(large_write_bytes=250_000))
-    async with running_cluster("a") as cluster:
+    def prepare(machine):
+        machine.sizes = Sizes(large_write_bytes=250_000)
+
+    async with running_cluster("a", prepare=prepare) as cluster:
         machine = cluster["a"]
         machine.thread_seconds = lambda: 0.5  # a slow disk
         for _ in range(2):
