@@ -377,6 +377,28 @@ def test_two_services_must_not_both_keep_doing_the_leaders_work(writers, change,
     assert found == ["a and b keep taking turns writing work, which only the leader should write"] * fails
 
 
+@pytest.mark.parametrize(
+    ("ttl", "has_renewed", "wait"), [(120, False, 60), (3600, True, 0), (3600, False, None)]
+)
+def test_a_run_does_not_wait_long_for_a_former_leader_to_notice(ttl, has_renewed, wait):
+    steady_states = {
+        "a": steady_state(keep="first", writes=frozenset([b"work"])),
+        "b": steady_state(watch="first"),
+    }
+    builder = HistoryBuilder("ab")
+    builder.grant("a", 7, ttl)
+    builder.expire("a", 7, "first")
+    if has_renewed:
+        builder.renew("a", 7, ttl=0)
+    for name in "abab":
+        builder.put(name, "work")
+    *_, concern = two_leaders(builder.history, steady_states, builder.now)
+    if wait is None:
+        assert isinstance(concern, Unprovable) and "give it a shorter lease" in concern.reason
+    else:
+        assert round(concern.since) == wait
+
+
 def leader_without_lease(ttl=10, renews=True):
     builder = HistoryBuilder("ab")
     builder.grant("a", 7, ttl)

@@ -6,21 +6,25 @@ key, while another service waits and never writes that key.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 
 from rusd.control.calls import KeyRange, show
+from rusd.control.methods import RENEWAL
 from rusd.explore.history import Call, History, Incident
-from rusd.explore.rules.failure import Claim, Concern, Failure, Pending, UnconfirmedFailure
+from rusd.explore.rules.failure import Claim, Concern, Failure, Pending, UnconfirmedFailure, Unprovable
 from rusd.explore.rules.hangs import names
 from rusd.explore.rules.recovery.state import disturbed_at
 from rusd.explore.rules.steady_states import (
     SteadyState,
     covers,
     have_own_steady_states,
+    is_long_lease,
     last_holding,
     name_of,
+    ttls_of,
 )
 from rusd.explore.schedules.keys import without_ids
 from rusd.explore.waits import CHANGING_ROLES_SECONDS, NEW_WORK_SECONDS, RENEWALS_PER_TTL, SLACK_SECONDS
@@ -42,10 +46,13 @@ def two_leaders(history: History, steady_states: Mapping[str, SteadyState], now:
     for key, alternating in _alternating_writes(history, keys, since).items():
         if len(alternating) >= _MIN_ALTERNATING_WRITES and _is_ongoing(alternating, now):
             # A former leader can't know that its lease has expired until it tries to renew it.
-            noticed_at = max(alternating[1].at, since + _notice_seconds(history))
-            yield UnconfirmedFailure(
-                _failure(key, alternating, steady_states), noticed_at, last=alternating[-1].at
-            )
+            noticed_at = max(alternating[1].at, _can_notice_at(history, since))
+            failure = _failure(key, alternating, steady_states)
+            if noticed_at < math.inf:
+                yield UnconfirmedFailure(failure, noticed_at, last=alternating[-1].at)
+            else:
+                reason = "the old leader would notice only at its next renewal; give it a shorter lease"
+                yield Unprovable(alternating[1].at, f"{failure.headline}, but {reason}")
 
 
 def _wait_for_new_leader(
@@ -125,11 +132,19 @@ def _alternating_writes(history: History, keys: set[bytes], since: float) -> Map
     return alternating
 
 
-def _notice_seconds(history: History) -> float:
-    """Return how long a service may take to notice an expired lease, which it does at its next renewal."""
+def _can_notice_at(history: History, since: float) -> float:
+    """Return when the services should know of their expired leases, which they learn at their next renewal.
+
+    Return infinity if no run can wait that long.
+    """
     ended = {lease for incident in history.of(Incident, history.window) for lease in incident.leases}
-    grants = [each.entry.response for each in history.of(Call) if each.call == "Lease/LeaseGrant"]
-    return max(
-        (grant.TTL / RENEWALS_PER_TTL for grant in grants if grant is not None and grant.ID in ended),
-        default=0.0,
+    told_at: dict[int, float] = {}
+    for call in history.of(Call, history.window):
+        if call.call == RENEWAL and call.is_answered and call.entry.response.TTL <= 0:
+            told_at.setdefault(call.call.request.ID, call.at)
+    times = (
+        told_at.get(lease, math.inf) if is_long_lease(ttl) else since + ttl / RENEWALS_PER_TTL
+        for lease, ttl in ttls_of(history.of(Call)).items()
+        if lease in ended
     )
+    return max(times, default=since)
