@@ -109,9 +109,9 @@ class WriteInterceptor:
            which need the lock too.  For example, ``let_land_first`` would deadlock under the lock.
         6. The write is decoded again under the lock.  If another write has changed the object, this one is
            released unrecorded, and fails etcd's comparison of revisions.
-        7. The API server's own writes are applied without an author, because they must not open a window or
-           get a fault.  The author of any other write is decided last, because a window may have opened or
-           closed during the waits.
+        7. The API server's own writes skip the waits and get no author, because they must not start a pause,
+           open a window or get a fault.  The author of any other write is decided last, because a window may
+           have opened or closed during the waits.
         """
         write = self._change_by(held)
         if write and write.verb is Verb.UNREADABLE:
@@ -119,7 +119,7 @@ class WriteInterceptor:
             self._test.note_unreadable(write.resource)
             held.release()
             return
-        if write:
+        if write and not is_background(write.key, write.content):
             await self._windows.wait_until_due(write)
             if not self._windows.is_open:
                 await self._windows.stop_if_planned(self._with_writer(write))

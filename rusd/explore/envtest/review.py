@@ -145,6 +145,10 @@ class RunReviewer:
                     finding = self._report(experiment, second, again)
                     self._findings.setdefault(_trace_key(first.failure), finding)
                 return True
+            if pauses and again and again.needs_pause and again.phase == found.phase:
+                text = f"can't be blocked for long enough to confirm that {again.failure.headline}"
+                self._doubt(experiment, second, text, again)
+                return True
             if pauses and not again and not second.report.has_failed:  # the controller was only slow
                 experiment.row_state.impatient.add(suite.key_of(name))
                 self._result.count_hits(plan, second)

@@ -23,7 +23,7 @@ from rusd.explore.envtest.causes import cause_of
 from rusd.explore.envtest.cluster import awaited
 from rusd.explore.envtest.echoes import write_loops
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Path, Writer, leaves, reordered
-from rusd.explore.envtest.plan import PAUSE_SECONDS, KubeFault
+from rusd.explore.envtest.plan import QUIET_SECONDS, RETRY_SECONDS, KubeFault
 from rusd.explore.envtest.signature import Verb, owner_of
 from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Advice, Failure
@@ -434,9 +434,8 @@ def _are_comparable(history: KubeHistory, fault_free: KubeHistory, number: int) 
 
 
 def _had_time(history: KubeHistory, number: int) -> bool:
-    """Return whether the controller has been idle for most of the time that a paused test gives it."""
-    # The controller works during the first part of the pause, so it can't be idle for all of it.
-    return history.stalled_seconds(number) >= PAUSE_SECONDS * 2 / 3
+    """Return whether the controller has been idle for so long that a retry would have come."""
+    return history.stalled_seconds(number) >= RETRY_SECONDS + QUIET_SECONDS
 
 
 def _count(steps: Iterable[KubeStep], verb: Verb, resource: str) -> int:

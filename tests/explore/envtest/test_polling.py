@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 import trio
 
-from rusd.explore.envtest.plan import Replay
+from rusd.explore.envtest.plan import KubeFault, Replay, SuitePlan, WritePosition
 from rusd.rpc.grpc import StatusError
 from tests.explore.envtest.simulated import (
     APP,
@@ -117,3 +117,20 @@ async def test_a_delayed_write_by_the_test_is_never_failed(autojump_clock):
 
     result = await search(makes_pod, {"TestPod": is_kubelet}, faults=["timeout", "conflict"])
     assert [row.sign for row in result.rows()] == ["✓", "-"]
+
+
+async def test_a_write_by_the_api_server_does_not_start_the_pause(autojump_clock):
+    seconds = []
+
+    async def test(cluster):
+        await creates(cluster)
+        for metadata in ({"managedFields": [{"manager": "kube-apiserver"}]}, {}):
+            began = trio.current_time()
+            await cluster.create(f"namespaces/{len(seconds)}", metadata)
+            seconds.append(round(trio.current_time() - began))
+
+    polled = frozenset([WritePosition("TestIt", 1, None)])
+    plan = SuitePlan(KubeFault.LOST, tests={"TestIt": 0}, polled=polled, pause_after=1, pause_seconds=9)
+    suite = Suite(polls, {"TestIt": test})
+    await suite.run(*await suite.find_packages(None), plan, (), 60)
+    assert seconds == [0, 9]

@@ -15,11 +15,13 @@ from tests.explore.envtest.simulated import (
     APP,
     OWNED,
     POD,
+    Suite,
     checks,
     creates,
     gets_ready,
     ready,
     search,
+    search_suite,
     signs,
     until,
 )
@@ -213,3 +215,32 @@ async def test_a_test_write_mistaken_for_the_controllers_does_not_fail_a_row(aut
             raise AssertionError(error) from None
 
     assert signs(await search(expires, {"TestTimer": cleans_up}, faults=["timeout"])) == {"✓"}
+
+
+@pytest.mark.parametrize(
+    ("busy_seconds", "retry_seconds", "sign"),
+    [(0, 30, "✓"), (2, 30, "✓"), (6, 30, "?"), (0, 3600, "✗"), (2, 3600, "✗"), (6, 3600, "?")],
+)
+async def test_work_is_unfinished_only_after_30_idle_seconds(
+    busy_seconds, retry_seconds, sign, autojump_clock
+):
+    async def is_slow(cluster, app):
+        if not app or await cluster.get("secrets/shop"):
+            return None
+        began = cluster.notes.setdefault("began", trio.current_time())
+        while trio.current_time() < began + busy_seconds:  # this uses up a part of the pause
+            await trio.sleep(0.15)
+            with suppress(StatusError):
+                await cluster.create(f"pods/{trio.current_time() - began:.2f}", OWNED)
+        try:
+            await cluster.create("secrets/shop", OWNED)
+        except StatusError:
+            return retry_seconds
+
+    async def has_secret(cluster):
+        await creates(cluster)
+        await trio.sleep(0.1)
+        assert await cluster.get("secrets/shop")
+
+    result = await search_suite(Suite(is_slow, {"TestIt": has_secret}, watched=["apps"]), faults=["timeout"])
+    assert signs(result) == {sign}
