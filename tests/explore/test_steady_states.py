@@ -271,6 +271,22 @@ def test_an_old_lease_leaks_only_if_it_is_still_renewed(renews_old):
     assert leaks(builder, steady_states) == ["piles up leases"] * renews_old
 
 
+@pytest.mark.parametrize(("renewed", "is_leak"), [((8, 10), True), ((9, 10), False)])
+def test_if_leases_come_and_go_only_one_from_the_time_of_the_fault_can_leak(renewed, is_leak):
+    builder = HistoryBuilder("a", pace=2)
+    builder.grant("a", 7)
+    builder.add(Incident, "a", "its lease ends", leases=[7])
+    builder.grant("a", 8)
+    steady_states = steady_states_of(builder.history)
+    builder.inject("a", "lost")
+    builder.grant("a", 9)
+    builder.grant("a", 10)
+    builder.add(Incident, "a", "its lease ends", leases=[*{8, 9} - {*renewed}])
+    for lease in renewed:
+        builder.renew("a", lease)
+    assert leaks(builder, steady_states) == ["piles up leases"] * is_leak
+
+
 def test_continual_lease_grants_do_not_postpone_the_verdict():
     builder = HistoryBuilder("a", pace=1)
     builder.grant("a", 7)

@@ -349,6 +349,7 @@ def _expectations(steady_states: Mapping[str, SteadyState]) -> list[dict[str, ob
     return [
         {
             "activities": {(each.name, each.may_expire, each.is_frequent) for each in state.activities},
+            "releases": set(state.longest_holds),
             "renews": state.renews,
             "renews often": state.renewal_pause is not None,
             "writes": set(map(pattern, state.writes)),

@@ -254,7 +254,7 @@ class Table:
         example = f'"{self._targets.calls[calls[0]]}"'
         if self._service_count > 1:
             example += f" by {calls[0].actor}"
-        faults = ",".join(kinds)
+        faults, left = ",".join(kinds), f"{counted(len(set(calls)), 'kind')} of call left, such as {example}"
         if coverage.stopped_by == Stop.TIME:
             has_other_faults = len(self._allowed_faults) > len(kinds)
             advice = "a longer --duration" + (f", or --faults {faults}" if has_other_faults else "")
@@ -263,9 +263,8 @@ class Table:
         elif coverage.full_depth < coverage.depth:
             advice = "more --runs"
         else:
-            advice = f"a new search with --faults {faults}, because these runs had no verdict"
-        left = counted(len(set(calls)), "kind")
-        return printable(f"{left} of call left, such as {example}; that needs {advice}")
+            return printable(f"{left}; the runs there had no verdict")  # the same search would end alike
+        return printable(f"{left}; that needs {advice}")
 
     def _why_untried(self, kinds: Sequence[str]) -> str:
         """Return the reason to show if none of these faults was injected."""

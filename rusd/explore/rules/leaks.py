@@ -1,4 +1,4 @@
-"""The ``leak`` rule: watches and leases that a service no longer needs must not pile up."""
+"""The ``leak`` rule: a service must not keep the watches, leases and locks that it no longer needs."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 
-from rusd.control.calls import KeyRange
+from rusd.control.calls import KeyRange, SeenCall, inner_call
 from rusd.control.methods import RENEWAL
 from rusd.explore.history import Call, FaultBegan, History, Holding, Record, Start
-from rusd.explore.rules.failure import Concern, Failure, Pending, UnconfirmedFailure
+from rusd.explore.rules.failure import Advice, Claim, Concern, Failure, Pending, UnconfirmedFailure
 from rusd.explore.rules.recovery.state import disturbed_at
-from rusd.explore.rules.steady_states import SteadyState, listed, live_leases, ttls_of
-from rusd.explore.waits import LINGER_SECONDS, OLD_LEASE_SECONDS, RENEWALS_PER_TTL
+from rusd.explore.rules.steady_states import SteadyState, last_holding, listed, live_leases, name_of, ttls_of
+from rusd.explore.waits import LINGER_SECONDS, LONGEST_NOTICE_SECONDS, OLD_LEASE_SECONDS, RENEWALS_PER_TTL
 
 _MIN_LEAKED = 5
 """How many watches or leases a service must have before their growth without a fault is a leak."""
@@ -76,6 +76,8 @@ def _extra_leases(
     leases, usual = _leases(incarnation) & kept, max(len(_leases(before) & kept), steady_state.max_leases)
     if len(leases) <= usual:
         return
+    if steady_state.has_temporary_leases and leases.isdisjoint(_leases_hit_by_fault(name, calls, history)):
+        return  # for example, more jobs overlap than in the control run
     granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
     # Without a limit, a service that keeps granting leases would keep the run waiting.
     granted_at = min(granted_at, disturbed_at(history) + 2 * OLD_LEASE_SECONDS)
@@ -89,6 +91,61 @@ def _extra_leases(
         yield Pending(
             granted_at + min(max(ttls[lease] for lease in leases) / RENEWALS_PER_TTL, OLD_LEASE_SECONDS)
         )
+
+
+def _leases_hit_by_fault(name: str, calls: Sequence[Call], history: History) -> set[int]:
+    """Return the leases granted before the fault ended, except those that :func:`unreleased_keys` judges."""
+    over_at, held = disturbed_at(history) + LINGER_SECONDS, last_holding(history, name).keys
+    unreleased = {lease for key, lease in held.items() if _failed_release(calls, key, lease)}
+    return ttls_of(each for each in calls if each.at <= over_at).keys() - unreleased
+
+
+def unreleased_keys(
+    history: History, steady_states: Mapping[str, SteadyState], now: float
+) -> Iterator[Concern]:
+    """Yield a concern for each key whose lease a service keeps renewing after it failed to release the key.
+
+    Example: deleting a lock's key times out, and the error skips the code that stops the renewals.
+
+    A key's age alone proves nothing, because a correct service may need a lock for longer than it did in the
+    control run.  The attempt to release the key shows that the service is done with it.
+    """
+    for name, steady_state in steady_states.items():
+        if not (history.faults and steady_state.longest_holds):
+            continue
+        calls = [each for each in _incarnation(history, name) if isinstance(each, Call)]
+        ttls, began, over_at = ttls_of(calls), history.records[history.window].at, disturbed_at(history)
+        for key, lease in last_holding(history, name).keys.items():
+            hold = steady_state.longest_holds.get(name_of("write", KeyRange(key)))
+            if hold is None or lease not in ttls or not (release := _failed_release(calls, key, lease)):
+                continue
+            if not began <= release.at <= over_at + LONGEST_NOTICE_SECONDS:  # endless retries have a rule
+                continue
+            failed_at = max(release.at, over_at)
+            renewals = (each for each in calls if each.call == RENEWAL and lease == each.call.request.ID)
+            renewed_at = max((each.at for each in renewals), default=0.0)
+            if renewed_at <= failed_at + LINGER_SECONDS:  # such a renewal may have been under way already
+                yield Pending(failed_at + LINGER_SECONDS + min(ttls[lease], 2 * OLD_LEASE_SECONDS))
+            elif now < renewed_at + min(ttls[lease], LONGEST_NOTICE_SECONDS):
+                since = failed_at + 2 * hold  # it may use the key for another turn, which may be longer
+                yield UnconfirmedFailure(_key_leak(name, KeyRange(key), hold), since, last=renewed_at)
+
+
+def _failed_release(calls: Sequence[Call], key: bytes, lease: int) -> Call | None:
+    """Return a service's last attempt to change a leased key, if that was a release, and got an error."""
+    for each in reversed(calls):
+        if each.call == "Lease/LeaseRevoke" and lease == each.call.request.ID:
+            return None if each.is_answered else each
+        if any(keys.contains(key) for keys in each.call.access.writes):
+            return each if not each.is_answered and _deletes(each.call, key) else None
+    return None
+
+
+def _deletes(call: SeenCall, key: bytes) -> bool:
+    if call == "KV/Txn":
+        return any(_deletes(SeenCall(*inner_call(each)), key) for each in call.request.success)
+    is_deletion = call in ("KV/DeleteRange", "Lock/Unlock", "Election/Resign")
+    return is_deletion and any(keys.contains(key) for keys in call.access.writes)
 
 
 def leaks_without_faults(history: History, now: float) -> Iterator[Failure]:
@@ -144,6 +201,15 @@ def _watch_leak(name: str, keys: KeyRange, number: int) -> Failure:
 
 def _lease_leak(name: str, number: int) -> Failure:
     return _leak(name, "leases", f"It keeps renewing {number} of them.")
+
+
+def _key_leak(name: str, keys: KeyRange, hold: float) -> Failure:
+    brief = f"keeps renewing {listed([keys])} after it failed to release that key"
+    detail = f"Without faults, it holds such a key for at most {hold + 0.05:.1f} s."
+    where, claims = f"{name} keeps {name_of('write', keys).pattern.decode()}", (Claim("release", keys, hold),)
+    return Failure.of(
+        "leak", name, brief, detail, location=where, is_warning=True, claims=claims, advice=Advice.RELEASE
+    )
 
 
 def _leak(name: str, what: str, detail: str) -> Failure:

@@ -5,6 +5,7 @@ The ``apply_*`` and ``give_up_*`` methods may end the run.  The other public mem
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 import attrs
@@ -220,14 +221,19 @@ class WaitConditions:
 
         Example: the plan fails the third heartbeat of a service that is idle between heartbeats.
         """
-        series = deviation.at.series
+        series, services = deviation.at.series, self._lifecycle.services
         if self._injection_points.was_made(deviation.at):
             return False
         made_at = self._injection_points.last_made_at(series)
         if series not in self._script.periodic:
             # A loop also has calls that no steady state lists, such as grants.  A token doesn't say which.
             may_repeat = deviation.is_in_loop or not deviation.call
-            return may_repeat and trio.current_time() < made_at + self._script.limits.fault
+            since = made_at if may_repeat else -math.inf
+            # Until the first fault, a service repeats an earlier run, so a timer may still make the call.
+            is_running = any(each.name == series.actor and each.incarnation.is_live for each in services)
+            if is_running and not self._steps.history.faults:
+                since = max(made_at, self._first_idle_at or self._began)
+            return trio.current_time() < since + self._script.limits.fault
         since = max(made_at, self._last_fault_at)
         return trio.current_time() < since + 1.5 * self._script.periodic[series] + LINGER_SECONDS
 
