@@ -217,6 +217,8 @@ def without_number(test: str) -> str:
 def _add_line(report: Report, line: str) -> None:
     if len(report.message) < _MESSAGE_LINES:
         report.message.append(cut(line, _LINE_LENGTH + 1))  # the ellipsis is extra
+    else:
+        report.message[_MESSAGE_LINES:] = [" " * _indent(report.message[-1]) + "…"]
 
 
 def _is_error_dump(line: str, report: Report) -> bool:

@@ -444,6 +444,7 @@ def _why_no_test(suites: Sequence[SuiteUnderTest], replay: Replay | None) -> Exp
     if failing:
         shown = failing[:_SHOWN_FAILURES]
         lines = [line for test in shown for line in (quoted(test.name), *message_lines(test.report))]
+        lines += [f"… and {len(failing) - len(shown)} more"] * (len(failing) > len(shown))
         headline = f"{counted(len(failing), 'test')} failed without a fault"
         error = known_error(shown[0].report.message) or shown[0].report.text
         return ProgramError(quoting(headline, error, quoted(shown[0].name)), lines)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from rusd.base.words import cut
 from rusd.explore.history import History, Printed
 
 _MAX_LINES = 24
@@ -55,11 +56,12 @@ def _end_of(messages: list[str]) -> list[str]:
     for message in messages:
         is_long = message.count("\n") > 2 * _LINES_AT_EACH_END
         text = _STANDARD_FRAMES.sub("\n  …", message) if is_long else message
-        own = [line[:_MAX_CHARACTERS] for line in text.splitlines() if line.strip(" ^~")]
+        own = [cut(line, _MAX_CHARACTERS) for line in text.splitlines() if line.strip(" ^~")]
         if len(own) > 2 * _LINES_AT_EACH_END + 1:
             own[_LINES_AT_EACH_END:-_LINES_AT_EACH_END] = ["  …"]
         if _CRASH.match(message):
             crashes.append(len(lines))
         lines += own
     start = max(crashes, default=len(lines) - _MAX_LINES) if len(lines) > _MAX_LINES else 0
-    return lines[start : start + _MAX_LINES]
+    end = start + _MAX_LINES
+    return ["…"] * (start > 0) + lines[start:end] + ["…"] * (end < len(lines))

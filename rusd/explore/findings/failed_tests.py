@@ -59,6 +59,8 @@ class FailedTests:
     def __init__(self, max_outputs: int = 5, heading: str = "") -> None:
         self._max_outputs, self._heading = max_outputs, heading
         self._tests: dict[tuple[str, str], dict[tuple[str, bool], Listing]] = {}
+        self.omitted = 0
+        """The number of failures that no listing shows, because of a limit."""
 
     def __iter__(self) -> Iterator[Listing]:
         """Yield the listings.  Those with a known mistake come first, because they matter most."""
@@ -108,3 +110,5 @@ class FailedTests:
                 if listing := ways.get(way):
                     listing.runs += 1
                     listing.kinds = list(dict.fromkeys([*listing.kinds, *kinds]))
+                else:
+                    self.omitted += 1

@@ -138,7 +138,7 @@ def _lines(record: Record, history: History, style: Style) -> Iterator[Line]:
             before = f" before {describe_request(record.before, style=style)}" if record.before else ""
             yield Line(name, record.text + before + _deletions(record), fault=record.fault)
         case Printed():
-            yield from (Line(name, text[:_OUTPUT_CHARACTERS], is_output=True) for text in record.lines)
+            yield from (Line(name, cut(text, _OUTPUT_CHARACTERS), is_output=True) for text in record.lines)
         case Wait():
             keys = ", ".join(dict.fromkeys(map(str, record.awaited)))
             what = "polls" if record.is_polling else f"waits for a change to {keys}" if keys else "waits"

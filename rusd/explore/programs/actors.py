@@ -32,6 +32,7 @@ from rusd.explore.programs.leftovers import interrupt
 from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.endings import programming_error
 from rusd.explore.rules.suites import failed_tests
+from rusd.explore.shortening import last_few
 from rusd.testing.commands import ProcessTree
 from rusd.testing.event_loop import SIGNAL_SECONDS
 
@@ -324,7 +325,7 @@ class _ProcessActor(Actor):
             summary=assertion or how,
             has_started=status not in _NOT_FOUND,
             bug=programming_error(status, lines),
-            last_lines=tuple(lines[-_LAST_LINES:]),
+            last_lines=tuple(last_few(lines, _LAST_LINES)),
         )
 
 

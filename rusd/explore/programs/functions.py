@@ -88,7 +88,8 @@ class Ending:
         location = " ".join([type(leaf).__name__, *locations[-1:]])
         summary = first or "an assertion failed"  # frozen text
         bug = summary if isinstance(leaf, PROGRAMMING_ERRORS) else ""
-        return cls(None, error, _is_assertion(leaf), summary, (*rest[:20], *locations), location, bug=bug)
+        rest[20:] = ["…"] * bool(rest[20:])
+        return cls(None, error, _is_assertion(leaf), summary, (*rest, *locations), location, bug=bug)
 
 
 class Function:

@@ -16,6 +16,7 @@ from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.rules.steady_states import SteadyState
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.schedules.names import Label
+from rusd.explore.shortening import first_few
 from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 _FEW_ROUNDS = 3
@@ -119,7 +120,7 @@ def _signature(record: Call) -> Hashable:
 
 def _failure(loop: Sequence[Call], rounds: int) -> Failure:
     name, calls = loop[-1].actor, sorted({describe(each.call) for each in loop[-FAST_REPEATS:]})
-    brief = f"repeats {' and '.join(calls[:2])} with hardly any pause"
+    brief = f"repeats {' and '.join(first_few(calls, 2))} with hardly any pause"
     detail = f"It did so {rounds} times in {loop[-1].at - loop[0].at:.1f} s, but not without the fault."
     claim = Claim("pause", KeyRange(b""), call=label(loop[-1].call))
     return Failure.of("busy-loop", name, brief, detail, claims=(claim,))

@@ -19,6 +19,7 @@ from rusd.explore.history import Call, History
 from rusd.explore.rules.failure import RULES, Evidence, Failure
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.schedules.keys import without_ids
+from rusd.explore.shortening import first_few
 
 _COMPARED_WITH = {
     Evidence.USUAL_DATA: "without a fault",
@@ -155,7 +156,7 @@ def harm_to_keys(names: Collection[str], data: Data, serial: Sequence[Data]) -> 
         return ""
     if always := set.intersection(*differences):
         name = min(always)
-        usual = " or ".join(sorted({_text([each.get(name, ())]) for each in serial})[:3])
+        usual = " or ".join(first_few(sorted({_text([each.get(name, ())]) for each in serial}), 3))
         actual = _text([data.get(name, ())])
         return f"In the end, {name} is {actual}. It is {usual} when the actors run one at a time."
     shown = [f"{name} is {_text([data.get(name, ())])}" for name in sorted(set(map(min, differences)))]
@@ -185,7 +186,7 @@ def judge_data(mistake: Mistake, data: Data, references: Sequence[Data], *, is_c
     got, expected = view(mistake, data), {view(mistake, each) for each in references}
     details: tuple[str, ...] = ()
     if got not in expected:
-        usual = " or ".join(sorted(map(_text, expected))[:3])
+        usual = " or ".join(first_few(sorted(map(_text, expected)), 3))
         when = _COMPARED_WITH[RULES[mistake.rule].evidence]
         details = (f"In the end, {mistake.location} is {_text(got)}. It is {usual} {when}.",)
     brief = mistake.text.removeprefix(f"{mistake.actor} ")
@@ -205,4 +206,4 @@ def _short(value: bytes) -> str:
 
 
 def _text(values: Iterable[tuple[str, ...]]) -> str:
-    return ", ".join(" and ".join(each[:3]) or "unchanged" for each in values)
+    return ", ".join(" and ".join(first_few(each, 3)) or "unchanged" for each in values)
