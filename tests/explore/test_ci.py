@@ -5,13 +5,16 @@ from xml.etree import ElementTree
 
 import pytest
 
+from rusd.explore import run_test
 from rusd.explore.findings.baseline import Baseline, entry_of, read_baseline
 from rusd.explore.findings.junit import write_junit
 from rusd.explore.findings.report import write_report
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends import command
 from rusd.explore.frontends.command import main
 from rusd.explore.rules.failure import Failure
+from rusd.explore.schedules.coverage import Coverage, Undecided, Unrepeated
 from tests.explore.programs import EtcdError, blind_increment, counter, get, put, retrying_increment
 from tests.explore.simulated import explore
 
@@ -178,3 +181,31 @@ def test_a_replay_that_passes_shows_its_calls_if_verbose(verbose):
         etcd.explore(lambda address: get(address, "k"), verbose=verbose)
 
     assert ("a  get k" in describe_result(explore(test, replay="default"))) == verbose
+
+
+@pytest.mark.parametrize("kind", [Undecided, Unrepeated])
+@pytest.mark.parametrize(("undecided", "has_bug", "status"), [(20, False, 0), (21, False, 2), (30, True, 1)])
+def test_a_search_has_no_verdict_if_most_runs_have_none(
+    kind, undecided, has_bug, status, tmp_path, monkeypatch, capsys
+):
+    result = explore(counter(blind_increment, faults=[])) if has_bug else Result()
+    result.coverage = Coverage(1, runs=40, undecided=[kind("default", "a timed out")] * undecided)
+    monkeypatch.setattr(command, "_prepare_programs", lambda *_: (result, lambda: None))
+    monkeypatch.setattr(command, "interrupt_once", lambda: None)
+    junit, page = tmp_path / "junit.xml", tmp_path / "page.html"
+    assert main(["--actor", "true", f"--junit={junit}", f"--report={page}"]) == status
+    out, err = capsys.readouterr()
+    says_so = [
+        out.splitlines()[-1].startswith("No verdict: "),
+        "There is no verdict: 21 of 40 runs were inconclusive." in err,
+        verdicts(junit)["the search"] == "error",
+        "NO VERDICT" in page.read_text(),
+    ]
+    assert says_so == [status == 2] * 4
+
+
+@pytest.mark.full
+def test_the_replay_command_of_a_script_keeps_the_report_of_the_search(tmp_path, monkeypatch):
+    monkeypatch.setenv("RUSD_REPLAY", "default")
+    run_test(counter(blind_increment), report=tmp_path / "page.html", remember=False)
+    assert [path.name for path in tmp_path.glob("*.html")] == ["page-replay.html"]

@@ -42,14 +42,18 @@ def explore(sandbox, *arguments):
 
 @pytest.mark.full
 def test_a_finding_has_status_1_and_a_command_that_replays_it(sandbox):
-    done = explore(sandbox, *COUNTER, *IS_TWO, "--jobs", "2", "--report", "page.html", "--first")
+    done = explore(
+        sandbox, *COUNTER, *IS_TWO, "--jobs", "2", "--report", "page.html", "--junit=a.xml", "--first"
+    )
     assert done.returncode == 1
     assert done.stderr.startswith("The first run took ")
     assert done.stdout.startswith("n is 1 (run 3 of the search; no fault)\n")
     assert "b  | OK" in done.stdout
     assert "n is 1" in (sandbox["cwd"] / "page.html").read_text()
     command = shlex.split(done.stdout.rpartition("Repeat it:  rusd explore")[2].splitlines()[0])
+    reports = {path: path.read_text() for path in (sandbox["cwd"] / "page.html", sandbox["cwd"] / "a.xml")}
     assert explore(sandbox, *command).stdout.startswith("n is 1 (replayed; no fault)\n")
+    assert {path: path.read_text() for path in reports} == reports
 
 
 @pytest.mark.full

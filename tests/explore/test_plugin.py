@@ -131,3 +131,55 @@ def test_the_advice_for_a_long_actor_appears_once_although_the_output_is_capture
     advised = re.findall(r"test_it.py::(\w+): Still waiting for a to exit", run.output)
     assert advised == ["test_fixture", "test_function"], run.output
     assert run.output.count("run it as a service") == 2
+
+
+SUBTESTS = """
+import unittest
+import pytest
+from rusd.testing import Etcd
+from tests.explore.programs import put
+
+def explored(etcd):
+    etcd.explore(lambda at: put(at, "k", "a"), lambda at: put(at, "k", "b"), faults=[])
+    return etcd.get("k")
+
+@pytest.mark.parametrize("expected", [b"a", b"b"])  # the first run fails, or a later one
+def test_after(etcd, subtests, expected):
+    value = explored(etcd)
+    with subtests.test():
+        assert value == expected
+
+def test_around(etcd, subtests):
+    with subtests.test():
+        etcd.explore(lambda at: put(at, "k", "a") or 1 / 0)
+
+class TestUnit(unittest.TestCase):
+    def test_unit(self):
+        with Etcd() as etcd:
+            value = explored(etcd)
+        with self.subTest():
+            self.assertEqual(value, b"b")
+
+def test_good(etcd, subtests):
+    value = explored(etcd)
+    with subtests.test():
+        pytest.skip()
+    with subtests.test():
+        assert value
+
+def test_without_the_explorer(subtests):
+    for number in range(2):
+        with subtests.test():
+            assert number > 1
+"""
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not hasattr(pytest, "Subtests"), reason="needs pytest 9")
+def test_a_failed_subtest_is_a_failed_check(project):
+    (project / "test_it.py").write_text(SUBTESTS)
+    output = run_pytest(project, "-rf").output
+    repeated = set(re.findall(r"Repeat it:  pytest '?test_it.py::([\w:]+)", output))
+    assert repeated == {"test_after", "test_around", "TestUnit::test_unit"}, output
+    assert re.findall(r"^SUBFAILED.*::(\w+)", output, re.MULTILINE) == ["test_without_the_explorer"] * 2
+    assert "7 failed, 1 passed" in output

@@ -34,11 +34,14 @@ from rusd.explore.programs.actors import CommandActor
 from rusd.explore.runs.arrivals import Surroundings, describe_rejection
 from rusd.explore.runs.trial import current_trial
 from rusd.explore.schedules.coverage import Stop
+from rusd.explore.shortening import last_few
 from rusd.explore.waits import GIVING_UP, MIN_CONNECT_SECONDS
 
 __all__ = ["main", "make_parser"]  # rusd.cli finds both in each command's module
 
-_NOT_REPLAYED = ("--replay", "--baseline", "--write-baseline")
+_REPORTS = ("--report", "--junit")
+"""The commands that a search prints leave these out, because they would overwrite the search's own files."""
+_NOT_REPLAYED = ("--replay", "--baseline", "--write-baseline", *_REPORTS)
 _SHOWN_LINES = 20
 
 
@@ -58,11 +61,7 @@ def main(arguments: Sequence[str]) -> int:
     status, problem = _run_search(search, result, progress)
     is_shown = not problem or _has_something_to_show(result, status)
     if status == 2 and not problem:
-        problem = (
-            "no fault was fully tested" if result.steady_states else "no run with a fault gave a verdict"
-        )
-        if result.coverage.stopped_by == Stop.TIME:
-            problem += " before time ran out; give the search a longer --duration"
+        problem = _why_no_verdict(result)
         sys.stderr.write(f"There is no verdict: {problem}.\n")
     try:
         if is_shown:
@@ -72,6 +71,14 @@ def main(arguments: Sequence[str]) -> int:
         sys.stderr.write(f"The result could not be written: {error}\n")
         return status or 2
     return status
+
+
+def _why_no_verdict(result: Result) -> str:
+    if not result.has_judged_no_fault:
+        return result.too_few_verdicts
+    problem = "no fault was fully tested" if result.steady_states else "no run with a fault gave a verdict"
+    is_late = result.coverage.stopped_by == Stop.TIME
+    return problem + " before time ran out; give the search a longer --duration" * is_late
 
 
 def _run_search(search: Callable[[], None], result: Result, progress: Progress) -> tuple[int, str]:
@@ -97,7 +104,7 @@ def _run_search(search: Callable[[], None], result: Result, progress: Progress) 
     if result.failures:
         return 1, ""
     writes_baseline = result.accepted and result.baseline and result.baseline.accepts_all
-    return 2 if result.has_judged_no_fault and not writes_baseline else 0, ""
+    return 2 if result.has_no_verdict and not writes_baseline else 0, ""
 
 
 def _explain(error: Exception, result: Result, progress: Progress) -> None:
@@ -233,7 +240,7 @@ def _run(actor: CommandActor, etcd: Any, stack: contextlib.ExitStack, seconds: f
     ending = actor.wait(seconds)
     if ending is None:
         raise ExploreError(f"{flag} did not exit within {seconds:g} s; raise --patience to give it more time")
-    lines = [line for line in actor.output.text.splitlines() if line.strip()][-_SHOWN_LINES:]
+    lines = last_few([line for line in actor.output.text.splitlines() if line.strip()], _SHOWN_LINES)
     if not ending.has_started:
         raise ProgramError(f"{flag} could not be started: {ending.summary}", output_lines(flag[2:], lines))
     return [] if ending.error is None else [*lines, ending.summary]
@@ -252,7 +259,7 @@ def _replay_command(arguments: Sequence[str], token: str) -> str:
 
 def _command_for_faults(arguments: Sequence[str], faults: str) -> str:
     """Return a command line that tries only ``faults``, with no time limit."""
-    kept = _without(("--faults", "--duration"), arguments)
+    kept = _without(("--faults", "--duration", *_REPORTS), arguments)
     return shell_line(["rusd", "explore", *kept, "--faults", faults])
 
 

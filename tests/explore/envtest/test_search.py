@@ -9,6 +9,7 @@ import trio
 
 from rusd.explore import ExploreError
 from rusd.explore.envtest.plan import Replay, SuitePlan
+from rusd.explore.envtest.result import Doubt, RowState, SuiteResult
 from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.envtest.suite import Package, SuiteRun
 from rusd.rpc.grpc import StatusError
@@ -236,3 +237,15 @@ async def test_a_suite_without_a_cache_is_rejected(autojump_clock):
     suite = Suite(ready, {"TestCreate": creates}, watched=())
     with pytest.raises(ExploreError, match=r"no controller watches.*#start-a-manager"):
         await search_suite(suite)
+
+
+@pytest.mark.parametrize(("passed", "has_no_verdict"), [(1, True), (2, False)])
+def test_a_search_has_no_verdict_if_most_of_the_tried_faults_have_none(passed, has_no_verdict):
+    result = SuiteResult(None, print)
+    doubts = [{(".", "TestIt"): Doubt("it fails")}] * 2 + [{}] * passed
+    result.row_states = {
+        n: RowState("lag", "", hits=1, tests=1, doubts=each) for n, each in enumerate(doubts)
+    }
+    result.row_states["untried"] = RowState("conflict", "")
+    result.end_table()
+    assert (result.has_judged_no_fault, result.has_no_verdict) == (False, has_no_verdict)
