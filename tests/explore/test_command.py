@@ -271,7 +271,8 @@ def test_each_way_in_which_a_test_fails_is_listed(sandbox):
     ("second", "is_sender"), [("while sleep 0.1; do :; done", True), ("sleep 8; etcdctl watch j", False)]
 )
 def test_a_slow_starting_service_is_not_mistaken_for_a_source_of_requests(sandbox, second, is_sender):
-    done = explore(sandbox, "--service", "etcdctl watch k", "--service", second, "--depth=0", "--patience=1")
+    flags = ["--faults=none", "--depth=0", "--patience=1"]
+    done = explore(sandbox, "--service", "etcdctl watch k", "--service", second, *flags)
     assert (done.returncode, "b makes no call" in done.stdout) == (0, is_sender)
 
 
