@@ -334,6 +334,7 @@ def test_a_new_leader_does_not_read_below_what_its_predecessor_committed(
     cluster.lose()
     cluster.disconnect("a")
     elect(cluster, "b")
+    cluster.lose()  # its blank entry, which would commit x before the read is answered
     cluster.read("b")
     cluster.deliver()
     cluster.heartbeat("b")

@@ -21,7 +21,7 @@ async def test_large_writes_are_refused_only_while_too_many_are_unanswered(autoj
             results.append((size, error.message))
 
     def prepare(machine):
-        machine.sizes = Sizes(large_write_bytes=250_000)
+        machine.sizes, machine.syncs_in_thread = Sizes(large_write_bytes=250_000), True
 
     async with running_cluster("a", prepare=prepare) as cluster:
         machine = cluster["a"]
