@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import types
 from collections.abc import Awaitable, Callable, Generator, MutableSet
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, TypeVar
 
 import trio
@@ -27,6 +27,9 @@ class HandWork(LongWork):
 
     def turn(self) -> AbstractAsyncContextManager[None]:
         return _Slot()
+
+    def collecting(self, size: int) -> AbstractAsyncContextManager[None]:
+        return nullcontext()
 
     async def run(self, steps: Steps[T], budget: TimeBudget) -> T:
         try:

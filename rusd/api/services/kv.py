@@ -254,7 +254,7 @@ class KVService:
         etcd 3.7.5 sorts each chunk separately, and starts the next chunk at the last key of the sorted one.
         So if the range has more than ten keys, it skips some and sends others twice.
         """
-        async with self._context.collecting(self._store.cost(request)):
+        async with self._context.work.collecting(POINTER_BYTES * self._store.cost(request)):
             result = await self._evaluate(request)
         call.hold(POINTER_BYTES * len(result.records))
         chunks = _RangeChunks(self._context, request, responses, result.revision)

@@ -12,7 +12,7 @@ jobs.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, MutableSet
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, TypeVar
 
 import trio
@@ -36,6 +36,7 @@ class LongWork:
         self._lock = trio.Lock()  # serves waiting jobs in FIFO order
         self._garbage: list[list[Any] | dict[Any, Any] | MutableSet[Any]] = []
         self._dirty = Signal()
+        self._collecting: dict[int, trio.CapacityLimiter] = {}
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
@@ -60,6 +61,17 @@ class LongWork:
                         return stop.value  # type: ignore[no-any-return]
         finally:
             steps.close()
+
+    def collecting(self, size: int) -> AbstractAsyncContextManager[None]:
+        """Wait until a job may collect a list of about ``size`` bytes, and do that in the ``async with``.
+
+        A list counts against the clients' limit only when it is complete, so few may be incomplete.  Each
+        waits only for lists of a similar size, because a short one would take much longer otherwise.
+        """
+        size = 4 ** ((size.bit_length() + 1) // 2)
+        if size not in self._collecting:
+            self._collecting[size] = trio.CapacityLimiter(max(2, self.sizes.buffered_bytes // 4 // size))
+        return self._collecting[size]
 
     def discard(self, collection: list[Any] | dict[Any, Any] | MutableSet[Any]) -> None:
         """Free a large collection incrementally.  It must not be used after this call."""

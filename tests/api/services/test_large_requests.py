@@ -39,7 +39,7 @@ async def test_a_list_waits_only_for_lists_of_a_similar_size():
     async with running(hooks=Scaled(large_records=2, buffered_bytes=1)) as etcd:
         for number in range(100):
             await etcd.put(b"k%02d" % number)
-        limiter, counts = etcd.server.components.context.collecting(100), []
+        limiter, counts = etcd.server.components.context.work.collecting(8 * 100), []
 
         async def count(end):
             counts.append((await etcd.call("KV/Range", rpc_pb2.RangeRequest(key=b"k", range_end=end))).count)
