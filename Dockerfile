@@ -7,17 +7,17 @@
 #     docker build -t rusd .
 #     docker run --rm -p 2379:2379 rusd
 
-FROM python:3.13 AS build
+FROM python:3.15 AS build
 COPY . /source
 RUN RUSD_COMPILE=1 pip wheel --no-cache-dir --wheel-dir /wheels /source
 
 # Health checks call etcdctl.  This is the version with which rusd is tested.
-FROM golang:1.26 AS etcdctl
+FROM golang:1.27 AS etcdctl
 WORKDIR /source
 COPY tests/oracle/go.mod tests/oracle/go.sum ./
 RUN CGO_ENABLED=0 go build -trimpath -ldflags="-s -w" -o /etcdctl go.etcd.io/etcd/etcdctl/v3
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 RUN --mount=type=bind,from=build,source=/wheels,target=/wheels \
     pip install --no-cache-dir --no-index --find-links /wheels rusd \
     && ln -s rusd /usr/local/bin/etcd \

@@ -80,8 +80,6 @@ def checked_out(name: str, folder: Path) -> Subject:
         return rusd(path, name)
     commit = _git("rev-parse", "--verify", "--quiet", f"{name}^{{commit}}").decode().strip()
     with tarfile.open(fileobj=io.BytesIO(_git("archive", "--format=tar", commit, "rusd", "etcdpb"))) as files:
-        if hasattr(tarfile, "data_filter"):  # not before Python 3.11.4
-            files.extraction_filter = tarfile.data_filter
         files.extractall(folder)
     # Otherwise the first start would include compiling all modules.
     compileall.compile_dir(folder, quiet=1)

@@ -100,7 +100,7 @@ def add_bytecode() -> None:
 
 def is_usable() -> bool:
     """Return whether the environment has a working Python of a suitable version, and was not moved."""
-    wanted = f"== ({VERSION.replace('.', ', ')})" if os.environ.get("PYTHON") else ">= (3, 11)"
+    wanted = f"== ({VERSION.replace('.', ', ')})" if os.environ.get("PYTHON") else ">= (3, 15)"
     return runs(f"import sys; sys.exit(not sys.version_info[:2] {wanted})") and not was_moved()
 
 
@@ -119,7 +119,7 @@ def was_moved() -> bool:
     """
     try:
         command = (ENVIRONMENT / "bin" / "pip").read_text()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return False  # without pip, there are no commands that it installed
     folder = re.search(r"""/[^"'\n]*/bin(?=/python)""", command)
     # The same folder can have two paths, because of symbolic links.
@@ -167,7 +167,7 @@ def read_record() -> dict[str, list[str]]:
     """Return the saved :func:`describe` of the last installation, or an empty dict if there was none."""
     try:
         record: dict[str, list[str]] = json.loads(RECORD.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return record
 

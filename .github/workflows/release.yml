@@ -93,7 +93,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
         env:
           AGENT_TOOLSDIRECTORY: /opt/tools # the runner's own Pythons need its newer glibc
       - run: scripts/release

@@ -1,4 +1,4 @@
-# Style, types and the quick tests, with the oldest and the newest Python.  One job runs .ci/run --all.
+# Style, types and the quick tests.  One job runs .ci/run --all.
 name: test
 
 on:
@@ -15,7 +15,6 @@ jobs:
       fail-fast: false
       matrix:
         system: [ubuntu-latest, macos-latest]
-        python: ["3.11", "3.15"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 30
     steps:
@@ -25,7 +24,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: scripts/test
 
   all:

@@ -62,7 +62,7 @@ from rusd.raft.state import NOBODY, Options, ReplicationLimits, Role
 
 DEFAULT_LIMITS = ReplicationLimits()
 
-# Each write needs these a dozen times, and in Python 3.11 an enum member costs as much as a call.
+# Each write needs these a dozen times, and an enum member is slower than a global name.
 _LEADER: Final = Role.LEADER
 _NORMAL: Final = EntryType.NORMAL
 

@@ -88,7 +88,7 @@ class Installer:
             self._install(uv, python)
             sys.stderr.write(
                 f"Warning: other users can't run this install, because {python} is private, or not only "
-                f"root can change it. Install the system's Python 3.11 or newer, and delete {self._folder}.\n"
+                f"root can change it. Install the system's Python 3.15 or newer, and delete {self._folder}.\n"
             )
         self._run(self._python, "-c", _LINK_STDLIB)  # tells rusd.sh what else to check
         if is_reachable:  # other users can't write bytecode, and an image's layers may change file times

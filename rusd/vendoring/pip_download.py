@@ -14,6 +14,7 @@ import os
 import re
 import ssl
 import sys
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Mapping
@@ -98,8 +99,11 @@ class PipDownload:
         for location in self._locations():
             try:
                 return self._wheel_at(location)
-            except (ValueError, http.client.InvalidURL):  # their text may quote a password
+            except ValueError, http.client.InvalidURL:  # their text may quote a password
                 problem = "this URL, the proxy or the timeout is invalid"
+            except urllib.error.HTTPError as response:
+                with response:
+                    problem = str(response)
             except (OSError, http.client.HTTPException, DownloadError) as error:
                 problem = str(error)
             public = re.sub(r"(?<=://).*@|\?.*", "", location)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 _PRINT_PYTHON = """
 import ssl, sys, venv
-if sys.version_info >= (3, 11) and sys.implementation.name == "cpython":
+if sys.version_info >= (3, 15) and sys.implementation.name == "cpython":
     print(sys._base_executable, end="")
 """
 
@@ -56,7 +56,7 @@ def copy_python(python: Path, folder: Path) -> Path:
 
 def find_shareable_python() -> Path | None:
     """Return a Python from ``PATH`` that all users can run, preferably of the current version."""
-    for minor in (f".{sys.version_info.minor}", "", *(f".{each}" for each in range(11, 16))):
+    for minor in (f".{sys.version_info.minor}", ""):
         for folder in os.get_exec_path():
             with contextlib.suppress(OSError, subprocess.CalledProcessError):
                 command = [os.path.join(folder, f"python3{minor}"), "-IBc", _PRINT_PYTHON]

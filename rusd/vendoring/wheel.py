@@ -64,7 +64,7 @@ def _metadata() -> dict[str, str]:
     pinned = [entry.partition("\\")[0].strip() for entry in LOCKED_LIBRARIES]
     fields = [
         *("Metadata-Version: 2.1", "Name: rusd", f"Version: {RUSD_VERSION}", "License: Apache-2.0"),
-        "Requires-Python: >=3.11",
+        "Requires-Python: >=3.15",
         *(f"Requires-Dist: {library}" for library in pinned),
     ]
     return {

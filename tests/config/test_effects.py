@@ -1,6 +1,5 @@
 """Each flag has a test of its effect in ``effects.txt``, and that test really notices a mistake."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -25,7 +24,6 @@ def test_the_listed_tests_exist():
 
 
 @pytest.mark.full
-@pytest.mark.skipif(not hasattr(os, "waitid"), reason="macOS has waitid() only from Python 3.13 on")
 @pytest.mark.hang_seconds(900)
 def test_each_listed_test_fails_if_its_flag_is_ignored_or_confused():
     tests = sorted({f"tests/{test}" for test in EFFECTS.values()})

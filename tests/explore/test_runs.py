@@ -1,7 +1,6 @@
 """Real threads, coroutines and processes as actors: how they are started, monitored and stopped."""
 
 import asyncio
-import gc
 import os
 import socket
 import subprocess
@@ -265,21 +264,6 @@ def test_a_socket_that_a_stopped_service_leaves_open_does_not_fail_the_test():
     assert explore(lambda etcd: etcd.explore(write, services=[serve], depth=0, patience=0.5)).complete
     for thread in set(threading.enumerate()) - threads:
         thread.join(60)
-
-
-@pytest.mark.full
-def test_no_garbage_is_collected_while_thread_stacks_are_read(monkeypatch):
-    """A collection in ``sys._current_frames`` can deadlock Python 3.11."""
-    read_stacks, could_collect = sys._current_frames, set()
-    monkeypatch.setattr(sys, "_current_frames", lambda: could_collect.add(gc.isenabled()) or read_stacks())
-
-    def serve(address):
-        while True:
-            put(address, "heartbeat", 1)
-
-    explore(lambda etcd: etcd.explore(write, services=[serve], depth=0, patience=0.5))
-    assert could_collect == {False}
-    assert gc.isenabled()
 
 
 @pytest.mark.full

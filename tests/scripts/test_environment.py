@@ -72,7 +72,7 @@ PYTHON_THAT_INSTALLS = f"""#!/bin/sh
 case "$*" in
 *"-m venv"*)
     for folder; do :; done
-    /bin/rm -rf "$folder"; mkdir -p "$folder/bin" "$folder/lib/python3.11"
+    /bin/rm -rf "$folder"; mkdir -p "$folder/bin" "$folder/lib/python3.15"
     cat "$0" > "$folder/bin/python"
     # pip writes its commands with two first lines like these if the path has spaces.
     printf '#!/bin/sh\\nexec "%s" "$0" "$@"\\n' "$folder/bin/python" > "$folder/bin/pip"
@@ -108,8 +108,8 @@ def installing(programs: Path, tmp_path: Path) -> dict[str, str]:
 def test_no_python(checkout: Path, programs: Path) -> None:
     done = serve(checkout, programs)
     assert done.returncode == 1
-    assert "Python 3.11 or newer" in done.stderr
-    assert "apt install python3" in done.stderr
+    assert "Python 3.15 or newer" in done.stderr
+    assert "uv python install 3.15" in done.stderr
 
 
 def test_an_old_python_is_refused_by_name(checkout: Path, programs: Path) -> None:
@@ -122,7 +122,7 @@ def test_an_old_python_is_refused_by_name(checkout: Path, programs: Path) -> Non
 def test_a_newer_python_next_to_an_old_one_is_found(
     checkout: Path, programs: Path, installing: dict[str, str]
 ) -> None:
-    (programs / "python3").rename(programs / "python3.12")
+    (programs / "python3").rename(programs / "python3.15")
     script(programs / "python3", "#!/bin/sh\nexit 1\n")
     assert serve(checkout, programs, "--version", **installing).stdout.endswith("--version\n")
 

@@ -15,7 +15,7 @@ import attrs
 
 from scripts.compiled import SOURCES
 from tests.support import hangs
-from tests.support.prepare import ROOT, wheels
+from tests.support.prepare import ROOT, SYSTEM_PYTHON, wheels
 from tests.support.tools import missing
 
 NOBODY = 65534
@@ -46,7 +46,7 @@ def new_user() -> Iterator[NewUser]:
         folder = Path(name)
         variables = {
             "HOME": str(folder / "home"),
-            "PATH": "/usr/bin:/bin",
+            "PATH": f"{SYSTEM_PYTHON.parent}:/usr/bin:/bin",
             "SHELL": "/bin/bash",
             "LANG": "C.UTF-8",
             "TMPDIR": name,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import signal
 import sys
 import threading
@@ -27,11 +26,9 @@ def test_ctrl_c_ends_a_wait_although_another_thread_gets_the_signal() -> None:
 
     loop = EventLoop()
     loop.start()
-    gc.disable()  # a collection in sys._current_frames can deadlock Python 3.11
     try:
         with pytest.raises(KeyboardInterrupt):
             loop.run(take_the_signal)
         assert not ended
     finally:
-        gc.enable()
         loop.stop()

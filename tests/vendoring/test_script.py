@@ -181,7 +181,7 @@ def test_a_failure_says_what_is_missing(machine):
     (machine.programs / "python3").unlink()
     assert "uv could neither find nor download Python" in message()
     (machine.programs / "uv").unlink()
-    assert "neither uv nor Python 3.11" in message()
+    assert "neither uv nor Python 3.15" in message()
 
 
 def test_the_installer_writes_the_requirements_that_it_installed(machine, tmp_path, monkeypatch):

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from rusd.vendoring.sharing import find_shareable_python, umask
-from tests.support.tools import missing
+from rusd.vendoring.sharing import copy_python, find_shareable_python, publish, umask
+from tests.support.prepare import SYSTEM_PYTHON
 from tests.vendoring.test_script import Machine
 
 pytestmark = [pytest.mark.full, pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")]
@@ -43,9 +43,15 @@ class Image(Machine):
 
 @pytest.fixture(scope="module")
 def system_python():
+    """A Python that all users can run, and only root can change.  If there is none, this makes a copy."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", f"{os.defpath}:{sys.base_prefix}/bin")
-        return find_shareable_python() or missing("there is no Python 3.11 that all users can run")
+        found = find_shareable_python()
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        if found is None:
+            found = copy_python(SYSTEM_PYTHON.resolve(), Path(folder, "python"))
+            publish(Path(folder))
+        yield found
 
 
 @pytest.fixture
@@ -115,6 +121,6 @@ def test_a_private_python_gives_way_to_a_public_one(image):
 
 
 def test_a_private_python_from_uv_is_copied(image):
-    image.use_copy_of_python(image.home / "cpython-3.11.0-linux")
+    image.use_copy_of_python(image.home / "cpython-3.15.0-linux")
     assert "Warning" not in image.install()
     assert image.refusal() is None

@@ -496,7 +496,7 @@ def _syntax_error(text: str, error: json.JSONDecodeError) -> str:
     """Translate a Python JSON error into Go's error message."""
     context = next((context for message, context in _CONTEXTS.items() if error.msg.startswith(message)), None)
     position = error.pos
-    if error.msg.startswith("Illegal trailing comma"):  # since Python 3.13; Go names what follows the comma
+    if error.msg.startswith("Illegal trailing comma"):  # Go names what follows the comma
         position += 1
     if context == "in string escape code":
         position += 1

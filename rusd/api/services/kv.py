@@ -73,7 +73,7 @@ The fixed amount that is counted for every call already covers smaller transacti
 
 _RANGE_STREAM_RESPONSE = tag(1, LENGTH_DELIMITED)
 
-# Module-level names, because in Python 3.11 an enum member costs as much as a call.
+# Module-level names, because an enum member is slower than a global name.
 _PUT: Final = RequestKind.PUT
 _TXN: Final = RequestKind.TXN
 

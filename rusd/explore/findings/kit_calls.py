@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Collection, Sequence
 from typing import Any
 
@@ -17,7 +16,7 @@ from rusd.control.selection import select
 from rusd.control.snippets import Invocation, Statement
 from rusd.explore.history import Call, End, Event, FaultBegan, History, Incident, Record
 from rusd.explore.runs import faults, outage_faults
-from rusd.explore.schedules.keys import pattern
+from rusd.explore.schedules.keys import stable_prefix
 
 START = "Start your program here."
 
@@ -95,7 +94,7 @@ class _Test:
         """Return arguments that select ``call`` in any run, although its key may contain a random id."""
         chosen: dict[str, Any] = {"method": str(call), "client": self._client(call.client)}
         for keys in (*call.access.writes, *call.access.reads)[:1]:
-            stem = os.path.commonprefix([keys.key, pattern(keys.key)])  # noqa: RUF071 - keys, not paths
+            stem = stable_prefix(keys.key)
             is_prefix = stem != keys.key or keys == KeyRange.of_prefix(stem)
             chosen["prefix" if is_prefix else "key"] = stem or None
         return chosen

@@ -15,16 +15,15 @@ from typing import Any
 import pytest
 
 from rusd.explore import running
-from rusd.testing.old_pytest import HAS_STASH, StashKey, force_exception, stash_of
 from rusd.testing.patched_python import real_files
 
 PROPERTY = "etcd explore"
 """The name of the user property that holds a test's coverage in its pytest report."""
 
-_runs = StashKey[Any]()
+_runs = pytest.StashKey[Any]()
 """The :class:`~rusd.explore.frontends.pytest_runs.PytestRuns` of a test that has called ``explore``."""
 
-_stderr = StashKey[Any]()
+_stderr = pytest.StashKey[Any]()
 """A copy of standard error that pytest doesn't capture.  It reaches the terminal from pytest-xdist too."""
 
 
@@ -47,7 +46,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Copy standard error while it isn't captured, and reject an invalid replay token."""
     with contextlib.suppress(OSError):  # standard error may be closed
-        stash_of(config)[_stderr] = stderr = os.fdopen(os.dup(2), "wb", buffering=0)
+        config.stash[_stderr] = stderr = os.fdopen(os.dup(2), "wb", buffering=0)
         config.add_cleanup(stderr.close)
     if (token := config.getoption("--etcd-replay")) is not None:
         from rusd.explore.schedules.schedule import Plan
@@ -59,7 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _announce(item: pytest.Item, text: str) -> None:
-    if _stderr in (stash := stash_of(item.config)):
+    if _stderr in (stash := item.config.stash):
         with contextlib.suppress(OSError):  # the reader is gone, but the search should continue
             stash[_stderr].write(f"\n{item.nodeid}: {text}\n".encode(errors="replace"))
 
@@ -68,13 +67,11 @@ def _announce(item: pytest.Item, text: str) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True, trylast=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
     """Run the test once, and if it calls ``explore``, run the rest of the search."""
 
     def begin() -> running.Explorer:
-        if not HAS_STASH:
-            pytest.fail("etcd.explore needs pytest 7.0 or later", pytrace=False)
-        if _runs not in stash_of(item):
+        if _runs not in item.stash:
             with real_files():
                 from rusd.explore.frontends.pytest_runs import PytestRuns
 
@@ -83,25 +80,25 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
 
     with running.offered(begin), running.announcing_with(partial(_announce, item)):
         outcome = yield
-    if _runs in stash_of(item):
+    if _runs in item.stash:
         try:
             coverage = item.stash[_runs].finish(outcome.excinfo and outcome.excinfo[1])
         except BaseException as error:
-            force_exception(outcome, error)
+            outcome.force_exception(error)
         else:
             lines = [
                 f"  no verdict for --etcd-replay={token}: {reason}" for token, reason in coverage.undecided
             ]
-            lines += [f"  {text}" for text in stash_of(item)[_runs].remarks]
+            lines += [f"  {text}" for text in item.stash[_runs].remarks]
             item.user_properties.append((PROPERTY, "\n".join([str(coverage), *lines])))
             outcome.force_result([])
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Remove the timeline from the report, because the trace has the same information."""
     outcome = yield
-    if _runs in stash_of(item):
+    if _runs in item.stash:
         report = outcome.get_result()
         report.sections = [
             each for each in report.sections if not each[0].startswith("Captured etcd timeline")
@@ -109,10 +106,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, Any]:
     """Join the last run's threads, which are unblocked when its server stops."""
     yield
-    if _runs in stash_of(item):
+    if _runs in item.stash:
         item.stash[_runs].trial.join()
         del item.stash[_runs]
 

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import dis
 import functools
-import gc
 import inspect
 import linecache
 import os
@@ -172,15 +171,7 @@ class Function:
 
 def innermost_frame(thread: int) -> FrameType | None:
     """Return the current frame of the thread with this id, or None if the thread has exited."""
-    # Python 3.11 can deadlock if it collects garbage in this call:
-    # https://github.com/python/cpython/issues/106883
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        return sys._current_frames().get(thread)
-    finally:
-        if was_enabled:
-            gc.enable()
+    return sys._current_frames().get(thread)
 
 
 def has_code_afterwards(frame: FrameType | None) -> bool:
@@ -196,9 +187,6 @@ def has_code_afterwards(frame: FrameType | None) -> bool:
 def _has_code_after(code: CodeType, offset: int) -> bool:
     """Return whether ``code`` has a call, a branch or a loop after the instruction at ``offset``."""
     later = [each.opname for each in dis.get_instructions(code) if each.offset > offset]
-    # Python 3.11 may already have made the call in the PRECALL before it.
-    current = next((each.opname for each in dis.get_instructions(code) if each.offset == offset), "")
-    later = later[current == "PRECALL" :]
     return any(
         name.startswith(("CALL", "POP_JUMP", "RAISE", "JUMP"))
         and "INTRINSIC" not in name

@@ -87,30 +87,9 @@ def _raise_in(thread: threading.Thread) -> None:
         package = frame.f_globals.get("__name__", "").partition(".")[0]
         is_waiting = (package, frame.f_code.co_name) == ("threading", "wait")
         if (package not in ("grpc", "threading") or is_waiting) and frame.f_globals is not globals():
-            _set_exception(target)
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(target, ctypes.py_object(SystemExit))
             return
         time.sleep(THREAD_SAMPLE_SECONDS / 10)
-
-
-class _FlagClearedError(Exception):
-    """Raised in the calling thread, only to make Python clear its pending-exception flag."""
-
-
-def _set_exception(thread: ctypes.c_ulong) -> None:
-    """Schedule an asynchronous :class:`SystemExit` in ``thread``.
-
-    Python 3.11 has a single flag for all pending exceptions.  While it is set, any thread that is traced (by
-    coverage or a debugger, for example) spins at its next call.  So this thread raises an exception in itself
-    too, which clears the flag.  The other thread sets it again when it wakes up.
-    """
-    set_exception, own = ctypes.pythonapi.PyThreadState_SetAsyncExc, ctypes.c_ulong(threading.get_ident())
-    try:
-        set_exception(thread, ctypes.py_object(SystemExit))
-        if sys.version_info < (3, 12):
-            set_exception(own, ctypes.py_object(_FlagClearedError))
-            time.sleep(0)  # the exception is raised here at the latest
-    except _FlagClearedError:
-        pass
 
 
 def end_spinning_threads(before: Collection[threading.Thread]) -> None:

@@ -6,7 +6,6 @@ it, and write the same result.
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 from collections import defaultdict
@@ -19,7 +18,7 @@ from rusd.control.calls import KeyRange, inner_call, show
 from rusd.explore.history import Call, Change, History, Start
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.steady_states import SteadyState, name_of
-from rusd.explore.schedules.keys import pattern, without_ids
+from rusd.explore.schedules.keys import common_prefix, pattern, without_ids
 
 _WORD = re.compile(rb"[^/:]+")
 
@@ -155,7 +154,7 @@ def _is_same_work(job: bytes, one: Change, other: Change) -> bool:
 def _job_check(job: bytes, one: bytes, other: bytes) -> str:
     if one == other:
         return single_write_check(one)
-    prefix = os.path.commonprefix([one, other]) or b""  # noqa: RUF071 - these are no paths
+    prefix = common_prefix(one, other)
     name = _WORD.findall(job)[-1] if pattern(job) == job else b""
     counter = f"grep -cw {_quoted(name)}" if name else "grep -c ."
     return f"test $(etcdctl get --prefix {_quoted(prefix)} --keys-only | {counter}) -le 1"

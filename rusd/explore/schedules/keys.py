@@ -6,6 +6,8 @@ import re
 import zlib
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import takewhile
+from operator import eq
 from typing import Any
 
 from rusd.control.calls import KeyRange, SeenCall, inner_call
@@ -58,6 +60,16 @@ def pattern(key: bytes) -> bytes:
     for mask in _masks:
         key = mask.sub(rb"\1*", key)
     return key
+
+
+def common_prefix(one: bytes, other: bytes) -> bytes:
+    """Return the longest prefix of both keys."""
+    return one[: sum(1 for _ in takewhile(bool, map(eq, one, other, strict=False)))]
+
+
+def stable_prefix(key: bytes) -> bytes:
+    """Return the part of ``key`` before anything that may vary between runs."""
+    return common_prefix(key, pattern(key))
 
 
 def without_ids(text: str) -> str:

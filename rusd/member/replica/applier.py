@@ -29,7 +29,7 @@ ENTRY_COST: Final = 4
 One unit is roughly the time it takes to change one key.
 """
 
-_CONFIGURATION: Final = EntryType.CONFIGURATION  # in Python 3.11, an enum member costs as much as a call
+_CONFIGURATION: Final = EntryType.CONFIGURATION  # an enum member is slower than a global name
 _ANSWERED_TOGETHER: Final = frozenset({RequestKind.PUT, RequestKind.DELETE_RANGE, RequestKind.TXN})
 """Request kinds whose responses depend only on their results, so later entries can be applied first.
 

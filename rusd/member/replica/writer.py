@@ -96,7 +96,7 @@ class _State(Enum):
     WORKER = "a worker thread"
 
 
-_IDLE: Final = _State.IDLE  # in Python 3.11, an enum member costs as much as a call
+_IDLE: Final = _State.IDLE  # an enum member is slower than a global name
 
 
 class LogWriter:

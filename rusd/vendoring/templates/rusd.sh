@@ -1,6 +1,6 @@
 #
 # Runs the rusd that this project has pinned. The first run installs it into your cache, for which it needs uv or
-# Python 3.11 or newer.
+# Python 3.15 or newer.
 #
 #     sh rusd.sh ARGUMENTS    run rusd with these arguments
 #     sh rusd.sh --install    only install rusd, and print its path
@@ -107,16 +107,16 @@ install_rusd() {
 
 # A version manager such as pyenv offers the project's version in this folder, and the user's default in /.
 find_python() {
-    check='import sys; assert sys.version_info >= (3, 11) and sys.implementation.name == "cpython"; print(sys.executable)'
+    check='import sys; assert sys.version_info >= (3, 15) and sys.implementation.name == "cpython"; print(sys.executable)'
     for place in . /; do
-        for each in python3 python3.11 python3.12 python3.13 python3.14 python3.15 python "${UV_PYTHON:-}"; do
+        for each in python3 python3.15 python "${UV_PYTHON:-}"; do
             if python=$(exec 2>/dev/null && cd "$place" && "$each" -IBc "$check") && [ -x "$python" ]; then return; fi
         done
     done
     command -v uv >/dev/null ||
-        fail "rusd can't be installed, because neither uv nor Python 3.11 or newer is on PATH. Install one of them."
-    python=$(uv run --quiet --project / --no-project --python 'cpython>=3.11' python -IBc "$check") ||
-        fail "rusd can't be installed, because uv could neither find nor download Python 3.11 or newer."
+        fail "rusd can't be installed, because neither uv nor Python 3.15 or newer is on PATH. Install one of them."
+    python=$(uv run --quiet --project / --no-project --python 'cpython>=3.15' python -IBc "$check") ||
+        fail "rusd can't be installed, because uv could neither find nor download Python 3.15 or newer."
 }
 
 installer() {
