@@ -138,6 +138,6 @@ async def status(member: Server, timeout: float = 1.0) -> Status | None:
             response = rpc_pb2.StatusResponse.FromString(
                 await client.unary(_STATUS, request, timeout=timeout)
             )
-    except (StatusError, OSError):
+    except StatusError, OSError:
         return None
     return Status(response.header.member_id, response.leader, response.raftAppliedIndex, response.raftTerm)

@@ -60,7 +60,7 @@ async def _put(member: Server) -> bool:
     try:
         async with client_of(member) as client:
             await client.unary(_PUT, request, timeout=READY_SECONDS)
-    except (StatusError, OSError):
+    except StatusError, OSError:
         return False
     return True
 

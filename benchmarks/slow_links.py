@@ -92,7 +92,7 @@ class _Run:
             try:
                 async with client_of(targets[number % len(targets)]) as client:
                     await client.unary(PUT, request, timeout=CALL_SECONDS)
-            except (StatusError, OSError):
+            except StatusError, OSError:
                 continue
             times.append(trio.current_time() - began)
         row = f"{self._network.megabits} Mbit/s, {self._network.delay_ms} ms, {size:,} bytes"

@@ -52,7 +52,7 @@ def _is_healthy(server: Server) -> bool:
         try:
             connection.request("GET", "/health")
             return connection.getresponse().status == http.HTTPStatus.OK
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
 

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from .model import Result
-
-T = TypeVar("T")
 
 _NUMBER = re.compile(r"\b[0-9][0-9a-fx]*\b")
 
 
-def alike(items: Iterable[T], text_of: Callable[[T], str]) -> list[list[T]]:
+def alike[T](items: Iterable[T], text_of: Callable[[T], str]) -> list[list[T]]:
     """Group the items whose text differs only in numbers.  A name such as ``n1`` is not a number."""
     groups: dict[str, list[T]] = {}
     for item in items:

@@ -113,7 +113,11 @@ def _parts() -> Iterator[str]:
     yield INTRODUCTION
     for topic, metrics in TOPICS.items():
         yield f"## {topic}"
-        yield table(("metric", "type", "labels", "meaning"), map(_row, metrics, metrics.values()), "metrics")
+        yield table(
+            ("metric", "type", "labels", "meaning"),
+            map(_row, metrics, metrics.values(), strict=False),
+            "metrics",
+        )
     labels = sorted({label for metric in METRICS.values() for label in metric.labels.split()}, key=str.lower)
     yield "## Labels"
     yield table(("label", "value"), [(code(label), LABELS[label]) for label in labels], "terms")

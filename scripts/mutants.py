@@ -93,7 +93,7 @@ class Mutant:
 
 
 def _common_length(one: Sequence[str], other: Sequence[str]) -> int:
-    return sum(takewhile(bool, map(str.__eq__, one, other)))
+    return sum(takewhile(bool, map(str.__eq__, one, other, strict=False)))
 
 
 # -- making mutants ------------------------------------------------------------------------------

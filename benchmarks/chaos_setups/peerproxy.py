@@ -56,7 +56,7 @@ async def main(folder: Path, base: int, size: int) -> None:
         for member in members:
             try:
                 cut[member] = int((folder / f"cut{member}").read_text(), 16)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 cut.pop(member, None)
         await asyncio.sleep(_POLL_SECONDS)
 

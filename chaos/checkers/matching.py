@@ -7,12 +7,9 @@ free request, or a request whose current change can be rematched.
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
-from typing import TypeVar
-
-C = TypeVar("C", bound=Hashable)
 
 
-def match(causes: Mapping[int, Sequence[C]]) -> dict[int, C]:
+def match[C: Hashable](causes: Mapping[int, Sequence[C]]) -> dict[int, C]:
     """Assign a cause to as many steps as possible.  Each cause is used at most once.
 
     ``causes`` maps each step to its possible causes.  The result maps steps to causes.
@@ -23,7 +20,7 @@ def match(causes: Mapping[int, Sequence[C]]) -> dict[int, C]:
     return {step: cause for cause, step in step_of.items()}
 
 
-def _augment(step: int, causes: Mapping[int, Sequence[C]], step_of: dict[C, int]) -> bool:
+def _augment[C: Hashable](step: int, causes: Mapping[int, Sequence[C]], step_of: dict[C, int]) -> bool:
     """Find a cause for ``step`` along an augmenting path.  Return whether there is one.
 
     The search is breadth-first and not recursive, because paths can be long.
@@ -44,7 +41,7 @@ def _augment(step: int, causes: Mapping[int, Sequence[C]], step_of: dict[C, int]
     return False
 
 
-def _shift(free: C, reached: Mapping[C, tuple[C | None, int]], step_of: dict[C, int]) -> None:
+def _shift[C: Hashable](free: C, reached: Mapping[C, tuple[C | None, int]], step_of: dict[C, int]) -> None:
     """Reassign the causes along the augmenting path that ends at ``free``."""
     cause: C | None = free
     while cause is not None:

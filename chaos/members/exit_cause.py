@@ -44,7 +44,7 @@ def find_cause(log: str) -> str:
 def _parse(line: str) -> dict[str, Any] | None:
     try:
         record = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return record if isinstance(record, dict) and {"level", "msg"} <= record.keys() else None
 

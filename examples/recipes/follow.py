@@ -28,7 +28,7 @@ async def follow(host: str, port: int, prefix: bytes, changed: Changed) -> None:
         try:
             async with purerpc.insecure_channel(host, port) as channel:
                 await copy.update(channel)
-        except* (OSError, anyio.BrokenResourceError, trio.TooSlowError, purerpc.UnavailableError):
+        except* OSError, anyio.BrokenResourceError, trio.TooSlowError, purerpc.UnavailableError:
             await trio.sleep(1)
 
 

@@ -9,20 +9,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 _CHECK_SECONDS = 0.1
 
 
-def call_interruptibly(function: Callable[[], _Result]) -> _Result:
+def call_interruptibly[Result](function: Callable[[], Result]) -> Result:
     """Call ``function`` in a thread, and return its result or raise its error.
 
     Signal handlers can run during the wait.  If one of them raises an exception, the call continues in its
     thread.
     """
-    results: list[_Result] = []
+    results: list[Result] = []
     errors: list[BaseException] = []
 
     def call() -> None:

@@ -7,12 +7,9 @@ Hildebrandt, *Simplifying and Isolating Failure-Inducing Input*, 2002.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def shrink(steps: Sequence[T], fails: Callable[[Sequence[T]], bool], *, budget: int = 400) -> list[T]:
+def shrink[T](steps: Sequence[T], fails: Callable[[Sequence[T]], bool], *, budget: int = 400) -> list[T]:
     """Return the shortest failing subsequence of ``steps`` that is found within ``budget`` attempts.
 
     ``fails`` returns whether a sequence still fails.  It must return True for the full sequence.

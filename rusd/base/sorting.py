@@ -24,7 +24,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from heapq import merge
 from itertools import chain, islice, pairwise
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from rusd.base.steps import CHEAP, Steps, TimeBudget
 
@@ -34,9 +34,6 @@ class Comparable(Protocol):
 
     def __lt__(self, other: Any, /) -> bool: ...
 
-
-C = TypeVar("C", bound=Comparable)
-T = TypeVar("T")
 
 _SORTED = 8
 """Sorting this many items costs as much as one record (see :mod:`rusd.base.steps`)."""
@@ -106,7 +103,7 @@ def _group(keys: list[bytes], length: int, groups: dict[bytes, list[bytes]]) -> 
             group.append(key)
 
 
-def sort_steps(items: list[C], budget: TimeBudget) -> Steps[list[C]]:
+def sort_steps[C: Comparable](items: list[C], budget: TimeBudget) -> Steps[list[C]]:
     """Return ``sorted(items)``, computed in steps.
 
     If a large number of items are equal, they all land in one bucket, and that step may take longer.
@@ -122,7 +119,7 @@ def sort_steps(items: list[C], budget: TimeBudget) -> Steps[list[C]]:
     return (yield from _concatenated(pieces, budget))
 
 
-def _buckets(runs: list[list[C]], budget: TimeBudget) -> Steps[list[list[C]]]:
+def _buckets[C: Comparable](runs: list[list[C]], budget: TimeBudget) -> Steps[list[list[C]]]:
     """Move the items from ``runs`` into sorted buckets, and return the buckets."""
     every = budget.sizes.sample_every
     per_run = budget.sizes.sort_run // every
@@ -141,7 +138,7 @@ def _buckets(runs: list[list[C]], budget: TimeBudget) -> Steps[list[list[C]]]:
     return [lowest, *reversed(pieces)]
 
 
-def _taken_steps(runs: list[list[C]], mark: C, budget: TimeBudget) -> Steps[list[list[C]]]:
+def _taken_steps[C: Comparable](runs: list[list[C]], mark: C, budget: TimeBudget) -> Steps[list[list[C]]]:
     """Remove the items greater than or equal to ``mark`` from each run, and return them."""
     taken: list[list[C]] = []
     for run in runs:
@@ -155,7 +152,7 @@ def _taken_steps(runs: list[list[C]], mark: C, budget: TimeBudget) -> Steps[list
     return taken
 
 
-def _merged(runs: list[list[C]], budget: TimeBudget) -> Steps[list[C]]:
+def _merged[C: Comparable](runs: list[list[C]], budget: TimeBudget) -> Steps[list[C]]:
     bucket = sorted(chain.from_iterable(runs))
     budget.left -= len(bucket) / _SORTED
     if budget.left <= 0:
@@ -163,7 +160,7 @@ def _merged(runs: list[list[C]], budget: TimeBudget) -> Steps[list[C]]:
     return bucket
 
 
-def _concatenated(pieces: list[list[T]], budget: TimeBudget) -> Steps[list[T]]:
+def _concatenated[T](pieces: list[list[T]], budget: TimeBudget) -> Steps[list[T]]:
     """Concatenate ``pieces`` into one list.
 
     This empties ``pieces`` one by one.  Freeing all of them at the end would take too long.
@@ -179,7 +176,7 @@ def _concatenated(pieces: list[list[T]], budget: TimeBudget) -> Steps[list[T]]:
     return result
 
 
-def sort_by_steps(
+def sort_by_steps[T](
     items: list[T], budget: TimeBudget, key: Callable[[T], Any], *, reverse: bool = False
 ) -> Steps[list[T]]:
     """Return ``sorted(items, key=key, reverse=reverse)``.  Like ``sorted``, this is stable."""
@@ -207,7 +204,7 @@ def sort_by_steps(
     return result
 
 
-def _drained(run: list[T]) -> Iterator[T]:
+def _drained[T](run: list[T]) -> Iterator[T]:
     run.reverse()
     while run:
         yield run.pop()

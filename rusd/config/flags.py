@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import attrs
 
@@ -21,14 +21,11 @@ from rusd.base.values import frozen
 from rusd.config.gates import format_gates, parse_bool, parse_gates
 from rusd.config.urls import Url, format_urls, parse_url, parse_urls
 
-T = TypeVar("T")
-
-
 # -- kinds of values ----------------------------------------------------------
 
 
 @frozen
-class Kind(Generic[T]):
+class Kind[T]:
     """The type of a flag's value.
 
     ``go_type`` is its name in etcd's error messages.  ``read`` parses a string, or raises
@@ -216,7 +213,7 @@ def describe(kind: Kind[Any], about: str, **more: Any) -> dict[str, Any]:
     return {_KEY: {"kind": kind, "about": about, **more}}
 
 
-def flag(kind: Kind[T], default: T, about: str, **more: Any) -> T:
+def flag[T](kind: Kind[T], default: T, about: str, **more: Any) -> T:
     """Declare a ``Config`` field as a flag; ``more`` is passed to :class:`Flag`.
 
     The flag is named after the field, with dashes instead of underscores.

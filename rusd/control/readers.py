@@ -62,7 +62,7 @@ class Reader(Protocol):
     def deleted(self, keys: KeyRange, limit: int) -> list[bytes]:
         """Return the first deleted keys of a range, if the server can list them."""
 
-    def history(self, key: bytes, revision: int, hints: Sequence[int]) -> AsyncGenerator[Version, None]:
+    def history(self, key: bytes, revision: int, hints: Sequence[int]) -> AsyncGenerator[Version]:
         """Yield a key's changes from ``revision`` backwards.  ``hints`` are revisions of known writes."""
 
     async def leases(self, skip: int, limit: int) -> tuple[list[LeaseState], int]:
@@ -124,7 +124,7 @@ class LocalReader:
     def deleted(self, keys: KeyRange, limit: int) -> list[bytes]:
         return list(islice(takewhile(keys.contains, self._store().index.deleted.irange(keys.key)), limit))
 
-    async def history(self, key: bytes, revision: int, hints: Sequence[int]) -> AsyncGenerator[Version, None]:
+    async def history(self, key: bytes, revision: int, hints: Sequence[int]) -> AsyncGenerator[Version]:
         while revision and (version := await self.get(key, revision)) is not None:
             yield version
             revision = version.mod_revision - 1
@@ -169,7 +169,7 @@ class RemoteReader:
     def deleted(self, keys: KeyRange, limit: int) -> list[bytes]:
         return []
 
-    async def history(self, key: bytes, revision: int, hints: Sequence[int]) -> AsyncGenerator[Version, None]:
+    async def history(self, key: bytes, revision: int, hints: Sequence[int]) -> AsyncGenerator[Version]:
         # A watch would also find the deletions, but it makes etcd scan its whole history.
         while revision > 0:
             version = await self.get(key, revision) or await self._find_deletion(key, revision, hints)

@@ -145,7 +145,7 @@ class StaleView:
             for each in request.compare
         ])  # fmt: skip
         found = (each.response_range.kvs for each in compared.responses)
-        succeeded = all(map(_holds, request.compare, found))
+        succeeded = all(map(_holds, request.compare, found, strict=False))
         response = await read([each.request_range for each in (request.failure, request.success)[succeeded]])
         response.succeeded = succeeded
         for each in response.responses:

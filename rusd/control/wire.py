@@ -144,7 +144,7 @@ def _parameters(command: Command) -> list[Parameter]:
     ]
 
 
-async def in_parts(texts: Iterator[str], per_part: int = 20) -> AsyncGenerator[bytes, None]:
+async def in_parts(texts: Iterator[str], per_part: int = 20) -> AsyncGenerator[bytes]:
     """Join ``texts`` into batches and yield each as bytes, letting other tasks run between batches.
 
     Generating 10,000 texts takes about a second, which would otherwise block clients.
@@ -162,7 +162,7 @@ def json_array(items: Iterator[str], head: str = "", tail: str = "") -> Iterator
     yield f"]{tail}"
 
 
-def encode_calls(calls: list[SeenCall], head: str = "", tail: str = "") -> AsyncGenerator[bytes, None]:
+def encode_calls(calls: list[SeenCall], head: str = "", tail: str = "") -> AsyncGenerator[bytes]:
     """Yield the calls as a JSON array.  They are encoded one at a time, because a request can be large."""
     return in_parts(json_array(map(_encode_call, calls), head, tail), per_part=1)
 

@@ -168,7 +168,7 @@ def _query(server: tuple[str, int], name: str, kind: str, settings: DnsSettings)
             response = query.tcp(question, server[0], settings.timeout, server[1])
     except exception.Timeout:
         raise OSError("i/o timeout") from None
-    except (exception.DNSException, EOFError, ValueError):
+    except exception.DNSException, EOFError, ValueError:
         raise OSError("invalid DNS response") from None
     if response.rcode() == rcode.NXDOMAIN:
         return ()

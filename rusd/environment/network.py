@@ -164,13 +164,13 @@ class SocketChannel:
     def try_receive(self, limit: int) -> bytes | None:
         try:
             return self._socket.recv(limit)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return None
 
     def try_send(self, data: bytes) -> int:
         try:
             return self._socket.send(data)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return 0
 
     async def wait_readable(self) -> None:
@@ -228,7 +228,7 @@ class SocketListener:
     def try_accept(self) -> SocketChannel | None:
         try:
             sock, peer = self._socket.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+        except BlockingIOError, InterruptedError, ConnectionAbortedError:
             return None
         except OSError:
             if self._socket.fileno() < 0:  # closed while no task was waiting for the socket
@@ -387,7 +387,7 @@ def _socket_paths(path: str) -> list[str]:
 def _is_socket(path: str) -> bool:
     try:
         return stat.S_ISSOCK(os.stat(path).st_mode)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

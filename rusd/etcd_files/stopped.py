@@ -251,7 +251,7 @@ def _apply_request(
         result = machine.apply(kind, request, ENDLESS, identity)
         if is_steps(result):
             finish(result)
-    except (InvalidChangeError, RoleNameMissingError):  # older versions accept odd ranges and names
+    except InvalidChangeError, RoleNameMissingError:  # older versions accept odd ranges and names
         return False
     except AlarmError:  # the versions differ in which transactions count as writes
         return kind != RequestKind.TXN

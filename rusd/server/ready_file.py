@@ -41,7 +41,7 @@ def remove_stale_ready_file(path: str) -> None:
             return
     except ProcessLookupError:
         pass
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return  # no file, or not a ready file
     with contextlib.suppress(OSError):  # a file that can't be replaced is reported when it is written
         os.unlink(path)

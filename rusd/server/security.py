@@ -232,7 +232,7 @@ def _expiry_time(path: str) -> float | None:
     try:
         blocks = pem.blocks(read_file(path))
         return next((parse(block.data).not_after for block in blocks if block.label == "CERTIFICATE"), None)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

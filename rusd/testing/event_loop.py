@@ -165,7 +165,7 @@ class EventLoop:
             self._nursery = None
 
 
-def _result(future: Future[T]) -> T:
+def _result[T](future: Future[T]) -> T:
     error = future.exception()
     if isinstance(error, ValueError | TypeError | TimeoutError | InconclusiveError):
         raise error.with_traceback(None)  # only the caller's code matters
@@ -180,7 +180,7 @@ def _is_in_event_loop() -> bool:
     return False
 
 
-async def _wait_done(future: Future[T]) -> None:
+async def _wait_done[T](future: Future[T]) -> None:
     """Wait under Trio or asyncio until another thread has completed ``future``."""
     import asyncio
 

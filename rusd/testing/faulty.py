@@ -278,7 +278,7 @@ class Faulty:
                 assert next(events)["kv"]["value"] == b"new"
                 cancel()
         """
-        which = _selected(key, prefix, client, skip) | {"unserved": unserved}
+        which: dict[str, Any] = _selected(key, prefix, client, skip) | {"unserved": unserved}
         waiting = partial(self._faults.wait_for_call, method, count=count, timeout=timeout, **which)
         return self._loop.wait(waiting, "etcd.wait_for_call_async")
 
@@ -321,7 +321,7 @@ class Faulty:
 
                 asyncio.run(main())
         """
-        which = _selected(key, prefix, client, skip) | {"unserved": unserved}
+        which: dict[str, Any] = _selected(key, prefix, client, skip) | {"unserved": unserved}
         waiting = partial(self._faults.wait_for_call, method, count=count, timeout=timeout, **which)
         return await self._loop.run_async(waiting)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from itertools import permutations
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import trio
 
@@ -98,9 +98,6 @@ class Machine:
             self._after_end()
 
 
-M = TypeVar("M", bound=Machine)
-
-
 class Links(Protocol):
     """A network that can be partitioned."""
 
@@ -108,7 +105,7 @@ class Links(Protocol):
         """Hold back the data on these one-way links between named machines, and restore all others."""
 
 
-class Machines(Generic[M]):
+class Machines[M: Machine]:
     """A cluster's machines, keyed by name, and the links between them.  A paused machine has no links."""
 
     def __init__(self, network: Links, machines: Iterable[M] = ()) -> None:

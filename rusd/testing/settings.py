@@ -118,7 +118,7 @@ def _literal(text: str) -> Any:
     """Return the value of a Python literal, or None for other text."""
     try:
         return ast.literal_eval(text)
-    except (ValueError, SyntaxError, TypeError):
+    except ValueError, SyntaxError, TypeError:
         return None
 
 

@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Callable
 from types import FrameType, TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 import trio
 
@@ -15,8 +15,6 @@ from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import Faulty, UnmetFaultError
 from rusd.testing.patched_python import real_files
 from rusd.testing.saved_pages import FOLDER_VARIABLE, PageFolder, describe_failure
-
-T = TypeVar("T")
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
@@ -106,7 +104,7 @@ class WithBlock(Faulty):
         await _in_thread(lambda: self.__exit__(kind, error, trace))
 
 
-async def _in_thread(function: Callable[[], T]) -> T:
+async def _in_thread[T](function: Callable[[], T]) -> T:
     """Call ``function`` in a worker thread, under Trio or asyncio.
 
     The function runs to completion even if the caller is cancelled, so that no server is left running.

@@ -106,7 +106,7 @@ def _git_output(clone: Path, *arguments: str) -> str:
     command = ["git", "--no-optional-locks", "-C", str(clone), *arguments]
     try:
         return os.fsdecode(subprocess.check_output(command, env=variables, stderr=subprocess.DEVNULL)).strip()  # noqa: S603
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
 
 
@@ -184,7 +184,7 @@ def _commit_of(url: str, revision: str) -> str:
             timeout=_SECONDS,
             check=False,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         raise ValueError(f"git is missing, or could not reach {public}; add @COMMIT to the URL") from None
     if done.returncode:
         reason = re.sub(r"\w+://[^\s'\"]+", public, done.stderr.strip().partition("\n")[0])

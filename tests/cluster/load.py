@@ -91,7 +91,7 @@ class Load:
                         for _ in range(STREAMS):
                             self._writers += 1
                             nursery.start_soon(self._write, client, b"%d/" % self._writers)
-            except* (StatusError, OSError):
+            except* StatusError, OSError:
                 await trio.sleep(RETRY_SECONDS)
 
     def _choose(self, tries: int) -> Member:
@@ -140,7 +140,7 @@ class Calls:
         """Return the member's applied index, or 0 if it doesn't respond."""
         try:
             return (await self.status(member)).raftAppliedIndex
-        except (StatusError, OSError):
+        except StatusError, OSError:
             return 0
 
     async def leader(self) -> int:
@@ -149,7 +149,7 @@ class Calls:
             running = [member for member in self._cluster.members if member.running]
             try:
                 seen = {(await self.status(member)).leader for member in running}
-            except (StatusError, OSError):
+            except StatusError, OSError:
                 seen = set()
             for member in running:
                 if seen == {member.id}:

@@ -87,7 +87,7 @@ class Reconfiguration:
                 listed = await self._list()
                 if not holds(listed):
                     await self._ask(name, request)
-            except (StatusError, OSError):
+            except StatusError, OSError:
                 return False
             return holds(listed)
 

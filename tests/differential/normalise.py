@@ -53,7 +53,7 @@ def normalise(request: Message | None, answer: Answer) -> Answer:
     return Answer(answer.code, answer.details, message)
 
 
-def copy_of(message: _M) -> _M:
+def copy_of[M: Message](message: _M) -> _M:
     """Return a deep copy of a message."""
     copy = type(message)()
     copy.CopyFrom(message)

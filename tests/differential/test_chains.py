@@ -123,7 +123,7 @@ def _is_served(address: tuple[str, int], context: ssl.SSLContext) -> bool:
             with context.wrap_socket(plain) as secure:
                 secure.sendall(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
                 return secure.recv(100).startswith(b"HTTP/1.1 200")
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
 
@@ -137,7 +137,7 @@ def _gets_request(listener: socket.socket, path: Path) -> bool | None:
         try:
             with _context(ssl.PROTOCOL_TLS_SERVER, path).wrap_socket(plain, server_side=True) as secure:
                 return True if secure.recv(1) else None
-        except (ssl.SSLEOFError, ConnectionError):
+        except ssl.SSLEOFError, ConnectionError:
             return None
         except ssl.SSLError:
             return False

@@ -49,7 +49,7 @@ def ask_without_certificate(folder: Path, port: int) -> bytes:
         try:  # with TLS 1.3, the refusal arrives after the client's handshake
             secure.sendall(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
             return secure.recv(100)
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return b""
 
 

@@ -62,7 +62,9 @@ def test_skipping_reaches_the_results_of_the_full_search(seed):
     for skips in (True, False):
 
         def test(etcd, skips=skips):
-            run = etcd.explore(*map(actor, "ab", codes), faults=faults, runs=10**6, skip_equivalent=skips)
+            run = etcd.explore(
+                *map(actor, "ab", codes, strict=False), faults=faults, runs=10**6, skip_equivalent=skips
+            )
             results[skips].add(repr((run.results, etcd.items("k"))))
 
         coverage[skips] = run_test(test, remember=False)

@@ -52,7 +52,7 @@ class Attacker:
     async def send(self, *parts: bytes) -> None:
         try:
             await self._stream.send_all(b"".join(parts))
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             self.ended = True
 
     def send_nowait(self, data: bytes) -> None:
@@ -76,7 +76,7 @@ class Attacker:
         try:
             while part := await self._stream.receive_some(65536):
                 self.data += part
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass
         self.ended = True
 

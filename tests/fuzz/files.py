@@ -250,7 +250,7 @@ def snapshot_with_any_content(source: Source) -> None:
     machine = StateMachine()
     try:
         state_snapshot.load(machine, header, chunks)
-    except (SnapshotFormatError, DecodeError):  # a starting member turns these into a StorageError
+    except SnapshotFormatError, DecodeError:  # a starting member turns these into a StorageError
         return
     machine.store.range(b"\0", b"\0")
 

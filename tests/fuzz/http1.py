@@ -55,7 +55,7 @@ async def handler(request: HttpRequest) -> HttpResponse:
     return HttpResponse(200, [(b"x-kind", b"echo")], request.body)
 
 
-async def parts() -> AsyncGenerator[bytes, None]:
+async def parts() -> AsyncGenerator[bytes]:
     for part in (b"one", b"", b"two"):
         yield part
 

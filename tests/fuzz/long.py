@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 @types.coroutine
-def pause() -> Generator[None, None, None]:
+def pause() -> Generator[None]:
     """Yield to the code that drives the coroutine."""
     yield
 

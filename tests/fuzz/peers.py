@@ -13,7 +13,7 @@ The first byte chooses one of these.  The target checks that:
 from __future__ import annotations
 
 from collections.abc import Coroutine, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from rusd.member.peers import Identity, http
 from rusd.member.peers.codec import Encoder, MalformedError, decode, decode_head, encode_forward
@@ -33,8 +33,6 @@ HERE: Final = Identity(RECEIVER, 0xC)
 NAMES: Final = ("x-server-from", "x-raft-to", "x-etcd-cluster-id", "x-rusd-peer-format", "x-peerurls")
 GOOD: Final = dict(HERE.metadata(SENDER)) | {"x-server-from": b"a", "x-raft-to": b"b"}
 KINDS: Final = [kind for kind in MessageType if kind is not MessageType.INSTALL_SNAPSHOT]
-
-T = TypeVar("T")
 
 
 def target(data: bytes) -> None:
@@ -190,7 +188,7 @@ async def _next(chunks: Chunks) -> bytes | None:
         return None
 
 
-def now(work: Coroutine[Any, Any, T]) -> T:
+def now[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that never waits."""
     try:
         work.send(None)

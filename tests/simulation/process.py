@@ -283,7 +283,7 @@ class Process:
             if not self.writer.is_busy:
                 self.snapshots.note()
             self.host.send_responses()
-        except (DiskStoppedError, Killed, WalFailedError):
+        except DiskStoppedError, Killed, WalFailedError:
             self.world.safety.observe(self)
             self.host.die()
             return

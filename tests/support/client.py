@@ -11,7 +11,7 @@ import queue
 import threading
 from collections.abc import Callable, Generator, Sequence
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 import attrs
 import grpc
@@ -143,7 +143,7 @@ class Client:
         self.close()
 
 
-class Duplex(Generic[_M]):
+class Duplex[M: Message]:
     """A bidirectional stream.  A background thread passes each response to ``on_message``."""
 
     def __init__(
@@ -274,9 +274,7 @@ class WatchStream:
         self.close()
 
 
-def server_stream(
-    client: Client, name: str, request: Message, metadata: Metadata = ()
-) -> Generator[Any, None, None]:
+def server_stream(client: Client, name: str, request: Message, metadata: Metadata = ()) -> Generator[Any]:
     """Yield the responses of a server-streaming method.  Closing the iterator cancels the call."""
     method = METHODS[name]
     call = client.channel.unary_stream(method.path)(

@@ -297,14 +297,14 @@ class _Client:
                         json_format.ParseDict(message.get("result", message), response)
                         yield from self._describe(call, response)
                 yield "ends"
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             yield "unreachable"
 
     def fetch(self, page):
         try:
             with closing(self._send("GET", page)) as response:
                 text = response.read().decode()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             yield "unreachable"
         else:
             found = re.findall(r'^etcd_server_(has_leader \d)|"reason":"(.+)"|^\[-\](.*)', text, re.MULTILINE)

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from rusd.rpc.net.http import Header
     from rusd.rpc.net.local_call import LocalCall
 
-Texts = AsyncGenerator[tuple[str, bool], None]
+Texts = AsyncGenerator[tuple[str, bool]]
 """Chunks of JSON text, each paired with a flag that is true if the chunk ends a message."""
 
 _WAITING_CALL_BYTES = 8 * 1024
@@ -264,7 +264,7 @@ class _StreamBody:
         self._call.close()
 
 
-async def _large_body(texts: Texts) -> AsyncGenerator[bytes, None]:
+async def _large_body(texts: Texts) -> AsyncGenerator[bytes]:
     async with aclosing(texts):
         async for text, _ in texts:
             yield text.encode()

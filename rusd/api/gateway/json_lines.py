@@ -150,7 +150,7 @@ class Lines:
         return used
 
 
-def _pieces(method: Method, payload: bytes | deque[bytes]) -> Generator[str, None, None]:
+def _pieces(method: Method, payload: bytes | deque[bytes]) -> Generator[str]:
     yield '{"result":'
     yield from encode(parse(method.response, payload)) if isinstance(payload, bytes) else _backlog(payload)
     yield "}\n"

@@ -155,7 +155,7 @@ class PeerRoutes:
             return text_response(412, "cluster ID mismatch")
         try:
             revision = read_struct(request.body, {"revision": int}).get("revision", 0)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return text_response(400, "error unmarshalling request")
         try:
             current, result = await self._services.maintenance.history_hash(revision)

@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 _SLOTS_PER_INTERVAL: Final = 100
 _JITTER: Final = 0.09
 """The maximum random jitter.  Together with rounding, it lengthens an interval by at most a tenth."""
 
 
-class ProgressTicks(Generic[T]):
+class ProgressTicks[T]:
     """Tracks when each stream's next report is due.  ``random`` returns a number between 0 and 1."""
 
     def __init__(self, interval: float, random: Callable[[], float]) -> None:

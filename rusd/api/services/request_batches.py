@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Requests
 
-T = TypeVar("T")
 
-
-class RequestBatches(Generic[T]):
+class RequestBatches[T]:
     """Reads ``requests`` ahead while a batch is handled.  At most ``limit`` of them wait for the next one.
 
     Only ``extract(request)`` is kept, because a client can pad each request up to the size limit.

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
 if TYPE_CHECKING:
     from rusd.environment import Clock
 
-T = TypeVar("T")
 
-
-async def finish_by(clock: Clock, deadline: float, work: Callable[[], Awaitable[T]]) -> T:
+async def finish_by[T](clock: Clock, deadline: float, work: Callable[[], Awaitable[T]]) -> T:
     """Return the result of ``await work()``, or raise :class:`trio.TooSlowError` at ``deadline``.
 
     ``deadline`` is a ``clock.monotonic()`` time.  Exceptions from ``work`` propagate unwrapped, not in an

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import trio
 
-T = TypeVar("T")
 
-
-async def gather(calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
+async def gather[T](calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     """Run all ``calls`` concurrently, and return their results in the same order."""
     results: dict[int, T] = {}
 
@@ -23,7 +20,7 @@ async def gather(calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     return [results[number] for number in sorted(results)]
 
 
-async def first(calls: Iterable[Callable[[], Awaitable[T | None]]]) -> T | None:
+async def first[T](calls: Iterable[Callable[[], Awaitable[T | None]]]) -> T | None:
     """Run all ``calls`` concurrently until one returns something other than ``None``.
 
     Return that result and cancel the other calls, or return ``None`` if there is no such result.
@@ -54,7 +51,9 @@ async def wait_any(*waits: Callable[[], Awaitable[object]]) -> None:
             nursery.start_soon(wait, one)
 
 
-async def with_background(background: Callable[[], Awaitable[None]], work: Callable[[], Awaitable[T]]) -> T:
+async def with_background[T](
+    background: Callable[[], Awaitable[None]], work: Callable[[], Awaitable[T]]
+) -> T:
     """Run ``background`` until ``work`` finishes, and return the result of ``work``.
 
     An exception from ``work`` propagates unwrapped, not in an exception group.

@@ -64,7 +64,7 @@ class PageRoutes:
             known = "title=TEXT, values=true, since=N, failure=TEXT and location=TEXT"
             return error_response(400, f"the parameters are {known}, not {query!r}")
 
-        async def body() -> AsyncGenerator[bytes, None]:
+        async def body() -> AsyncGenerator[bytes]:
             page = saved_page(self._state, title, values == "true", int(since), failure)
             async with aclosing(page) as parts:
                 async for part in parts:

@@ -31,7 +31,7 @@ _COLOURS = re.compile(r"\x1b\[[\d;]*m")
 
 async def saved_page(
     state: State, title: str, values: bool, since: int, failure: Failure
-) -> AsyncGenerator[str, None]:
+) -> AsyncGenerator[str]:
     """Yield the HTML in small parts.  It has the entries after the number ``since``."""
     timeline = state.faults.timeline
     summary, entries = state.summary(), timeline.entries(since=since)

@@ -23,7 +23,7 @@ def connected_programs() -> dict[str, str]:
 
     try:
         sockets = psutil.net_connections("tcp")
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return {}
     owners = {(_address(*it.laddr), _address(*it.raddr)): it.pid for it in sockets if it.laddr and it.raddr}
     own_pid, programs = os.getpid(), {}

@@ -39,7 +39,7 @@ def _own_usage() -> dict[str, float]:
             "virtual_memory_bytes": memory.vms,
             "resident_memory_bytes": memory.rss,
         }
-    except (OSError, psutil.Error):  # for example, no descriptor is free
+    except OSError, psutil.Error:  # for example, no descriptor is free
         return {}
 
 
@@ -48,7 +48,7 @@ def _network_usage() -> dict[str, float]:
     try:
         with open("/proc/self/net/netstat") as file:
             names, values = (line.split()[1:] for line in file if line.startswith("IpExt:"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     counts = dict(zip(names, values, strict=True))
     return {

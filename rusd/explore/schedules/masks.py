@@ -45,7 +45,7 @@ def learn_masks(shorter: Sequence[Use], longer: Sequence[Use]) -> Masks:
         words = _split(use.key)
         alike = [key for key in changed[use.actor, use.method] if _split(key)[::2] == words[::2]]
         if alike:
-            other = min(alike, key=lambda key: sum(map(bytes.__ne__, words, _split(key))))
+            other = min(alike, key=lambda key: sum(map(bytes.__ne__, words, _split(key), strict=False)))
             masks += _masks_for(use.key, other, stable)
     return tuple(dict.fromkeys(masks))
 

@@ -346,14 +346,14 @@ class Wal:
                 found.append(entry)
         return found
 
-    def stream(self, low: int, high: int) -> Generator[Entry, None, None]:
+    def stream(self, low: int, high: int) -> Generator[Entry]:
         """Like :meth:`entries`, but read one batch at a time.  Close the generator before the next write."""
         for span in self._positions.spans(low, high):
             with contextlib.closing(self._read_span(span)) as batches:
                 for entries in batches:
                     yield from entries
 
-    def _read_span(self, span: Span) -> Generator[list[Entry], None, None]:
+    def _read_span(self, span: Span) -> Generator[list[Entry]]:
         low = span.low
         with self._files.reading(span.position.sequence) as (file, path, end):
             for offset, payload in read_batches(file, path, span.position.offset, end):

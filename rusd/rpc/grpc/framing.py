@@ -180,7 +180,7 @@ class MessageReader:
         flag, length = PREFIX.unpack_from(self._buffer)
         if flag > 1 or length > self._limit:
             return True
-        self._wanted = PREFIX_SIZE + length
+        self._wanted = PREFIX_SIZE + int(length)
         return len(self._buffer) >= self._wanted
 
     def next_message(self) -> bytes | None:

@@ -84,7 +84,7 @@ async def _send_all(messages: Any, responses: Responses) -> None:
         raise _status(error) from error
 
 
-async def _iterate(requests: Requests) -> AsyncGenerator[Any, None]:
+async def _iterate(requests: Requests) -> AsyncGenerator[Any]:
     while True:
         try:
             message = await requests.receive()

@@ -165,7 +165,7 @@ class Decoder:
                     fields.append(entry.field)
                 elif size > 2 * max_size:
                     raise _too_large()
-        except (IndexError, StopIteration):
+        except IndexError, StopIteration:
             raise _broken("header block cut short, or an index beyond the table") from None
         except HPACKDecodingError:
             raise _broken("bad Huffman code") from None

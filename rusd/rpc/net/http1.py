@@ -112,7 +112,7 @@ class HttpConnection:
             while not self._draining and await self._serve_one():
                 if self._received:  # pipelined requests must not starve other clients
                     await trio.lowlevel.checkpoint()
-        except (OSError, trio.ClosedResourceError):
+        except OSError, trio.ClosedResourceError:
             pass  # the client has closed the connection
         finally:
             self._channel.close()
@@ -360,7 +360,7 @@ class HttpConnection:
                 try:
                     await self._send_parts(response, parts)
                     is_complete = True
-                except (OSError, trio.ClosedResourceError):
+                except OSError, trio.ClosedResourceError:
                     # The client disconnected.  In an exception group, the error would keep the connection in
                     # memory until the next garbage collection.
                     self.close()
@@ -475,7 +475,7 @@ class HttpConnection:
             websocket = await stream.accept(nursery, response.subprotocol)
             try:
                 await response.converse(websocket)
-            except* (OSError, trio.ClosedResourceError):
+            except* OSError, trio.ClosedResourceError:
                 self.close()
             except* Exception as error:
                 self._log.error("http handler failed", path=request.target, error=error)

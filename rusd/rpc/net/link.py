@@ -141,7 +141,7 @@ class Link:
                 data = self._channel.try_receive(self._limits.receive_bytes)
                 if data is not None:
                     return data
-        except (OSError, trio.ClosedResourceError):
+        except OSError, trio.ClosedResourceError:
             return b""
 
     def _read(self) -> bool:
@@ -290,7 +290,7 @@ class Link:
                 await self._channel.wait_writable()
                 self._write_some()
                 self.flush()  # send anything queued in the meantime
-        except (OSError, trio.ClosedResourceError):
+        except OSError, trio.ClosedResourceError:
             self.close()
         finally:
             self._writing = False

@@ -338,7 +338,7 @@ class Server:
         """Serve one connection until it closes.  Errors don't propagate."""
         try:
             await self._serve_protocol(channel)
-        except (OSError, trio.ClosedResourceError):
+        except OSError, trio.ClosedResourceError:
             pass  # the client disconnected or timed out
         except Exception as error:
             self._log.error("connection failed", remote_addr=channel.peer, error=error)

@@ -132,7 +132,7 @@ class FrameStream(trio.abc.Stream):
             self.hold(self._handler_bytes)
         try:
             header, payload = await self._next_piece()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return b""
         opcode = self._first_byte & _OPCODE
         if opcode < Opcode.CLOSE:
@@ -196,7 +196,7 @@ class FrameStream(trio.abc.Stream):
             self._close_sent = data[0] == _FINAL | Opcode.CLOSE
             try:
                 await self._send_all(bytes(data))
-            except (OSError, trio.ClosedResourceError):
+            except OSError, trio.ClosedResourceError:
                 self.lost = True
                 self._close()
 

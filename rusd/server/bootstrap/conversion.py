@@ -150,7 +150,7 @@ class Conversion:
         try:
             self._move_to_backup(backup)
             continue_member(self._path, member, wal_directory=self._wal_directory or None, disk=disk)
-        except (OSError, StorageError):
+        except OSError, StorageError:
             # For example, the disk is full.  If the rollback fails too, it is retried at the next startup.
             with contextlib.suppress(OSError, RefusedError):
                 if self._is_marked() and not self._has_own_log():
@@ -252,7 +252,9 @@ class Conversion:
             for earlier in self._all_backups():
                 if earlier == backup or not (others := self._files(earlier)):
                     break
-                if list(others) == list(files) and all(map(self._are_equal, files.values(), others.values())):
+                if list(others) == list(files) and all(
+                    map(self._are_equal, files.values(), others.values(), strict=False)
+                ):
                     self._delete(backup)
                     return earlier
         return backup

@@ -205,7 +205,7 @@ class SignedTokens:
         try:
             claimed = json.loads(base64url_decode(token.split(b".")[1]))["revision"]
             return bool(claimed >= revision)
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             return False
 
     def keep(self, token: bytes) -> object:

@@ -10,13 +10,11 @@ operations itself, and passes all other fields to protobuf, so the result is the
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError, Message
 
 from rusd.base.wire import LENGTH_DELIMITED, VARINT
-
-M = TypeVar("M", bound=Message)
 
 MAX_DEPTH: Final = 200
 """The maximum nesting depth of transactions, regardless of ``--max-txn-ops``.
@@ -48,7 +46,7 @@ class TooManyFieldsError(DecodeError):
     """The transaction has more fields than the caller's limit allows."""
 
 
-def parse(kind: type[M], data: bytes) -> M:
+def parse[M: Message](kind: type[M], data: bytes) -> M:
     """Like ``kind.FromString(data)``, but also handles a deeply nested ``TxnRequest`` or ``TxnResponse``.
 
     Raises :class:`google.protobuf.message.DecodeError`.
@@ -63,7 +61,7 @@ def parse(kind: type[M], data: bytes) -> M:
     return message
 
 
-def parse_known(kind: type[M], data: bytes, max_fields: int) -> M:
+def parse_known[M: Message](kind: type[M], data: bytes, max_fields: int) -> M:
     """Parse a ``TxnRequest``, dropping unknown fields.  ``max_fields`` roughly bounds the parsing time.
 
     Raises :class:`TooManyFieldsError`, :class:`TooDeepError`, or another ``DecodeError``.

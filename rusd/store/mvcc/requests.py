@@ -309,7 +309,7 @@ def decode_range(data: bytes) -> RangeRequest:
     """Decode a ``RangeRequest``.  Raises :class:`google.protobuf.message.DecodeError`."""
     try:
         request = _range(data, 0, len(data))
-    except (_UnusualFormError, IndexError):
+    except _UnusualFormError, IndexError:
         data = _in_usual_form(rpc_pb2.RangeRequest, data)
         request = _range(data, 0, len(data))
     request.encoded = data
@@ -320,7 +320,7 @@ def decode_put(data: bytes) -> PutRequest:
     """Decode a ``PutRequest``.  Raises :class:`google.protobuf.message.DecodeError`."""
     try:
         request = _put(data, 0, len(data))
-    except (_UnusualFormError, IndexError):
+    except _UnusualFormError, IndexError:
         data = _in_usual_form(rpc_pb2.PutRequest, data)
         request = _put(data, 0, len(data))
     request.encoded = data
@@ -331,7 +331,7 @@ def decode_delete_range(data: bytes) -> DeleteRangeRequest:
     """Decode a ``DeleteRangeRequest``.  Raises :class:`google.protobuf.message.DecodeError`."""
     try:
         request = _delete_range(data, 0, len(data))
-    except (_UnusualFormError, IndexError):
+    except _UnusualFormError, IndexError:
         data = _in_usual_form(rpc_pb2.DeleteRangeRequest, data)
         request = _delete_range(data, 0, len(data))
     request.encoded = data
@@ -377,11 +377,11 @@ def _whole_txn(data: bytes, max_ops: int, room: int) -> TxnRequest:
         request = _compare_and_swap(data) if data and max_ops > 0 else None
         if request is None:
             request = _txn(data, 0, len(data), 0, max_ops, room)
-    except (_UnusualFormError, IndexError):
+    except _UnusualFormError, IndexError:
         data = parse_known(rpc_pb2.TxnRequest, data, room * _FIELDS_PER_OPERATION).SerializeToString()
         try:
             request = _txn(data, 0, len(data), 0, max_ops, room)
-        except (_UnusualFormError, IndexError):  # protobuf discards unknown fields only down to 64 levels
+        except _UnusualFormError, IndexError:  # protobuf discards unknown fields only down to 64 levels
             raise TooManyFieldsError("a deeply nested transaction has too many unknown fields") from None
     if not request.is_cut:  # the unread part may be invalid, so it must not be decoded for logging
         request.encoded = data
@@ -395,7 +395,7 @@ def _whole_txn_steps(data: bytes, room: int, budget: TimeBudget) -> Steps[TxnReq
             yield
         try:
             request = yield from _txn_steps(data, 0, len(data), 0, room, budget)
-        except (_UnusualFormError, IndexError):
+        except _UnusualFormError, IndexError:
             if room >= _NO_LIMIT:  # only entries from release 0.1.0 can be non-canonical, see _txn
                 return decode_txn(data)
         else:

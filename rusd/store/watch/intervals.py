@@ -10,12 +10,8 @@ Open-ended ranges are not stored here, because a sorted list is enough for them
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
-
-
-class _Node(Generic[T]):
+class _Node[T]:
     __slots__ = ("end", "height", "left", "max_end", "members", "right", "start")
 
     def __init__(self, start: bytes, end: bytes, member: T) -> None:
@@ -28,7 +24,7 @@ class _Node(Generic[T]):
         self.right: _Node[T] | None = None
 
 
-class IntervalTree(Generic[T]):
+class IntervalTree[T]:
     """Maps ranges ``[start, end)``, where ``start < end``, to one or more values (*members*) each."""
 
     __slots__ = ("_root",)
@@ -65,7 +61,7 @@ class IntervalTree(Generic[T]):
         _check(self._root)
 
 
-def _insert(node: _Node[T] | None, start: bytes, end: bytes, member: T) -> _Node[T]:
+def _insert[T](node: _Node[T] | None, start: bytes, end: bytes, member: T) -> _Node[T]:
     if node is None:
         return _Node(start, end, member)
     if (start, end) == (node.start, node.end):
@@ -81,7 +77,7 @@ def _insert(node: _Node[T] | None, start: bytes, end: bytes, member: T) -> _Node
     return _balance(node)
 
 
-def _delete(node: _Node[T] | None, start: bytes, end: bytes, member: T) -> _Node[T] | None:
+def _delete[T](node: _Node[T] | None, start: bytes, end: bytes, member: T) -> _Node[T] | None:
     if node is None:
         raise KeyError(member)
     if (start, end) < (node.start, node.end):
@@ -94,7 +90,7 @@ def _delete(node: _Node[T] | None, start: bytes, end: bytes, member: T) -> _Node
     return node if node.members else _join(node.left, node.right)
 
 
-def _join(left: _Node[T] | None, right: _Node[T] | None) -> _Node[T] | None:
+def _join[T](left: _Node[T] | None, right: _Node[T] | None) -> _Node[T] | None:
     """Merge a removed node's two subtrees into one tree."""
     if left is None or right is None:
         return left or right
@@ -104,7 +100,7 @@ def _join(left: _Node[T] | None, right: _Node[T] | None) -> _Node[T] | None:
     return _balance(first)
 
 
-def _take_first(node: _Node[T]) -> tuple[_Node[T] | None, _Node[T]]:
+def _take_first[T](node: _Node[T]) -> tuple[_Node[T] | None, _Node[T]]:
     """Remove a subtree's leftmost node.  Return the remaining subtree and the removed node."""
     if node.left is None:
         return node.right, node
@@ -112,11 +108,11 @@ def _take_first(node: _Node[T]) -> tuple[_Node[T] | None, _Node[T]]:
     return _balance(node), first
 
 
-def _height(node: _Node[T] | None) -> int:
+def _height[T](node: _Node[T] | None) -> int:
     return node.height if node is not None else 0
 
 
-def _update(node: _Node[T]) -> None:
+def _update[T](node: _Node[T]) -> None:
     node.height = max(_height(node.left), _height(node.right)) + 1
     end = node.end
     for child in (node.left, node.right):
@@ -125,7 +121,7 @@ def _update(node: _Node[T]) -> None:
     node.max_end = end
 
 
-def _balance(node: _Node[T]) -> _Node[T]:
+def _balance[T](node: _Node[T]) -> _Node[T]:
     lean = _height(node.left) - _height(node.right)
     if lean > 1:
         assert node.left is not None
@@ -141,7 +137,7 @@ def _balance(node: _Node[T]) -> _Node[T]:
     return node
 
 
-def _rotate_left(node: _Node[T]) -> _Node[T]:
+def _rotate_left[T](node: _Node[T]) -> _Node[T]:
     top = node.right
     assert top is not None
     node.right, top.left = top.left, node
@@ -150,7 +146,7 @@ def _rotate_left(node: _Node[T]) -> _Node[T]:
     return top
 
 
-def _rotate_right(node: _Node[T]) -> _Node[T]:
+def _rotate_right[T](node: _Node[T]) -> _Node[T]:
     top = node.left
     assert top is not None
     node.left, top.right = top.right, node
@@ -159,7 +155,7 @@ def _rotate_right(node: _Node[T]) -> _Node[T]:
     return top
 
 
-def _check(node: _Node[T] | None) -> list[tuple[bytes, bytes]]:
+def _check[T](node: _Node[T] | None) -> list[tuple[bytes, bytes]]:
     """Check a subtree, and return its ranges in order."""
     if node is None:
         return []

@@ -15,11 +15,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Collection
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from rusd.store.watch.intervals import IntervalTree
-
-T = TypeVar("T")
 
 FROM_KEY: Final = b"\x00"
 """The ``range_end`` that means "every key from ``key`` on"."""
@@ -30,7 +28,7 @@ def is_empty_range(key: bytes, range_end: bytes) -> bool:
     return range_end not in (b"", FROM_KEY) and key >= range_end
 
 
-class Matcher(Generic[T]):
+class Matcher[T]:
     """Finds members by key.  Each member is registered for a range of keys.
 
     Ranges are given as in etcd's requests.  An empty ``range_end`` means the single key ``key``, and a
@@ -89,7 +87,7 @@ class Matcher(Generic[T]):
         assert all(self._open.values()), "an open range without members"
 
 
-def _discard(groups: dict[bytes, dict[T, None]], key: bytes, member: T) -> bool:
+def _discard[T](groups: dict[bytes, dict[T, None]], key: bytes, member: T) -> bool:
     """Remove ``member`` from its group, and return whether it was the last one."""
     members = groups[key]
     del members[member]

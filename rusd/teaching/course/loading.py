@@ -247,7 +247,7 @@ def _read(path: str) -> str:
             return file.read()
     except OSError as error:
         raise UnreadableError(f"cannot read {path}: {error.strerror}") from error
-    except (SyntaxError, UnicodeError):
+    except SyntaxError, UnicodeError:
         raise CodeError(f"{path} is not a UTF-8 Python source file") from None
 
 

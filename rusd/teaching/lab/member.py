@@ -85,7 +85,7 @@ class Member(Machine):
         self._random = chance or random.SystemRandom()
         self._disk = MemoryDisk()
         self._slow_disk = ExitStack()
-        self._settings = slot.settings | {
+        self._settings: dict[str, Any] = slot.settings | {
             "log_level": "warn",
             "log_format": "console",
             # A member that was down for a while gets a snapshot, as in a long-running cluster.

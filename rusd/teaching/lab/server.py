@@ -112,7 +112,7 @@ class LabApi:
         )
 
 
-async def _stream(lab: Lab, *, from_start: bool) -> AsyncGenerator[bytes, None]:
+async def _stream(lab: Lab, *, from_start: bool) -> AsyncGenerator[bytes]:
     """Yield the events as server-sent events."""
     listener = lab.feed.listen(from_start=from_start)
     try:
@@ -134,7 +134,7 @@ def _show_code(path: str) -> HttpResponse:
         return error_response(404, "only rusd's Python files are served, for example code/rusd/raft/node.py")
     try:
         source = files("rusd").joinpath(*names).read_text(encoding="utf-8")
-    except (OSError, ValueError):  # ValueError for a path with a null byte
+    except OSError, ValueError:  # ValueError for a path with a null byte
         return error_response(404, f"there is no file {path}")
     lines = "".join(
         f'<li id="L{number}"><code>{escape(line) or " "}</code></li>'

@@ -9,7 +9,6 @@ import re
 from collections.abc import Callable, Container, Sequence
 from difflib import get_close_matches
 from functools import cached_property
-from typing import Generic, TypeVar
 
 import attrs
 
@@ -19,8 +18,6 @@ from rusd.teaching.events.recorder import Recorder
 from rusd.teaching.learn import given
 from rusd.teaching.learn.cluster import NUMBERED, Cluster, StepError
 from rusd.teaching.learn.given import MAX_VALUE_LENGTH
-
-T = TypeVar("T")
 
 _PLACEHOLDERS = {  # the pattern for each word in capitals, and an example
     "SERVER": (r"(\S+)", "c"),
@@ -52,7 +49,7 @@ class CommandError(Exception):
 
 
 @attrs.frozen(slots=False)
-class Phrase(Generic[T]):
+class Phrase[T]:
     """A command or condition: its pattern, its help text, and the function called with the matched words."""
 
     pattern: str
@@ -77,7 +74,7 @@ class Phrase(Generic[T]):
         return " ".join(_PLACEHOLDERS[word][column] if word in _PLACEHOLDERS else word for word in words)
 
 
-def _find(phrases: Sequence[Phrase[T]], line: str, kind: str) -> Callable[[Cluster], T]:
+def _find[T](phrases: Sequence[Phrase[T]], line: str, kind: str) -> Callable[[Cluster], T]:
     words = " ".join(line.split())
     for phrase in phrases:
         found = phrase.expression.fullmatch(words)
@@ -98,7 +95,7 @@ class _NoPhraseError(CommandError):
         return _correction(*self.args)
 
 
-def _correction(phrases: Sequence[Phrase[T]], words: str, kind: str) -> str:
+def _correction[T](phrases: Sequence[Phrase[T]], words: str, kind: str) -> str:
     """Return an error message that suggests valid alternatives to ``words``."""
     similar, meant = [], [_LAB_WORDS.get(word.lower(), word) for word in words.split()]
     for phrase in phrases:
@@ -110,7 +107,7 @@ def _correction(phrases: Sequence[Phrase[T]], words: str, kind: str) -> str:
     return f"`{words}` is not a {kind}. Try something like {_quoted(similar)}"
 
 
-def _quoted(phrases: Sequence[Phrase[T]]) -> str:
+def _quoted[T](phrases: Sequence[Phrase[T]]) -> str:
     return ", ".join(f"`{phrase.example}`" for phrase in phrases)
 
 

@@ -7,7 +7,7 @@ Figure 3 of the paper lists these properties.  The lessons, the lab, the course 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from rusd.raft import Entry, Node, Role
 
@@ -29,10 +29,7 @@ class Numbered(Protocol):
     def term(self) -> int: ...
 
 
-E = TypeVar("E", bound=Numbered)
-
-
-class Facts(Generic[E]):
+class Facts[E: Numbered]:
     """Every leader, entry and commit observed in a cluster since it started, from any source.
 
     Each method records one fact.  If it contradicts an earlier one, the method returns a description of the

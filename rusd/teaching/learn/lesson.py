@@ -205,7 +205,7 @@ def _check_text(name: str, number: int, paragraph: Paragraph) -> None:
 def _is_command(line: str) -> bool:
     try:
         check(line)
-    except (CommandError, StepError):
+    except CommandError, StepError:
         return False
     return True
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import attrs
 
@@ -33,10 +33,7 @@ class Addressed(Protocol):
     def receiver(self) -> object: ...
 
 
-L = TypeVar("L", bound=Addressed)
-
-
-class Network(Generic[L]):
+class Network[L: Addressed]:
     """The messages between servers.  The ``disconnected`` servers can only reach each other.
 
     ``cut_links`` has the pairs (sender, receiver) whose messages are lost, whatever ``disconnected`` says.

@@ -102,7 +102,7 @@ class _ReadAhead:
                 self._changed.unpark_all()
                 while len(self._buffer) >= AHEAD_BYTES:
                     await self._changed.park()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             self._is_broken = True
         self._tap.client_left()
         self._has_ended = True

@@ -106,7 +106,7 @@ def is_alive(pid_file: Path) -> bool:
     stat = Path(f"/proc/{pid_file.read_text().strip()}/stat")
     try:
         return ") Z " not in stat.read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

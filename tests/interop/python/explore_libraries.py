@@ -55,7 +55,7 @@ def tooz_groups(etcd):
         def call(address):
             try:
                 getattr(coordinator(address, name), method)(b"g").get()
-            except (coordination.GroupNotCreated, coordination.GroupNotEmpty):
+            except coordination.GroupNotCreated, coordination.GroupNotEmpty:
                 return False
             return True
 

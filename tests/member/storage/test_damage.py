@@ -101,7 +101,7 @@ def recover(log: Log, name: str, data: bytes) -> list[Row]:
 def refuses(log: Log, name: str, data: bytes) -> bool:
     try:
         recover(log, name, data)
-    except (CorruptionError, FormatError):
+    except CorruptionError, FormatError:
         return True
     return False
 

@@ -307,7 +307,7 @@ def test_blocks_that_both_accept_mean_the_same_to_the_library(blocks: list[bytes
         try:
             fields = ours.decode(block)
             expected = [tuple(field) for field in theirs.decode(block, raw=True)]
-        except (ConnectionViolationError, hpack.HPACKError):
+        except ConnectionViolationError, hpack.HPACKError:
             return
         assert fields == expected
 

@@ -36,19 +36,19 @@ class Site:
             return HttpResponse(200, (), self.half())
         return HttpResponse(200, [(b"x-kind", b"echo")], request.body or b"nothing")
 
-    async def parts(self) -> AsyncGenerator[bytes, None]:
+    async def parts(self) -> AsyncGenerator[bytes]:
         for part in (b"one ", b"two ", b"three"):
             yield part
 
-    async def lines(self) -> AsyncGenerator[bytes, None]:
+    async def lines(self) -> AsyncGenerator[bytes]:
         for part in (b"a", b"b\n", b"c\n", *[bytes(1 << 18)] * 16):
             yield part
 
-    async def half(self) -> AsyncGenerator[bytes, None]:
+    async def half(self) -> AsyncGenerator[bytes]:
         yield b"half"
         raise RuntimeError("broken")
 
-    async def endless(self) -> AsyncGenerator[bytes, None]:
+    async def endless(self) -> AsyncGenerator[bytes]:
         try:
             yield b"first"
             await trio.sleep_forever()
