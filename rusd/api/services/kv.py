@@ -356,9 +356,8 @@ class KVService:
         yield
         if read_only(request):
             yield
-            return self._read(
-                request, partial(context.long_answer, partial(self._read_wide_steps, call, wide))
-            )
+            make = partial(self._read_wide_steps, call, wide)
+            return self._read(request, partial(context.long_answer, make, self._store.key_count))
         if self._auth.enabled and (identity := context.access.identify(call)) is not None:
             for piece in pieces(request):
                 context.check_empty_ranges(RequestKind.TXN, piece, identity)

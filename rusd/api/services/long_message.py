@@ -54,8 +54,10 @@ class LongMessage:
     """A large protobuf message that is built and sent in parts.  ``size`` is its size so far, in bytes."""
 
     def __init__(self) -> None:
-        self.size = self._records = self._stalled_compactions = 0
+        self.size = self._records = 0
+        self._unsent_record_bytes = 0  # the full size of the records that are sent without their values
         self._is_waiting = self._counts_whole = False
+        self._compacted_at: float | None = None  # the first compaction since the client last read
         self._items: list[bytes | _Run] = []
         self._spent: list[list[Any]] = []  # to be discarded once the message is sent
 
@@ -71,6 +73,7 @@ class LongMessage:
         self._spent += content._spent
         self.size += content.size
         self._records += content._records
+        self._unsent_record_bytes += content._unsent_record_bytes
 
     def add_records(
         self, records: Sequence[Record], budget: TimeBudget, tag: bytes = b"", *, keys_only: bool = False
@@ -82,6 +85,8 @@ class LongMessage:
         for start in range(0, len(records), budget.page):
             page = records[start : start + budget.page]
             self.size += sum([len(each.field_without_value if keys_only else each.field) for each in page])
+            if keys_only:
+                self._unsent_record_bytes += sum([len(each.field) for each in page])
             budget.left -= len(page) * (1 if keys_only else _MEASURE_COST)
             if budget.left <= 0:
                 yield
@@ -105,7 +110,7 @@ class LongMessage:
                     part = next(parts, None)
                 if part is None:
                     return
-                self._stalled_compactions, self._is_waiting = 0, True
+                self._compacted_at, self._is_waiting = None, True
                 await out.send(part)
                 self._is_waiting = False
         finally:
@@ -113,15 +118,16 @@ class LongMessage:
             for items in self._spent:
                 work.discard(items)
 
-    def note_compaction(self, out: AnswerParts) -> None:
-        """Count the whole message if its client has read nothing since the previous compaction.
+    def note_compaction(self, out: AnswerParts, now: float) -> None:
+        """Count all records in full if the client has read nothing since a compaction a second or more ago.
 
         The records cost no memory while the store has them too, but a compaction may have removed them there.
         """
-        self._stalled_compactions += 1
-        if self._is_waiting and self._stalled_compactions > 1 and not self._counts_whole:
+        if self._compacted_at is None:
+            self._compacted_at = now
+        elif self._is_waiting and now - self._compacted_at >= 1 and not self._counts_whole:
             self._counts_whole = True
-            out.keep(self.size)
+            out.keep(max(self.size, self._unsent_record_bytes))
 
     def _parts(self, part_bytes: int) -> Iterator[bytes]:
         collected: list[bytes] = []

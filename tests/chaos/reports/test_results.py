@@ -49,7 +49,7 @@ def test_the_report_says_what_its_summary_leaves_out():
     header = render(history, judge(history)).partition("</header>")[0]
     assert "earlier lines are left out)\nline 1" in header
     assert "2 more requests not shown" in header
-    assert "2 writes</a> got no response" in header
+    assert "2 writes</a> without a response were" in header
 
 
 def test_a_result_with_several_violations_counts_them():

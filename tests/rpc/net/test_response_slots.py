@@ -166,17 +166,20 @@ async def test_an_unread_list_counts_with_each_of_its_keys():
         assert etcd.server.components.context.budget.exceeds(4 * (8 * 10_000 + 60_000))
 
 
-async def test_a_list_that_stays_unread_for_two_compactions_counts_in_full():
+@pytest.mark.parametrize("keys_only", [False, True])
+async def test_a_list_that_stays_unread_for_two_compactions_counts_in_full(monkeypatch, keys_only):
+    monkeypatch.setitem(ALL, "keys_only", keys_only)
     async with proxied() as (etcd, proxy):
-        for key in (b"k4", b"k5", b"k6"):
-            await etcd.put(key, bytes(1_000_000))
+        for number in range(12):
+            await etcd.put(b"k%d" % number + bytes(100_000), bytes(200_000))
         await proxy.start_lists(1)
-        counts_in_full = []
-        for _ in range(3):
+        budget, counts_in_full = etcd.server.components.context.budget, []
+        for seconds in (0, 0.5, 0.6, 1):
+            await etcd.pass_time(seconds)
             await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=await etcd.put(b"a")))
-            counts_in_full.append(etcd.server.components.context.budget.exceeds(3_000_000))
-        assert counts_in_full == [False, True, True]
-        assert not etcd.server.components.context.budget.exceeds(4_000_000)
+            counts_in_full.append(budget.exceeds(3_600_000))
+        assert counts_in_full == [False, False, True, True]
+        assert not budget.exceeds(5_000_000)
 
 
 async def test_unread_lists_are_closed_before_a_writer():
