@@ -399,6 +399,28 @@ def test_a_run_does_not_wait_long_for_a_former_leader_to_notice(ttl, has_renewed
         assert round(concern.since) == wait
 
 
+@pytest.mark.parametrize(
+    ("long_key", "short_key", "owner", "is_provable"),
+    [("log", "first", "a", True), ("first", "status", "a", False), ("log", "status", "b", False)],
+)
+def test_an_unrelated_long_lease_does_not_excuse_a_former_leader(long_key, short_key, owner, is_provable):
+    steady_states = {
+        "a": steady_state(keep="first", writes=frozenset([b"work"])),
+        "b": steady_state(watch="first"),
+    }
+    builder = HistoryBuilder("ab")
+    builder.grant("a", 7, ttl=3600)
+    builder.grant(owner, 8, ttl=5)
+    builder.renew(owner, 8)
+    builder.expire("a", 7, long_key)
+    builder.expire(owner, 8, short_key)
+    for name in "abab":
+        builder.put(name, "work")
+    *_, concern = two_leaders(builder.history, steady_states, builder.now)
+    assert isinstance(concern, Unprovable) != is_provable
+    assert concern.since < 3
+
+
 def leader_without_lease(ttl=10, renews=True):
     builder = HistoryBuilder("ab")
     builder.grant("a", 7, ttl)

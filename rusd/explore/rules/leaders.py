@@ -46,7 +46,7 @@ def two_leaders(history: History, steady_states: Mapping[str, SteadyState], now:
     for key, alternating in _alternating_writes(history, keys, since).items():
         if len(alternating) >= _MIN_ALTERNATING_WRITES and _is_ongoing(alternating, now):
             # A former leader can't know that its lease has expired until it tries to renew it.
-            noticed_at = max(alternating[1].at, _can_notice_at(history, since))
+            noticed_at = max(alternating[1].at, _can_notice_at(history, steady_states, since))
             failure = _failure(key, alternating, steady_states)
             if noticed_at < math.inf:
                 yield UnconfirmedFailure(failure, noticed_at, last=alternating[-1].at)
@@ -132,19 +132,22 @@ def _alternating_writes(history: History, keys: set[bytes], since: float) -> Map
     return alternating
 
 
-def _can_notice_at(history: History, since: float) -> float:
+def _can_notice_at(history: History, steady_states: Mapping[str, SteadyState], since: float) -> float:
     """Return when the services should know of their expired leases, which they learn at their next renewal.
 
-    Return infinity if no run can wait that long.
+    Return infinity if no run can wait that long.  A long lease is ignored if its service also lost a short
+    one that it renews, unless a service watches or reads one of its keys, which may then be the leader's key.
     """
-    ended = {lease for incident in history.of(Incident, history.window) for lease in incident.leases}
+    incidents, ttls = list(history.of(Incident, history.window)), ttls_of(history.of(Call))
+    ended = {lease for incident in incidents for lease in incident.leases if lease in ttls}
+    short = {lease for lease in ended if not is_long_lease(ttls[lease])}
+    renewers = {it.actor for it in history.of(Call) if it.call == RENEWAL and it.call.request.ID in short}
+    followed = [each.keys for state in steady_states.values() for each in state.of("watch", "read")]
+    awaited = {each.lease for it in incidents for each in it.changes if covers(followed, KeyRange(each.key))}
+    ended -= ttls_of(each for each in history.of(Call) if each.actor in renewers).keys() - short - awaited
     told_at: dict[int, float] = {}
     for call in history.of(Call, history.window):
         if call.call == RENEWAL and call.is_answered and call.entry.response.TTL <= 0:
             told_at.setdefault(call.call.request.ID, call.at)
-    times = (
-        told_at.get(lease, math.inf) if is_long_lease(ttl) else since + ttl / RENEWALS_PER_TTL
-        for lease, ttl in ttls_of(history.of(Call)).items()
-        if lease in ended
-    )
-    return max(times, default=since)
+    times = [since + ttls[lease] / RENEWALS_PER_TTL for lease in short]
+    return max(times + [told_at.get(lease, math.inf) for lease in ended - short], default=since)
