@@ -30,7 +30,7 @@ def unlocks(address, key, lease):
     post(address, "lock/unlock", key=encode(key))
 
 
-def locker(release=deletes, *, after_error, holds=(0,), ttl=3):
+def locker(release=deletes, *, after_error, holds=(0,), ttl=3, period=1):
     """Return a service that holds a new key for each of ``holds`` seconds in turn.
 
     If the release fails, the service "renews" the lease forever, lets it "expire", or tries again after
@@ -38,7 +38,7 @@ def locker(release=deletes, *, after_error, holds=(0,), ttl=3):
     """
 
     def keep(address, lease, held):
-        while pause(1) or lease in held:
+        while pause(period) or lease in held:
             with suppress(*ERRORS):
                 renew(address, lease)
 
@@ -85,10 +85,18 @@ def test_a_lock_that_is_renewed_after_a_failed_release_is_a_leak(options):
     assert verdicts(search(service, replay=result.findings[0].replay)) == [("leak", True)]
 
 
+@pytest.mark.parametrize(("ttl", "period"), [(60, 20), (120, 59)])
+def test_a_leaked_lock_is_found_even_if_its_renewals_are_rare(ttl, period):
+    result = search(locker(after_error="renews", ttl=ttl, period=period), replay="a.deleterange.ca7.1=lost")
+    assert verdicts(result) == [("leak", True)]
+    assert "a keeps renewing readers/" in result.findings[0].headline
+
+
 @pytest.mark.parametrize(
     "options",
     [
         {"after_error": "expire"},
+        {"after_error": "expire", "ttl": 60, "period": 20},
         {"after_error": "expire", "ttl": 3600},
         {"after_error": 0.5},
         {"after_error": 5},

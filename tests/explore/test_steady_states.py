@@ -9,11 +9,11 @@ from rusd.api.services import errors
 from rusd.explore.findings.shrinking import shrink
 from rusd.explore.history import Incident, Obstacle, Start
 from rusd.explore.rules.claims import is_supported
-from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
+from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults, unreleased_keys
 from rusd.explore.rules.mistakes import find_mistakes, missed_events, reread_pause, unproven_mistakes
 from rusd.explore.rules.recovery import missing_steady_states
 from rusd.explore.rules.recovery.state import disturbed_at
-from rusd.explore.rules.steady_states import steady_states_of
+from rusd.explore.rules.steady_states import name_of, steady_states_of
 from rusd.explore.runs.judge import Judge, Reference, Waits
 from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.schedules.keys import pattern, use_masks, without_ids
@@ -285,6 +285,62 @@ def test_if_leases_come_and_go_only_one_from_the_time_of_the_fault_can_leak(rene
     for lease in renewed:
         builder.renew("a", lease)
     assert leaks(builder, steady_states) == ["piles up leases"] * is_leak
+
+
+def worker_with_sessions(*registered):
+    """Return a worker just after a fault.  It has one job at a time, and a session for each of these keys."""
+    builder = HistoryBuilder("a", pace=2)
+    for lease in range(1, len(registered) + 1):
+        builder.grant("a", lease, ttl=60)
+        builder.renew("a", lease)
+    held = {key: lease for lease, key in enumerate(registered, 1) if key}
+    builder.hold("a", **held)
+    for lease in (5, 6):
+        builder.grant("a", lease)
+        builder.call(
+            "a", "Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease), rpc_pb2.LeaseRevokeResponse()
+        )
+    steady_states = steady_states_of(builder.history)
+    builder.inject("a", "lost")
+    return builder, steady_states
+
+
+@pytest.mark.parametrize("registered", [["member"], ["shards/1", "shards/2"], [""]], ids=str)
+def test_overlapping_jobs_are_not_a_leak_beside_a_permanent_lease(registered):
+    builder, steady_states = worker_with_sessions(*registered)
+    builder.grant("a", 8)
+    builder.grant("a", 9)
+    for lease in (*range(1, len(registered) + 1), 8, 9):
+        builder.renew("a", lease)
+    assert not leaks(builder, steady_states)
+
+
+@pytest.mark.parametrize(
+    ("registered", "held"),
+    [("member", {"member": 8}), ("members/1", {"members/1": 1, "members/8": 8}), ("", {})],
+)
+def test_a_replaced_session_that_is_still_renewed_is_a_leak_beside_jobs(registered, held):
+    builder, steady_states = worker_with_sessions(registered)
+    builder.grant("a", 8, ttl=60)
+    builder.hold("a", **held)
+    builder.grant("a", 9)
+    for lease in (1, 8, 9):
+        builder.renew("a", lease)
+    assert leaks(builder, steady_states) == ["piles up leases"]
+
+
+@pytest.mark.parametrize(
+    ("ttl", "periods", "wait"),
+    [(3, {}, 4), (60, {}, 32), (60, {60: 20}, 22), (60, {60: 1}, 13), (120, {}, 62), (121, {}, 13)],
+)
+def test_after_a_failed_release_a_run_waits_only_for_the_next_renewal(ttl, periods, wait):
+    builder = HistoryBuilder("a", pace=0)
+    builder.grant("a", 7, ttl)
+    builder.hold("a", lock=7)
+    request = rpc_pb2.DeleteRangeRequest(key=b"lock")
+    builder.call("a", "KV/DeleteRange", request, error=errors.TIMEOUT(), fault="lost")
+    usual = steady_state(longest_holds={name_of("write", keys("lock")): 0.1}, renewal_periods=periods)
+    assert [each.until for each in unreleased_keys(builder.history, {"a": usual}, 0)] == [wait]
 
 
 def test_continual_lease_grants_do_not_postpone_the_verdict():

@@ -76,7 +76,8 @@ def _extra_leases(
     leases, usual = _leases(incarnation) & kept, max(len(_leases(before) & kept), steady_state.max_leases)
     if len(leases) <= usual:
         return
-    if steady_state.has_temporary_leases and leases.isdisjoint(_leases_hit_by_fault(name, calls, history)):
+    temporary = leases - _permanent_leases(steady_state, last_holding(history, name).keys, ttls)
+    if steady_state.has_temporary_leases and temporary.isdisjoint(_leases_hit_by_fault(name, calls, history)):
         return  # for example, more jobs overlap than in the control run
     granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
     # Without a limit, a service that keeps granting leases would keep the run waiting.
@@ -91,6 +92,14 @@ def _extra_leases(
         yield Pending(
             granted_at + min(max(ttls[lease] for lease in leases) / RENEWALS_PER_TTL, OLD_LEASE_SECONDS)
         )
+
+
+def _permanent_leases(steady_state: SteadyState, held: Mapping[bytes, int], ttls: dict[int, int]) -> set[int]:
+    """Return the leases that a service always needs, such as its session, unless it has replaced them."""
+    names = {key: name_of("write", KeyRange(key)) for key in (*held, *steady_state.keys)}
+    surplus = Counter(map(names.get, held)) - Counter(map(names.get, steady_state.keys))
+    newest = {ttl: lease for lease, ttl in ttls.items() if ttl in steady_state.keyless_ttls}
+    return {lease for key, lease in held.items() if names[key] not in surplus}.union(newest.values())
 
 
 def _leases_hit_by_fault(name: str, calls: Sequence[Call], history: History) -> set[int]:
@@ -125,7 +134,8 @@ def unreleased_keys(
             renewals = (each for each in calls if each.call == RENEWAL and lease == each.call.request.ID)
             renewed_at = max((each.at for each in renewals), default=0.0)
             if renewed_at <= failed_at + LINGER_SECONDS:  # such a renewal may have been under way already
-                yield Pending(failed_at + LINGER_SECONDS + min(ttls[lease], 2 * OLD_LEASE_SECONDS))
+                seconds = max(steady_state.renewal_wait(ttls[lease]), min(ttls[lease], 2 * OLD_LEASE_SECONDS))
+                yield Pending(failed_at + LINGER_SECONDS + seconds)
             elif now < renewed_at + min(ttls[lease], LONGEST_NOTICE_SECONDS):
                 since = failed_at + 2 * hold  # it may use the key for another turn, which may be longer
                 yield UnconfirmedFailure(_key_leak(name, KeyRange(key), hold), since, last=renewed_at)
