@@ -21,6 +21,11 @@ def cut(text: str, limit: int) -> str:
     return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
+def first_few(texts: Sequence[str], limit: int) -> list[str]:
+    """Return the first ``limit`` texts, followed by one such as "2 more" if there are others."""
+    return [*texts[:limit], f"{len(texts) - limit} more"] if len(texts) > limit else [*texts]
+
+
 def last_lines(lines: Sequence[str], limit: int) -> list[str]:
     """Return the last ``limit`` lines.  If there are more, a first line says so."""
     return ["… (earlier lines are left out)"] * (len(lines) > limit) + list(lines[-limit:])

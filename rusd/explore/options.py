@@ -9,9 +9,9 @@ import attrs
 
 from rusd.base.guessing import did_you_mean
 from rusd.base.printable import printable
+from rusd.base.words import last_lines
 from rusd.explore.fault_kinds import FAULTS, KINDS
 from rusd.explore.rules.failure import RULES
-from rusd.explore.shortening import last_few
 from rusd.explore.waits import PATIENCE_SECONDS
 
 RUNS = 300
@@ -45,7 +45,7 @@ class ProgramError(ExploreError):
 
 def output_lines(name: str, lines: Sequence[str], max_lines: int = 20) -> list[str]:
     """Return a program's last lines of output, formatted for a trace."""
-    return [f"{name}  | {printable(line.expandtabs(4))}" for line in last_few(lines, max_lines)]
+    return [f"{name}  | {printable(line.expandtabs(4))}" for line in last_lines(lines, max_lines)]
 
 
 class ExploreWarning(UserWarning):

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from rusd.base.quoting import shell_line
-from rusd.base.words import counted
+from rusd.base.words import counted, last_lines
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.junit import write_junit
 from rusd.explore.findings.memory import FOLDER, Memory
@@ -34,7 +34,6 @@ from rusd.explore.programs.actors import CommandActor
 from rusd.explore.runs.arrivals import Surroundings, describe_rejection
 from rusd.explore.runs.trial import current_trial
 from rusd.explore.schedules.coverage import Stop
-from rusd.explore.shortening import last_few
 from rusd.explore.waits import GIVING_UP, MIN_CONNECT_SECONDS
 
 __all__ = ["main", "make_parser"]  # rusd.cli finds both in each command's module
@@ -240,7 +239,7 @@ def _run(actor: CommandActor, etcd: Any, stack: contextlib.ExitStack, seconds: f
     ending = actor.wait(seconds)
     if ending is None:
         raise ExploreError(f"{flag} did not exit within {seconds:g} s; raise --patience to give it more time")
-    lines = last_few([line for line in actor.output.text.splitlines() if line.strip()], _SHOWN_LINES)
+    lines = last_lines([line for line in actor.output.text.splitlines() if line.strip()], _SHOWN_LINES)
     if not ending.has_started:
         raise ProgramError(f"{flag} could not be started: {ending.summary}", output_lines(flag[2:], lines))
     return [] if ending.error is None else [*lines, ending.summary]

@@ -24,6 +24,7 @@ from typing import IO, Any, NoReturn, Protocol
 import attrs
 import trio
 
+from rusd.base.words import last_lines
 from rusd.environment import system
 from rusd.environment.system import sharing, sleep
 from rusd.environment.system.processes import settle_after_fork
@@ -32,7 +33,6 @@ from rusd.explore.programs.leftovers import interrupt
 from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.endings import programming_error
 from rusd.explore.rules.suites import failed_tests
-from rusd.explore.shortening import last_few
 from rusd.testing.commands import ProcessTree
 from rusd.testing.event_loop import SIGNAL_SECONDS
 
@@ -325,7 +325,7 @@ class _ProcessActor(Actor):
             summary=assertion or how,
             has_started=status not in _NOT_FOUND,
             bug=programming_error(status, lines),
-            last_lines=tuple(last_few(lines, _LAST_LINES)),
+            last_lines=tuple(last_lines(lines, _LAST_LINES)),
         )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 
+from rusd.base.words import first_few
 from rusd.control.calls import KeyRange
 from rusd.explore.history import Call, History
 from rusd.explore.rules.failure import Claim, Concern, Failure, Pending, UnconfirmedFailure
@@ -16,7 +17,6 @@ from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.rules.steady_states import SteadyState
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.schedules.names import Label
-from rusd.explore.shortening import first_few
 from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 _FEW_ROUNDS = 3

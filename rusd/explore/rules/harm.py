@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 import attrs
 
+from rusd.base.words import first_few
 from rusd.control.calls import KeyRange
 from rusd.control.values import show_value
 from rusd.explore.history import Call, History
 from rusd.explore.rules.failure import RULES, Evidence, Failure
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.schedules.keys import without_ids
-from rusd.explore.shortening import first_few
 
 _COMPARED_WITH = {
     Evidence.USUAL_DATA: "without a fault",
