@@ -12,7 +12,7 @@ from tests.support.prepare import python_with
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "etcdpb"
 
-GENERATORS = ["grpcio-tools==1.72.2", "purerpc==0.8.0"]
+GENERATORS = ["grpcio-tools==1.86.1", "purerpc==0.8.0"]
 """The same versions as in ``tox -e protos``."""
 
 
