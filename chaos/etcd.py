@@ -70,7 +70,7 @@ def build(module: Path, cache: Path) -> Path:
     go = shutil.which("go")
     if go is None:
         raise NoEtcdError(
-            f"building {name} needs Go: install Go 1.26 or later, or set ETCD_BIN to an etcd binary"
+            f"building {name} needs Go: install Go 1.27 or later, or set ETCD_BIN to an etcd binary"
         )
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / f"{built.name}.lock").open("w") as lock:

@@ -54,7 +54,7 @@ Recipe = tuple[dict[str, str], list[list[str]], list[str]]
 
 
 def _go(source: Path, package: str, version: str, pins: Sequence[str]) -> Recipe:
-    lines = ["module example.test/bug", "go 1.26", f"require {package} v{version}"]
+    lines = ["module example.test/bug", "go 1.27", f"require {package} v{version}"]
     for pin in pins:
         # Without the replacement, a library that asks for a newer version would get it.
         lines += [f"require {pin}", f"replace {pin.split()[0]} => {pin}"]

@@ -1,7 +1,7 @@
 module rusd.benchmarks/load
 
-go 1.23.0
+go 1.27.0
 
-require golang.org/x/net v0.38.0
+require golang.org/x/net v0.65.0
 
-require golang.org/x/text v0.23.0 // indirect
+require golang.org/x/text v0.45.0 // indirect
