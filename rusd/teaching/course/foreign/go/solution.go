@@ -7,7 +7,7 @@
 
 package main
 
-import "sort"
+import "slices"
 
 const follower, candidate, leader = "follower", "candidate", "leader"
 
@@ -275,15 +275,13 @@ func (r *Raft) reachedByMajority(own int, others map[int]int) int {
 	for _, peer := range r.peers {
 		numbers = append(numbers, others[peer])
 	}
-	sort.Ints(numbers)
+	slices.Sort(numbers)
 	return numbers[len(numbers)-r.majority]
 }
 
 // commit advances CommitIndex, and applies the entries up to it.
 func (r *Raft) commit(index int) {
-	if index > r.CommitIndex {
-		r.CommitIndex = index
-	}
+	r.CommitIndex = max(r.CommitIndex, index)
 	for r.LastApplied < r.CommitIndex {
 		r.LastApplied++
 		r.host.Apply(r.entryAt(r.LastApplied))
@@ -305,11 +303,7 @@ func (r *Raft) handleAppendEntries(request AppendEntries) {
 	if r.has(request.PrevLogIndex, request.PrevLogTerm) {
 		r.store(request.Entries)
 		reply.Success, reply.MatchIndex = true, request.PrevLogIndex+len(request.Entries)
-		if request.LeaderCommit < reply.MatchIndex {
-			r.commit(request.LeaderCommit)
-		} else {
-			r.commit(reply.MatchIndex)
-		}
+		r.commit(min(request.LeaderCommit, reply.MatchIndex))
 	} else {
 		reply.ConflictIndex = r.whereToRetry(request.PrevLogIndex)
 	}

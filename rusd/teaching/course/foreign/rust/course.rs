@@ -342,7 +342,7 @@ impl View<'_> {
     }
 }
 
-extern "C" {
+unsafe extern "C" {
     fn dup(descriptor: i32) -> i32;
     fn dup2(from: i32, to: i32) -> i32;
     fn signal(number: i32, handler: extern "C" fn(i32)) -> usize;
