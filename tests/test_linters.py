@@ -20,7 +20,7 @@ LAST_UNCHECKED_COMMIT = "e07ab007"
 
 ALWAYS_CHECKED = ("chaos/shell", ".ci")
 
-ESLINT = ("eslint@9.39.5", "@eslint/js@9.39.5", "globals@17.15.1")
+ESLINT = ("eslint@10.17.0", "@eslint/js@10.0.1", "globals@17.16.0")
 ESLINT_CONFIG = """
 const { browser, node } = require("globals");
 const { recommended } = require("@eslint/js").configs;

@@ -16,7 +16,7 @@ from tests.vendoring.test_command import URL, small_wheel
 
 pytestmark = pytest.mark.interop
 
-FORMATTERS = ("@biomejs/biome@2.6.12", "prettier@3.10.3")
+FORMATTERS = ("@biomejs/biome@2.6.13", "prettier@3.10.3")
 
 
 def vendor(language: str, folder: Path, source: str | Path = URL) -> Path:

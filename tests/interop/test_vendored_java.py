@@ -21,7 +21,7 @@ from tests.support.tools import etcd_binary, program
 
 pytestmark = pytest.mark.interop
 
-CONSOLE = "org.junit.platform:junit-platform-console-standalone:1.13.4"
+CONSOLE = "org.junit.platform:junit-platform-console-standalone:1.14.5"  # JUnit 6 needs Java 17
 QUICK_JVM = {"JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"}
 RUSD = str(Path(sys.executable).with_name("rusd"))
 

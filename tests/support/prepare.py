@@ -43,7 +43,7 @@ LIKE_ETCD = {"CGO_ENABLED": "0", "GOFLAGS": f"{os.environ.get('GOFLAGS', '')} -t
 NODE_PACKAGES = ROOT / "examples" / "testing" / "node"
 """An example whose packages the tests of Node's client use, too."""
 
-TEST_RUNNERS = ("jest@30.5.2", "typescript@5.9.3", "vitest@3.2.7")
+TEST_RUNNERS = ("jest@30.5.2", "typescript@7.1.2", "vitest@5.1.2")
 JAVA_EXAMPLE = ROOT / "examples" / "testing" / "java"
 
 
