@@ -42,7 +42,7 @@ def test_a_real_etcd_runs_the_go_examples(
 @pytest.mark.long
 def test_rust(installed: dict[str, str], tmp_path: Path) -> None:
     protoc = tmp_path / "protoc"  # which the build of etcd-client runs
-    protoc.write_text(f'#!/bin/sh\nexec {python_with(["grpcio-tools==1.72.2"])} -m grpc_tools.protoc "$@"\n')
+    protoc.write_text(f'#!/bin/sh\nexec {python_with(["grpcio-tools==1.86.1"])} -m grpc_tools.protoc "$@"\n')
     protoc.chmod(0o755)
     extra = installed | {"CARGO_TARGET_DIR": str(CACHE / "rust"), "PROTOC": str(protoc)}
     run([program("cargo"), "test", "--locked"], folder=EXAMPLES / "rust", extra=extra, seconds=BUILD_SECONDS)
