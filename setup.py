@@ -18,7 +18,7 @@ from pathlib import Path
 from setuptools import find_packages, setup
 from setuptools.command.build_ext import build_ext
 
-COMPILER = ["mypy==2.4.1", "sortedcontainers-stubs", "types-protobuf", "types-psutil", "types-PyYAML"]
+COMPILER = ["mypy==2.5.0", "sortedcontainers-stubs", "types-protobuf", "types-psutil", "types-PyYAML"]
 
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
 """Let C functions call each other directly, rather than through the dynamic linker's table.

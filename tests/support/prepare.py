@@ -30,7 +30,7 @@ from tests.support.tools import etcd_binary, missing, only_in_full_tests, progra
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("TOX_WORK_DIR", ROOT / ".tox")) / "interop"
 BUILD_SECONDS = 900.0
-SYSTEM_PYTHON = Path(sys.base_prefix, "bin", "python3")
+SYSTEM_PYTHON = Path(sys.base_prefix, "bin", "python3").resolve()
 
 GO_CLIENT = ROOT / "tests" / "interop" / "go"
 GO_WORKER = ROOT / "examples" / "explore" / "go"
@@ -92,7 +92,7 @@ def python_with(requirements: Sequence[str]) -> Path:
 
 def wheels() -> Path:
     """Return a folder with the packages that a reader of the manual downloads, for the system's Python."""
-    python = SYSTEM_PYTHON.resolve()
+    python = SYSTEM_PYTHON
     requirements = [*RUSD_AND_ETCD3GW, "pip", "setuptools", "wheel"]
     folder = CACHE / f"wheels-{hashlib.sha256(f'{python} {requirements}'.encode()).hexdigest()[:12]}"
     with installing(folder.name):

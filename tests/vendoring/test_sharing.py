@@ -49,7 +49,7 @@ def system_python():
         found = find_shareable_python()
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         if found is None:
-            found = copy_python(SYSTEM_PYTHON.resolve(), Path(folder, "python"))
+            found = copy_python(SYSTEM_PYTHON, Path(folder, "python"))
             publish(Path(folder))
         yield found
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import multiprocessing
 import os
 import sys
 import traceback
@@ -77,7 +78,8 @@ def main() -> int:
     failed, results = 0, []
     gc.freeze()
     tune_collector()
-    with ProcessPoolExecutor(options.processes) as pool:
+    fork = multiprocessing.get_context("fork")  # so that the workers inherit the tuned collector
+    with ProcessPoolExecutor(options.processes, fork) as pool:
         for seed, outcome in zip(seeds, pool.map(play_one, seeds), strict=True):
             if isinstance(outcome, str):
                 failed += 1
