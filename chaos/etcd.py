@@ -87,21 +87,23 @@ def build(module: Path, cache: Path) -> Path:
 def _go_build(go: str, module: Path, folder: Path) -> None:
     """Build the module's tools into a new folder."""
     folder.mkdir()
-    done = run_go_build(
-        go, "-trimpath", "-ldflags=-s -w", "-o", str(folder), "tool", cwd=module, timeout=BUILD_SECONDS
-    )
+    arguments = "-trimpath", "-ldflags=-s -w", "-o", str(folder), "tool"
+    # etcd's release is built with Go 1.26, whose JSON parser words its errors differently.
+    done = run_go_build(go, *arguments, cwd=module, timeout=BUILD_SECONDS, GOEXPERIMENT="nojsonv2")
     if done.returncode != 0:
         raise NoEtcdError(f"{module} can't be built:\n{done.stderr}")
     # Go names a program after its package.
     (folder / "server").rename(folder / "etcd")
 
 
-def run_go_build(go: str, *arguments: str, cwd: Path, timeout: float) -> subprocess.CompletedProcess[str]:
+def run_go_build(
+    go: str, *arguments: str, cwd: Path, timeout: float, **variables: str
+) -> subprocess.CompletedProcess[str]:
     """Run ``go build`` for a program without C code.  ``timeout`` is in seconds."""
     return subprocess.run(
         [go, "build", "-buildvcs=false", *arguments],
         cwd=cwd,
-        env={**os.environ, "CGO_ENABLED": "0"},
+        env={**os.environ, "CGO_ENABLED": "0", **variables},
         capture_output=True,
         text=True,
         timeout=timeout,

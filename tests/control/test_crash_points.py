@@ -132,7 +132,7 @@ def test_a_process_responds_and_then_dies_at_its_crash_point(tmp_path: Path) -> 
             ask(server.client_port, "POST", "/v3/kv/put", '{"key": "YQ=="}')
         assert server.process is not None
         assert server.process.wait(120) == PANIC_STATUS
-        assert server.log_tail(1) == f"panic: failpoint panic: {POINT}"
+        assert server.log_tail().splitlines()[-1] == f"panic: failpoint panic: {POINT}"
     finally:
         server.kill()
 

@@ -15,7 +15,7 @@ import pytest
 
 from rusd.testing.certificates import Authority
 from rusd.testing.ports import free_ports
-from tests.differential.chains import Chain, generate
+from tests.differential.chains import RANGES, Chain, generate
 from tests.support.processes import ADVERTISED_PEER_URL, Server, kind_under_test
 
 SECONDS = 120
@@ -24,13 +24,19 @@ CHAINS_PER_SERVER = 50
 DOCUMENTED_REFUSALS = {"maps a required policy"}
 """The oddities for which rusd may refuse a chain that etcd accepts.  compatibility.md lists them."""
 
+CHANGED_IN_GO_1_27 = {
+    "address in IPv6",
+    *(f"permits {ranges}" for ranges, is_found in RANGES.items() if not is_found),
+}
+"""The oddities that the reference judges differently from etcd's release, which is built with Go 1.26."""
+
 
 @pytest.mark.parametrize("count", [50, pytest.param(1500, marks=pytest.mark.long)])
 def test_rusd_accepts_the_chains_that_etcd_accepts(count: int, tmp_path: Path) -> None:
-    chains = list(generate(count, seed=count))
+    chains = [each for each in generate(count, seed=count) if CHANGED_IN_GO_1_27.isdisjoint(each.oddities)]
     outcomes: collections.Counter[tuple[str, bool, bool]] = collections.Counter()
     wrong = []
-    for start in range(0, count, CHAINS_PER_SERVER):
+    for start in range(0, len(chains), CHAINS_PER_SERVER):
         batch = Batch(chains[start : start + CHAINS_PER_SERVER], tmp_path / str(start))
         wanted, got = batch.present_to("etcd"), batch.present_to(kind_under_test())
         for role in wanted:

@@ -54,7 +54,7 @@ REQUESTS = {
     "a whole URL": post(target=b"http://x/v3/kv/range"),
     "a cookie of 70 kB": post(b"Cookie: a=" + b"x" * 70_000),
     "a header of 1 MiB": post(b"A: " + b"x" * 1_048_000),
-    "5,000 headers": post(*[b"A: b"] * 5000),
+    "450 headers": post(*[b"A: b"] * 450),  # an etcd that is built with Go 1.27 refuses more than 500
     "a long token": post(b"Authorization: " + b"x" * 70_000),
     "long metadata": post(b"Grpc-Metadata-A: " + b"x" * 200_000),
     "a length as metadata": post(b"Grpc-Metadata-Content-Length: 5"),

@@ -68,7 +68,10 @@ def run(*command, folder, **variables):
         done = subprocess.run(
             command,
             cwd=folder,
-            env=os.environ | prepare.LIKE_ETCD | {"RUSD_BIN": "", "PYTHONPATH": ""} | variables,
+            env=os.environ
+            | prepare.LIKE_ETCD
+            | {"RUSD_BIN": "", "PYTHONPATH": "", "GOEXPERIMENT": ""}
+            | variables,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,

@@ -1,6 +1,7 @@
 module rusd.test/oracle
 
-go 1.27.0
+// As in etcd's own go.mod, because this line selects the defaults of Go's libraries.
+go 1.26.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -37,7 +37,11 @@ GO_WORKER = ROOT / "examples" / "explore" / "go"
 GO_EXAMPLE = ROOT / "examples" / "testing" / "go"
 GO_RECIPES = GO_EXAMPLE / "recipes"
 GO_PACKAGE = ROOT / "rusdtest"
-LIKE_ETCD = {"CGO_ENABLED": "0", "GOFLAGS": f"{os.environ.get('GOFLAGS', '')} -trimpath -buildvcs=false"}
+LIKE_ETCD = {
+    "CGO_ENABLED": "0",
+    "GOEXPERIMENT": "nojsonv2",
+    "GOFLAGS": f"{os.environ.get('GOFLAGS', '')} -trimpath -buildvcs=false",
+}
 """With these variables, Go reuses the libraries that it has compiled for the reference etcd."""
 
 NODE_PACKAGES = ROOT / "examples" / "testing" / "node"

@@ -315,7 +315,8 @@ def test_a_candidate_that_gives_up_during_a_pause_loses_its_key_only_afterwards(
 
 
 @pytest.mark.full
-def test_a_write_survives_a_pause_that_outlasts_the_members_connections():
+def test_a_write_is_lost_in_a_pause_that_outlasts_the_members_connections(monkeypatch):
+    monkeypatch.setattr("rusd.control.pauses.PEER_TIMEOUT_SECONDS", 1)  # the leader drops it after up to 5 s
     with working(3) as worker:
         cluster = worker.cluster
         cluster.pause(worker.index)
@@ -324,7 +325,8 @@ def test_a_write_survives_a_pause_that_outlasts_the_members_connections():
             lambda: "became inactive" in cluster[cluster.leader].log, "the leader drops the connection"
         )
         cluster.resume(worker.index)
-        assert put.result()
+        assert put.details() == "etcdserver: request timed out"
+        assert worker.put("a").result()
 
 
 def test_a_call_that_dies_with_a_paused_member_uses_up_no_fault(worker):
