@@ -143,7 +143,7 @@ def check_compiler() -> None:
     missing = f"the file {headers}" if shutil.which(compiler) else f"the C compiler {compiler}"
     sys.exit(
         f"Compiling rusd needs {missing}, which is missing. On Debian and Ubuntu, install it with:\n"
-        "    sudo apt install gcc python3-dev\n"
+        "    sudo apt install gcc python3.15-dev\n"
         "scripts/serve can run rusd without compiling it."
     )
 

@@ -22,7 +22,7 @@ jobs:
           - tests/teaching
           - tests/explore tests/interop
           - tests --ignore tests/chaos --ignore tests/teaching --ignore tests/explore --ignore tests/interop
-    runs-on: ubuntu-latest # has Node, Java, Maven, Cargo, Chromium and conda
+    runs-on: ubuntu-latest # has Maven, Cargo, Chromium and conda
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v6
@@ -36,6 +36,14 @@ jobs:
         with:
           go-version: "1.27"
           cache-dependency-path: "**/go.sum"
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - run: rustup update stable
       - name: Let tests have networks of their own
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - name: Install Kubernetes' control plane

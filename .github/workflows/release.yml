@@ -47,6 +47,9 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: scripts/wheels
       - uses: actions/upload-artifact@v6
         with:
@@ -68,6 +71,9 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: scripts/wheels
       - uses: actions/upload-artifact@v6
         with:

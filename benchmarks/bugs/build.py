@@ -25,7 +25,8 @@ def build_program(library: Library, version: str, program: Path, cache: Path) ->
     """Return the command that starts ``program`` with this version of a library. Build it if necessary."""
     package = library.package
     pins = library.pins_of.get(version, library.pins)
-    digest = hashlib.sha256(repr((package, pins, program.read_text())).encode()).hexdigest()[:8]
+    inputs = package, pins, program.read_text(), sys.version_info[:2]
+    digest = hashlib.sha256(repr(inputs).encode()).hexdigest()[:8]
     folder = cache / f"{program.stem}-{version}-{digest}"
     source = folder / program.name
     files, steps, command = RECIPES[source.suffix](source, package, version, pins)

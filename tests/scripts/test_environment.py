@@ -355,4 +355,4 @@ def test_without_a_compiler_the_packages_to_install_are_named(
     done = serve(checkout, programs, script="build", CC="no-such-compiler -O2", **installing)
     assert done.returncode == 1
     assert "the C compiler no-such-compiler" in done.stderr
-    assert "apt install gcc python3-dev" in done.stderr
+    assert "apt install gcc python3.15-dev" in done.stderr
