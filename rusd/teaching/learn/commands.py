@@ -246,7 +246,8 @@ def _deliver_rounds(cluster: Cluster, count: str) -> None:
 def _deliver_until(cluster: Cluster, text: str) -> None:
     holds = condition(text)
     if not cluster.deliver(lambda: holds(cluster)):
-        raise StepError(f"it is not true that {text}, even after all messages are delivered")
+        but = " except the held ones" if cluster.in_flight else ""
+        raise StepError(f"it is not true that {text}, even after all messages{but} are delivered")
 
 
 def _for_one_message(verb: str, meaning: str, action: Callable[[Cluster, int], None]) -> list[Phrase[None]]:
@@ -269,6 +270,7 @@ def _state(*words: str) -> dict[str, given.Given]:
 
 _MESSAGE_COMMANDS = (
     *_for_one_message("deliver", "only this message in flight arrives", Cluster.deliver_message),
+    *_for_one_message("hold", "this message waits until you deliver it by itself", Cluster.hold_message),
     *_for_one_message("drop", "this message is lost", Cluster.drop_message),
     *_for_one_message("duplicate", "a copy of this message is in flight too", Cluster.duplicate_message),
 )
