@@ -287,7 +287,7 @@ def test_if_leases_come_and_go_only_one_from_the_time_of_the_fault_can_leak(rene
     assert leaks(builder, steady_states) == ["piles up leases"] * is_leak
 
 
-def worker_with_sessions(*registered):
+def worker_with_sessions(*registered, job_ttl=10):
     """Return a worker just after a fault.  It has one job at a time, and a session for each of these keys."""
     builder = HistoryBuilder("a", pace=2)
     for lease in range(1, len(registered) + 1):
@@ -296,7 +296,7 @@ def worker_with_sessions(*registered):
     held = {key: lease for lease, key in enumerate(registered, 1) if key}
     builder.hold("a", **held)
     for lease in (5, 6):
-        builder.grant("a", lease)
+        builder.grant("a", lease, job_ttl)
         builder.call(
             "a", "Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease), rpc_pb2.LeaseRevokeResponse()
         )
@@ -306,10 +306,11 @@ def worker_with_sessions(*registered):
 
 
 @pytest.mark.parametrize("registered", [["member"], ["shards/1", "shards/2"], [""]], ids=str)
-def test_overlapping_jobs_are_not_a_leak_beside_a_permanent_lease(registered):
-    builder, steady_states = worker_with_sessions(*registered)
-    builder.grant("a", 8)
-    builder.grant("a", 9)
+@pytest.mark.parametrize("job_ttl", [10, 60], ids=["another TTL", "the session's TTL"])
+def test_overlapping_jobs_are_not_a_leak_beside_a_permanent_lease(registered, job_ttl):
+    builder, steady_states = worker_with_sessions(*registered, job_ttl=job_ttl)
+    builder.grant("a", 8, job_ttl)
+    builder.grant("a", 9, job_ttl)
     for lease in (*range(1, len(registered) + 1), 8, 9):
         builder.renew("a", lease)
     assert not leaks(builder, steady_states)

@@ -76,7 +76,8 @@ def _extra_leases(
     leases, usual = _leases(incarnation) & kept, max(len(_leases(before) & kept), steady_state.max_leases)
     if len(leases) <= usual:
         return
-    temporary = leases - _permanent_leases(steady_state, last_holding(history, name).keys, ttls)
+    live_ttls = {lease: ttl for lease, ttl in ttls.items() if lease in leases}
+    temporary = leases - _permanent_leases(steady_state, last_holding(history, name).keys, live_ttls)
     if steady_state.has_temporary_leases and temporary.isdisjoint(_leases_hit_by_fault(name, calls, history)):
         return  # for example, more jobs overlap than in the control run
     granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
@@ -99,7 +100,10 @@ def _permanent_leases(steady_state: SteadyState, held: Mapping[bytes, int], ttls
     names = {key: name_of("write", KeyRange(key)) for key in (*held, *steady_state.keys)}
     surplus = Counter(map(names.get, held)) - Counter(map(names.get, steady_state.keys))
     newest = {ttl: lease for lease, ttl in ttls.items() if ttl in steady_state.keyless_ttls}
-    return {lease for key, lease in held.items() if names[key] not in surplus}.union(newest.values())
+    # If jobs have the session's TTL, a newer lease doesn't show that the session was replaced.
+    oldest = {ttl: lease for lease, ttl in reversed(ttls.items()) if ttl in steady_state.shared_ttls}
+    keyless = (newest | oldest).values()
+    return {lease for key, lease in held.items() if names[key] not in surplus}.union(keyless)
 
 
 def _leases_hit_by_fault(name: str, calls: Sequence[Call], history: History) -> set[int]:
