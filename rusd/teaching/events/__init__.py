@@ -26,7 +26,7 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
     ``gives_up`` is true if a candidate becomes a follower because it can no longer get a majority.
 ``log``: member, from, entries, base
     From the index ``from`` on, the log has exactly these entries.  Each one is ``[term, text, kind]``.
-    Entries up to ``base`` are not shown.
+    A snapshot covers the entries up to ``base``.
 ``send``: id, from, to, type, term, text, name, fields, refused, routine, notable, entries, due
     A message is sent.  ``due`` is its arrival time.  ``fields`` holds its content, with the field names of
     figure 2, and ``name`` overrides the page's default name for its type.  A ``routine`` message concerns
@@ -38,8 +38,10 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
     All links that are cut now.
 ``fault``: id, name, text, members; or id, ended
     A fault starts or ends.
-``call``: id, client, member, method, text, index, outcome, answer
-    A client request.  Later events with the same ``id`` report its log entry and its outcome.
+``call``: id, client, member, method, text, writes, index, term, outcome, answer
+    A client request.  Later events with the same ``id`` report its log entry and its outcome, in any order.
+``response``: tag, member, outcome, answer
+    The progress of a call that the lab makes for a page.  ``outcome`` is empty until the call has ended.
 ``note``: text, level, member, calls, blames, clues
     Anything else.  If ``level`` is ``wrong``, the note reports a violation.  The page keeps the latest note
     visible, unless its level is ``wrong`` or ``aside``.  A note with ``blames`` stays visible too, with the
@@ -50,5 +52,7 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
     ``members``, if present, replaces all members.  The page doesn't list events that have ``restated``.
 
 The lab sends at most 20 batches of events per second.  If a batch would be too large, changes to the same
-member are merged, and other events are left out and counted in ``skipped``.
+member are merged, and other events are left out and counted in ``skipped``.  A batch with ``reset``
+describes the whole state, and has ``partial`` if the page will miss earlier events.  If ``cluster`` in its
+``recording`` has changed, the page starts again, because another cluster has replaced the old one.
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import attrs
@@ -136,7 +137,8 @@ class Feed:
         self.flush(self._fields)  # only to the others, because these events are older than the current state
         listener = Listener(*trio.open_memory_channel[dict[str, Any]](MAX_BATCHES))
         if from_start and self._past is not None and (parts := self._past.replay()):
-            listener.past.append(self._present() | {"events": parts[0], "skipped": 0, "reset": True})
+            first = {"events": parts[0], "skipped": 0, "reset": True, "partial": self._past.is_partial}
+            listener.past.append(self._present() | first)
             listener.past.extend({"events": part, "skipped": 0} | self._fields for part in parts[1:])
         else:
             self._reset(listener)
@@ -162,16 +164,25 @@ class Feed:
             self._past.add(events)
         message = {"events": events, "skipped": batch.skipped} | fields
         for listener in self._listeners:
-            try:
-                listener.send.send_nowait(message)
-            except trio.WouldBlock:
+            self._send(listener, message)
+
+    def restart(self) -> None:
+        """Forget the past, and start all listeners again from the current state."""
+        self.flush(self._fields)
+        if self._past is not None:
+            self._past.clear()
+        for listener in self._listeners:
+            self._send(listener, self._present() | {"skipped": 0, "reset": True})
+
+    def _send(self, listener: Listener, message: dict[str, Any]) -> None:
+        try:
+            listener.send.send_nowait(message)
+        except trio.WouldBlock:
+            with suppress(trio.WouldBlock):
                 while True:  # the listener is too slow, so discard its backlog
-                    try:
-                        listener.receive.receive_nowait()
-                    except trio.WouldBlock:
-                        break
-                self._reset(listener)
+                    listener.receive.receive_nowait()
+            self._reset(listener)
 
     def _reset(self, listener: Listener) -> None:
         self._batch.left_out.clear()  # the current state includes these messages, so report their arrival
-        listener.send.send_nowait(self._present() | {"skipped": 0, "reset": True})
+        listener.send.send_nowait(self._present() | {"skipped": 0, "reset": True, "partial": True})

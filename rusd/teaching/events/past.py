@@ -38,6 +38,17 @@ class Past:
         self._whole: deque[_Chapter] = deque()
         self._brief: deque[_Chapter] = deque()
 
+    @property
+    def is_partial(self) -> bool:
+        """Whether events have been dropped."""
+        return bool(self._brief)
+
+    def clear(self) -> None:
+        """Forget all events, and start again from the current state."""
+        self._whole.clear()
+        self._brief.clear()
+        self.add([])
+
     def add(self, events: Sequence[Event]) -> None:
         """Add the events that led to the current state."""
         if self._whole:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import trio
@@ -30,8 +31,11 @@ class ClientCall:
         self._response = ""
         self._error = ""
 
-    async def run(self) -> None:
-        """Make the call.  Errors are not raised here, but by :meth:`wait`."""
+    async def run(self, report: Callable[[str, str], None]) -> None:
+        """Make the call, and pass its outcome ("ok" or "failed") and its response or error to ``report``.
+
+        Errors are not raised here, but by :meth:`wait`.
+        """
         environment = self._environment
         log = make_logger(environment.log_sink, environment.clock)
         try:
@@ -45,6 +49,7 @@ class ClientCall:
             self._error = f"the member can't be reached: {error.strerror or error}"
         finally:
             self._done.set()
+        report("failed" if self._error else "ok", self._error or self._response)
 
     async def wait(self) -> dict[str, Any]:
         """Wait for the response.  Raises :class:`ValueError` with the error message if the call failed."""

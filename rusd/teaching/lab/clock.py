@@ -19,6 +19,8 @@ class LabClock:
         self._real = real
         self._epoch = real.time() - real.monotonic()
         self._speed = 1.0
+        self.running_speed = 1.0
+        """The latest speed other than 0, at which the page's Play button continues."""
         self._lab_base = self._real_base = self._start = real.monotonic()
         self._changed = trio.Event()
 
@@ -31,6 +33,7 @@ class LabClock:
         """Change the speed.  Raises :class:`ValueError` unless it is between 0 and 1."""
         if not 0 <= speed <= 1:
             raise ValueError(f"the speed must be between 0 (stopped) and 1 (real time), not {speed:g}")
+        self.running_speed = speed or self.running_speed
         self._move(self.monotonic(), speed)
 
     def advance(self, seconds: float) -> None:

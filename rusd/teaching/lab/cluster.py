@@ -29,7 +29,7 @@ from rusd.teaching.lab.calls import Calls
 from rusd.teaching.lab.client import ClientCall
 from rusd.teaching.lab.clock import LabClock
 from rusd.teaching.lab.hooks import LabHooks
-from rusd.teaching.lab.key_space import list_keys
+from rusd.teaching.lab.key_space import count_keys, list_keys
 from rusd.teaching.lab.load import Load
 from rusd.teaching.lab.member import Member
 from rusd.teaching.lab.network import LabNetwork
@@ -81,7 +81,7 @@ class Lab:
         self._by_raft_id = {member.raft_id: member for member in self.members}
         self._recorder = Recorder(
             lambda: self.clock.milliseconds,
-            self.feed.add,
+            self._recorded,
             self._describe_entry,
             number=self._number,
             name=self._name,
@@ -101,6 +101,7 @@ class Lab:
         self._node_class: type[Node] | None = None  # if it is not the usual one
         self._refusals: dict[str, str] = {}  # see LabHooks
         self._restarting = False
+        self._cluster_number = 1
         self._changed = trio.Event()  # set when a member serves clients
         self._nursery: trio.Nursery | None = None
 
@@ -129,6 +130,7 @@ class Lab:
             "source": "lab",
             "title": f"A cluster of {len(self.members)} members",
             "unit": "ms",
+            "cluster": self._cluster_number,
             "members": [
                 {"id": member.number, "name": member.name, "client_url": member.url}
                 for member in self.members
@@ -272,24 +274,25 @@ class Lab:
 
     # -- commands: clients ----------------------------------------------------------------------
 
-    async def put(self, key: str, value: str, member: int | None = None) -> dict[str, Any]:
+    async def put(self, key: str, value: str, member: int | None = None, tag: str = "") -> dict[str, Any]:
         """Write a key, by default through the leader."""
         request = rpc_pb2.PutRequest(key=key.encode(), value=value.encode())
-        return await self._call("KV/Put", request, member)
+        return await self._call("KV/Put", request, member, tag)
 
-    async def delete(self, key: str, member: int | None = None) -> dict[str, Any]:
+    async def delete(self, key: str, member: int | None = None, tag: str = "") -> dict[str, Any]:
         """Delete a key."""
-        return await self._call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=key.encode()), member)
+        return await self._call("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=key.encode()), member, tag)
 
-    async def get(self, key: str, member: int | None = None) -> dict[str, Any]:
+    async def get(self, key: str, member: int | None = None, tag: str = "") -> dict[str, Any]:
         """Read a key."""
-        return await self._call("KV/Range", rpc_pb2.RangeRequest(key=key.encode()), member)
+        return await self._call("KV/Range", rpc_pb2.RangeRequest(key=key.encode()), member, tag)
 
-    async def _call(self, method: str, request: Message, number: int | None) -> dict[str, Any]:
+    async def _call(self, method: str, request: Message, number: int | None, tag: str) -> dict[str, Any]:
         """Make a call as an ordinary client would.
 
         If the clock is slowed, the response may take minutes.  In that case this returns ``{"pending":
-        true}`` after a short wait, and the page gets the outcome from the call's events.
+        true}`` after a short wait, and the page gets the outcome from the ``response`` event with its
+        ``tag``.  The member's own events would not do, because a paused member never sees the call.
         """
         member = self._leader() if number is None else self._member(number)
         if member is None or member.server is None:
@@ -300,10 +303,15 @@ class Lab:
             raise ValueError("no member is serving clients")
         assert self._nursery is not None
         call = ClientCall(self._environment, member, method, request)
-        self._nursery.start_soon(call.run)
+        self._respond(tag, member)
+        self._nursery.start_soon(call.run, partial(self._respond, tag, member))
         with trio.move_on_after(RESPONSE_WAIT_SECONDS):
             return await call.wait()
         return {"pending": True}
+
+    def _respond(self, tag: str, member: Member, outcome: str = "", answer: str = "") -> None:
+        if tag:
+            self._emit("response", tag=tag, member=member.number, outcome=outcome, answer=answer)
 
     def load(self, writes_per_second: float) -> None:
         """Set the load generator's rate, up to 1000 writes per second of lab time."""
@@ -322,9 +330,8 @@ class Lab:
         if self._restarting:
             raise ValueError("the cluster is already starting")
         self._restarting = True
-        speed = self.clock.speed
+        speed, running_speed = self.clock.speed, self.clock.running_speed
         try:
-            self._node_class = None if breaks is None else mutants[breaks]
             for member in self.members:
                 await member.stop()
                 member.wipe()
@@ -339,10 +346,15 @@ class Lab:
             self.heal()
             self.drop(0)
             self.clock.set_speed(1)
+            self._send_batch()
+            self._node_class = None if breaks is None else mutants[breaks]
+            self._cluster_number += 1
+            self.feed.restart()
             self._note(
                 f"Starting a new cluster that breaks a rule. {broken_rule(self._node_class)}"
                 if self._node_class is not None
-                else "Starting a new cluster that follows all rules."
+                else "Starting a new cluster that follows all rules.",
+                "aside",
             )
             for member in self.members:
                 self._start(member)
@@ -350,39 +362,48 @@ class Lab:
                 await self._wait_until_served()
         finally:
             self._restarting = False
+            self.clock.set_speed(running_speed)
             self.clock.set_speed(speed)
 
     # -- inspection -----------------------------------------------------------------------------
 
     def state(self) -> dict[str, Any]:
         """Return the current settings, the endpoints, and the rules that can be broken."""
-        return {
-            "speed": self.clock.speed,
-            "drop": self._network.drop_share,
-            "load": self._load.rate,
+        return self._settings() | {
             "load_written": self._load.written,
             "load_failed": self._load.failed,
             "endpoints": [member.url for member in self.members],
-            "broken_rule": self._node_class.__name__ if self._node_class else None,
             "rules": [
                 {"breaks": name, "text": broken_rule(found), "rule": _rule_names().get(name)}
                 for name, found in all_mutants().items()
             ],
         }
 
+    def _settings(self) -> dict[str, Any]:
+        """Return what the commands have set.  Each batch has it, because another page may send them."""
+        return {
+            "speed": self.clock.speed,
+            "running_speed": self.clock.running_speed,
+            "drop": self._network.drop_share,
+            "load": self._load.rate,
+            "broken_rule": self._broken_rule(),
+        }
+
+    def _broken_rule(self) -> str | None:
+        return self._node_class.__name__ if self._node_class else None
+
     def keys(self, prefix: str = "") -> dict[str, Any]:
         """Return the keys that start with ``prefix``, and the watches, as seen by the leader.
 
-        If there is no leader, another member's view is used.
+        If there is no leader, another member's view is used.  ``member`` is None if no member serves clients.
         """
-        member = self._leader() or next((each for each in self.members if each.server is not None), None)
+        candidates = [self._leader(), *self.members]
+        member = next((each for each in candidates if each is not None and each.server is not None), None)
+        watches = list(self._watches.list())
         if member is None or member.server is None:
-            return {"member": None, "keys": [], "watches": list(self._watches.list())}
-        return {
-            "member": member.number,
-            "keys": list_keys(member.server, prefix),
-            "watches": list(self._watches.list()),
-        }
+            return {"member": None, "keys": [], "count": 0, "watches": watches}
+        keys, count = list_keys(member.server, prefix), count_keys(member.server, prefix)
+        return {"member": member.number, "keys": keys, "count": count, "watches": watches}
 
     # -- events -----------------------------------------------------------------------------------
 
@@ -391,12 +412,24 @@ class Lab:
         self.feed.add(event)
         return event
 
+    def _recorded(self, event: Event) -> None:
+        self.feed.add(event)
+        if event["kind"] == "log" and (node := self._member(event["member"]).node) is not None:
+            for entry in node.log.slice(event["from"], node.log.last_index):
+                self._calls.appended(entry)
+
     def _note(self, text: str, level: str = "info", **fields: Any) -> None:
         self._notes.append(self._emit("note", text=text, level=level, **fields))
         del self._notes[:-MAX_NOTES]
 
     def _warn_about_call(self, text: str, call: int) -> None:
-        self._note(text, "wrong", calls=[call])
+        self._note_violation(text, calls=[call])
+
+    def _note_violation(self, text: str, **fields: Any) -> None:
+        """Report a violation, with the rule that the members break."""
+        if rule := _rule_names().get(self._broken_rule() or ""):
+            fields["rule"] = rule
+        self._note(text, "wrong", **fields)
 
     def _begin_fault(self, key: str, name: str, text: str, members: list[int]) -> None:
         """Record a fault.  It replaces an earlier one with the same ``key``."""
@@ -418,7 +451,7 @@ class Lab:
             *self._faults.values(),
             *self._notes,
         ]
-        return {"recording": self.header, "events": events} | self._time()
+        return {"recording": self.header, "events": events} | self._batch_fields()
 
     def _describe_cuts(self) -> str:
         links = set(self._cuts)
@@ -438,20 +471,19 @@ class Lab:
 
     async def _send_batches(self) -> None:
         clock = self._environment.clock
-        last = clock.monotonic()
+        last, settings = clock.monotonic(), self._settings()
         while True:
             await clock.sleep_until(clock.monotonic() + BATCH_SECONDS)
-            always = clock.monotonic() - last >= KEEPALIVE_SECONDS
+            always = clock.monotonic() - last >= KEEPALIVE_SECONDS or settings != self._settings()
             if always:
-                last = clock.monotonic()
+                last, settings = clock.monotonic(), self._settings()
             self._send_batch(always=always)
 
     def _send_batch(self, *, always: bool = False) -> None:
-        self.feed.flush(self._time(), always=always)
+        self.feed.flush(self._batch_fields(), always=always)
 
-    def _time(self) -> dict[str, Any]:
-        """Return the time fields that are sent with each batch."""
-        return {"now": self.clock.milliseconds, "speed": self.clock.speed}
+    def _batch_fields(self) -> dict[str, Any]:
+        return {"now": self.clock.milliseconds} | self._settings()
 
     # -- members ------------------------------------------------------------------------------------
 
@@ -497,11 +529,14 @@ class Lab:
         """Report a safety violation, unless it was already reported."""
         if problem not in self._problems and len(self._problems) < MAX_NOTES:
             self._problems.add(problem)
-            self._note(problem, "wrong", member=member)
+            self._note_violation(problem, member=member)
+            if len(self._problems) == MAX_NOTES:
+                self._note(f"Only the first {MAX_NOTES} violations in the logs are reported.", "aside")
 
     def _ended(self, member: Member) -> None:
         self._network.leave(member.raft_id)
         self._recorder.stopped(member.raft_id)
+        self._calls.stopped(member)
         if (failure := member.failure) is not None:
             self._note(f"{member.name} stopped: {_reason(failure)}", "wrong", member=member.number)
 

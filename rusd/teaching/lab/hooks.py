@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import trio
+
 from etcdpb import rpc_pb2
 from rusd.control.methods import WATCH
 from rusd.environment import Hooks
@@ -85,14 +87,14 @@ class LabHooks(Hooks):
     def _serve_inline(self, name: str, handler: Callable[..., Any], call: Call, request: Any) -> Any:
         seen = self._calls.begin(self._member, call.peer, name, request)
         try:
-            response = handler(call, request)
+            with self._calls.proposing(seen):
+                response = handler(call, request)
         except StatusError as error:
             self._calls.fail(seen, error)
             raise
         if not isinstance(response, PendingAnswer) or response.settled:
             self._calls.end(seen, response.payload if isinstance(response, PendingAnswer) else response)
             return response
-        self._calls.appended(seen)
         outer = RelayedAnswer(response)
         response.on_settled = partial(self._settled, seen, outer)
         return outer
@@ -116,6 +118,9 @@ class LabHooks(Hooks):
             response = await handler(call, request)
         except StatusError as error:
             self._calls.fail(seen, error)
+            raise
+        except trio.Cancelled:
+            self._calls.fail(seen, StatusError(Code.CANCELLED, "the call was cancelled"))
             raise
         self._calls.end(seen, response)
         return response

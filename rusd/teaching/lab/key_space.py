@@ -14,6 +14,13 @@ MAX_KEYS = 500
 MAX_VALUE_BYTES = 1000
 
 
+def count_keys(server: Server, prefix: str) -> int:
+    """Return how many keys in the server's store start with ``prefix``."""
+    start = prefix.encode()
+    request = RangeRequest(key=start or b"\0", range_end=prefix_end(start), count_only=True)
+    return evaluate(server.components.context.machine.store, request).count
+
+
 def list_keys(server: Server, prefix: str) -> list[dict[str, Any]]:
     """Return up to 500 keys from the server's store that start with ``prefix``."""
     start = prefix.encode()
@@ -22,7 +29,7 @@ def list_keys(server: Server, prefix: str) -> list[dict[str, Any]]:
     return [
         {
             "key": record.key.decode(errors="replace"),
-            "value": record.value[:MAX_VALUE_BYTES].decode(errors="replace"),
+            "value": _value_text(record.value),
             "revision": record.mod_revision,
             "created": record.create_revision,
             "version": record.version,
@@ -30,3 +37,7 @@ def list_keys(server: Server, prefix: str) -> list[dict[str, Any]]:
         }
         for record in result.records
     ]
+
+
+def _value_text(value: bytes) -> str:
+    return value[:MAX_VALUE_BYTES].decode(errors="replace") + ("…" if len(value) > MAX_VALUE_BYTES else "")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 
 from etcdpb import rpc_pb2
@@ -75,12 +76,10 @@ class Load:
         if self._random.random() * self.rate < SHOWN_PER_SECOND:
             seen = self._calls.begin(leader, "load", "KV/Put", request)
         try:
-            leader.replica.propose(RequestKind.PUT, request, partial(self._settled, seen))
+            with nullcontext() if seen is None else self._calls.proposing(seen):
+                leader.replica.propose(RequestKind.PUT, request, partial(self._settled, seen))
         except ReplicaError as error:
             self._settled(seen, None, error)
-            return
-        if seen is not None:
-            self._calls.appended(seen)
 
     def _settled(self, seen: SeenCall | None, _result: object, failure: Exception | None) -> None:
         if failure is None:

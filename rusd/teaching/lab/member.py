@@ -100,6 +100,13 @@ class Member(Machine):
         self.replica, self.node = replica, replica.core.node
         self._slow_disk.enter_context(replica.disk_shared())  # so that syncs take lab time: see LabThreads
 
+    def next_request_id(self) -> tuple[int, int, int] | None:
+        """Return the request id that the replica's next proposal will have, or None without a replica."""
+        if self.replica is None:
+            return None
+        core = self.replica.core
+        return self.raft_id, core._boot, core._last_number + 1
+
     def start(
         self, nursery: trio.Nursery, hooks: Hooks, on_serving: Callable[[], None], on_end: Callable[[], None]
     ) -> None:

@@ -13,7 +13,7 @@ Commands are POST requests:
 * ``/drop`` drops a ``share`` of the messages, from 0 to 1.  ``/drop_message`` drops the one with this ``id``.
 * ``/put``, ``/get`` and ``/delete`` take a ``key``, and ``/put`` a ``value``.  They go to the leader, unless
   the request names a ``member``.  After one second, their result is ``{"pending": true}``, and the outcome is
-  in the events.
+  in the events.  With a ``tag``, it is also in a ``response`` event that has this tag.
 * ``/load`` takes ``writes_per_second``, up to 1,000.
 * ``/rule`` starts a new cluster.  ``breaks`` names a mutant (``docs/raft.md#the-rules``), or is ``null``.
 

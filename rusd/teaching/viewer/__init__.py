@@ -8,6 +8,7 @@ modules, which :func:`page` embeds.  Read them in this order:
 * ``words.js``: events as sentences
 * ``app.js``: starts the page, and draws its parts: ``cluster.js`` (with ``messages.js``), ``logs.js``,
   ``timeline.js``, ``events.js``, ``trace.js``, ``keys.js``, ``curves.js``, ``details.js`` and ``controls.js``
+* ``keyboard.js``: the keys that control time, and the focus
 * ``live.js``: the connection to a lab
 """
 

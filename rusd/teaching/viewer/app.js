@@ -4,8 +4,9 @@ import { Cluster, Legend } from "./cluster.js";
 import { Answer, Controls } from "./controls.js";
 import { Curves } from "./curves.js";
 import { Details } from "./details.js";
-import { Events } from "./events.js";
+import { Events, Rule } from "./events.js";
 import { History } from "./history.js";
+import { keepingFocus, listenToKeys } from "./keyboard.js";
 import { Keys } from "./keys.js";
 import { Lab } from "./live.js";
 import { Logs } from "./logs.js";
@@ -21,16 +22,14 @@ const NO_LIMIT = { maxEvents: Infinity, maxChapters: Infinity, maxLines: Infinit
 class App {
   constructor(recording, lab) {
     this.lab = lab;
-    this.labState = {}; // the latest response to GET state
+    this.labState = {}; // the lab's settings, as in its latest batch
+    this.breakable = []; // the rules that the lab can switch off
     this.problem = ""; // why the lab can't be reached, or why it rejected a command
-    this.omitsEvents = false; // whether the lab's latest batch omitted events
-    this.selection = {}; // { member, event, call }
     this.settings = {
       level: recording.source === "chaos" ? MAIN : MESSAGES,
       tab: "events",
       entry: { key: "greeting", value: "hello", member: "" }, // what the page writes and reads, and where
     };
-    this.request = null; // this page's latest write or read, see controls.js
     this.layer = null; // the canvas with the messages, see cluster.js
     this.layout = null;
     this.parts = [];
@@ -39,6 +38,9 @@ class App {
 
   /** Show a recording, or a lab that has just started. */
   open(recording) {
+    this.selection = {}; // { member, event, call }
+    this.request = null; // this page's latest write or read, see controls.js
+    this.omittedAt = -Infinity; // when the lab last omitted events
     this.history = new History(recording, this.lab ? {} : NO_LIMIT);
     this.history.append(recording.events ?? []);
     const stops = ["lesson", "course"].includes(recording.source) ? pauses(recording.events) : [];
@@ -70,8 +72,8 @@ class App {
   }
 
   select(selection) {
-    if (selection.member) this.selection.event = undefined; // the details panel has room for only one
-    if (selection.event?.kind === "send") this.selection.member = undefined;
+    if (selection.member) this.selection.event = undefined; // the side has room for only one
+    if (selection.event) this.selection.member = undefined;
     Object.assign(this.selection, selection);
     if ("call" in selection) this.settings.tab = "trace";
     this.changed();
@@ -89,7 +91,7 @@ class App {
   }
 
   get speed() {
-    return this.player.follows ? this.player.clock.speed || this.settings.speed || 1 : this.player.speed;
+    return this.player.follows ? (this.labState.running_speed ?? 1) : this.player.speed;
   }
 
   seek(time) {
@@ -110,7 +112,6 @@ class App {
   }
 
   setSpeed(speed) {
-    this.settings.speed = speed;
     if (this.player.follows) this.command("speed", { factor: speed });
     else this.player.speed = speed;
     this.changed();
@@ -139,7 +140,6 @@ class App {
       await this.lab.send(name, body);
       this.problem = "";
       if (!this.player.follows) this.player.goLive();
-      this.labState = await this.lab.get("state");
     } catch (error) {
       this.problem = error.message;
     }
@@ -149,38 +149,50 @@ class App {
   /** Write ("put") or read ("get") as a client of `member`, or of the leader. */
   async ask(command, member) {
     const { key, value } = this.settings.entry;
-    const [method, text, body] = command === "put"
-      ? ["KV/Put", `write ${key}=${value}`, { key, value }]
-      : ["KV/Range", `read ${key}`, { key }];
-    const request = { method, text, member, after: this.history.calls.at(-1)?.id ?? 0 };
+    const [text, body] = command === "put" ? [`write ${key}=${value}`, { key, value }] : [`read ${key}`, { key }];
+    const request = { text, member, writes: command === "put", tag: String(Math.random()) };
     this.request = request;
+    if (request.writes) this.selection.call = undefined; // follow this write
     if (!this.player.follows) this.player.goLive();
     this.changed();
     try {
-      const { result } = await this.lab.send(command, { ...body, member });
-      Object.assign(request, result.pending ? { isPending: true } : { outcome: "ok", answer: result.answer });
+      await this.lab.send(command, { ...body, member, tag: request.tag });
     } catch (error) {
       Object.assign(request, { outcome: "failed", answer: error.message });
+      this.changed();
     }
-    this.changed();
   }
 
   /** Handle a batch of events from the lab. */
-  receive(batch) {
-    const { recording, events, reset, now, speed, skipped } = batch;
-    this.omitsEvents = skipped > 0;
-    const start = events[0]?.at ?? now ?? 0;
-    if (reset && recording && (this.history.eventCount === 0 || now < this.history.end - 1000)) {
-      this.open({ ...recording, events: [] });
-    } else if (reset) this.history.append([{ at: start, kind: "reset" }]);
+  receive({ recording, events, reset, partial, now, skipped, ...settings }) {
+    const isNewCluster = reset && recording.cluster !== this.history.recording.cluster;
+    if (isNewCluster) this.open({ ...recording, events: [] });
+    else if (reset) {
+      this.history.append([{ at: events[0]?.at ?? now, kind: "reset" }]);
+      this.respond({ outcome: "unknown", answer: "the page may have missed the response" });
+    }
+    if (partial) this.history.isPartial = true;
+    if (skipped > 0) this.omittedAt = now;
     this.history.append(events, !reset);
-    this.player.setClock(now ?? this.history.end, speed ?? 1, performance.now());
+    this.player.setClock(now, settings.speed, performance.now());
+    if (isNewCluster) this.player.goLive();
+    for (const { kind, tag, member, outcome, answer } of events) {
+      if (kind === "response" && tag === this.request?.tag) this.respond({ member, outcome, answer });
+    }
+    if (Object.entries(settings).some(([name, value]) => this.labState[name] !== value)) this.changed();
+    this.labState = settings;
+  }
+
+  /** Record news about this page's request, unless it has ended. */
+  respond(news) {
+    if (this.request && !this.request.outcome) Object.assign(this.request, news);
+    this.changed();
   }
 
   connected(isConnected, problem = "") {
     this.problem = isConnected ? "" : `The lab can't be reached. ${problem}`;
     this.changed();
-    if (isConnected) this.lab.get("state").then((state) => { this.labState = state; this.changed(); }, () => {});
+    if (isConnected) this.lab.get("state").then(({ rules }) => { this.breakable = rules; this.changed(); }, () => {});
   }
 
   // -- drawing -------------------------------------------------------------------
@@ -213,7 +225,7 @@ class App {
       const hasChanged = part.version !== version && real - part.drawn >= part.every;
       if (!part.isStale && !hasChanged) continue;
       Object.assign(part, { drawn: real, version, isStale: false });
-      render(html`<${part.component} app=${this} />`, part.element);
+      keepingFocus(() => render(html`<${part.component} app=${this} />`, part.element));
     }
   }
 }
@@ -228,7 +240,7 @@ function Header({ app }) {
   const kind = {
     lab: "live", lesson: "a Raft lesson", course: "a run of your Raft", simulation: "a simulated run", chaos: "a chaos run",
   }[recording.source];
-  const broken = app.labState.rules?.find((each) => each.breaks === app.labState.broken_rule);
+  const broken = app.breakable.find((each) => each.breaks === app.labState.broken_rule);
   const without = recording.without ?? (broken && (recording.rules?.[broken.rule]?.title ?? broken.text));
   return html`
     <h1>${recording.title || "rusd lab"}</h1>
@@ -251,8 +263,10 @@ function Caption({ app }) {
   const wrong = app.lab && app.history.violations.findLast((note) => note.at <= app.player.time);
   if (wrong && wrong !== app.settings.dismissed && !(caption?.at > wrong.at)) {
     const name = wrong.member ? nameOf(app.player.state, wrong.member) : "";
+    const rule = app.history.recording.rules?.[wrong.rule];
     return html`
-      <p class="wrong" role="alert">${wrong.text.includes(name) ? "" : `${name} `}${wrong.text}</p>
+      <p class="wrong" role="alert">${wrong.text.includes(name) ? "" : `${name} `}${legible(wrong.text)}</p>
+      ${rule && html`<${Rule} app=${app} rule=${rule} />`}
       <button onClick=${() => app.set({ dismissed: wrong })}>Hide this</button>`;
   }
   if (!caption) return null;
@@ -262,11 +276,12 @@ function Caption({ app }) {
       <p class="wrong" role="alert">${text}</p>
       ${clues.length > 0 && html`<p class="clues">${clues.join("\n")}</p>`}`;
   }
-  const waits = !app.runs && app.player.stops.length > 0 && app.player.time < app.player.end;
+  // The button stays while the lesson plays, so that it keeps the focus.
+  const hasMore = app.player.stops.length > 0 && app.player.time < app.player.end;
   return html`
     <p aria-live="polite">${withCode(legible(caption.text))}</p>
     ${app.history.recording.source === "lesson" && violation && html`<p class="wrong">Raft is broken: ${legible(violation.text)}.</p>`}
-    ${waits && html`<button onClick=${() => app.togglePlay()}>Continue</button>`}`;
+    ${hasMore && html`<button aria-disabled=${app.runs} onClick=${() => app.runs || app.togglePlay()}>Continue</button>`}`;
 }
 
 /** Show the parts of a text that are in backticks as code. */
@@ -292,7 +307,6 @@ function Side({ app }) {
   const move = (event) => {
     const step = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
     if (!step) return;
-    event.stopPropagation();
     const next = tabs[(tabs.indexOf(chosen) + step + tabs.length) % tabs.length][0];
     app.set({ tab: next });
     event.currentTarget.querySelector(`#tab-${next}`).focus();
@@ -305,19 +319,6 @@ function Side({ app }) {
           tabindex=${each === name ? 0 : -1} onClick=${() => app.set({ tab: each })}>${title}</button>`)}
     </div>
     <div id="panel" role="tabpanel" aria-labelledby="tab-${name}"><${Panel} app=${app} /></div>`;
-}
-
-function listenToKeys(app) {
-  document.addEventListener("keydown", (event) => {
-    if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input:not([type=range]), select, textarea")) return;
-    if (event.key === " " && event.target.closest("button, a, [role=button]")) return;
-    const move = (direction) => (event.shiftKey ? app.jump(direction) : app.step(direction));
-    const actions = { " ": () => app.togglePlay(), ArrowRight: () => move(1), ArrowLeft: () => move(-1) };
-    const action = actions[event.key];
-    if (!action) return;
-    event.preventDefault();
-    action();
-  });
 }
 
 function start() {

@@ -1,7 +1,8 @@
 // The controls that affect a live lab as a whole.
 
+import { rest } from "./keyboard.js";
 import { nameOf } from "./model.js";
-import { html } from "../../web/vendor/preact.js";
+import { html, useState } from "../../web/vendor/preact.js";
 
 const LOADS = [0, 1, 10, 100, 1000];
 const LOSSES = [0, 0.05, 0.1, 0.25, 0.5];
@@ -11,15 +12,14 @@ export function Controls({ app }) {
   const { labState } = app;
   const { entry } = app.settings;
   const change = (field) => (event) => app.set({ entry: { ...app.settings.entry, [field]: event.target.value } });
-  const ask = (command) => app.ask(command, Number(app.settings.entry.member) || undefined);
-  const titles = app.history.recording.rules ?? {};
-  const rules = (labState.rules ?? [])
-    .map(({ breaks, rule, text }) => ({ breaks, title: titles[rule]?.title ?? text }))
-    .sort((one, other) => one.title.localeCompare(other.title));
+  const ask = (command, form) => {
+    app.ask(command, Number(app.settings.entry.member) || undefined);
+    rest(form);
+  };
   const hasCutLinks = app.player.state.cut.size > 0;
   return html`
     <div class="controls" role="group" aria-label="The lab">
-      <form onSubmit=${(event) => { event.preventDefault(); ask("put"); }}>
+      <form onSubmit=${(event) => { event.preventDefault(); ask("put", event.target); }}>
         <input aria-label="Key" value=${entry.key} onInput=${change("key")} size="7" required />
         <span aria-hidden="true">=</span>
         <input aria-label="Value" value=${entry.value} onInput=${change("value")} size="7" />
@@ -29,7 +29,7 @@ export function Controls({ app }) {
             <option key=${id} value=${String(id)}>at ${name}</option>`)}
         </select>
         <button>Write</button>
-        <button type="button" onClick=${(event) => event.target.form.reportValidity() && ask("get")}>Read</button>
+        <button type="button" onClick=${(event) => event.target.form.reportValidity() && ask("get", event.target.form)}>Read</button>
       </form>
       <label>Writes/s
         <select value=${String(labState.load ?? 0)}
@@ -43,30 +43,39 @@ export function Controls({ app }) {
           ${LOSSES.map((share) => html`<option key=${share} value=${String(share)}>${share ? `${100 * share} %` : "none"}</option>`)}
         </select>
       </label>
-      ${rules.length > 0 && html`
-        <label>Without the rule
-          <select value=${labState.broken_rule ?? ""} onChange=${(event) => app.command("rule", { breaks: event.target.value || null })}>
-            <option value="">(all rules hold)</option>
-            ${rules.map(({ breaks, title }) => html`<option key=${breaks} value=${breaks}>${title}</option>`)}
-          </select>
-        </label>`}
+      ${app.breakable.length > 0 && html`<${Rules} key=${app.history.recording.cluster} app=${app} />`}
       <button disabled=${!hasCutLinks} onClick=${() => app.command("heal")}>Heal all links</button>
     </div>`;
 }
 
-/** The response to this page's latest write or read.  A slow response arrives as an event instead. */
+/** The menu of rules.  A choice needs to be confirmed, because it deletes all data, and arrow keys choose too. */
+function Rules({ app }) {
+  const broken = app.labState.broken_rule ?? "";
+  const [chosen, choose] = useState(null);
+  const titles = app.history.recording.rules ?? {};
+  const rules = app.breakable
+    .map(({ breaks, rule, text }) => ({ breaks, title: titles[rule]?.title ?? text }))
+    .sort((one, other) => one.title.localeCompare(other.title));
+  return html`
+    <div class="rules">
+      <label>Without the rule
+        <select value=${chosen ?? broken} onChange=${(event) => choose(event.target.value)}>
+          <option value="">(all rules hold)</option>
+          ${rules.map(({ breaks, title }) => html`<option key=${breaks} value=${breaks}>${title}</option>`)}
+        </select>
+      </label>
+      <button disabled=${(chosen ?? broken) === broken} title="Delete all data, and start again with this choice"
+        onClick=${() => app.command("rule", { breaks: chosen || null })}>New cluster</button>
+    </div>`;
+}
+
+/** The response to this page's latest write or read. */
 export function Answer({ app }) {
-  const { request } = app;
-  if (!request) return html`<p class="answer" role="status"></p>`;
-  if (request.isPending && !request.call) {
-    request.call = app.history.calls.find((call) => call.id > request.after && call.method === request.method
-      && call.client !== "load" && (!request.member || call.member === request.member));
-  }
-  const { answer, outcome } = request.call ?? request;
-  const where = request.member ? nameOf(app.player.state, request.member) : "the leader";
+  if (!app.request) return html`<p class="answer" role="status"></p>`;
+  const { text, member, outcome, answer } = app.request;
   return html`
     <p class="answer" role="status">
-      <span class="muted">${request.text} at ${where}: </span>
+      <span class="muted">${text}${member && ` at ${nameOf(app.player.state, member)}`}: </span>
       <b class=${outcome && outcome !== "ok" ? "problem" : ""}>${outcome ? answer : "no response yet"}</b>
     </p>`;
 }

@@ -1,5 +1,6 @@
 // The details of the selected member and message, and the actions that a live lab offers for them.
 
+import { rest } from "./keyboard.js";
 import { isCut, leaders, nameOf } from "./model.js";
 import { html } from "../../web/vendor/preact.js";
 import { typeText } from "./words.js";
@@ -33,11 +34,10 @@ function Member({ app, state, member }) {
   const facts = [
     ["currentTerm", member.term],
     ["votedFor", member.vote ? (member.vote === member.id ? "itself" : nameOf(state, member.vote)) : "nobody in this term"],
-    ["log", `${member.log.last} ${member.log.last === 1 ? "entry" : "entries"}${behind > 0 ? `, ${behind} behind` : ""}; ${member.durable} on disk`],
     ["commitIndex", member.commit],
+    ["log", `${member.log.last} ${member.log.last === 1 ? "entry" : "entries"}${behind > 0 ? `, ${behind} behind` : ""}; ${member.durable} on disk`],
     ["lastApplied", member.applied],
     ["Leader", member.leader ? (member.leader === member.id ? "itself" : nameOf(state, member.leader)) : "unknown"],
-    ...(member.client_url ? [["Client URL", html`<code>${member.client_url}</code>`]] : []),
   ];
   const progress = Object.entries(member.progress);
   return html`
@@ -45,11 +45,12 @@ function Member({ app, state, member }) {
       <header>
         <h2>${member.name}</h2>
         <span class="muted">${member.state === "up" ? `${member.role}, term ${member.term}` : member.state}</span>
+        ${member.client_url && html`<code class="muted" title="Its URL for clients">${member.client_url}</code>`}
         <button class="plain close" aria-label="Close" onClick=${() => app.select({ member: undefined })}>×</button>
       </header>
-      <dl>${facts.map(([name, text]) => html`<dt key=${name}>${name}</dt><dd>${text}</dd>`)}</dl>
+      <dl class="facts">${facts.map(([name, text]) => html`<dt key=${name}>${name}</dt><dd>${text}</dd>`)}</dl>
       ${progress.length > 0 && html`
-        <table>
+        <table class=${member === leader ? "newest" : ""}>
           <thead><tr><td></td><th scope="col">nextIndex</th><th scope="col">matchIndex</th></tr></thead>
           <tbody>
             ${progress.map(([id, [next, match]]) => html`
@@ -66,17 +67,20 @@ function Actions({ app, member, state }) {
   const act = (command, body = { member: id }) => () => app.command(command, body);
   const isAlone = others.every((other) => isCut(state, id, other.id));
   const { key, value } = app.settings.entry;
+  const ask = (command) => (event) => {
+    app.ask(command, id);
+    rest(event.target.parentElement);
+  };
   return html`
     <div class="actions">
       ${member.state === "down"
         ? html`<button onClick=${act("restart")}>Restart</button>`
         : html`<button onClick=${act("kill")}>Kill</button>`}
-      ${member.state === "paused" && html`<button onClick=${act("resume")}>Resume</button>`}
-      ${member.state === "up" && html`
-        <button onClick=${act("pause")}>Pause</button>
-        ${member.role !== "leader" && html`
-          <button onClick=${act("timeout")} title="Start an election now, as in figure 2">Time out</button>
-          ${!app.history.recording.program && html`<button onClick=${act("move_leader")}>Make it leader</button>`}`}`}
+      ${member.state === "paused" ? html`<button onClick=${act("resume")}>Resume</button>`
+        : member.state === "up" && html`<button onClick=${act("pause")}>Pause</button>`}
+      ${member.state === "up" && member.role !== "leader" && html`
+        <button onClick=${act("timeout")} title="Start an election now, as in figure 2">Time out</button>
+        ${!app.history.recording.program && html`<button onClick=${act("move_leader")}>Make it leader</button>`}`}
       ${isAlone
         ? html`<button onClick=${act("heal", {})}>Heal all links</button>`
         : html`<button onClick=${act("cut", { from: id })}>Cut off</button>`}
@@ -91,8 +95,8 @@ function Actions({ app, member, state }) {
     ${member.state !== "down" && key && html`
       <div class="actions">
         <span class="muted">Ask it to</span>
-        <button onClick=${() => app.ask("put", id)}>write ${key}=${value}</button>
-        <button onClick=${() => app.ask("get", id)}>read ${key}</button>
+        <button onClick=${ask("put")}>write ${key}=${value}</button>
+        <button onClick=${ask("get")}>read ${key}</button>
       </div>`}`;
 }
 

@@ -1,11 +1,12 @@
 // The event list: a sentence for each event, with the rule that explains it.
 
-import { html } from "../../web/vendor/preact.js";
+import { MAX_PENDING } from "./model.js";
+import { html, useLayoutEffect, useRef } from "../../web/vendor/preact.js";
 import { ALL, MAIN, MESSAGES, describe, grouped, legible, timeText } from "./words.js";
 
 const LEVELS = [[MAIN, "Main events"], [MESSAGES, "With messages"], [ALL, "Everything"]];
 const MAX_LINES = 80;
-const MAX_IN_FLIGHT = 8;
+const BUSY = 1000; // ms for which the page says that the lab has omitted events
 
 export function Events({ app }) {
   const { history, player, selection } = app;
@@ -23,15 +24,16 @@ export function Events({ app }) {
         ${LEVELS.map(([value, text]) => html`<option key=${value} value=${String(value)}>${text}</option>`)}
       </select>
       <${InFlight} app=${app} />
-      ${app.omitsEvents && player.follows && level > MAIN && html`
+      ${Math.abs(player.time - app.omittedAt) < BUSY && html`
         <p class="muted">The cluster is so busy that some messages are not shown.</p>`}
-      ${lines.length === 0 && html`<p class="muted">Nothing has happened yet.</p>`}
+      ${lines.length === 0 && !history.isPartial && html`<p class="muted">Nothing has happened yet.</p>`}
       <ol>
         ${lines.map((line) => html`
           <${Line} key=${line.number} app=${app} line=${line}
             isSelected=${selection.event === line.event} />`)}
       </ol>
-      ${latest.length > MAX_LINES && html`<p class="muted">Earlier events are not shown.</p>`}
+      ${latest.length > MAX_LINES ? html`<p class="muted">Earlier events are not shown.</p>`
+        : history.isPartial && html`<p class="muted">Some earlier events are not shown.</p>`}
     </div>`;
 }
 
@@ -43,24 +45,27 @@ function InFlight({ app }) {
   const single = messages.flatMap((message) => describe(state, message));
   const lines = app.lab ? single : grouped(single, state.members.size); // in a lab, each one can be dropped
   return html`
-    <h3>In flight</h3>
-    <ul>
-      ${lines.slice(0, MAX_IN_FLIGHT).map((line) => html`
+    <h3>In flight: ${state.messages.size < MAX_PENDING ? messages.length : `the latest ${messages.length}`}</h3>
+    <ul aria-label="In flight">
+      ${lines.map((line) => html`
         <li key=${line.event.id} class=${app.selection.event === line.event ? "selected" : ""}>
           <button class="plain" onClick=${() => app.select({ event: line.event })}>
             <time></time><span><b>${line.who.join(" → ")}</b> ${legible(line.text)}</span>
           </button>
         </li>`)}
     </ul>
-    ${lines.length > MAX_IN_FLIGHT && html`<p class="muted">… and ${lines.length - MAX_IN_FLIGHT} more</p>`}
     <h3>So far</h3>`;
 }
 
 function Line({ app, line, isSelected }) {
   const { at, who, text, rule, tone, event } = line;
   const known = app.history.recording.rules?.[rule];
+  const item = useRef();
+  useLayoutEffect(() => {
+    if (isSelected) item.current.scrollIntoView({ block: "nearest" });
+  }, [isSelected]);
   return html`
-    <li class=${[tone, isSelected && "selected"].filter(Boolean).join(" ")}>
+    <li ref=${item} class=${[tone, isSelected && "selected"].filter(Boolean).join(" ")}>
       <button class="plain" aria-expanded=${isSelected}
         onClick=${() => app.select({ event: isSelected ? undefined : event })}>
         <time>${timeText(at)}</time>

@@ -1,24 +1,36 @@
 // The positions of the members, and the paths of the messages between them.  All lengths are in CSS pixels.
 
 const GAP = 13; // between a member's circle and a message that leaves it or arrives
+const MIN_RADIUS = 22; // a smaller circle has no room for a name and a term
+const MIN_ROOM = 18; // between two circles, for the rings of their timeouts
+const LABEL_ROOM = 36;
 
 /**
  * Place members on an ellipse, the first at the top, so that they fill the space.  Returns `{ radius, at, centre }`, with
  * `at` as a Map from id to `{ x, y }`.  If they are crowded, there isn't room for all labels.
  */
 export function arrange(ids, width, height) {
-  const radius = Math.max(26, Math.min(40, width * 0.084, height * 0.105));
+  for (let radius = Math.max(26, Math.min(40, width * 0.084, height * 0.105)); ; radius -= 1) {
+    const { at, centre } = ring(ids, width, height, radius);
+    const points = [...at.values()];
+    const distances = points.flatMap((one, place) => points.slice(0, place).map(({ x, y }) => Math.hypot(one.x - x, one.y - y)));
+    const room = Math.min(...distances) - 2 * radius; // between the closest two circles
+    if (room >= MIN_ROOM || radius <= MIN_RADIUS) return { radius, at, centre, width, height, isCrowded: room < LABEL_ROOM };
+  }
+}
+
+function ring(ids, width, height, radius) {
   const [above, below] = [radius + 20, radius + 32]; // room for the crown, and for the role
   const angles = ids.map((_, place) => -Math.PI / 2 + (2 * Math.PI * place) / ids.length);
   const lowest = Math.max(0, ...angles.map(Math.sin));
   const widest = Math.max(0.5, ...angles.map(Math.cos));
   const up = ids.length === 1 ? 0 : Math.max(0, height - above - below) / (1 + lowest);
-  const across = Math.min(width / 2 - radius - 14, Math.max(230, height * 0.72)) / widest;
+  const across = Math.min(width / 2 - radius - 14, Math.max(230, 38 * ids.length, height * 0.72)) / widest;
   const centre = { x: width / 2, y: ids.length === 1 ? height / 2 : above + up };
   const at = new Map(ids.map((id, place) => [
     id, { x: centre.x + across * Math.cos(angles[place]), y: centre.y + up * Math.sin(angles[place]) },
   ]));
-  return { radius, at, centre, width, height, isCrowded: ids.length > 5 && (width < 500 || height < 330) };
+  return { at, centre };
 }
 
 /**

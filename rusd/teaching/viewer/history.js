@@ -5,7 +5,7 @@
 // theirs and keep only the checkpoint: rewinding that far shows a state every second or so instead of every step.
 // When there are too many checkpoints, every other one of the oldest is dropped too.
 
-import { apply, copyState, leaders, newState } from "./model.js";
+import { apply, copyState, leaders, newState, startsCall } from "./model.js";
 import { ALL, MAIN, describe } from "./words.js";
 
 const CHAPTER_EVENTS = 1000;
@@ -29,6 +29,7 @@ export class History {
     this.faults = []; // { id, text, from, to }
     this.violations = []; // the notes that report violations
     this.calls = []; // the latest client calls, merged with their responses
+    this.isPartial = false; // whether some lines or calls are missing
     this.rate = new Rates();
     this._sent = new Map(); // messages in flight, to record when they arrive
     this._called = new Map();
@@ -79,9 +80,6 @@ export class History {
         break;
       }
       case "member":
-        if (event.state === "down" && [...this.head.members.values()].every(({ state }) => state === "down")) {
-          this._commit = 0; // a new cluster may start, with empty logs
-        }
         if (event.commit > this._commit) {
           if (this._commit > 0) this.rate.addCommitted(event.at, event.commit - this._commit);
           this._commit = event.commit;
@@ -123,7 +121,9 @@ export class History {
 
   _noteCall(event) {
     let call = this._called.get(event.id);
+    if (!call && !startsCall(event)) call = this.calls.findLast(({ id }) => id === event.id);
     if (!call) {
+      if (!startsCall(event)) return;
       call = { ...event, from: event.at };
       this._called.set(event.id, call);
       this.calls.push(call);
@@ -149,7 +149,10 @@ export class History {
       if (this.chapters.length > this.maxChapters) this.chapters.splice(0, this.maxChapters >> 2);
     }
     const lists = [...this.lines, this.reigns, this.faults, this.violations, this.calls];
-    for (const list of lists) if (list.length > 1.25 * this.maxLines) list.splice(0, list.length - this.maxLines);
+    for (const list of lists.filter(({ length }) => length > 1.25 * this.maxLines)) {
+      list.splice(0, list.length - this.maxLines);
+      this.isPartial = true;
+    }
     for (const pending of [this._sent, this._called]) {
       for (const id of pending.keys()) {
         if (pending.size <= this.maxLines) break;
@@ -183,6 +186,11 @@ export class History {
     return this.chapters
       .filter((chapter) => chapter.start <= to && chapter.events.at(-1)?.at >= from)
       .flatMap((chapter) => chapter.events.filter((event) => event.at >= from && event.at <= to));
+  }
+
+  /** Whether no chapter since `time` has dropped its events. */
+  hasEventsFrom(time) {
+    return this.chapters[this._chapterAt(time)].events.length > 0;
   }
 
   /** The time of the next visible event after `time`, or undefined. */
@@ -229,7 +237,7 @@ function firstAfter(lines, time) {
 }
 
 function isStep(event) {
-  return event.kind !== "call" && !(event.kind === "member" && event.role === undefined && event.commit === undefined);
+  return !["call", "response"].includes(event.kind) && !(event.kind === "member" && event.role === undefined && event.commit === undefined);
 }
 
 /** A state that moves forward through the events. */

@@ -5,12 +5,10 @@ const RETRY = 1000; // ms
 export class Lab {
   /** The token is the one in the page's address, after `#token=`.  It stays in this tab only. */
   constructor() {
-    const given = new URLSearchParams(location.hash.slice(1)).get("token");
-    if (given) {
-      sessionStorage.setItem("token", given);
-      history.replaceState(null, "", location.pathname + location.search); // keep it out of bookmarks
-    }
-    this.token = given ?? sessionStorage.getItem("token") ?? "";
+    takeToken();
+    this.token = sessionStorage.getItem("token") ?? "";
+    // A browser doesn't load the page again if only the token differs, as for a new lab on the same port.
+    addEventListener("hashchange", () => takeToken() && location.reload());
   }
 
   get _headers() {
@@ -29,6 +27,7 @@ export class Lab {
 
   async _answer(response) {
     const answer = await response.json().catch(() => ({}));
+    if (response.status === 401) throw new Error("Open the whole address that the running lab has printed.");
     if (!response.ok) throw new Error(answer.error ?? `the lab responded with status ${response.status}`);
     return answer;
   }
@@ -44,9 +43,11 @@ export class Lab {
       try {
         const response = await fetch(path, { headers: this._headers });
         if (!response.ok) await this._answer(response);
-        path = "events";
         onState(true);
-        for await (const text of messages(response.body)) onBatch(JSON.parse(text));
+        for await (const text of messages(response.body)) {
+          onBatch(JSON.parse(text));
+          path = "events";
+        }
         onState(false, "The lab closed the connection.");
       } catch (error) {
         onState(false, error.message);
@@ -54,6 +55,15 @@ export class Lab {
       await new Promise((resolve) => setTimeout(resolve, RETRY));
     }
   }
+}
+
+/** Move the token from the page's address to the tab's storage.  Returns whether the address had one. */
+function takeToken() {
+  const token = new URLSearchParams(location.hash.slice(1)).get("token");
+  if (!token) return false;
+  sessionStorage.setItem("token", token);
+  history.replaceState(null, "", location.pathname + location.search); // keep it out of bookmarks
+  return true;
 }
 
 /** Yield the data of each server-sent event.  This replaces EventSource, which can't send the token. */

@@ -39,7 +39,7 @@ export function Logs({ app }) {
   const back = isHidden ? last - blame.index : wantedBack < last ? (wantedBack ?? 0) : 0; // logs are shorter in the past
   const shown = choose(members, last - back, last, room, setup);
   return html`
-    <div class="logs" ref=${box}>
+    <div class="logs ${progress ? "with-progress" : ""} ${members.length > 5 ? "many" : ""}" ref=${box}>
       <header>
         <h2>${app.shows("log") ? "Logs" : "Data"}</h2>
         <${Key} hasSnapshot=${members.some((member) => member.log.base > 0)} blame=${blame} />
@@ -174,6 +174,7 @@ function Entry({ member, index, blame }) {
   if (index <= member.log.base) {
     return html`<i class="entry snapshot ${index === blame.index ? "blamed" : ""}" title="Entry ${index} is part of a snapshot"></i>`;
   }
+  if (index < member.log.first) return html`<i class="entry setup" title="Entry ${index} is too old to be shown">…</i>`;
   const entry = member.log.at(index);
   if (!entry) {
     const isMissed = index === blame.index && member.id === blame.member;

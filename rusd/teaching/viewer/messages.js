@@ -170,7 +170,7 @@ export class MessageLayer {
 
 /** What a message with entries carries: the text of a single short entry, or else how many there are. */
 function entriesSign({ entries: [first, last] }, sender) {
-  if (last > first) return `${Math.min(99, last - first + 1)}`;
+  if (last > first) return last - first < 99 ? `${last - first + 1}` : "…";
   const text = sender && sender.log.at(first)?.[1];
   return text && text.length <= 2 ? text : "";
 }

@@ -5,7 +5,7 @@
 
 import { Log } from "./log.js";
 
-const MAX_PENDING = 500; // messages and calls without an end, because a lab may leave out events
+export const MAX_PENDING = 500; // messages and calls without an end, because a lab may leave out events
 
 /** The state before the first event.  `members` are those of the recording's header. */
 export function newState(members = []) {
@@ -112,7 +112,7 @@ const changes = {
 
   call(state, event) {
     if (event.outcome) state.calls.delete(event.id);
-    else state.calls.set(event.id, { ...state.calls.get(event.id), ...event });
+    else if (startsCall(event) || state.calls.has(event.id)) state.calls.set(event.id, { ...state.calls.get(event.id), ...event });
     limit(state.calls);
   },
 
@@ -137,6 +137,11 @@ function limit(map) {
 }
 
 // -- queries on a state ----------------------------------------------------------------------------
+
+/** Whether a "call" event is the first one of its call.  The call's entry may be reported after its outcome. */
+export function startsCall({ method, text }) {
+  return Boolean(method ?? text);
+}
 
 export function isCandidate(member) {
   return member.role === "candidate" || member.role === "pre-candidate";

@@ -1,11 +1,12 @@
 // The progress of one write: request, log, disk, majority, applied, response.
 
+import { Rule } from "./events.js";
 import { nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
 import { html } from "../../web/vendor/preact.js";
 import { durationText, listed } from "./words.js";
 
-const AFTERWARDS = 3000; // ms after the response in which the other members learn of the commit
+const AFTERWARDS = 3000; // ms after the commit in which the other members learn of the commit
 const MAX_CALLS = 12;
 
 /**
@@ -14,53 +15,63 @@ const MAX_CALLS = 12;
  */
 export function follow(history, call, now = Infinity) {
   const { index, from, to = history.end } = call;
-  const events = history.between(from, to + AFTERWARDS);
+  // Without a good response, the entry may be committed or deleted at any later time.
+  const events = index ? history.between(from, call.outcome === "ok" ? to + AFTERWARDS : history.end) : [];
   const termIn = (event) => event.kind === "log" && event.entries[index - event.from]?.[0];
   // Leaders of different terms may use the same index.  A write that succeeded is the entry that stayed.
   const terms = events.filter((event) => event.member === call.member && event.at <= to).map(termIn).filter(Boolean);
-  const term = terms.at(call.outcome === "ok" ? -1 : 0) ?? 0;
+  const term = call.term ?? terms.at(call.outcome === "ok" ? -1 : 0) ?? 0;
   const members = new Map([...history.head.members.keys()].map((id) => [id, {}]));
+  let committedAt = Infinity;
   for (const event of events) {
+    if (event.at > committedAt + AFTERWARDS) break;
     const seen = members.get(event.member);
     if (!seen || event.at > now) continue;
     const hasIt = seen.log !== undefined && seen.deleted === undefined;
     if (termIn(event) === term) {
       if (!hasIt) members.set(event.member, { log: event.at });
-    } else if (hasIt && event.kind === "log" && event.from <= index) {
-      seen.deleted = event.at;
+    } else if (hasIt && event.kind === "log" && (event.from <= index || event.base >= index)) {
+      if (event.from <= index || committedAt === Infinity) seen.deleted = event.at; // else the snapshot contains it
     } else if (hasIt && event.kind === "member") {
       for (const field of ["durable", "commit", "applied"]) {
         if (event[field] >= index) seen[field] ??= event.at;
       }
+      committedAt = Math.min(committedAt, seen.commit ?? Infinity);
     }
   }
   return { index, term, members };
 }
 
 export function Trace({ app }) {
-  const { history, player } = app;
-  const calls = history.calls
-    .filter((call) => call.index && call.from <= player.time)
+  const { history, player, request } = app;
+  const writes = history.calls
+    .filter((call) => (call.writes || call.index) && call.from <= player.time)
     .filter((call) => call.client !== "load" || call.to <= player.time) // its newest write never has a response
-    .reverse()
-    .filter((call, place) => place < MAX_CALLS || call.id === app.selection.call);
-  if (calls.length === 0) {
-    return html`<p class="muted">No client has written anything yet.
+    .reverse();
+  const chosen = writes.find(({ id }) => id === app.selection.call) ?? writes.find(({ client }) => client !== "load") ?? writes[0];
+  const asked = request?.writes && !request.outcome && player.follows && player.state.members.get(request.member);
+  if (asked?.state === "paused" && !app.selection.call && !(chosen?.member === asked.id && !chosen.outcome)) {
+    return html`<p class="muted">The client waits for ${asked.name}, which is paused and has not seen the write.</p>`;
+  }
+  if (!chosen) {
+    return html`<p class="muted">${history.isPartial ? "The page has no write from before this moment." : "No client has written anything yet."}
       ${app.lab && " Write a key above, or with etcdctl."}</p>`;
   }
-  const chosen = calls.find((call) => call.id === app.selection.call) ?? calls[0];
+  const calls = writes.filter((call, place) => place < MAX_CALLS || call === chosen);
   return html`
     <div class="trace">
       <select aria-label="Which write" value=${String(chosen.id)}
         onChange=${(event) => app.select({ call: calls.find(({ id }) => String(id) === event.target.value)?.id })}>
         ${calls.map((call) => html`
-          <option key=${call.id} value=${String(call.id)}>${call.text ?? call.method} (entry ${call.index})</option>`)}
+          <option key=${call.id} value=${String(call.id)}>${call.text ?? call.method}${call.index && ` (entry ${call.index})`}</option>`)}
+        ${(calls.length < writes.length || history.isPartial) && html`<option disabled>Go back in time for earlier writes</option>`}
       </select>
-      <${Journey} history=${history} call=${chosen} now=${player.time} />
+      <${Journey} app=${app} call=${chosen} now=${player.time} />
     </div>`;
 }
 
-function Journey({ history, call, now }) {
+function Journey({ app, call, now }) {
+  const { history } = app;
   const { index, term, members } = follow(history, call, now);
   const isAnswered = call.to <= now;
   const state = history.head;
@@ -86,17 +97,30 @@ function Journey({ history, call, now }) {
     ...byTime("deleted").map(([id, times]) => [times.deleted, `${name(id)} no longer has it in its log.`]),
     isAnswered && [call.to, `The client receives the response: ${call.answer ?? call.outcome}.`],
   ].filter(Boolean).sort((one, other) => one[0] - other[0]);
+  const holders = seen.filter(([, times]) => times.deleted === undefined).map(([id]) => name(id));
+  const isLost = seen.length > 0 && holders.length === 0;
   const awaited =
     committed ? `${name(call.member)} applies it and responds`
-    : seen.length > 0 && byTime("deleted").length === seen.length ? "its request times out"
+    : isLost ? "its request times out"
+    : seen.length === 0 ? "a leader adds it to its log"
     : durable.length >= majority ? "the leader knows that it is committed"
     : `a majority has it on disk: ${durable.length} of ${majority} so far`;
+  const outlook =
+    !history.hasEventsFrom(begin) ? "The page no longer has all steps of this write."
+    : !isAnswered ? `The client waits until ${awaited}.`
+    : call.outcome !== "unknown" || committed ? ""
+    : isLost ? "No log has the entry any more, so the write is lost."
+    : seen.length === 0 ? "The write is in no log."
+    : `The entry is still in the log of ${listed(holders)}, so it may yet be committed or deleted.`;
+  const rule = history.recording.rules?.["delete-conflicts"];
+  const isReplaced = ([id, { deleted }]) => deleted !== undefined && history.cursorAt(deleted).state.members.get(id).log.at(index);
   const end = Math.max(isAnswered ? call.to : now, ...seen.flatMap(([, times]) => Object.values(times)), begin + 0.01);
   return html`
     <ol class="steps">
       ${steps.map(([at, text], place) => html`<li key=${place}><time>${after(at)}</time><span>${text}</span></li>`)}
     </ol>
-    ${!isAnswered && html`<p class="muted">The client waits until ${awaited}.</p>`}
+    ${outlook && html`<p class="muted">${outlook}</p>`}
+    ${rule && seen.some(isReplaced) && html`<${Rule} app=${app} rule=${rule} />`}
     <div class="journey" aria-hidden="true">
       ${seen.map(([id, times]) => html`
         <div key=${id}>

@@ -1,6 +1,6 @@
 // Describes events in words.  No DOM.
 
-import { highestTerm, isCandidate, leaders, nameOf } from "./model.js";
+import { highestTerm, isCandidate, leaders, nameOf, startsCall } from "./model.js";
 
 /** How much a line matters: the reader chooses up to which level lines are shown. */
 export const MAIN = 0;
@@ -63,10 +63,14 @@ const sentences = {
       if (before && before[0] !== now?.[0]) deleted.push(before);
     }
     const lines = [];
-    if (deleted.length) lines.push(line(MAIN, who, `${old.state === "down" ? "has lost" : "deletes"} ${entriesText(deleted)}`));
-    // After a restart, `base` only says where the shown part of the log starts.
+    if (deleted.length) {
+      lines.push(old.state === "down"
+        ? line(MAIN, who, `has lost ${entriesText(deleted)}`)
+        : line(MAIN, who, `deletes ${entriesText(deleted)}`, { rule: "delete-conflicts" }));
+    }
+    // After a restart, `base` may be that of a snapshot from before.
     if (event.base > old.log.base && old.state !== "down") {
-      lines.push(line(MAIN, who, `replaces its entries up to ${event.base} with a snapshot`));
+      lines.push(line(MAIN, who, `replaces its entries up to ${event.base} with a snapshot`, { rule: "snapshot" }));
     }
     const added = event.entries.slice(Math.max(0, old.log.last + 1 - event.from));
     if (added.length) lines.push(line(ALL, who, `adds ${entriesText(added)} to its log`));
@@ -97,8 +101,8 @@ const sentences = {
 
   call(state, event, line) {
     const begun = state.calls.get(event.id);
-    if (begun && !event.outcome) return []; // this event only reports its log index
-    const call = { ...begun, ...event };
+    if (!event.outcome && (begun || !startsCall(event))) return []; // this event only reports its log index
+    const call = { method: "an earlier call", ...begun, ...event };
     const isNamed = call.client && !/^[\d[]/.test(call.client); // and not only an address
     const who = [isNamed ? call.client : "client", ...(call.member ? [nameOf(state, call.member)] : [])];
     if (!event.outcome) return [line(MESSAGES, who, call.text ?? call.method)];

@@ -66,7 +66,7 @@ def test_entries_with_equal_terms_are_compared_because_servers_may_break_rules()
 def test_a_long_log_is_shown_without_its_beginning() -> None:
     watched = Watched(make_node([1] * 2000, term=1))
     log, member = watched.recorder.present()
-    assert (log["base"], log["from"], len(log["entries"])) == (2000 - TAIL, 2001 - TAIL, TAIL)
+    assert (log["base"], log["from"], len(log["entries"])) == (0, 2001 - TAIL, TAIL)
     assert (member["role"], member["state"]) == ("follower", "up")
 
 

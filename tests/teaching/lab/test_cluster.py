@@ -103,6 +103,50 @@ async def test_a_write_can_be_followed_through_all_logs(autojump_clock) -> None:
         assert page.logs[1][ended["index"] - 1][1] == "a=1"
 
 
+async def test_each_of_two_equal_writes_gets_its_own_entry(autojump_clock) -> None:
+    async with running_lab() as (lab, page):
+        await lab.put("a", "0")
+        follower = page.leader() % 3 + 1
+        lab.speed(0)
+        for _ in range(3):
+            await lab.put("a", "1", member=follower)
+        await page.until(lambda: page.of_kind("send", text="for the leader: a=1"))
+        lab.drop_message(page.of_kind("send", text="for the leader: a=1")[0]["id"])
+        lab.speed(1)
+        await page.until(lambda: page.of_kind("call", outcome="unknown"))
+        last = len(page.logs[follower])
+        indexes = [
+            {event["index"] for event in page.of_kind("call", id=call["id"]) if "index" in event}
+            for call in page.of_kind("call", text="put a=1")
+        ]
+        assert indexes == [set(), {last - 1}, {last}]
+
+
+async def test_the_calls_of_a_killed_member_end(autojump_clock) -> None:
+    async with running_lab() as (lab, page):
+        lab.speed(0)
+        await lab.put("a", "1")
+        await lab.kill(page.leader())
+        await page.until(lambda: page.of_kind("call", outcome="unknown"))
+
+
+async def test_a_page_that_connects_later_gets_nothing_from_a_replaced_cluster(autojump_clock) -> None:
+    async with running_lab(1) as (lab, _):
+        await lab.put("a", "1")
+        lab.speed(0.1)
+        lab.speed(0)
+        await lab.rule()
+        assert not Page(lab, from_start=True).of_kind("call")
+        assert (lab.state()["speed"], lab.state()["running_speed"]) == (0, 0.1)
+
+
+async def test_a_shortened_value_says_so(autojump_clock) -> None:
+    async with running_lab(1) as (lab, _):
+        await lab.put("a", "x" * 1000)
+        await lab.put("b", "x" * 1001)
+        assert [key["value"][999:] for key in lab.keys()["keys"]] == ["x", "x…"]
+
+
 async def test_members_do_not_busy_poll(autojump_clock) -> None:
     """Only the member's clock limits how long it polls, and the lab can stop that clock."""
     async with running_lab(1) as (lab, _):
@@ -217,7 +261,7 @@ async def test_a_deposed_leader_returns_stale_data_only_without_the_rule(autojum
         await page.until(lambda: page.of_kind("note", level="wrong"))
         page.events.clear()
         await lab.rule(None)
-        await page.until(lambda: page.of_kind("note", level="info"))
+        await page.until(lambda: page.of_kind("note", level="aside"))
         await _read_from_a_deposed_leader(lab, page)
         lab.heal()
         await page.until(lambda: len({each["leader"] for each in page.members.values()}) == 1)

@@ -107,14 +107,6 @@ test("an advancing cursor stays correct when old events are dropped", () => {
   assert.equal(cursor.state.members.get(1).log.last, 19_999);
 });
 
-test("the commits of a new cluster count, although its log is shorter", () => {
-  const history = new History(recording);
-  const commit = (at, index) => ({ at, kind: "member", member: 1, state: "up", commit: index });
-  history.append([commit(0, 500), ...[1, 2, 3].map((member) => ({ at: 1, kind: "member", member, state: "down" }))]);
-  history.append([commit(2, 3), commit(1000, 10)]);
-  assert.equal(history.rate.seconds.get(1)?.committed, 7);
-});
-
 test("a late vote is not shown as one for the candidate's next election", () => {
   const history = new History(recording);
   const [before, arrival] = [recording.events.slice(0, 7), recording.events[7]];

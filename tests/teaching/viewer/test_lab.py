@@ -108,20 +108,6 @@ def test_the_first_write_is_the_first_entry_that_is_shown(tab: Page, lab: Lab) -
     logs.get_by_text("setup", exact=True).nth(4).wait_for()
 
 
-def test_a_message_can_be_read_and_dropped(tab: Page, lab: Lab) -> None:
-    tab.goto(lab.url)
-    leader(tab)
-    tab.get_by_role("button", name="Stop").click()
-    tab.get_by_role("button", name="Write").click()
-    tab.get_by_role("list").get_by_role("button", name=re.compile(r"append \d+:greeting")).first.click()
-    message = tab.get_by_role("region", name="The message")
-    message.get_by_text("prevLogIndex").wait_for()
-    message.get_by_role("button", name="Drop this message").click()
-    message.get_by_text(", lost").wait_for()
-    tab.get_by_role("button", name="Play").click()
-    tab.get_by_role("status").get_by_text("revision 2").wait_for()
-
-
 def test_a_reloaded_page_keeps_its_history(tab: Page, lab: Lab) -> None:
     tab.goto(lab.url)
     follower = f"member{int(leader(tab)[-1]) % 5 + 1}"
@@ -132,6 +118,7 @@ def test_a_reloaded_page_keeps_its_history(tab: Page, lab: Lab) -> None:
     tab.get_by_role("status").filter(has_text=f"read greeting at {follower}: greeting=hello").wait_for()
     tab.get_by_role("button", name="Time out").click()
     tab.get_by_text(f"{follower} leads", exact=True).wait_for()
+    tab.set_viewport_size({"width": 380, "height": 800})  # the logs have no room for the leader's progress
     tab.get_by_role("region", name=follower).get_by_role("columnheader", name="matchIndex").wait_for()
     tab.reload()
     tab.get_by_label("Which events").select_option(label="Main events")
@@ -150,12 +137,3 @@ def test_the_page_stops_asking_for_keys_that_it_no_longer_shows(tab: Page, lab: 
     tab.evaluate("asked[0]({})")
     tab.clock.fast_forward(2000)
     assert tab.evaluate("asked.length") == 1
-
-
-def test_a_shortened_list_of_keys_says_that_there_are_more(tab: Page, lab: Lab) -> None:
-    tab.goto(lab.url)
-    leader(tab)
-    keys = [{"key": f"k{number}"} for number in range(201)]
-    tab.evaluate("(keys) => { rusd.lab.get = async () => ({ keys }); }", keys)
-    tab.get_by_role("tab", name="Keys").click()
-    tab.get_by_text("There are more keys").wait_for()

@@ -51,6 +51,18 @@ def test_a_lesson_waits_at_its_first_paragraph_and_fits_a_projector(tab: Page, t
     assert tab.evaluate("document.documentElement.scrollHeight") == 640
 
 
+def test_continue_keeps_the_focus(tab: Page, tmp_path: Path) -> None:
+    file = tmp_path / "lesson.html"
+    assert main(["election", "--page", str(file)]) == 0
+    tab.clock.install()
+    tab.goto(file.as_uri())
+    tab.get_by_role("button", name="Continue").focus()
+    for stop in tab.evaluate("rusd.player.stops.filter((time) => time > rusd.player.time).slice(0, 2)"):
+        tab.keyboard.press("Enter")
+        tab.clock.run_for(round(stop - tab.evaluate("rusd.player.time")) + 100)
+        assert tab.evaluate("[rusd.player.time, document.activeElement.textContent]") == [stop, "Continue"]
+
+
 def test_the_first_lesson_shows_no_word_before_its_text_uses_it(tab: Page, tmp_path: Path) -> None:
     file = tmp_path / "lesson.html"
     assert main(["basics", "--page", str(file)]) == 0

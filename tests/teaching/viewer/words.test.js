@@ -70,6 +70,35 @@ test("the commit of another entry at the same index does not count for a write",
   assert.deepEqual([...members.values()], [{}, { log: 55, deleted: 90 }, {}]);
 });
 
+test("an entry that a snapshot replaces before it is committed is lost", () => {
+  const later = new History(recording);
+  later.append(structuredClone(recording.events.filter(({ at }) => at < 90)));
+  later.append([
+    { at: 9000, kind: "log", member: 2, base: 50, from: 51, entries: [] },
+    { at: 9000, kind: "member", member: 2, durable: 50, commit: 50 },
+  ]);
+  const { members } = follow(later, { member: 2, index: 3, term: 1, from: 54, to: 60, outcome: "unknown" });
+  assert.deepEqual(members.get(2), { log: 55, deleted: 9000 });
+});
+
+test("an entry that is reported after its call has ended belongs to that call", () => {
+  const late = new History(recording);
+  late.append([
+    { at: 1, kind: "call", id: 1, member: 1, text: "put a=1" },
+    { at: 2, kind: "call", id: 1, outcome: "unknown" },
+    { at: 3, kind: "call", id: 1, index: 7, term: 1 },
+    { at: 3, kind: "call", id: 2, index: 8, term: 1 },
+  ]);
+  assert.deepEqual(late.calls.map(({ index, outcome }) => [index, outcome]), [[7, "unknown"]]);
+  assert.deepEqual([late.linesAt(3, ALL).length, late.head.calls.size], [2, 0]);
+});
+
+test("a history knows when it has dropped lines", () => {
+  const short = new History(recording, { maxLines: 2 });
+  short.append(structuredClone(recording.events));
+  assert.deepEqual([history.isPartial, short.isPartial], [false, true]);
+});
+
 test("votes are listed with the other messages", () => {
   assert.ok(said(10, MESSAGES).includes("a → b vote"));
 });

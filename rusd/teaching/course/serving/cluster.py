@@ -75,7 +75,10 @@ class CourseLab(Lab):
         }
 
     def state(self) -> dict[str, Any]:
-        return super().state() | {"broken_rule": None, "rules": []}
+        return super().state() | {"rules": []}
+
+    def _broken_rule(self) -> None:
+        return None
 
     async def rule(self, breaks: str | None = None) -> None:
         raise ValueError(f"the rules come from {self._file}: to break one, edit that file and serve it again")
