@@ -36,6 +36,10 @@ class Programs:
             self._remember(await self._threads.run(connected_programs))
         return {peer: name for peer, name in self._names.items() if name}
 
+    def known_name(self, peer: str) -> str:
+        """Return the program of the connection from ``peer``, or "" if no earlier lookup has found it."""
+        return self._names.get(peer, "")
+
     async def identify(self, connections: Iterable[Connection]) -> None:
         """Find the programs of ``connections``, unless they are known, or their clients have names."""
         if not self._has_page:

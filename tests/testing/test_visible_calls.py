@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
 import queue
 import socket
+import sys
 import urllib.error
 import urllib.request
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import grpc
@@ -238,6 +240,37 @@ def test_a_paused_member_says_who_is_waiting_for_what(worker):
     worker.cluster.resume(0)
     put.result()
     assert waiting(worker) == []
+
+
+def test_each_waiting_client_without_a_name_has_its_own_line():
+    with Cluster(1) as cluster, ExitStack() as stack:
+        address, paused = (cluster[0].host, cluster[0].port), "the server, which is paused"
+        stack.enter_context(socket.create_connection(address))  # it was there before, and makes no call
+        cluster.put("a", "")
+        cluster.pause(0)
+        caller, *others = [stack.enter_context(socket.create_connection(address)) for _ in range(53)]
+        caller.sendall(b'POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 14\r\n\r\n{"key":"YQ=="}')
+        first, *names = ["a client at {}:{}".format(*each.getsockname()) for each in (caller, *others)]
+        expected = [
+            f"{first} is waiting for {paused}: put a",
+            *(f"{name} has tried to connect to {paused}" for name in sorted(names)[:50]),
+            f"and 2 more at {paused}",
+        ]
+        url = cluster.timeline_url
+        eventually(lambda: poll(url)["summary"]["waiting"] == expected, "each client has a line")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the programs")
+def test_a_program_keeps_its_line_between_two_attempts_to_connect(worker):
+    member, program = worker.cluster[0], f"[{os.getpid()}] has tried to connect"
+    worker.cluster.pause(0)
+    with socket.create_connection((member.host, member.port)):
+        eventually(lambda: waiting(worker), "the connection is accepted")
+        api_of(worker.cluster.timeline_url)("/page/programs", {})
+    with socket.create_connection((member.host, member.port)) as other:
+        name = "a client at {}:{} ".format(*other.getsockname())
+        eventually(lambda: waiting(worker)[0].startswith(name), "the next connection is accepted")
+    eventually(lambda: len(lines := waiting(worker)) == 1 and program in lines[0], "only the program is left")
 
 
 def test_a_waiting_client_is_named_after_its_call_has_left_the_timeline(worker):
