@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import json
+import re
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from itertools import islice
@@ -20,6 +21,12 @@ SHOWN_BYTES = 200
 
 _TO_THE_END = b"\0"
 _MAX_FORGOTTEN_RANGES = 100
+
+# Persian spells many words with U+200C.  It is visible between two letters that would otherwise be joined.
+_VISIBLE_NON_JOINER = re.compile(
+    r"(?<=[\u0626\u0628\u062a-\u062e\u0633-\u063a\u0641-\u0647\u064a\u067e\u0686\u06a9\u06af\u06cc])"
+    r"\u200c(?=[\u0622-\u064a\u067e\u0686\u0698\u06a9\u06af\u06cc])"
+)
 
 FORGOTTEN = (
     "the server has forgotten older calls of this test. To keep more, raise the environment variable "
@@ -42,8 +49,19 @@ def show(data: bytes, max_bytes: int = SHOWN_BYTES) -> str:
         text = repr(data[:max_bytes])
     else:
         if not text or not text.isprintable() or " " in text:
-            text = json.dumps(text, ensure_ascii=not text.isprintable())
+            text = _quoted(text)
     return text if len(data) <= max_bytes else f"{text}… ({len(data)} bytes)"
+
+
+def _quoted(text: str) -> str:
+    """Return ``text`` as a JSON string, in which only the invisible characters are escapes."""
+    text = json.dumps(text, ensure_ascii=False)
+    if text.isprintable():
+        return text
+    return "".join(
+        each if each.isprintable() or _VISIBLE_NON_JOINER.match(text, index) else json.dumps(each)[1:-1]
+        for index, each in enumerate(text)
+    )
 
 
 @frozen

@@ -50,8 +50,8 @@ class Reader(Protocol):
     async def revisions(self) -> tuple[int, int]:
         """Return the current revision, and the revision of the last compaction (0 if none is known)."""
 
-    async def names(self, keys: KeyRange, revision: int, limit: int) -> list[bytes]:
-        """Return the first keys of a range."""
+    async def names(self, keys: KeyRange, revision: int, limit: int) -> dict[bytes, int]:
+        """Return the first keys of a range, each with the revision that created it."""
 
     async def count(self, keys: KeyRange, revision: int) -> int:
         """Return the number of keys in a range."""
@@ -91,13 +91,13 @@ class LocalReader:
     async def revisions(self) -> tuple[int, int]:
         return self._store().current_revision, max(self._store().compact_revision, 0)
 
-    async def names(self, keys: KeyRange, revision: int, limit: int) -> list[bytes]:
-        found: list[bytes] = []
+    async def names(self, keys: KeyRange, revision: int, limit: int) -> dict[bytes, int]:
+        found: list[Record] = []
         start: bytes | None = keys.key
         while start is not None and len(found) < limit:
             records, start = await self._page(start, keys.end, revision, _KEYS_PER_STEP // 4)
-            found += [record.key for record in records]
-        return found[:limit]
+            found += records
+        return {record.key: record.create_revision for record in found[:limit]}
 
     async def count(self, keys: KeyRange, revision: int) -> int:
         if revision in (0, self._store().current_revision):
@@ -157,8 +157,9 @@ class RemoteReader:
     async def revisions(self) -> tuple[int, int]:
         return (await self._range(KeyRange(b"\0"), 0)).header.revision, 0
 
-    async def names(self, keys: KeyRange, revision: int, limit: int) -> list[bytes]:
-        return [kv.key for kv in (await self._range(keys, revision, limit=limit, keys_only=True)).kvs]
+    async def names(self, keys: KeyRange, revision: int, limit: int) -> dict[bytes, int]:
+        response = await self._range(keys, revision, limit=limit, keys_only=True)
+        return {kv.key: kv.create_revision for kv in response.kvs}
 
     async def count(self, keys: KeyRange, revision: int) -> int:
         return (await self._range(keys, revision, count_only=True)).count

@@ -169,7 +169,8 @@ class Routes:
         def servers() -> list[Server]:
             return [Server(each._faults, each._data, each._status()) for each in self._members or [self]]
 
-        return PageRoutes(State(self._faults, servers, self._handles.has_power), self._handles)
+        state = State(self._faults, servers, self._handles.has_power, is_cluster=bool(self._members))
+        return PageRoutes(state, self._handles)
 
     def _calls(self) -> HttpResponse:
         if self._faults.may_have_forgotten():

@@ -2,22 +2,31 @@
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const utf8 = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
-const escaped = (key) => key.replace(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+const escaped = (bytes) => bytes.replace(/./gs, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+
+const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/gu;
+const STRAY_SPACES = /^ +| {2,}| $/g;
+// Persian spells many words with U+200C.  It is visible between two letters that would otherwise be joined.
+const VISIBLE_NON_JOINER =
+  /^[\u0626\u0628\u062a-\u062e\u0633-\u063a\u0641-\u0647\u064a\u067e\u0686\u06a9\u06af\u06cc]\u200c[\u0622-\u064a\u067e\u0686\u0698\u06a9\u06af\u06cc]/;
 
 /** Return a key as text.  Invisible characters and invalid bytes become \x00.  A longer key than `limit` is cut. */
 export function showKey(key, limit = Infinity) {
   if (key.length > limit) return `${showKey(key.slice(0, limit).replace(/[\xc2-\xf4][\x80-\xbf]{0,3}$/, ""))}…`;
-  key = key.replace(/\\(?=x[0-9a-f]{2})/g, "\\x5c");
+  key = key.replace(/\\(?=x[0-9a-fA-F]{2})/g, escaped).replace(STRAY_SPACES, escaped);
   try {
     const text = decoder.decode(Uint8Array.from(key, (byte) => byte.charCodeAt(0)));
-    return text.replace(/\p{C}/gu, (character) => escaped(utf8(character)));
+    const isVisible = (at) => VISIBLE_NON_JOINER.test(text.slice(at - 1, at + 2));
+    return text.replace(INVISIBLE, (character, at) => (isVisible(at) ? character : escaped(utf8(character))));
   } catch {
-    return escaped(key);
+    return key.replace(/[^ -~]/g, escaped);
   }
 }
 
 /** The inverse of showKey. */
-export const parseKey = (text) => utf8(text).replace(/\\x([0-9a-f]{2})/g, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
+export const parseKey = (text) => utf8(text).replace(/\\x([0-9a-fA-F]{2})/g, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
+
+export const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
 export const contains = ([start, end], key) => (end ? start <= key && (end === "\0" || key < end) : key === start);
 

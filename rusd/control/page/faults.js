@@ -1,8 +1,8 @@
 // The controls that inject faults, the active faults, and their lines for a test.
 
 import { html, useState } from "../../web/vendor/preact.js";
-import { inBase64, selecting, showKey, showRange } from "./bytes.js";
-import { Choice, FaultButton } from "./parts.js";
+import { folderOf, inBase64, selecting, showKey, showRange } from "./bytes.js";
+import { ActionButton, Choice, inOrder } from "./parts.js";
 
 const ERRORS = ["request timed out", "no leader", "leader changed", "too many requests"];
 const CALL_FAULTS = {
@@ -23,7 +23,7 @@ export function CallFault({ app, entry }) {
   const scopes = new Map();
   if (entry.keys) {
     const [range] = entry.keys;
-    const prefix = range[0].slice(0, range[0].lastIndexOf("/") + 1);
+    const prefix = folderOf(range[0]);
     scopes.set(`on ${showRange(range)}`, selecting(range));
     if (prefix) scopes.set(`on ${showKey(prefix)}*`, { prefix });
   }
@@ -42,7 +42,7 @@ export function CallFault({ app, entry }) {
       ]} />
       ${entry.keys && html`<${Choice} label="Which keys" value=${scope} onChange=${setScope} options=${[...scopes.keys()]} />`}
       <span title="Faults can select only the clients that address_for has named.">by ${entry.client ?? "any client"}</span>
-      <button class="last" onClick=${() => app.inject(command, body)}>Inject</button>
+      <${ActionButton} isLast onClick=${() => app.inject(command, body)}>Inject<//>
     </div>`;
 }
 
@@ -65,11 +65,11 @@ async function selectingLease(app, id, keys) {
 
 export function ExpireButton({ app, id, keys, text }) {
   const expire = async () => app.inject("expire_leases", await selectingLease(app, id, keys));
-  return app.canInject && html`<${FaultButton} onClick=${expire}>${text}<//>`;
+  return app.canInject && html`<${ActionButton} isLast onClick=${expire}>${text}<//>`;
 }
 
 export function Faults({ app }) {
-  const { members, canRestart } = app.model.summary;
+  const { members, canRestart, canPause } = app.model.summary;
   const [kind, setKind] = useState("refused");
   const [client, setClient] = useState("");
   const names = app.model.lanes
@@ -85,23 +85,33 @@ export function Faults({ app }) {
       ${names.length > 0 && kind !== "down" && html`
         <${Choice} label="Affected client" value=${client} onChange=${setClient}
           options=${[["", "for all clients"], ...names.map((name) => [name, `for ${name}`])]} />`}
-      <button class="last" onClick=${() => app.inject("outage", { kind, client: (kind !== "down" && client) || null })}>
+      <${ActionButton} isLast onClick=${() => app.inject("outage", { kind, client: (kind !== "down" && client) || null })}>
         Start outage
-      </button>
+      <//>
     </div>
     <p class="muted">${OUTAGES[kind]}</p>
     ${canRestart && html`
       <h3>${members.length > 1 ? "Members" : "Server"}</h3>
-      <ul class="items">
-        ${members.map((member) => html`
-          <li key=${member.number} class="bar">
-            ${member.name} <span class="tag ${{ leader: "strong", running: "" }[member.state] ?? "fault"}">${member.state}</span>
-            <button class="last" disabled=${member.state === "stopped"} onClick=${() => kill(app, member)}>Kill</button>
-            <button onClick=${() => restart(app, member)}>Restart</button>
-          </li>`)}
-      </ul>`}
+      <ul class="items">${members.map((member) => html`<${Member} key=${member.number} app=${app} member=${member} />`)}</ul>
+      ${!canPause && html`<p class="muted">Only a cluster's members can be paused. The "silent" outage is similar.</p>`}`}
     <h3>Other faults</h3>
     <p class="muted">To fail or delay calls, select one in the timeline. To break a watch or expire a lease, open its tab.</p>`;
+}
+
+function Member({ app, member }) {
+  const { number, name, state } = member;
+  const send = (command) => () => app.inject(command, { member: number });
+  return html`
+    <li class="bar">
+      ${name} <span class="tag ${{ leader: "strong", running: "" }[state] ?? "fault"}">${state}</span>
+      <span class="bar buttons last">
+        <${ActionButton} isOff=${state === "stopped"} onClick=${() => kill(app, member)}>Kill<//>
+        <${ActionButton} onClick=${() => restart(app, member)}>Restart<//>
+        ${app.model.summary.canPause && html`
+          <${ActionButton} isOff=${state === "stopped" || state === "paused"} onClick=${send("pause")}>Pause<//>
+          <${ActionButton} isOff=${state !== "paused"} onClick=${send("resume")}>Resume<//>`}
+      </span>
+    </li>`;
 }
 
 function kill(app, { number }) {
@@ -129,17 +139,16 @@ export function ActiveFaults({ app }) {
     for (const { number } of broken.filter((each) => each.state === "paused")) await app.inject("resume", { member: number });
     if (faults.length) await app.inject("clear_faults");
     if (cut) await app.inject("heal");
-    const { summary } = await app.source.query("entries", { after: 0, until: 0 });
-    app.model.add([], summary); // the end of an outage may have restarted members
-    for (const member of summary.members.filter((each) => each.state === "stopped")) await restart(app, member);
+    // The end of an outage may have restarted members, so this needs the latest summary.
+    for (const member of app.model.summary.members.filter((each) => each.state === "stopped")) await restart(app, member);
   };
   return texts.length > 0 && html`
     <div class="bar last" role="status" aria-label="Active faults">
       ${app.saved && "Still active when saved:"}
-      ${texts.slice(0, 6).map((text) => html`<span class="tag fault" title=${text}>${text}</span>`)}
+      ${texts.slice(0, 6).map((text) => html`<span class="tag fault" title=${text}>${inOrder(text)}</span>`)}
       ${texts.length > 6 && html`<span title=${texts.slice(6).join("\n")}>and ${texts.length - 6} more</span>`}
       ${app.canInject && html`
-        <button onClick=${() => clear().catch((error) => app.set({ refusal: error.message }))}>Clear faults</button>`}
+        <${ActionButton} onClick=${clear}>Clear faults<//>`}
     </div>`;
 }
 
@@ -157,7 +166,9 @@ export function Lines({ app }) {
           ${navigator.clipboard && html`
             <button class="last" onClick=${() => navigator.clipboard.writeText(lines.at(-1))}>Copy last line</button>`}
         </div>
-        <div class="latest" tabindex="0" aria-live="polite"><pre>${lines.map((line) => html`<span>${line}</span>`)}</pre></div>
+        <div class="latest" tabindex="0" aria-live="polite">
+          <pre>${lines.map((line) => html`<span>${inOrder(line)}</span>`)}</pre>
+        </div>
         ${(lease || watch) && html`
           <p class="muted">This id differs in each run. A test gets it from <code>${lease ? "leases" : "watches"}</code>.</p>`}
       </section>`}`;

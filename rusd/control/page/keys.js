@@ -1,13 +1,14 @@
 // The keys by prefix, and a key's history.
 
-import { html, useMemo, useState } from "../../web/vendor/preact.js";
-import { parseKey, showKey } from "./bytes.js";
+import { html, useLayoutEffect, useMemo, useRef, useState } from "../../web/vendor/preact.js";
+import { folderOf, parseKey, showKey } from "./bytes.js";
 import { ExpireButton } from "./faults.js";
-import { writesKey } from "./model.js";
-import { ClientName, KeyLink, Link, QueryStatus, count, useQuery } from "./parts.js";
+import { writesKey, writtenKeys } from "./model.js";
+import { ClientName, KeyLink, Link, QueryStatus, count, inOrder, useQuery } from "./parts.js";
 import { NO_FILTER } from "./timeline.js";
 
-const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
+const MAX_WRITTEN = 30; // as in keys.py
+const MAX_WRITES = 50;
 
 export function Keys({ app }) {
   if (app.key !== null) return html`<${History} key=${app.key} app=${app} name=${app.key} />`;
@@ -18,8 +19,8 @@ export function Keys({ app }) {
   return html`
     <div class="bar">
       <input type="search" aria-label="Prefix" placeholder="Keys with the prefix…" value=${prefix}
-        onInput=${(event) => app.set({ prefix: event.target.value })} />
-      <button disabled=${!prefix} onClick=${() => app.set({ prefix: folderOf(prefix.slice(0, -1)) })}>Up</button>
+        onInput=${(event) => app.showPrefix(event.target.value)} />
+      <button aria-disabled=${!prefix} onClick=${() => prefix && app.showPrefix(folderOf(prefix.slice(0, -1)))}>Up</button>
     </div>
     <p class="note bar">
       ${revision ? html`<b>As of revision ${revision}</b>` : "The latest keys. Click one for its history."}
@@ -29,25 +30,36 @@ export function Keys({ app }) {
 }
 
 function Listing({ app, prefix, revision }) {
-  const [starts, setStarts] = useState([""]);
+  const [{ starts }, setStarts] = [app, (starts) => app.set({ starts })];
   const written = () => ({ written: recentlyWritten(app.model.entries, prefix, revision || Infinity) });
   const query = useQuery(app, "keys", { prefix, start: starts.at(-1), revision }, revision || app.model.summary.now, written);
   const { items = [], deleted = [], next, moreDeleted, isPartial } = query.result ?? {};
   const isWhole = !next && starts.length === 1 && !isPartial;
   const skip = folderOf(prefix).length;
+  const closed = useRef();
+  const itemRef = (item) => (item.key === app.closedKey ? closed : null);
+  useLayoutEffect(() => {
+    if (!query.result) return;
+    closed.current?.querySelector("button").focus();
+    app.closedKey = null;
+  }, [Boolean(query.result)]);
   const folderItem = (item) => html`
     <li key=${`/${item.key}`} class="bar">
-      <${Link} onClick=${() => app.set({ prefix: showKey(item.key) })}><code><b>${showKey(item.key.slice(skip))}</b></code><//>
+      <${Link} onClick=${() => app.showPrefix(showKey(item.key))}>
+        <code><b>${inOrder(showKey(item.key.slice(skip)))}</b></code>
+      <//>
       <span class="muted last">${count(item.count, "key")}</span>
     </li>`;
   const keyItem = (item) => html`
-    <li key=${`=${item.key}`}>
+    <li key=${`=${item.key}`} ref=${itemRef(item)}>
       <div class="bar">
         <${KeyLink} app=${app} name=${item.key} skip=${skip} />
-        ${item.lease && html`
-          <${LeaseTag} app=${app} item=${item} others=${isWhole && folderOf(item.key).startsWith(prefix) ? items : []} />`}
+        ${item.lease && html`<${LeaseTag} app=${app} item=${item} />`}
       </div>
-      <div class="bar single"><code class="value">${item.value}</code><${Cause} app=${app} name=${item.key} change=${item} /></div>
+      <div class="bar single">
+        <code class="value">${inOrder(item.value)}</code>
+        <${Cause} app=${app} name=${item.key} change=${item} />
+      </div>
     </li>`;
   return html`
     <${QueryStatus} query=${query} />
@@ -62,31 +74,31 @@ function Listing({ app, prefix, revision }) {
       <h3>Deleted keys</h3>
       <ul class="items">
         ${deleted.toSorted((a, b) => (a.key < b.key ? -1 : 1)).map((item) => html`
-          <li key=${item.key} class="bar">
+          <li key=${item.key} class="bar" ref=${itemRef(item)}>
             <${KeyLink} app=${app} name=${item.key} skip=${skip} />
             <${Cause} app=${app} name=${item.key} change=${item} />
           </li>`)}
       </ul>`}
-    ${moreDeleted && html`<p class="muted">There are more. Type a longer prefix to see them.</p>`}`;
+    ${moreDeleted && html`<p class="muted">More keys may have been deleted. Type a longer prefix to see them.</p>`}`;
 }
 
 function recentlyWritten(entries, prefix, revision) {
   const keys = new Set();
-  for (let index = entries.length - 1; index >= 0 && keys.size < 30; index--) {
+  for (let index = entries.length - 1; index >= 0 && keys.size <= MAX_WRITTEN; index--) {
     if (!(entries[index].revision <= revision)) continue;
-    for (const [key, end] of entries[index].writes ?? []) if (!end && key.startsWith(prefix)) keys.add(key);
+    for (const key of writtenKeys(entries[index])) if (key.startsWith(prefix)) keys.add(key);
   }
   return [...keys];
 }
 
-/** In etcd's locks and elections, each client writes NAME/LEASE, and the oldest of these keys wins. */
-function LeaseTag({ app, item, others }) {
-  const queue = others.filter((each) => each.key === folderOf(item.key) + each.lease).sort((a, b) => a.created - b.created);
+/** Says whether a key has a lease, or where it is in the queue of a lock or an election (see keys.py). */
+function LeaseTag({ app, item }) {
   const cause = app.model.causeOf(item.key, item);
-  const position = cause?.method === "KV/Put" ? -1 : queue.indexOf(item); // some registries have such names too
+  const position = cause?.method === "KV/Put" ? -1 : (item.ahead ?? -1); // some registries have such names too
+  const reason = position > 0 ? `, behind ${count(position, "older key")} under ${showKey(folderOf(item.key), 300)}` : "";
   const text = position < 0 ? "leased" : position === 0 ? "holds the lock or leads" : `waiting, no. ${position}`;
   return html`
-    <span class="tag last ${position === 0 ? "strong" : ""}" title="lease ${item.lease}">
+    <span class="tag last ${position === 0 ? "strong" : ""}" title="lease ${item.lease}${reason}">
       ${position >= 0 && !cause && "probably "}${text}
     </span>`;
 }
@@ -114,20 +126,21 @@ function History({ app, name }) {
       .slice(-100),
   });
   const query = useQuery(app, "history", { key: name, revision: from }, from || app.model.summary.now, hints);
-  const { changes = [], writes = [], end } = query.result ?? {};
+  const { changes = [], end } = query.result ?? {};
+  // The timeline may still have the writes that the history lacks.
+  const isCut = end === "compacted" || (end === "more" && app.saved) || (query.error && !query.result);
+  const oldest = changes.at(-1)?.revision ?? (from || Infinity);
+  const writes = isCut ? app.model.entries.filter((entry) => entry.revision < oldest && wrote(entry)).reverse() : [];
   const lease = !from && changes[0]?.version > 0 && changes[0].lease;
   return html`
-    <h2><code>${showKey(name, 1000)}</code></h2>
+    <h2><code>${inOrder(showKey(name, 1000))}</code></h2>
     <div class="bar">
-      <button ref=${focusOnce} onClick=${() => app.set({ key: null })}>← Keys</button>
+      <button ref=${focusOnce} onClick=${() => app.set({ key: null, closedKey: name })}>← Keys</button>
       <button onClick=${() => app.set({ filter: { ...NO_FILTER, key: showKey(name) } })}>Show its calls</button>
       ${lease && html`<${ExpireButton} app=${app} id=${lease} keys=${[name]} text="Expire its lease" />`}
     </div>
     <${QueryStatus} query=${query} />
-    ${query.result?.writes && html`<p class="note">The server has stopped, so only the writes in the timeline are shown.</p>`}
     <ol class="items">
-      ${writes.flatMap((id) => app.model.find(id) ?? []).map((entry) => html`
-        <li class="bar"><code>${entry.request}</code><${Cause} app=${app} entry=${entry} change=${entry} /></li>`)}
       ${changes.map((change, index) => html`
         <li key=${change.revision}>
           <div class="bar">
@@ -138,9 +151,20 @@ function History({ app, name }) {
           ${change.version > 0 && html`<${Change} change=${change} before=${change.version > 1 && changes[index + 1]} />`}
         </li>`)}
     </ol>
-    ${query.result?.changes?.length === 0 && html`<p class="muted">No change to this key is known.</p>`}
+    ${query.result && changes.length + writes.length === 0 && html`<p class="muted">No change to this key is known.</p>`}
     ${end === "compacted" && html`<p class="note">The history was compacted, so older changes may be missing.</p>`}
     ${end === "more" && app.saved && html`<p class="note">Older changes are not in this file.</p>`}
+    ${end === "" && app.model.isProxied && html`<p class="muted">With a real etcd, older changes may be missing.</p>`}
+    ${writes.length > 0 && html`
+      <h3>${changes.length > 0 ? "Older writes" : "Writes"} in the timeline</h3>
+      <ol class="items">
+        ${writes.slice(0, MAX_WRITES).map((entry) => html`
+          <li key=${entry.id} class="bar">
+            <code>${inOrder(entry.request)}</code><${Cause} app=${app} entry=${entry} change=${entry} />
+          </li>`)}
+      </ol>`}
+    ${writes.length > MAX_WRITES && html`
+      <p class="muted">and ${count(writes.length - MAX_WRITES, "older write")}. "Show its calls" lists them all.</p>`}
     <div class="bar">
       ${from > 0 && html`<button onClick=${() => setFrom(0)}>Newest</button>`}
       ${end === "more" && !app.saved && html`<button onClick=${() => setFrom(changes.at(-1).revision)}>Older</button>`}
@@ -154,7 +178,7 @@ function Change({ change, before }) {
     () => before?.text && diff(before.text.split("\n"), change.text.split("\n")),
     [change.text, before?.text],
   );
-  const whole = html`<pre>${change.text ?? change.value}</pre>`;
+  const whole = html`<pre>${inOrder(change.text ?? change.value)}</pre>`;
   return html`
     ${change.lease !== (before?.lease ?? "") && html`
       <p class="muted">${change.lease ? `with lease ${change.lease}` : "no longer leased"}</p>`}
@@ -169,8 +193,8 @@ function diff(old, lines) {
   for (let i = 0, j = 0; i < old.length || j < lines.length;) {
     const [inNew, inOld] = [lines.indexOf(old[i], j) - j, old.indexOf(lines[j], i) - i];
     if (inNew === 0) [i, j] = [i + 1, j + 1];
-    else if (i < old.length && (inNew < 0 || (inOld > 0 && inOld <= inNew))) changed.push(html`<del>− ${old[i++]}</del>`);
-    else changed.push(html`<ins>+ ${lines[j++]}</ins>`);
+    else if (i < old.length && (inNew < 0 || (inOld > 0 && inOld <= inNew))) changed.push(html`<del>− ${inOrder(old[i++])}</del>`);
+    else changed.push(html`<ins>+ ${inOrder(lines[j++])}</ins>`);
   }
   return changed;
 }

@@ -15,7 +15,35 @@ from rusd.control.readers import Reader, Version
 
 PAGE_SIZE = 50
 _MAX_DELETED = 20
+_MAX_WRITTEN = 30  # the page sends one more, if it has more
 _MAX_FOLDER_BYTES = 200
+_MAX_QUEUE = 2000
+
+
+class Queues:
+    """The queues of locks and elections at ``revision``.
+
+    A client writes the key ``NAME/LEASE``, and waits until no older key begins with ``NAME/``.  That includes
+    plain keys, and the keys of other locks such as ``NAME/a``.
+    """
+
+    def __init__(self, reader: Reader, revision: int) -> None:
+        self._reader = reader
+        self._revision = revision
+        self._queues: dict[bytes, dict[bytes, int]] = {}
+
+    async def count_ahead(self, key: bytes, change: Json) -> int | None:
+        """Return how many keys are ahead of ``key``.  None means that it isn't queued, or that is unknown."""
+        name, slash, lease = key.rpartition(b"/")
+        if not (slash and lease and change["version"]) or lease != change["lease"].encode():
+            return None
+        if name not in self._queues:
+            keys = KeyRange.of_prefix(name + slash)
+            self._queues[name] = await self._reader.names(keys, self._revision, _MAX_QUEUE + 1)
+        queue = self._queues[name]
+        if len(queue) > _MAX_QUEUE or key not in queue:
+            return None
+        return sum(created < queue[key] for created in queue.values())
 
 
 async def listing(
@@ -27,11 +55,12 @@ async def listing(
     ``revision`` 0, each step reads the latest state, because counting keys at a past revision takes O(n).
     """
     keys = KeyRange.of_prefix(prefix)
-    names = await reader.names(KeyRange(max(start, keys.key), keys.end), revision, PAGE_SIZE + 1)
+    names = list(await reader.names(KeyRange(max(start, keys.key), keys.end), revision, PAGE_SIZE + 1))
     has_more = len(names) > PAGE_SIZE
     has_folders = has_more or bool(start)
     depth = len(await _common_folder(reader, prefix, names[0], revision)) if names and has_folders else 0
     items: list[Json] = []
+    queues = Queues(reader, revision)
     while names and not _is_full(items, PAGE_SIZE):
         await trio.lowlevel.checkpoint()
         name = names[0]
@@ -41,13 +70,14 @@ async def listing(
             start = KeyRange.of_prefix(folder).end
         else:
             if (version := await reader.get(name, revision)) and version.version:
-                items.append({"key": encode_key(name), **_change(version, values=True)})
+                item = {"key": encode_key(name), **_change(version, values=True)}
+                items.append(item | {"ahead": await queues.count_ahead(name, item)})
             start = name + b"\0"
         names = [each for each in names if each >= start]
         if not names and has_more and keys.contains(start):
-            names = await reader.names(KeyRange(start, keys.end), revision, PAGE_SIZE + 1)
+            names = list(await reader.names(KeyRange(start, keys.end), revision, PAGE_SIZE + 1))
             has_more = len(names) > PAGE_SIZE
-    deleted = await _deleted(reader, [*written, *reader.deleted(keys, _MAX_DELETED + 1)], revision)
+    deleted = await _deleted(reader, keys, written, revision)
     return {"items": items, "next": encode_key(start) if names else "", **deleted}
 
 
@@ -66,18 +96,22 @@ async def _common_folder(reader: Reader, prefix: bytes, sample: bytes, revision:
     return prefix
 
 
-async def _deleted(reader: Reader, candidates: Sequence[bytes], revision: int) -> Json:
+async def _deleted(reader: Reader, keys: KeyRange, written: Sequence[bytes], revision: int) -> Json:
+    listed = reader.deleted(keys, _MAX_DELETED + 1)
+    # The list lacks what a compaction has removed, and what was deleted at ``revision`` but is back.
+    is_list_complete = not (reader.is_remote or revision or (await reader.revisions())[1])
     found: list[Json] = []
-    for key in dict.fromkeys(candidates):
+    for key in dict.fromkeys([*written[:_MAX_WRITTEN], *listed]):
         version = await reader.get(key, revision)
-        if version is None and reader.is_remote:
+        if version is None and not is_list_complete and key in written:
             found.append({"key": encode_key(key)})
         elif version is not None and not version.version:
             before = await reader.get(key, version.mod_revision - 1)
             found.append({"key": encode_key(key), "revision": version.mod_revision, "lease": _lease(before)})
         if _is_full(found[:-1], _MAX_DELETED):
             return {"deleted": found[:-1], "moreDeleted": True}
-    return {"deleted": found}
+    has_unchecked = len(listed) > _MAX_DELETED or (len(written) > _MAX_WRITTEN and not is_list_complete)
+    return {"deleted": found, "moreDeleted": has_unchecked}
 
 
 async def history(

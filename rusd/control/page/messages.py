@@ -31,7 +31,10 @@ def brief_value(value: bytes) -> str:
         return f"<Kubernetes object, {len(value):,} bytes>"
     if (text := _as_text(value, _BRIEF_BYTES)) is None:
         return f"<binary, {len(value):,} bytes>"
-    return (" ".join(text.splitlines()) or '""') + ("…" if len(value) > _BRIEF_BYTES else "")
+    line = " ".join(text.splitlines())
+    if len(value) > _BRIEF_BYTES:
+        return f"{line}…"
+    return line if line and line == line.strip() else f'"{line}"'
 
 
 def full_value(value: bytes) -> str:

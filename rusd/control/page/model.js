@@ -9,6 +9,10 @@ const LEASE_USES = ["Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Lock/Lock", "El
 
 export const writesKey = (entry, key) => entry.writes?.some((range) => contains(range, key));
 
+/** Return the single keys that an entry is known to have written, so they have existed. */
+export const writtenKeys = ({ revision, unsure, writes = [], queues = [] }) =>
+  revision && !unsure ? [...writes.filter(([, end]) => !end).map(([key]) => key), ...queues] : [];
+
 const idOf = ({ kind, client, peer, agent }) =>
   ({ action: "test", lease: "etcd", effect: peer ? null : "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
 
@@ -46,6 +50,7 @@ export class Model {
   summary = { now: 0, last: 0, faults: [], members: [] };
   version = 0; // increases when the entries or the lanes change
   lost = 0;
+  hasLostEffects = false;
   isProxied = false;
   connections = 0; // how many have been seen
   #byId = new Map();
@@ -54,7 +59,7 @@ export class Model {
   #programs = {};
 
   add(entries, summary) {
-    this.summary = summary;
+    if (summary.now >= this.summary.now) this.summary = summary; // responses can overtake each other
     if (entries.length === 0) return;
     for (const entry of entries) {
       const [known, who] = [this.#byId.get(entry.id), this.#register(entry)];

@@ -5,6 +5,19 @@ import { showKey } from "./bytes.js";
 
 export const count = (number, noun, plural = `${noun}s`) => `${number.toLocaleString("en")} ${number === 1 ? noun : plural}`;
 
+const RIGHT_TO_LEFT = String.raw`[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]`;
+const PHRASE = new RegExp(String.raw`(${RIGHT_TO_LEFT}(?:[ \u200c]?${RIGHT_TO_LEFT})*)`, "gu");
+
+/**
+ * Return a client's text for display.  Each Hebrew or Arabic phrase is isolated, and direction marks are escaped.
+ * Otherwise the browser would show `KEY = VALUE` as `VALUE = KEY`.
+ */
+export const inOrder = (text = "") =>
+  text
+    .replace(/\p{Bidi_Control}/gu, (mark) => `\\u${mark.charCodeAt(0).toString(16).padStart(4, "0")}`)
+    .split(PHRASE)
+    .map((part, index) => (index % 2 ? html`<bdi>${part}</bdi>` : part));
+
 /**
  * Return {result, error} for a query, which is repeated when `trigger` changes.
  *
@@ -52,24 +65,43 @@ export function QueryStatus({ query: { result, error } }) {
 
 export const ClientName = ({ client, label = client.label }) =>
   html`<span class="client" title=${[label, client.name ? "" : client.peer, client.agent].filter(Boolean).join("\n")}>
-    <i style=${{ background: client.lane?.colour }}></i>${label}</span>`;
+    <i style=${{ background: client.lane?.colour }}></i>${inOrder(label)}</span>`;
 
 export const Link = ({ isLast, ...rest }) => html`<button class="plain link ${isLast ? "last" : ""}" ...${rest} />`;
 
-/** A button that ignores the second click of a double click, because another item may have moved under it. */
-export const FaultButton = ({ onClick, ...rest }) =>
-  html`<button class="last" onClick=${(event) => event.detail < 2 && onClick()} ...${rest} />`;
+/**
+ * A button that sends a request once, despite a double click, a key that is held down, or a slow response.
+ *
+ * It also ignores a second click whose first click hit another button, because buttons move after a fault.
+ * With `isOff` it does nothing, but keeps the focus.
+ */
+export function ActionButton({ onClick, isLast, isOff, ...rest }) {
+  const isBusy = useRef(false);
+  const act = async (event) => {
+    if (isOff || isBusy.current || event.detail > 1) return;
+    isBusy.current = true;
+    try {
+      await onClick();
+    } finally {
+      isBusy.current = false;
+    }
+  };
+  return html`
+    <button class=${isLast ? "last" : ""} aria-disabled=${Boolean(isOff)} onClick=${act}
+      onKeyDown=${(event) => event.repeat && event.key === "Enter" && event.preventDefault()} ...${rest} />`;
+}
 
 export function KeyLink({ app, name, skip = 0 }) {
   const text = showKey(name.slice(skip) || name, 300);
-  return html`<${Link} onClick=${() => app.set({ tab: "Keys", key: name })}><code>${text}</code><//>`;
+  return html`<${Link} onClick=${() => app.set({ tab: "Keys", key: name })}><code>${inOrder(text)}</code><//>`;
 }
 
-/** A labelled menu.  `options` are pairs of a value and its text, or plain texts. */
-export function Choice({ label, value, options, onChange }) {
+/** A labelled menu.  `options` are pairs of a value and its text, or plain texts.  `more` is how many it leaves out. */
+export function Choice({ label, value, options, more, onChange }) {
   return html`
     <select aria-label=${label} value=${value} onChange=${(event) => onChange(event.target.value)}>
       ${options.map((each) => (Array.isArray(each) ? each : [each, each])).map(([id, text]) => html`
-        <option key=${id} value=${id}>${text}</option>`)}
+        <option key=${id} value=${id}>${text.replace(PHRASE, "\u2067$1\u2069")}</option>`)}
+      ${more > 0 && html`<option disabled>and ${more.toLocaleString("en")} more</option>`}
     </select>`;
 }

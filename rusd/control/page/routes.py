@@ -132,9 +132,10 @@ class PageRoutes:
 
     def _lines(self, command: str, arguments: object) -> dict[str, str]:
         """Return a command as a line for a test in each language."""
-        target = Target.CLUSTER if self._state.servers()[1:] else Target.MEMBER
-        for each in commands_for(target):
-            if each.name == command:
+        # A cluster of one member is written like a single server, except for what only a cluster can do.
+        targets = [Target.CLUSTER] if self._state.servers()[1:] else [Target.MEMBER, Target.CLUSTER]
+        for target in targets:
+            if each := next((it for it in commands_for(target) if it.name == command), None):
                 values = Codec(each, self._handles, {}).read(json.dumps(arguments).encode())
                 invocation = Invocation(command, values, target)
                 return {name: "\n".join(language.write([invocation])) for name, language in LANGUAGES.items()}

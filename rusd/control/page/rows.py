@@ -47,6 +47,11 @@ def encode_range(keys: KeyRange) -> tuple[str, str]:
     return encode_key(keys.key), encode_key(keys.end[:MAX_KEY_BYTES])
 
 
+def shortened(text: str, limit: int = _MAX_TEXT) -> str:
+    """Return ``text``, or its first ``limit`` characters and an ellipsis."""
+    return text if len(text) <= limit else f"{text[:limit]}…"
+
+
 def caller(entry: Entry) -> Json:
     """Return the fields that identify an entry's client."""
     return {
@@ -62,6 +67,7 @@ async def row(entry: Entry, values: bool) -> Json:
 
     ``writes`` are the keys that the entry has changed, and ``revisions`` are the revisions that it created.
     With ``unsure``, the call may have changed nothing, and then the revision is that of an earlier change.
+    With ``moreKeys``, ``keys`` has only the first ones.
     """
     entry.parsed = entry.response
     try:
@@ -79,9 +85,9 @@ def _row(entry: Entry, values: bool) -> Json:
         "number": entry.number,
         "kind": entry.kind,
         "method": entry.call,
-        "request": describe_request(entry, style=style)[:_MAX_TEXT],
-        "outcome": describe_outcome(entry)[:_MAX_TEXT],
-        "error": entry.error and entry.error.message[:_MAX_TEXT],
+        "request": shortened(describe_request(entry, style=style)),
+        "outcome": shortened(describe_outcome(entry)),
+        "error": entry.error and shortened(entry.error.message),
         "revision": revision or max(entry.revisions, default=0),
         "faults": describe_faults(entry),
         "isFault": entry.is_fault,
@@ -110,7 +116,7 @@ def effects(timeline: Timeline, after: int = 0, limit: int | None = None) -> lis
 def _effect_row(index: int, effect: Entry) -> Json:
     fields = _row(effect, values=False) | {"id": f"effect{index}", "index": index}
     if effect.error is not None:
-        fields["outcome"] = f"error {quoted(effect.error)}"[:_MAX_TEXT]
+        fields["outcome"] = shortened(f"error {quoted(effect.error)}")
     return fields | {"number": effect.number + 0.5}  # between two entries
 
 
@@ -129,7 +135,10 @@ def _event_fields(entry: Entry) -> Json:
     assert entry.call is not None
     if (response := entry.response).canceled:
         return {"keys": _ranges(entry.call.access.reads), "error": "the watch was cancelled"}
-    return {"keys": _ranges(KeyRange(event.kv.key) for event in response.events)}
+    return {
+        "keys": _ranges(KeyRange(event.kv.key) for event in response.events),
+        "moreKeys": len(response.events) > _MAX_KEYS or entry.cut_bytes > 0,
+    }
 
 
 def _call_fields(entry: Entry, revision: int) -> Json:
@@ -142,6 +151,7 @@ def _call_fields(entry: Entry, revision: int) -> Json:
     fields: Json = {
         "access": access.kind,
         "keys": _ranges([*access.writes, *access.reads]),
+        "moreKeys": len(access.writes) + len(access.reads) > _MAX_KEYS,
         "leases": [f"{lease:x}" for lease in leases[:_MAX_KEYS] if lease],
     }
     if call in QUEUEING:  # its key is written long before it gets a response

@@ -34,8 +34,9 @@ async def saved_page(
 ) -> AsyncGenerator[str]:
     """Yield the HTML in small parts.  It has the entries after the number ``since``."""
     timeline = state.faults.timeline
+    programs = await state.faults.programs.names()  # first, because the summary names the waiting programs
     summary, entries = state.summary(), timeline.entries(since=since)
-    data: Json = {"title": _text(title), "values": values, "summary": summary}
+    data: Json = {"title": _text(title), "values": values, "summary": summary, "programs": programs}
     data["failure"] = {
         "message": _text(failure.message) if values else "",
         "location": _text(failure.location),
@@ -47,7 +48,6 @@ async def saved_page(
         data["leases"] = await state.leases(0, _MAX_ITEMS)
     except ValueError as error:
         data["problem"] = str(error)
-    data["programs"] = await state.faults.programs.names()
     _, start, end = await trio.to_thread.run_sync(template)
     yield start + '{"entries":['
     size = _size(script_json(data))
@@ -59,7 +59,7 @@ async def saved_page(
         row = await rows.row(entry, values)
         if size < _MAX_DETAILS_BYTES:
             row["details"] = rows.details(entry, values)
-        for key, range_end in row.get("keys", ()):
+        for key, range_end in (*row.get("keys", ()), *((key, "") for key in row.get("queues", ()))):
             if not range_end and (name := rows.decode_key(key)) and (len(used) <= _MAX_ITEMS or name in used):
                 used.setdefault(name, []).extend(row.get("revisions", ()))
         yield (part := "," * bool(index) + script_json(row))
@@ -86,9 +86,12 @@ async def _add_histories(
         (revision, _), everything = await reader.revisions(), KeyRange.of_prefix(b"")
         existing = await reader.names(everything, revision, _MAX_ITEMS + 1)
         names = list(dict.fromkeys([*used, *existing, *reader.deleted(everything, _MAX_ITEMS + 1)]))
+        queues = keys.Queues(reader, revision)
         for key in names[:_MAX_ITEMS]:
             limit = min(_MAX_CHANGES // min(len(names), _MAX_ITEMS), _MAX_CHANGES_PER_KEY)
             history = await keys.history(reader, key, revision, used.get(key, ()), values=values, limit=limit)
+            if history["changes"]:
+                history["ahead"] = await queues.count_ahead(key, history["changes"][0])
             text = script_json({"key": rows.encode_key(key), **history})
             if (room := room - _size(text)) < 0:
                 return False
@@ -98,7 +101,7 @@ async def _add_histories(
 
 
 def _text(text: str) -> str:
-    return _COLOURS.sub("", text)[:MAX_CHARACTERS].encode(errors="replace").decode()
+    return rows.shortened(_COLOURS.sub("", text), MAX_CHARACTERS).encode(errors="replace").decode()
 
 
 def _size(text: str) -> int:

@@ -3,7 +3,7 @@
 import { html } from "../../web/vendor/preact.js";
 import { contains, selecting, showRange } from "./bytes.js";
 import { ExpireButton } from "./faults.js";
-import { ClientName, FaultButton, KeyLink, Link, QueryStatus, count } from "./parts.js";
+import { ActionButton, ClientName, KeyLink, Link, QueryStatus, count, inOrder } from "./parts.js";
 import { NO_FILTER } from "./timeline.js";
 
 const PAGE_SIZE = 100;
@@ -34,13 +34,13 @@ export function Watches({ app, query }) {
     <${List} app=${app} query=${query} items=${items}>${(watch) => html`
       <li key=${watch.id}>
         <div class="bar">
-          <code>${showRange(watch.keys)}</code>
+          <code>${inOrder(showRange(watch.keys))}</code>
           ${watch.copies > 1 && html`
             <span class="tag strong" title="This client watches the same keys several times.">
               ${watch.count < watch.copies && `${watch.count} of `}${watch.copies} watches
             </span>`}
           ${app.canInject && html`
-            <${FaultButton} title="End this watch's stream with an error. Other watches on that stream end too."
+            <${ActionButton} isLast title="End this watch's stream with an error. Other watches on that stream end too."
               onClick=${() => app.inject("break_watches", selectingWatch(watch, query.result))}>Break<//>`}
         </div>
         <div class="bar">

@@ -1,6 +1,7 @@
 // The two sources of the page's data.  Both fill a Model, and respond to the queries of routes.py.
 
-import { writesKey } from "./model.js";
+import { folderOf } from "./bytes.js";
+import { writtenKeys } from "./model.js";
 
 const POLL_MS = 400;
 const BUSY_POLL_MS = 1000; // fewer, larger updates take less time from a busy server
@@ -16,6 +17,7 @@ export class LiveSource {
   isLive = true;
   problem = "";
   hasStopped = false;
+  isRefused = false; // the token is wrong, so there is nothing to show
   missing = []; // the ranges [after, until] of entries that are still to be fetched, oldest first
   #last = null;
   #lastEffect = 0;
@@ -25,18 +27,31 @@ export class LiveSource {
     Object.assign(this, { model, token, onChange });
   }
 
+  get hasConnected() {
+    return this.#last !== null;
+  }
+
+  async #fetch(path, options) {
+    const headers = { Authorization: `Bearer ${this.token}`.replace(/[^ -\xff]/gu, "?") }; // or fetch() would throw
+    const response = await fetch(path, { headers, ...options });
+    if (!response.ok) throw Object.assign(new Error((await response.json()).error), { status: response.status });
+    return response;
+  }
+
   /** Send a command to the control API, and return its result. */
   async post(path, body, signal) {
-    const headers = { Authorization: `Bearer ${this.token}` };
-    const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(body), signal });
-    const { result, error } = await response.json();
-    if (!response.ok) throw Object.assign(new Error(error), { status: response.status });
-    return result;
+    const response = await this.#fetch(path, { method: "POST", body: JSON.stringify(body), signal });
+    return (await response.json()).result;
+  }
+
+  /** Return the page with its data, as a Blob. */
+  async savedPage(values) {
+    return (await this.#fetch(`timeline.html?values=${values}`)).blob();
   }
 
   async query(name, body = {}) {
     const id = JSON.stringify([name, { ...body, written: null, hints: null }]);
-    if (this.hasStopped) return this.#recall(id, name, body);
+    if (this.hasStopped) throw Object.assign(new Error("the server has stopped"), { result: this.#results.get(id) });
     const result = await this.post(`page/${name}`, body, AbortSignal.timeout(TIMEOUT_MS));
     this.#results.delete(id);
     if (name !== "entries") this.#results.set(id, result);
@@ -44,29 +59,23 @@ export class LiveSource {
     return result;
   }
 
-  /** Respond without the server.  The entries still show who wrote a key. */
-  #recall(id, name, { key }) {
-    const result = this.#results.get(id);
-    if (result || name !== "history") throw Object.assign(new Error("the server has stopped"), { result });
-    const writes = this.model.entries.filter((entry) => entry.revisions && writesKey(entry, key));
-    return { writes: writes.slice(-50).map((entry) => entry.id).reverse() };
-  }
-
   /** Poll until the server stops. */
   async run() {
     this.hasStopped = false;
-    for (let failures = 0; !this.hasStopped;) {
+    for (let failures = 0; ;) {
       let pause = POLL_MS;
       try {
         pause = await this.#poll();
         [this.problem, failures] = ["", 0];
       } catch (error) {
+        this.isRefused = error.status === 401 && !this.hasConnected;
         if (error.name === "TimeoutError") this.problem = "The server is not responding.";
-        else if (error.status === 401 && this.#last === null)
-          this.#stop("The token is missing or wrong. Open the whole URL, including #token=….");
-        else if (++failures === ATTEMPTS) this.#stop("The server has stopped. The page keeps what it has received.");
+        else if (this.isRefused) this.#stop("The token is missing or wrong. Open the whole URL, including #token=….");
+        else if (++failures === ATTEMPTS)
+          this.#stop("The server has stopped. The page keeps what it has received, but can no longer be saved.");
       }
       this.onChange();
+      if (this.hasStopped) return;
       await sleep(pause);
     }
   }
@@ -78,14 +87,15 @@ export class LiveSource {
 
   /** Fetch the newest entries, and older ones if the server has time.  Return how long to pause. */
   async #poll() {
-    const [began, isFirst] = [performance.now(), this.#last === null];
+    const [began, isFirst, { now }] = [performance.now(), !this.hasConnected, this.model.summary];
     const request = { after: this.#last ?? 0, pending: this.model.pendingNumbers(), is_behind: this.missing.length > 0 };
     const batch = await this.query("entries", { ...request, effects_after: this.#lastEffect });
-    if (batch.summary.now < this.model.summary.now) throw new Error("another server has this address now");
+    if (batch.summary.now < now) throw new Error("another server has this address now");
     const after = this.#last ?? batch.summary.cleared;
     const arrived = isFirst ? 0 : batch.summary.last - after;
     this.#last = batch.summary.last;
     this.#add(batch, after, this.#last);
+    this.model.hasLostEffects ||= batch.summary.droppedEffects > this.#lastEffect;
     this.#lastEffect = batch.effects.at(-1)?.index ?? this.#lastEffect;
     const pause = arrived > BUSY_ENTRIES ? BUSY_POLL_MS : POLL_MS;
     if (this.missing.length === 0 || (batch.from > after && !isFirst)) return pause;
@@ -108,14 +118,18 @@ export class LiveSource {
 
 export class SavedSource {
   isLive = false;
+  hasConnected = true;
   missing = [];
+  #written;
 
   constructor(model, saved) {
     this.saved = saved;
+    this.#written = new Set(saved.entries.flatMap(writtenKeys));
     this.problem = saved.problem && `Keys and leases may be missing, because ${saved.problem}.`;
     saved.keys.sort((a, b) => (a.key < b.key ? -1 : 1));
     const until = saved.lostUntil ?? saved.summary.dropped;
     if (saved.lost) model.addGap(until - saved.lost, until);
+    model.hasLostEffects = saved.summary.droppedEffects > 0;
     model.add([...saved.entries, ...saved.effects], saved.summary);
   }
 
@@ -127,13 +141,28 @@ export class SavedSource {
   }
 
   #listing(prefix, start, revision) {
-    const listing = { items: [], deleted: [], isPartial: !this.saved.hasAllKeys };
-    for (const { key, changes, end } of this.saved.keys.filter((each) => each.key.startsWith(prefix) && each.key >= start)) {
-      if (listing.items.length + listing.deleted.length === KEYS_PER_PAGE) return { ...listing, next: key };
+    const { existing, deleted, isPartial } = this.#keysAt(prefix, revision);
+    const rest = existing.filter((item) => item.key >= start);
+    const items = rest.slice(0, KEYS_PER_PAGE);
+    if (revision < Infinity) for (const item of items) item.ahead = this.#countAhead(item, revision);
+    return { items, next: rest[KEYS_PER_PAGE]?.key, deleted, isPartial };
+  }
+
+  #keysAt(prefix, revision) {
+    const found = { existing: [], deleted: [], isPartial: !this.saved.hasAllKeys };
+    for (const { key, changes, end, ahead } of this.saved.keys.filter((each) => each.key.startsWith(prefix))) {
       const change = changes.find((each) => each.revision <= revision);
-      if (change) listing[change.version ? "items" : "deleted"].push({ key, ...change });
-      else if (end && revision < Infinity) listing.isPartial = true;
+      if (change) found[change.version ? "existing" : "deleted"].push({ key, ahead, ...change });
+      else if (end && revision < Infinity) found.isPartial = true;
+      else if (end && this.#written.has(key)) found.deleted.push({ key }); // its deletion was compacted
     }
-    return listing;
+    return found;
+  }
+
+  /** The same as Queues in keys.py, for a past revision. */
+  #countAhead({ key, lease, created }, revision) {
+    if (!lease || !folderOf(key) || key !== folderOf(key) + lease) return null;
+    const { existing, isPartial } = this.#keysAt(folderOf(key), revision);
+    return isPartial ? null : existing.filter((other) => other.created < created).length;
   }
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
@@ -29,18 +30,23 @@ class Server(NamedTuple):
 
 @attrs.frozen
 class State:
-    """Describes the ``servers`` that share ``faults``.  ``has_power`` says whether they can be restarted."""
+    """Describes the ``servers`` that share ``faults``.
+
+    ``has_power`` says whether they can be restarted.  Only the members of a cluster can be paused.
+    """
 
     faults: Faults
     servers: Callable[[], list[Server]]
     has_power: bool
+    is_cluster: bool
 
     @asynccontextmanager
     async def reader(self, timeout: float = 10.0) -> AsyncIterator[Reader]:
         """Yield a reader for the most up-to-date member.  Raises :class:`ValueError` if none responds."""
         running = [each for each in self.servers() if each.status.state in ("leader", "running")]
         if not running:
-            raise ValueError("the server is not running")
+            is_paused = any(each.status.state == "paused" for each in self.servers())
+            raise ValueError("the server is paused" if is_paused else "the server is not running")
         running.sort(key=lambda each: (each.status.state != "leader", each.status.is_cut_off))
         try:
             with trio.fail_after(timeout):
@@ -60,14 +66,18 @@ class State:
             own = [] if server.faults is self.faults else server.faults.describe_active()
             where = f" on {server.status.name}" if servers[1:] else ""
             faults += [text + where for text in (*own, *server.status.faults)]
+        has_room = len(timeline.effects) != timeline.effects.maxlen
         return {
             "now": timeline.now,
             "last": timeline.last_number,
             "dropped": timeline.last_dropped,
             "cleared": timeline.last_cleared,
+            "droppedEffects": 0 if has_room else timeline.total_effects - len(timeline.effects),
+            "savesValues": os.environ.get("RUSD_TIMELINE_VALUES") == "1",
             "faults": faults,
             "waiting": self.faults.describe_waiting(),
             "canRestart": self.has_power,
+            "canPause": self.is_cluster,
             "isDown": self.faults.must_stay_down,
             "members": [
                 {"number": number, "name": status.name, "state": status.state, "isCutOff": status.is_cut_off}

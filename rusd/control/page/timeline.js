@@ -3,18 +3,20 @@
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../web/vendor/preact.js";
 import { contains, parseKey } from "./bytes.js";
 import { CallFault } from "./faults.js";
-import { Choice, ClientName, KeyLink, Link, QueryStatus, count, useQuery } from "./parts.js";
+import { Choice, ClientName, KeyLink, Link, QueryStatus, count, inOrder, useQuery } from "./parts.js";
 
 export const NO_FILTER = { key: "", client: "", method: "", error: "" };
 
-const ROW_PX = 24;
+const rowHeight = () => (innerWidth < 760 ? 44 : 24); // in pixels, as in style.css
 const LANE_PX = 20;
 const MAX_LANES = 200;
+const MAX_ERRORS = 100;
+const MAX_LINKS = 3;
 const TITLES = { event: "Watch event", lease: "Ended lease", action: "Test action", effect: "Effect of a fault" };
 const KINDS = { write: "Writes", read: "Reads", event: "Watch events", lease: "Ended leases", action: "Test actions" };
 
 function matcher(model, { key: text, client, method, error }) {
-  const [key, lease] = [parseKey(text), text.replace(/^0+/, "")]; // etcdctl pads lease ids
+  const [key, lease] = [parseKey(text), text.replace(/^0+/, "").toLowerCase()]; // etcdctl pads lease ids
   const hasKey = (entry) =>
     entry.keys?.some((range) => range[0].includes(key) || contains(range, key)) || entry.leases?.includes(lease);
   return (entry) =>
@@ -28,6 +30,7 @@ export function Timeline({ app }) {
   const { model, filter } = app;
   const shown = useMemo(() => model.entries.filter(matcher(model, filter)), [model.version, filter]);
   const missing = app.source.missing.reduce((sum, [after, until]) => sum + until - after, 0);
+  const cut = filter.key ? model.entries.filter((entry) => entry.moreKeys).length : 0;
   const longest = Math.max(6, ...model.lanes.slice(0, MAX_LANES).map((lane) => lane.clients[0].label.length));
   return html`
     <main style="--client: ${Math.min(longest, 28) * 0.52 + 1.4}rem">
@@ -44,6 +47,8 @@ export function Timeline({ app }) {
           ${missing > 0 && `, ${missing.toLocaleString("en")} more to load`}
           ${model.lost > 0 && html`, <b class="problem">${model.lost.toLocaleString("en")} dropped</b>`}
         </span>
+        ${model.hasLostEffects && html`<b class="problem">Older effects of faults were dropped.</b>`}
+        ${cut > 0 && html`<b class="problem">Only the first keys of ${count(cut, "large entry", "large entries")} were searched.</b>`}
         ${Object.values(filter).some(Boolean) && html`
           <${Link} onClick=${() => app.set({ filter: NO_FILTER })}>Remove filters<//>`}
         ${!app.isFollowing && app.canInject && html`
@@ -56,7 +61,7 @@ export function Timeline({ app }) {
 function Filters({ app }) {
   const { model, filter } = app;
   const change = (name) => (value) => app.set({ filter: { ...filter, [name]: value } });
-  const seen = (name) => [...new Set(model.entries.map((entry) => entry[name]))].filter(Boolean).sort().slice(0, 100);
+  const seen = (name) => [...new Set(model.entries.map((entry) => entry[name]))].filter(Boolean).sort();
   const [methods, errors] = useMemo(() => [seen("method"), seen("error")], [model.version]);
   const clients = model.lanes.slice(0, MAX_LANES).map((lane) => [lane.id, lane.label]);
   if (filter.client && !clients.some(([id]) => id === filter.client)) clients.push([filter.client, "One connection"]);
@@ -65,11 +70,12 @@ function Filters({ app }) {
       <input type="search" aria-label="Filter by key" placeholder="Filter by key or lease id" value=${filter.key}
         onInput=${(event) => change("key")(event.target.value)} />
       <${Choice} label="Filter by client" value=${filter.client} onChange=${change("client")}
-        options=${[["", "All clients"], ...clients]} />
+        options=${[["", "All clients"], ...clients]} more=${model.lanes.length - MAX_LANES} />
       <${Choice} label="Filter by method" value=${filter.method} onChange=${change("method")}
         options=${[["", "All methods"], ...Object.entries(KINDS), ...methods]} />
       <${Choice} label="Filter by error" value=${filter.error} onChange=${change("error")}
-        options=${[["", "Any outcome"], ["*", "Errors and faults"], ...errors]} />
+        options=${[["", "Any outcome"], ["*", "Errors and faults"], ...errors.slice(0, MAX_ERRORS)]}
+        more=${errors.length - MAX_ERRORS} />
     </div>`;
 }
 
@@ -78,8 +84,7 @@ function Lanes({ app, shown }) {
   const { model, selected, filter } = app;
   const canvas = useRef();
   const used = useMemo(() => new Set(shown.map((entry) => entry.who?.lane)), [shown]);
-  const visible = model.lanes.filter((lane) => used.has(lane) || lane.id === filter.client);
-  const lanes = visible.slice(0, MAX_LANES);
+  const lanes = model.lanes.filter((lane) => used.has(lane) || lane.id === filter.client).slice(0, MAX_LANES);
   const indexes = new Map(lanes.map((lane, index) => [lane, index]));
   const laneOf = (entry) => indexes.get(entry?.who?.lane);
   const start = model.entries.find((entry) => entry.who)?.time ?? 0;
@@ -122,7 +127,7 @@ function Lanes({ app, shown }) {
       <canvas ref=${canvas} style=${{ height: lanes.length * LANE_PX }} onClick=${selectNearest}></canvas>
     </div>
     <p class="axis muted">
-      <span>${visible.length < model.lanes.length && `${visible.length} of `}${count(model.lanes.length, "lane")}</span>
+      <span>${lanes.length < model.lanes.length && `${lanes.length} of `}${count(model.lanes.length, "lane")}</span>
       <span>${start.toFixed(1)} s</span>
       <span>tall: a write, red: an error or a fault</span>
       <span>${end.toFixed(1)} s</span>
@@ -131,14 +136,14 @@ function Lanes({ app, shown }) {
 
 /** The list of entries.  Only the visible rows exist. */
 function Rows({ app, shown }) {
-  const list = useRef();
+  const [list, rowPx] = [useRef(), rowHeight()];
   const anchor = useRef({ number: 0, scrollTop: 0 }); // the top row stays in place while older entries come and go
   const [top, setTop] = useState(0);
   const at = shown.indexOf(app.selected);
   const remember = () => {
     const { scrollTop } = list.current;
-    anchor.current = { number: shown[Math.floor(scrollTop / ROW_PX)]?.number ?? 0, scrollTop };
-    setTop(Math.floor(scrollTop / ROW_PX));
+    anchor.current = { number: shown[Math.floor(scrollTop / rowPx)]?.number ?? 0, scrollTop };
+    setTop(Math.floor(scrollTop / rowPx));
   };
   const scrollTo = (position) => {
     if (position !== list.current.scrollTop) list.current.scrollTop = position;
@@ -146,16 +151,16 @@ function Rows({ app, shown }) {
   };
   useLayoutEffect(() => {
     const index = app.isFollowing ? -1 : shown.findIndex((entry) => entry.number >= anchor.current.number);
-    scrollTo((index < 0 ? shown.length : index) * ROW_PX + (anchor.current.scrollTop % ROW_PX));
-  }, [shown, app.isFollowing, app.model.summary.faults.length, app.model.summary.waiting?.length]);
+    scrollTo((index < 0 ? shown.length : index) * rowPx + (anchor.current.scrollTop % rowPx));
+  }, [shown, app.isFollowing, app.model.summary.faults.length, app.model.summary.waiting?.length, rowPx]);
   useLayoutEffect(() => {
     const { scrollTop, clientHeight } = list.current;
-    if (at >= 0) scrollTo(Math.min(Math.max(scrollTop, (at + 3) * ROW_PX - clientHeight), (at - 1) * ROW_PX));
+    if (at >= 0) scrollTo(Math.min(Math.max(scrollTop, (at + 3) * rowPx - clientHeight), (at - 1) * rowPx));
   }, [app.selected?.id, app.filter, innerHeight]);
   const onScroll = ({ target: { scrollTop, scrollHeight, clientHeight } }) => {
     if (scrollTop === anchor.current.scrollTop) return; // the page has scrolled, not the user
     remember();
-    const isFollowing = !app.selected && scrollHeight - scrollTop - clientHeight < ROW_PX / 2;
+    const isFollowing = !app.selected && scrollHeight - scrollTop - clientHeight < rowPx / 2;
     if (isFollowing !== app.isFollowing) app.set({ isFollowing });
   };
   const onKeyDown = (event) => {
@@ -166,17 +171,22 @@ function Rows({ app, shown }) {
     const from = at < 0 ? entries.length : entries.indexOf(app.selected);
     app.select(entries[Math.min(Math.max(from + step, 0), entries.length - 1)]);
   };
-  const size = Math.ceil(innerHeight / ROW_PX);
+  const size = Math.ceil(innerHeight / rowPx);
   const first = Math.max(app.isFollowing ? shown.length - size : top - 3, 0);
   return html`
     <div class="rows" ref=${list} role="listbox" aria-label="Timeline" tabindex="0" onScroll=${onScroll} onKeyDown=${onKeyDown}
       aria-activedescendant=${at >= 0 ? `entry${app.selected.id}` : null}>
-      <div style=${{ height: shown.length * ROW_PX, paddingTop: first * ROW_PX }}>
+      <div style=${{ height: shown.length * rowPx, paddingTop: first * rowPx }}>
         ${shown.slice(first, first + size).map((entry) => html`<${Row} key=${entry.id} app=${app} entry=${entry} />`)}
       </div>
-      ${shown.length === 0 && html`
-        <p class="muted">${app.model.entries.length ? "No entry matches the filters." : "No client has made a call."}</p>`}
+      ${shown.length === 0 && html`<p class="muted">${whyEmpty(app)}</p>`}
     </div>`;
+}
+
+function whyEmpty({ model, source }) {
+  if (!source.hasConnected) return source.hasStopped ? "The page has received nothing." : "Loading…";
+  if (model.entries.length > 0) return "No entry matches the filters.";
+  return model.summary.last > 0 ? "The timeline is empty." : "No client has made a call.";
 }
 
 function Row({ app, entry }) {
@@ -189,9 +199,9 @@ function Row({ app, entry }) {
       <time class="muted">${entry.time.toFixed(3)}</time>
       <${ClientName} client=${entry.who} />
       ${app.model.summary.members.length > 1 && html`<span class="member muted">${entry.member}</span>`}
-      <code class="request" title=${entry.request}>${entry.request}</code>
-      ${entry.faults && html`<span class="tag fault" title=${entry.faults.join("; ")}>fault</span>`}
-      <span class="outcome ${entry.error ? "problem" : "muted"}" title=${entry.outcome}>${entry.outcome}</span>
+      <code class="request" title=${entry.request}>${inOrder(entry.request)}</code>
+      ${entry.faults && html`<span class="tag fault" title=${entry.faults.join("; ")}>fault: ${entry.faults.join("; ")}</span>`}
+      <span class="outcome ${entry.error ? "problem" : "muted"}" title=${entry.outcome}>${inOrder(entry.outcome)}</span>
     </div>`;
 }
 
@@ -199,7 +209,7 @@ function Details({ app, entry }) {
   const fetched = useQuery(app, "details", entry.details || !entry.method ? null : { number: entry.number }, entry.pending);
   const texts = entry.details ?? fetched.result;
   const titles = entry.kind === "event" ? ["Watch", "Events"] : ["Request", "Response"];
-  const keys = (entry.keys ?? []).filter(([key, end]) => key && !end).slice(0, 3);
+  const keys = (entry.keys ?? []).filter(([key, end]) => key && !end);
   return html`
     <section class="details" aria-label="Selected entry">
       <div class="bar">
@@ -208,17 +218,22 @@ function Details({ app, entry }) {
           <${ClientName} client=${entry.who} />
         <//>
         <span class="muted">${entry.member && app.model.summary.members.length > 1 && `at ${entry.member}`}</span>
-        ${keys.map(([key]) => html`<${KeyLink} app=${app} name=${key} />`)}
+        ${keys.slice(0, MAX_LINKS).map(([key]) => html`<${KeyLink} app=${app} name=${key} />`)}
+        ${keys.length > MAX_LINKS && html`
+          <span class="muted">and ${entry.moreKeys && "at least "}${count(keys.length - MAX_LINKS, "more key")}</span>`}
         <${Link} isLast onClick=${() => app.set({ selected: null })}>Close<//>
       </div>
       ${entry.faults && html`<p class="problem">Injected fault: ${entry.faults.join("; ")}</p>`}
       ${entry.method && fetched.error && !texts && html`<${QueryStatus} query=${fetched} />`}
       <div class="messages">
-        <div tabindex="0">${entry.method && html`<h3>${titles[0]}</h3>`}<pre>${texts?.request || entry.request}</pre></div>
+        <div tabindex="0">
+          ${entry.method && html`<h3>${titles[0]}</h3>`}
+          <pre>${inOrder(texts?.request || entry.request)}</pre>
+        </div>
         <div tabindex="0">
           ${entry.method && html`<h3>${titles[1]}</h3>`}
-          ${(entry.error || !texts?.response) && html`<p class=${entry.error && "problem"}>${entry.outcome}</p>`}
-          <pre>${texts?.response}</pre>
+          ${(entry.error || !texts?.response) && html`<p class=${entry.error && "problem"}>${inOrder(entry.outcome)}</p>`}
+          <pre>${inOrder(texts?.response)}</pre>
         </div>
       </div>
       ${entry.kind === "call" && app.canInject && html`<${CallFault} app=${app} entry=${entry} />`}

@@ -2,16 +2,22 @@
 
 import os
 import re
+import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from etcdpb import rpc_pb2, v3lock_pb2
+from rusd.control.entries import Entry
+from rusd.rpc.grpc import Code, StatusError
 from rusd.testing import Cluster, Etcd
 from tests.control.page.queries import api_of, saved_html
 from tests.control.targets import JsonClient, in_loop
 from tests.support.client import Client
+from tests.support.processes import started
+from tests.support.tools import etcd_binary
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
 everywhere = pytest.mark.parametrize("kind", ["server", "cluster", "proxy"])
@@ -58,7 +64,7 @@ def test_a_keys_history_names_who_made_each_change(tab, server, connect):
         '"state": "done"',
     ]
     server.compact()
-    find(tab, ".panel", "The history was compacted")
+    find(tab, ".panel", "The history was compacted", "put job = again", "by alice", "delete a..z", "by bob")
 
 
 @everywhere
@@ -99,6 +105,224 @@ def test_expiring_the_holders_lease_passes_a_lock_on(tab, server, connect):
     find(tab, ".row", "second", "has lock/5")
     fixture = "etcd_cluster" if isinstance(server, Cluster) else "etcd"
     find(tab, ".lines", f'{fixture}.expire_leases(prefix="lock/", client="first")')
+
+
+@contextmanager
+def etcdctl(endpoint, *words):
+    command = [etcd_binary("etcdctl"), f"--endpoints={endpoint}", *words]
+    with started(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize("words", [["lock"], ["elect", "me"]], ids=["lock", "elect"])
+def test_the_holder_and_a_client_behind_it_are_marked_among_many_keys(tab, server, connect, tmp_path, words):
+    client = connect()
+    for number in range(1, 56):
+        client.grant(number, 600)
+        locked = client.ok("Lock/Lock", v3lock_pb2.LockRequest(name=b"jobs", lease=number))
+        client.ok("Lock/Unlock", v3lock_pb2.UnlockRequest(key=locked.key))
+        client.put(b"other%d" % number, b"")
+    with ExitStack() as stack:
+        for count, (name, lock) in enumerate([("first", "jobs/a"), ("second", "jobs")], 1):
+            stack.enter_context(etcdctl(server.address_for(name).endpoint, words[0], lock, *words[1:]))
+            eventually(lambda count=count: len(server.items("jobs/")) == count, "the key is written")
+        server.wait_for_call("Watch/Watch", client="second")
+        server.put("later", "")
+        for load in (lambda: tab.goto(server.timeline_url), lambda: open_saved(tab, server, tmp_path)):
+            load()
+            tab.get_by_label("Prefix").fill("jobs/")
+            for moment in ("The latest keys", "As of revision"):
+                find(tab, ".panel", moment)
+                find(tab, ".items li", "holds the lock", "by first")
+                find(tab, ".items li", "waiting, no. 1", "by second")
+                find(tab, ".row", "put later").click()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the programs")
+def test_a_paused_member_names_each_process_that_hangs_until_it_is_resumed(tab):
+    with Cluster(1) as cluster, ExitStack() as stack:
+        tab.goto(cluster.timeline_url)
+        press(tab, "Faults")
+        press(tab, "Pause")
+        find(tab, ".lines", "etcd_cluster.pause(0)")
+        patient = "--dial-timeout=2m", "--command-timeout=2m", "put", "k", "v"
+        processes = [stack.enter_context(etcdctl(cluster[0].endpoint, *patient)) for _ in range(3)]
+        for process in processes:
+            find(tab, ".failure div", f"etcdctl[{process.pid}] has tried to connect")
+        assert tab.locator(".failure div").count() == 3
+        press(tab, "Resume")
+        tab.get_by_label("Waiting clients").wait_for(state="detached")
+        assert [process.wait(60) for process in processes] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("kind", ["cluster"])
+def test_a_double_click_or_a_held_key_sends_one_command(tab, server, connect):
+    connect().put(b"job", b"")
+    sent = []
+    tab.on("request", lambda request: sent.extend(re.findall(r"([\w-]+)\?by=page", request.url)))
+    tab.goto(server.timeline_url)
+    find(tab, ".row", "put job").click()
+    press(tab, "Faults")
+    for name, line in [
+        ("Inject", ".fail("),
+        ("Start outage", ".outage("),
+        ("Pause", ".pause("),
+        ("Resume", ".resume("),
+        ("Kill", ".kill("),
+        ("Restart", ".restart("),
+        ("Clear faults", ".clear_faults("),
+    ]:
+        tab.get_by_role("button", name=name, disabled=False).first.dblclick()
+        find(tab, ".lines", line)
+        assert tab.get_by_role("button", name="Resume", disabled=False).count() == (name == "Pause")
+    assert sent == ["fail", "outage", "pause", "resume", "kill", "restart", "clear-faults"]
+
+    # The second click or key press can also come after the command has finished.
+    button = tab.get_by_role("button", name="Start outage")
+    button.focus()
+    tab.keyboard.down("Enter")
+    find(tab, ".lines", ".clear_faults(", ".outage(")
+    tab.keyboard.down("Enter")
+    button.dispatch_event("click", {"detail": 2})
+    press(tab, "Clear faults")
+    find(tab, ".lines", ".clear_faults(", ".clear_faults(")
+    assert sent[7:] == ["outage", "clear-faults"]
+
+
+@pytest.mark.parametrize("variable", ["", "1"])
+def test_the_save_button_includes_values_only_on_request(tab, server, monkeypatch, variable):
+    monkeypatch.setenv("RUSD_TIMELINE_VALUES", variable)
+    server.put("job", "private")
+    tab.goto(server.timeline_url)
+    find(tab, ".row", "put job")
+    for has_values in (bool(variable), not variable):
+        with tab.expect_download() as download:
+            press(tab, "Save")
+        html = download.value.path().read_text()
+        assert '"put job' in html
+        assert ("private" in html.partition('id="recording"')[2].partition("</script>")[0]) == has_values
+        assert server.timeline_url.partition("=")[2] not in html
+        tab.get_by_label("with values").click()
+
+
+def test_a_key_whose_deletion_was_compacted_has_its_writes_from_the_timeline(tab, server, connect, tmp_path):
+    for _ in range(51):
+        server.put("job", "")
+    connect("worker").delete(b"job")
+    server.put("other", "")
+    server.compact()
+    for load in (lambda: tab.goto(server.timeline_url), lambda: open_saved(tab, server, tmp_path)):
+        load()
+        press(find(tab, ".panel", "Deleted keys", "job"), "job")
+        panel = find(tab, ".panel", "compacted", "delete job", "by worker", "put job", "and 2 older writes")
+        assert "No change" not in panel.inner_text()
+
+
+def left_edge(element, text):
+    return element.evaluate(
+        """(element, text) => {
+            const [nodes, range] = [document.createTreeWalker(element, NodeFilter.SHOW_TEXT), new Range()];
+            while (!nodes.nextNode().data.includes(text));
+            const start = nodes.currentNode.data.indexOf(text);
+            range.setStart(nodes.currentNode, start);
+            range.setEnd(nodes.currentNode, start + text.length);
+            return range.getBoundingClientRect().left;
+        }""",
+        text,
+    )
+
+
+def test_keys_are_readable_in_order_and_distinct(tab, server, connect):
+    client, persian, key, value = connect(), "نامه\u200cها", "מפתח", "ערך"  # noqa: RUF001
+    client.put(key.encode(), f"{value}\u202e!?".encode())
+    for name in (b"a b", b"a  b", b"sp", b"sp ", "sp\xa0".encode(), persian.encode(), b"\xff", b"\\xFF"):
+        client.put(name, b"")
+    tab.goto(server.timeline_url)
+    request = find(tab, ".request", key)
+    edges = [left_edge(request, text) for text in ("put", key, "=", value, "!", "?")]
+    assert edges == sorted(edges)
+    find(tab, ".request", persian)
+    find(tab, ".panel", key)
+    shown = tab.locator(".items .link > code").all_inner_texts()
+    assert shown == [
+        r"\x5cxFF",
+        r"a\x20\x20b",
+        "a b",
+        "sp",
+        r"sp\x20",
+        r"sp\xc2\xa0",
+        key,
+        persian,
+        r"\xff",
+    ]
+    assert len(set(tab.locator(".request").all_inner_texts())) == len(shown)
+    for text in (r"\xFF", shown[0], shown[1], shown[4]):
+        tab.get_by_label("Filter by key").fill(text)
+        assert tab.locator(".row").count() == 1
+
+
+def test_the_keyboard_keeps_its_place_and_the_page_of_keys(tab, server, connect):
+    for number in range(52):
+        server.put(f"k{number:02}", "")
+    connect().get(b"k00")
+    tab.goto(server.timeline_url)
+    for name in ("Next", "k51", "← Keys"):
+        tab.get_by_role("button", name=name).press("Enter")
+    find(tab, ".items li:nth-child(2) :focus", "k51")
+    tab.get_by_role("listbox").press("End")
+    tab.get_by_role("button", name="Inject").press("Enter")
+    tab.locator(".rows:focus").wait_for()
+    server.clear_faults()
+
+
+def test_each_list_that_is_cut_says_so(tab, server, connect):
+    def fill():
+        for number in range(2001):
+            error = StatusError(Code.UNKNOWN, f"error {number % 102}")
+            call = Entry("call", client=f"client{number % 203}", peer="127.0.0.1:1")
+            server.timeline.note_effect("dropped", call=call, error=error)
+
+    in_loop(server, fill)
+    puts = [{"request_put": {"key": b"k%d" % number}} for number in range(128)]
+    compare = [{"key": b"other"}]
+    connect("client0").ok("KV/Txn", rpc_pb2.TxnRequest(compare=compare, success=puts, failure=puts))
+    tab.goto(server.timeline_url)
+    find(tab, ".extent", "Older effects of faults were dropped")
+    find(tab, ".axis", "200 of 203 lanes")
+    assert options_of(tab, "Filter by client")[-1] == "and 3 more"
+    assert options_of(tab, "Filter by error")[-1] == "and 2 more"
+    tab.get_by_label("Filter by key").fill("k1")
+    find(tab, ".extent", "Only the first keys of 1 large entry")
+    find(tab, ".row", "txn").click()
+    find(tab, ".details", "and at least 125 more keys")
+
+
+@pytest.mark.parametrize("kind", ["cluster"])
+def test_nothing_scrolls_sideways_on_a_phone(tab, server, connect):
+    client, long = connect("w" * 100), b"k" * 300
+    client.grant(7, 600)
+    client.put(long, long, lease=7)
+    server.delay("KV/Put", 30, prefix=long)
+    tab.set_viewport_size({"width": 380, "height": 700})
+    with client.watch() as watch:
+        watch.create(long)
+        tab.goto(server.timeline_url)
+        find(tab, ".row", "put k").click()
+        for name, text in [
+            ("kkk", "Created"),
+            ("Watches", "Break"),
+            ("Leases", "Expire"),
+            ("Faults", "Kill"),
+        ]:
+            press(tab, name)
+            find(tab, ".panel", text)
+            assert tab.evaluate("document.documentElement.scrollWidth") == 380
+            edges = "controls => controls.map(each => each.getBoundingClientRect().right)"
+            assert max(tab.locator("button, select").evaluate_all(edges)) <= 380
+    server.clear_faults()
 
 
 def test_a_late_unlock_is_not_blamed_and_a_registry_is_not_a_lock(tab, server, connect):
@@ -194,7 +418,7 @@ def test_the_filter_finds_each_fault_that_the_page_offers_and_its_effects(tab, s
         press(tab, "Inject")
         found(("(test)", "plan a fault", name))
         calls.append(client.start("KV/Put", rpc_pb2.PutRequest(key=b"job"), timeout=120))
-        found((name, member, "put job", "fault"))
+        found((name, member, "put job", f"fault: {fault.lower() if 'Delay' in fault else 'fail with'}"))
 
     with ExitStack() as stack:
 
@@ -387,14 +611,16 @@ def test_the_page_keeps_what_it_has_when_the_server_stops(tab):
     find(tab, ".panel", "put job = done", "by worker")
     find(tab, ".row", "put job").click()
     find(tab, ".details", "job", "done")
-    assert tab.get_by_role("button", name="Inject").count() == 0
+    assert tab.get_by_role("button", name=re.compile("Inject|Save")).count() == 0
 
 
 def test_the_page_shows_nothing_without_the_token(tab, server):
     server.put("private", "v")
-    tab.goto(server.timeline_url.partition("#")[0])
-    find(tab, "header", "The token is missing")
-    assert "private" not in tab.locator("body").inner_text()
+    for wrong in ("", "#token=wrong", "#token=€"):
+        tab.goto("about:blank")
+        tab.goto(server.timeline_url.partition("#")[0] + wrong)
+        problem = find(tab, ".problem", "The token is missing or wrong").inner_text()
+        assert tab.locator("body").inner_text().split() == ["rusd", "timeline", *problem.split()]
     tab.evaluate("url => { location.href = url }", server.timeline_url)
     find(tab, ".row", "put private")
 

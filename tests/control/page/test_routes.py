@@ -9,6 +9,7 @@ import grpc
 import pytest
 
 from etcdpb import rpc_pb2, v3lock_pb2
+from rusd.control.calls import show
 from rusd.control.methods import METHODS, is_stream, path_of
 from rusd.control.page.messages import brief_value, full_value
 from rusd.environment.system import IS_LINUX
@@ -95,6 +96,53 @@ def test_a_history_continues_across_deletions_until_the_compaction(server, conne
     assert not history["end"]
     server.compact()
     assert query(server, "history", key="k", revision=0, hints=[created])["end"] == "compacted"
+
+
+@everywhere
+def test_a_lock_waits_behind_each_older_key_under_its_name(server, connect):
+    client = connect()
+    client.put(b"boss/config", b"")
+    for lease, name in enumerate([b"jobs/a", b"jobs", b"jobs/a", b"jobs/b", b"jobs2", b"boss"], 1):
+        client.grant(lease, 600)
+        client.put(b"%s/%x" % (name, lease), b"", lease=lease)
+    client.put(b"plain", b"", lease=1)
+    expected = {"jobs/a/1": 0, "jobs/2": 1, "jobs/a/3": 1, "jobs/b/4": 0, "jobs2/5": 0, "boss/6": 1}
+    for items in (listing(server)["items"], saved_data(server)["keys"]):
+        assert {each["key"]: each["ahead"] for each in items if each["ahead"] is not None} == expected
+    assert listing(server, prefix="jobs/2")["items"][0]["ahead"] == 1
+
+
+@pytest.mark.parametrize(("others", "ahead"), [(1999, 1999), (2000, None)])
+def test_a_place_in_a_huge_queue_is_not_guessed(server, connect, others, ahead):
+    client, keys = connect(), [f"q/other{number}" for number in range(others)]
+    for start in range(0, others, 128):
+        put_all(client, keys[start : start + 128])
+    client.grant(7, 600)
+    client.put(b"q/7", b"", lease=7)
+    assert listing(server, prefix="q/7")["items"][0]["ahead"] == ahead
+
+
+def test_a_list_of_deleted_keys_says_if_it_may_lack_some(server, connect):
+    keys = [f"k{number:02}" for number in range(31)]
+    put_all(connect(), keys)
+    revision = connect().delete(b"k30").header.revision
+    assert not listing(server, written=keys)["moreDeleted"]
+    server.delete(prefix="k")
+    past = listing(server, revision=revision)
+    assert (past["deleted"], past["moreDeleted"]) == ([], True)
+
+
+def test_shortened_rows_say_so(server, connect):
+    client = connect()
+    with client.watch() as watch:
+        watch.create(b"k", b"l")
+        for letter in "abc":
+            put_all(client, [f"k{letter}{number:040}" for number in range(100)])
+        client.delete(b"k", b"l")
+        watch.wait_for_events(600)
+    entries = query(server, "entries", after=0)["entries"]
+    assert entries[1]["request"].endswith("…")
+    assert [len(each["keys"]) for each in entries if each.get("moreKeys")] == [256]
 
 
 def test_a_page_that_is_still_loading_has_not_shown_the_timeline(server):
@@ -262,16 +310,30 @@ def test_a_local_connection_is_traced_to_its_process(server, connect):
     ("value", "brief", "full"),
     [
         (b"", '""', '""'),
+        (b"v ", '"v "', "v "),
         (b"\x00A", "<binary, 2 bytes>", "00 41                    .A"),
         (b'{"a":1}', '{"a":1}', '{\n  "a": 1\n}'),
         (b'["\\ud800"]', '["\\ud800"]', '[\n  "\\ud800"\n]'),
         ("€".encode() * 9000, "€" * 33 + "…", "€" * 2666 + "\n… (27,000 bytes in total)"),
         (b"[" * 5000, "[" * 100 + "…", "[" * 5000),
     ],
-    ids=["empty", "binary", "json", "surrogate", "large", "deep"],
+    ids=["empty", "space", "binary", "json", "surrogate", "large", "deep"],
 )
 def test_values_are_shown_sensibly(value, brief, full):
     assert (brief_value(value), full_value(value)) == (brief, full)
+
+
+@pytest.mark.parametrize(
+    ("key", "shown"),
+    [
+        ("نامه\u200cها", '"نامه\u200cها"'),  # noqa: RUF001
+        ("در\u200cد", '"در\\u200cد"'),  # here, it would look like the key without it
+        ("städte\n\u202e", '"städte\\n\\u202e"'),
+    ],
+    ids=["persian", "invisible", "mixed"],
+)
+def test_only_invisible_characters_are_escaped(key, shown):
+    assert show(key.encode()) == shown
 
 
 @pytest.mark.parametrize("value", [b'{"version":1.10}', b"[1e999]", b"[1700000000.123456789]"])
