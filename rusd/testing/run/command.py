@@ -102,6 +102,8 @@ _NOT_STARTED = (
 _TWO_SERVERS = (
     "the command started an `etcd` in addition to rusd's server. To use only that one, pass --members 0."
 )
+_STILL_RUNNING = "Press Enter or Ctrl-C to stop the server. To keep the page, press its Save button first."
+_NOT_SAVED = f"to keep the timeline page, press its Save button before Ctrl-C, or set {FOLDER_VARIABLE}."
 
 _TOX = re.compile(r"(?<![\w.-])tox(?![\w./-])")  # also in `python -m tox`, but not in `.tox/py/bin/pytest`
 _WITH_VALUE = ("--members", "--port", "--env", "--setup", "--flag")
@@ -156,7 +158,7 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
         ending = f"the command ended with {describe_status(status)}"
         with contextlib.suppress(RunError):  # the status stays the command's
             if is_in_foreground() and not job.interruption:
-                job.wait_for_enter(lambda: _say(f"{ending}. Press Enter or Ctrl-C to stop the server."))
+                job.wait_for_enter(lambda: _say(f"{ending}. {_STILL_RUNNING}"))
             elif job.take_page_poll():
                 job.wait_for_page(FETCH_SECONDS)
             elif has_browser and not job.interruption:
@@ -185,7 +187,11 @@ def _run_command(job: Job, options: argparse.Namespace, variables: Mapping[str, 
             _say(_UNUSED if options.members else _NOT_STARTED)
         if (is_long or status > 0) and _TOX.search(" ".join(options.command)):
             _say(_advice_for_tox(options))
-    if status not in (0, -signal.SIGINT):
+    # Ctrl-C is the usual way to end a service that the user is watching, and it stops the server too.
+    loses_page = options.open and job.interruption == signal.SIGINT
+    if loses_page and not os.environ.get(FOLDER_VARIABLE):
+        _say(_NOT_SAVED)
+    elif loses_page or status not in (0, -signal.SIGINT):
         _save_page(job, os.path.basename(options.command[0]))  # its arguments may hold passwords
     return status
 

@@ -528,6 +528,17 @@ def test_a_page_that_opens_after_the_command_gets_its_calls(start, variables, tm
     assert not (tmp_path / "pages").exists()
 
 
+@pytest.mark.parametrize("folder", ["", "pages"])
+def test_ctrl_c_saves_an_open_page_or_says_how(start, variables, tmp_path, folder) -> None:
+    variables |= {"BROWSER": "none", "RUSD_TIMELINE_DIR": folder}
+    with start("--open", "sh", "-c", "echo ready; exec cat") as process:
+        assert process.stdout.readline() == "ready\n"
+        process.send_signal(signal.SIGINT)
+        assert process.wait(DEADLINE) == -signal.SIGINT
+        errors = process.stderr.read()
+    assert (str(tmp_path / "pages/sh.html") if folder else "press its Save button") in errors
+
+
 def test_a_failed_setup_opens_no_page(run, variables) -> None:
     variables["BROWSER"] = "none"
     assert run("--open", "--setup=false", "true")[2] == "rusd run: --setup failed with exit status 1\n"
