@@ -27,7 +27,7 @@ export function Events({ app }) {
       ${Math.abs(player.time - app.omittedAt) < BUSY && html`
         <p class="muted">The cluster is so busy that some messages are not shown.</p>`}
       ${lines.length === 0 && !history.isPartial && html`<p class="muted">Nothing has happened yet.</p>`}
-      <ol>
+      <ol tabindex="-1">
         ${lines.map((line) => html`
           <${Line} key=${line.number} app=${app} line=${line}
             isSelected=${selection.event === line.event} />`)}
@@ -46,7 +46,7 @@ function InFlight({ app }) {
   const lines = app.lab ? single : grouped(single, state.members.size); // in a lab, each one can be dropped
   return html`
     <h3>In flight: ${state.messages.size < MAX_PENDING ? messages.length : `the latest ${messages.length}`}</h3>
-    <ul aria-label="In flight">
+    <ul aria-label="In flight" tabindex="-1">
       ${lines.map((line) => html`
         <li key=${line.event.id} class=${app.selection.event === line.event ? "selected" : ""}>
           <button class="plain" onClick=${() => app.select({ event: line.event })}>

@@ -7,6 +7,10 @@
 export function listenToKeys(app) {
   let hasClicked = false;
   document.addEventListener("pointerdown", () => { hasClicked = true; }, true);
+  // Firefox doesn't scroll to a control that the time bar hides only in part.
+  document.addEventListener("focusin", ({ target }) => {
+    if (!hasClicked && target.tabIndex >= 0 && target.closest("main")) target.scrollIntoView({ block: "nearest" });
+  });
   document.addEventListener("keydown", (event) => {
     if (["Tab", "Enter"].includes(event.key)) hasClicked = false;
     const move = (direction) => (event.shiftKey ? app.jump(direction) : app.step(direction));

@@ -41,7 +41,8 @@ export class Lab {
     let path = "events?from=start";
     for (;;) {
       try {
-        const response = await fetch(path, { headers: this._headers });
+        // Without "no-store", Firefox makes a second tab wait until the first one's stream has ended.
+        const response = await fetch(path, { headers: this._headers, cache: "no-store" });
         if (!response.ok) await this._answer(response);
         onState(true);
         for await (const text of messages(response.body)) {

@@ -110,7 +110,7 @@ function Journey({ app, call, now }) {
     : !isAnswered ? `The client waits until ${awaited}.`
     : call.outcome !== "unknown" || committed ? ""
     : isLost ? "No log has the entry any more, so the write is lost."
-    : seen.length === 0 ? "The write is in no log."
+    : seen.length === 0 ? "The page has not seen the write in any log."
     : `The entry is still in the log of ${listed(holders)}, so it may yet be committed or deleted.`;
   const rule = history.recording.rules?.["delete-conflicts"];
   const isReplaced = ([id, { deleted }]) => deleted !== undefined && history.cursorAt(deleted).state.members.get(id).log.at(index);

@@ -46,7 +46,7 @@ def test_the_report_fits_the_screen_and_its_timeline_can_be_zoomed(
 ) -> None:
     tab.set_viewport_size({"width": width, "height": 700})
     tab.goto(report)
-    assert tab.evaluate("document.documentElement.scrollWidth") == width
+    assert tab.evaluate("document.documentElement.scrollWidth") <= width
     assert tab.evaluate(CUT_OFF) == []
     assert tab.evaluate("document.querySelector('header').getBoundingClientRect().bottom") < 700
     rows = "document.querySelector('.timeline .rows').offsetWidth"

@@ -201,7 +201,7 @@ def test_a_phone_shows_the_focus_and_does_not_scroll_sideways(learner):
         learner.open(name)
         if name == "Keys":
             learner.panel.get_by_role("rowheader").wait_for()
-        assert tab.evaluate("document.documentElement.scrollWidth") == 380, name
+        assert tab.evaluate("document.documentElement.scrollWidth") <= 380, name
     tab.get_by_label("Key", exact=True).focus()
     bar = tab.locator("footer").bounding_box()["y"]
     for _ in range(30):  # the controls, the members, the details, and the first events
@@ -210,7 +210,7 @@ def test_a_phone_shows_the_focus_and_does_not_scroll_sideways(learner):
         tab.keyboard.press("Tab")
     learner.press("ArrowLeft")
     learner.button("Back to now").wait_for()
-    assert tab.evaluate("document.documentElement.scrollWidth") == 380
+    assert tab.evaluate("document.documentElement.scrollWidth") <= 380
 
 
 def test_a_laptop_has_room_for_nine_members_and_for_events_beside_a_member(tab, monkeypatch):

@@ -35,7 +35,7 @@ def test_the_page_needs_no_other_file() -> None:
     html = page()
     reader = Reader()
     reader.feed(html)
-    assert reader.loaded == []
+    assert reader.loaded == ["data:,"]  # an empty icon, so that the browser asks for none
     assert all(url.startswith("data:") for url in re.findall(r"url\([\"']?([^\"')]+)", html))
     modules = json.loads(reader.scripts["importmap"])["imports"]
     imported = set(re.findall(r"from%20%22([^%]+)%22", html))
