@@ -33,8 +33,9 @@ COUNT_COMMANDS = """{
 }"""
 
 # The page follows the lab with a delay, and draws some parts only a few times per second.
-CATCH_UP = """(now) => {
+CATCH_UP = """([now, marker]) => {
   if (!(window.rusd?.player.clock.now >= now)) return false;
+  if (marker && !rusd.history.between(now, Infinity).some(({ tag }) => tag === marker)) return false;
   for (let frame = 0; frame < 100; frame++) rusd.player.tick(250, performance.now() + 1000);
   for (const part of rusd.parts) part.drawn = -Infinity;
   rusd.draw(performance.now());
@@ -108,11 +109,18 @@ class SimulatedLab:
         return trio.from_thread.run(with_time, trio_token=self._token)
 
     async def let_pass(self, seconds):
-        """Let seconds pass for the cluster, or for the learner if time is stopped.  Return the time."""
+        """Let seconds pass for the cluster, or for the learner if time is stopped.
+
+        Returns the cluster's time.  If that is stopped, it can't tell whether a page has the latest batch, so
+        this also returns the tag of an event that marks that batch.
+        """
         await trio.sleep(seconds / (self.lab.clock.speed or 1))
-        now = self.lab.clock.milliseconds
-        self.lab.speed(self.lab.clock.speed)  # sends a batch
-        return now
+        now, speed = self.lab.clock.milliseconds, self.lab.clock.speed
+        marker = None if speed else f"marker {trio.current_time()}"
+        if marker:
+            self.lab.feed.add({"at": now, "kind": "response", "tag": marker})
+        self.lab.speed(speed)  # sends a batch
+        return now, marker
 
 
 class Learner:
@@ -131,8 +139,8 @@ class Learner:
 
     def wait(self, seconds=3):
         self.simulated.wait_for_commands(self.tab.evaluate("Number(localStorage.commands ?? 0)"))
-        self.now = self.simulated.run(self.simulated.let_pass, seconds)
-        self.tab.wait_for_function(CATCH_UP, arg=self.now)
+        self.now, marker = self.simulated.run(self.simulated.let_pass, seconds)
+        self.tab.wait_for_function(CATCH_UP, arg=[self.now, marker])
 
     def until(self, locator, action=None):
         """Wait, or repeat an action, until something is on the page."""
