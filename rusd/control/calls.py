@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import codecs
 import json
-import re
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from itertools import islice
@@ -22,12 +21,6 @@ SHOWN_BYTES = 200
 _TO_THE_END = b"\0"
 _MAX_FORGOTTEN_RANGES = 100
 
-# Persian spells many words with U+200C.  It is visible between two letters that would otherwise be joined.
-_VISIBLE_NON_JOINER = re.compile(
-    r"(?<=[\u0626\u0628\u062a-\u062e\u0633-\u063a\u0641-\u0647\u064a\u067e\u0686\u06a9\u06af\u06cc])"
-    r"\u200c(?=[\u0622-\u064a\u067e\u0686\u0698\u06a9\u06af\u06cc])"
-)
-
 FORGOTTEN = (
     "the server has forgotten older calls of this test. To keep more, raise the environment variable "
     "RUSD_MAX_CALLS (default: 10000). If the older calls don't matter, call clear_calls() before the step "
@@ -41,27 +34,23 @@ class InconclusiveError(AssertionError):
     """
 
 
-def show(data: bytes, max_bytes: int = SHOWN_BYTES) -> str:
-    """Format a key or value on one line, truncated to ``max_bytes`` and quoted if it could be misread."""
+def _quoted(text: str) -> str:
+    return json.dumps(text, ensure_ascii=not text.isprintable())
+
+
+def show(data: bytes, max_bytes: int = SHOWN_BYTES, quote: Callable[[str], str] = _quoted) -> str:
+    """Format a key or value on one line, truncated to ``max_bytes`` and quoted if it could be misread.
+
+    The default format must not change, because users' baselines for the explorer contain it.
+    """
     try:
         text, _ = codecs.utf_8_decode(data[:max_bytes], "strict", len(data) <= max_bytes)  # whole characters
     except UnicodeDecodeError:
         text = repr(data[:max_bytes])
     else:
         if not text or not text.isprintable() or " " in text:
-            text = _quoted(text)
+            text = quote(text)
     return text if len(data) <= max_bytes else f"{text}… ({len(data)} bytes)"
-
-
-def _quoted(text: str) -> str:
-    """Return ``text`` as a JSON string, in which only the invisible characters are escapes."""
-    text = json.dumps(text, ensure_ascii=False)
-    if text.isprintable():
-        return text
-    return "".join(
-        each if each.isprintable() or _VISIBLE_NON_JOINER.match(text, index) else json.dumps(each)[1:-1]
-        for index, each in enumerate(text)
-    )
 
 
 @frozen
@@ -86,14 +75,17 @@ class KeyRange:
         return self.contains(first) and other.contains(first)
 
     def __str__(self) -> str:
+        return self.describe(show)
+
+    def describe(self, show_key: Callable[[bytes], str]) -> str:
         """Return ``a`` for one key, ``a*`` for a prefix, and ``a..c`` or ``a..`` for other ranges."""
         if not self.end:
-            return show(self.key)
+            return show_key(self.key)
         if self.end == _TO_THE_END:
-            return "*" if self.key in (b"", b"\0") else f"{show(self.key)}.."
+            return "*" if self.key in (b"", b"\0") else f"{show_key(self.key)}.."
         if self == self.of_prefix(self.key):
-            return f"{show(self.key)}*"
-        return f"{show(self.key)}..{show(self.end)}"
+            return f"{show_key(self.key)}*"
+        return f"{show_key(self.key)}..{show_key(self.end)}"
 
 
 @frozen

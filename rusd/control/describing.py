@@ -59,6 +59,7 @@ class Style:
     """
 
     values: bool = True
+    show_key: Callable[[bytes], str] = show
     show_value: Callable[[bytes], str] = show_value
     show_counter: Callable[[int], str] = str
     """Formats watch ids and the revisions in outcomes, which change when a client repeats a call."""
@@ -202,12 +203,13 @@ def _arguments(name: str, request: Any, style: Style, depth: int) -> str:  # noq
         case "KV/Range" | "KV/RangeStream":
             at = f"at revision {request.revision}" if request.revision else ""
             only = "(keys only)" if request.keys_only and style.values else ""
-            return _joined(" ", _keys(request), at, only, "(serializable)" if request.serializable else "")
+            mode = "(serializable)" if request.serializable else ""
+            return _joined(" ", _keys(request, style), at, only, mode)
         case "KV/Put":
-            pair = _pair(request.key, request.value, _NO_VALUES if request.ignore_value else style)
+            pair = _pair(request.key, request.value, style, has_value=not request.ignore_value)
             return _joined(" ", pair, _with_lease(request.lease))
         case "KV/DeleteRange":
-            return _keys(request)
+            return _keys(request, style)
         case "KV/Txn":
             return _txn(request, style, depth)
         case "KV/Compact":
@@ -218,15 +220,17 @@ def _arguments(name: str, request: Any, style: Style, depth: int) -> str:  # noq
             return f"for {request.TTL} s"
         case "Lease/LeaseRevoke" | "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive":
             return f"lease {request.ID:x}"
-        case "Lock/Lock" | "Election/Campaign":
-            value = _pair(request.name, request.value, style) if name != "Lock/Lock" else show(request.name)
-            return _joined(" ", value, _with_lease(request.lease))
+        case "Lock/Lock":
+            return _joined(" ", style.show_key(request.name), _with_lease(request.lease))
+        case "Election/Campaign":
+            return _joined(" ", _pair(request.name, request.value, style), _with_lease(request.lease))
         case "Election/Proclaim":
             return _pair(request.leader.key, request.value, style)
         case "Election/Resign":
-            return show(request.leader.key)
+            return style.show_key(request.leader.key)
     names = (getattr(request, field, "") for field in ("key", "name", "user", "role"))
-    return " ".join(show(each if isinstance(each, bytes) else each.encode()) for each in names if each)
+    encoded = (each if isinstance(each, bytes) else each.encode() for each in names if each)
+    return " ".join(map(style.show_key, encoded))
 
 
 def _txn(txn: Any, style: Style, depth: int) -> str:
@@ -252,14 +256,14 @@ def _comparison(compare: Any, style: Style) -> str:
         wanted = style.show_value(compare.value) if style.values else "…"
     else:
         wanted = format(getattr(compare, target), "x" if target == "lease" else "d")
-    return f"{target}({_keys(compare)}) {_SIGNS.get(compare.result, '?')} {wanted}"
+    return f"{target}({_keys(compare, style)}) {_SIGNS.get(compare.result, '?')} {wanted}"
 
 
 def _watch(request: rpc_pb2.WatchRequest, style: Style) -> str:
     match request.WhichOneof("request_union"):
         case "create_request":
-            start = request.create_request.start_revision
-            return f"watch {_keys(request.create_request)} from {f'revision {start}' if start else 'now'}"
+            keys, start = _keys(request.create_request, style), request.create_request.start_revision
+            return f"watch {keys} from {f'revision {start}' if start else 'now'}"
         case "cancel_request":
             return f"cancel watch {style.show_counter(request.cancel_request.watch_id)}"
     return "request progress"
@@ -303,9 +307,9 @@ def _result(entry: Entry, style: Style) -> str:  # noqa: PLR0911 - a table
         case "Lease/LeaseTimeToLive":
             return f"{response.TTL} s left" if response.TTL >= 0 else "the lease is gone"
         case "Lock/Lock":
-            return f"has {show(response.key)}"
+            return f"has {style.show_key(response.key)}"
         case "Election/Campaign":
-            return f"leads with {show(response.leader.key)}"
+            return f"leads with {style.show_key(response.leader.key)}"
         case "Election/Leader":
             return _pair(response.kv.key, response.kv.value, style)
     return ""
@@ -313,7 +317,7 @@ def _result(entry: Entry, style: Style) -> str:  # noqa: PLR0911 - a table
 
 def _found(response: Any, style: Style, *, keys_only: bool) -> str:
     if style.values and response.kvs:
-        return _listed(response.kvs, lambda kv: _pair(kv.key, kv.value, _NO_VALUES if keys_only else style))
+        return _listed(response.kvs, lambda kv: _pair(kv.key, kv.value, style, has_value=not keys_only))
     return counted(len(response.kvs) or response.count, "key")
 
 
@@ -321,13 +325,13 @@ def _events(entry: Entry, style: Style) -> str:
     response = entry.response
     if response.canceled:
         reason = response.cancel_reason or f"compacted before revision {response.compact_revision}"
-        keys = _keys(entry.call.request.create_request) if entry.call else ""
+        keys = _keys(entry.call.request.create_request, style) if entry.call else ""
         return f"watch {style.show_counter(response.watch_id)} of {keys} is cancelled: {reason}"
 
     def event(each: kv_pb2.Event) -> str:
         if each.type == kv_pb2.Event.DELETE:
-            return f"delete {show(each.kv.key)}"
-        return f"put {_pair(each.kv.key, each.kv.value, _NO_VALUES if entry.cut_bytes else style)}"
+            return f"delete {style.show_key(each.kv.key)}"
+        return f"put {_pair(each.kv.key, each.kv.value, style, has_value=not entry.cut_bytes)}"
 
     rest = f", … ({entry.cut_bytes} bytes)" if entry.cut_bytes else ""
     watch, events = f"watch {style.show_counter(response.watch_id)}", _listed(response.events, event) + rest
@@ -337,12 +341,13 @@ def _events(entry: Entry, style: Style) -> str:
 # -- formatting helpers
 
 
-def _keys(message: Any) -> str:
-    return str(KeyRange(message.key, message.range_end))
+def _keys(message: Any, style: Style) -> str:
+    return KeyRange(message.key, message.range_end).describe(style.show_key)
 
 
-def _pair(key: bytes, value: bytes, style: Style) -> str:
-    return f"{show(key)} = {style.show_value(value)}" if style.values else show(key)
+def _pair(key: bytes, value: bytes, style: Style, *, has_value: bool = True) -> str:
+    name = style.show_key(key)
+    return f"{name} = {style.show_value(value)}" if style.values and has_value else name
 
 
 def _with_lease(lease: int) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import json
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
@@ -23,6 +24,28 @@ _DUMPED_BYTES = 256
 _MAX_DECODED_BYTES = 100_000
 _MAX_ITEMS = 20
 _HEX_FIELDS = ("ID", "lease", "member_id", "memberID", "leader", "targetID")
+
+# Persian spells many words with U+200C.  It is visible between two letters that would otherwise be joined.
+_VISIBLE_NON_JOINER = re.compile(
+    r"(?<=[\u0626\u0628\u062a-\u062e\u0633-\u063a\u0641-\u0647\u064a\u067e\u0686\u06a9\u06af\u06cc])"
+    r"\u200c(?=[\u0622-\u064a\u067e\u0686\u0698\u06a9\u06af\u06cc])"
+)
+
+
+def readable_key(key: bytes) -> str:
+    """Return a key on one line.  Its letters stay readable, even beside an invisible character."""
+    return show(key, quote=_quoted)
+
+
+def _quoted(text: str) -> str:
+    """Return ``text`` as a JSON string, in which only the invisible characters are escapes."""
+    text = json.dumps(text, ensure_ascii=False)
+    if text.isprintable():
+        return text
+    return "".join(
+        each if each.isprintable() or _VISIBLE_NON_JOINER.match(text, index) else json.dumps(each)[1:-1]
+        for index, each in enumerate(text)
+    )
 
 
 def brief_value(value: bytes) -> str:
@@ -97,7 +120,7 @@ def _scalar(field: FieldDescriptor, value: Any, values: bool) -> str:
     if field.enum_type is not None and value in field.enum_type.values_by_number:
         return str(field.enum_type.values_by_number[value].name)
     if isinstance(value, bytes | str):
-        return show(value if isinstance(value, bytes) else value.encode())
+        return readable_key(value if isinstance(value, bytes) else value.encode())
     return f"{value:x}" if field.name in _HEX_FIELDS else json.dumps(value)
 
 

@@ -14,7 +14,7 @@ from rusd.control.calls import KeyRange
 from rusd.control.describing import Style, describe_faults, describe_outcome, describe_request, quoted
 from rusd.control.entries import Entry
 from rusd.control.methods import QUEUEING, RENEWAL
-from rusd.control.page.messages import brief_value, format_message
+from rusd.control.page.messages import brief_value, format_message, readable_key
 from rusd.control.timeline import Timeline, implicit_lease
 
 Json = dict[str, Any]
@@ -23,7 +23,10 @@ MAX_KEY_BYTES = 1024
 MAX_RESPONSE_BYTES = 200_000
 """A response ends early once its keys reach this size, because it is encoded in one step."""
 
-_STYLES = {it: Style(values=it, show_value=brief_value, operation_first=True) for it in (False, True)}
+_STYLES = {
+    it: Style(values=it, show_key=readable_key, show_value=brief_value, operation_first=True)
+    for it in (False, True)
+}
 _MAX_KEYS = 256
 _MAX_TEXT = 400
 _LARGE_TXN_BYTES = 20_000
@@ -86,7 +89,7 @@ def _row(entry: Entry, values: bool) -> Json:
         "kind": entry.kind,
         "method": entry.call,
         "request": shortened(describe_request(entry, style=style)),
-        "outcome": shortened(describe_outcome(entry)),
+        "outcome": shortened(describe_outcome(entry, style=_STYLES[False])),
         "error": entry.error and shortened(entry.error.message),
         "revision": revision or max(entry.revisions, default=0),
         "faults": describe_faults(entry),

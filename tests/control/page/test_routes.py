@@ -9,9 +9,9 @@ import grpc
 import pytest
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.control.calls import show
+from rusd.control.calls import KeyRange
 from rusd.control.methods import METHODS, is_stream, path_of
-from rusd.control.page.messages import brief_value, full_value
+from rusd.control.page.messages import brief_value, full_value, readable_key
 from rusd.environment.system import IS_LINUX
 from tests.control.page.queries import api_of, query, saved_data, saved_html
 from tests.control.targets import in_loop
@@ -333,7 +333,16 @@ def test_values_are_shown_sensibly(value, brief, full):
     ids=["persian", "invisible", "mixed"],
 )
 def test_only_invisible_characters_are_escaped(key, shown):
-    assert show(key.encode()) == shown
+    assert readable_key(key.encode()) == shown
+
+
+def test_only_the_page_has_readable_keys_because_baselines_contain_the_escapes(server, connect):
+    client, key = connect(), "städte\0".encode()
+    client.put(key, b"")
+    client.get(key)
+    requests = [each["request"] for each in query(server, "entries", after=0)["entries"]]
+    assert requests == ['put "städte\\u0000" = ""', 'get "städte\\u0000"']
+    assert str(KeyRange(key)) == '"st\\u00e4dte\\u0000"'
 
 
 @pytest.mark.parametrize("value", [b'{"version":1.10}', b"[1e999]", b"[1700000000.123456789]"])
