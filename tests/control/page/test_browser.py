@@ -221,6 +221,15 @@ def test_a_key_whose_deletion_was_compacted_has_its_writes_from_the_timeline(tab
         assert "No change" not in panel.inner_text()
 
 
+@pytest.mark.parametrize("kind", ["server", "proxy"])
+def test_only_a_real_etcds_history_is_said_to_be_incomplete(tab, server, connect, kind):
+    connect("worker").put(b"job", b"")
+    tab.goto(server.timeline_url)
+    press(find(tab, ".panel", "job", "by worker"), "job")
+    panel = find(tab, ".panel", "Created", "by worker")
+    assert ("With a real etcd, older changes may be missing" in panel.inner_text()) == (kind == "proxy")
+
+
 def left_edge(element, text):
     return element.evaluate(
         """(element, text) => {
