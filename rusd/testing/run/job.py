@@ -105,6 +105,9 @@ class Job:
                 self._forward_signal(number, is_for_group, process.pid)
             else:
                 self._receive()  # the server died, or a response arrived late
+        # Ctrl-C reaches both processes at once, so the command's SIGCHLD can overtake it.
+        if signal.SIGINT in self._signals.unread() and signal.SIGINT not in self._signals.ignored:
+            self.interruption = signal.SIGINT
         self._is_running = False
         self._process_tree.forget_leader()
         process.returncode = self._statuses.pop(process.pid)

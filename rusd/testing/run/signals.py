@@ -107,6 +107,12 @@ class Signals:
         (number,) = self._numbers.recv(1)
         return number, number != signal.SIGCHLD and self._is_for_group(number)
 
+    def unread(self) -> bytes:
+        """Return the signals that have arrived, and that :meth:`wait` will return next."""
+        with contextlib.suppress(BlockingIOError):
+            return self._numbers.recv(256, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        return b""
+
     def close(self) -> None:
         """Kill the witness process."""
         self._witness.close()
@@ -114,10 +120,9 @@ class Signals:
 
     def _is_for_group(self, number: int) -> bool:
         pending = self._ask(number)
-        if (opposite := _DISCARDED_BY.get(number)) and opposite in pending:
-            # For example, this process was suspended with its command, and sees the Ctrl-Z only after `fg`.
-            with contextlib.suppress(BlockingIOError):
-                return opposite in self._numbers.recv(256, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        # For example, this process was suspended with its command, and sees the Ctrl-Z only after `fg`.
+        if (opposite := _DISCARDED_BY.get(number)) and opposite in pending and (unread := self.unread()):
+            return opposite in unread
         return number in pending
 
     def _ask(self, number: int) -> bytes:

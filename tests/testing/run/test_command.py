@@ -539,6 +539,20 @@ def test_ctrl_c_saves_an_open_page_or_says_how(start, variables, tmp_path, folde
     assert (str(tmp_path / "pages/sh.html") if folder else "press its Save button") in errors
 
 
+def test_ctrl_c_saves_the_page_even_if_the_commands_exit_is_noticed_first(start, variables, tmp_path) -> None:
+    variables |= {"BROWSER": "none", "RUSD_TIMELINE_DIR": "pages"}
+    with start("--open", "sh", "-c", "echo $$; exec cat") as process:
+        command = int(process.stdout.readline())
+        process.send_signal(signal.SIGSTOP)
+        eventually(lambda: is_stopped(process.pid), "rusd run is suspended")
+        for pid in (process.pid, command):
+            os.kill(pid, signal.SIGINT)
+        eventually(lambda: not living([command]), "the command exits")
+        process.send_signal(signal.SIGCONT)
+        assert process.wait(DEADLINE) == -signal.SIGINT
+    assert len(list(tmp_path.glob("pages/*.html"))) == 1
+
+
 def test_a_failed_setup_opens_no_page(run, variables) -> None:
     variables["BROWSER"] = "none"
     assert run("--open", "--setup=false", "true")[2] == "rusd run: --setup failed with exit status 1\n"
