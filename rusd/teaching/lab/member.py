@@ -102,10 +102,7 @@ class Member(Machine):
 
     def next_request_id(self) -> tuple[int, int, int] | None:
         """Return the request id that the replica's next proposal will have, or None without a replica."""
-        if self.replica is None:
-            return None
-        core = self.replica.core
-        return self.raft_id, core._boot, core._last_number + 1
+        return None if self.replica is None else self.replica.core.next_request_id
 
     def start(
         self, nursery: trio.Nursery, hooks: Hooks, on_serving: Callable[[], None], on_end: Callable[[], None]
