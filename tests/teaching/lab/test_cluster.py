@@ -18,8 +18,9 @@ from rusd.rpc.net import connect
 from rusd.teaching.events.recorder import Recorder
 from rusd.teaching.events.requests import describe_entry
 from rusd.teaching.lab.clock import LabClock
-from rusd.teaching.lab.cluster import Lab
+from rusd.teaching.lab.cluster import MAX_NOTES, Lab
 from rusd.teaching.lab.network import LabNetwork
+from rusd.teaching.learn.history import History
 from rusd.testing import MemoryTransport, TrioClock, make_environment, member_environment
 from tests.support.task_order import seed_task_order
 
@@ -145,6 +146,17 @@ async def test_a_shortened_value_says_so(autojump_clock) -> None:
         await lab.put("a", "x" * 1000)
         await lab.put("b", "x" * 1001)
         assert [key["value"][999:] for key in lab.keys()["keys"]] == ["x", "x…"]
+
+
+@pytest.mark.parametrize("count", [MAX_NOTES - 1, MAX_NOTES + 1])
+async def test_the_lab_says_when_it_stops_reporting_violations(autojump_clock, monkeypatch, count) -> None:
+    async with running_lab(1) as (lab, page):
+        monkeypatch.setattr(History, "news", lambda *_: (f"problem {number}" for number in range(count)))
+        await lab.put("a", "1")
+        await page.until(lambda: page.of_kind("call", outcome="ok") and page.of_kind("note", level="wrong"))
+        assert len(page.of_kind("note", level="wrong")) == min(count, MAX_NOTES)
+        notices = page.of_kind("note", text="Only the first 50 violations in the logs are reported.")
+        assert len(notices) == (count > MAX_NOTES)
 
 
 async def test_members_do_not_busy_poll(autojump_clock) -> None:
