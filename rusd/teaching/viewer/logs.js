@@ -170,7 +170,7 @@ function Label({ app, member }) {
     </button>`;
 }
 
-function Entry({ member, index, blame }) {
+export function Entry({ member, index, blame }) {
   if (index <= member.log.base) {
     return html`<i class="entry snapshot ${index === blame.index ? "blamed" : ""}" title="Entry ${index} is part of a snapshot"></i>`;
   }

@@ -100,7 +100,8 @@ function Journey({ app, call, now }) {
   const holders = seen.filter(([, times]) => times.deleted === undefined).map(([id]) => name(id));
   const isLost = seen.length > 0 && holders.length === 0;
   const awaited =
-    committed ? `${name(call.member)} applies it and responds`
+    members.get(call.member)?.applied !== undefined ? `${name(call.member)} responds`
+    : committed ? `${name(call.member)} applies it and responds`
     : isLost ? "its request times out"
     : seen.length === 0 ? "a leader adds it to its log"
     : durable.length >= majority ? "the leader knows that it is committed"
