@@ -7,7 +7,7 @@ Where to begin:
 * What a follower does with a conflicting entry: ``Replication.take_entries`` in ``replication.py``.
 * When a write is durable, when it is answered, and what continues while the disk hangs:
   ``rusd/member/replica/write_loop.py``.
-* All of Raft: begin at ``state.py``, and follow the order below.
+* All of Raft: begin at ``state.py``, and follow the chapters below.
 
 The cluster keeps working while a majority of its servers is up.  Once an entry is
 committed, it is never lost.  This package implements the algorithm as two texts describe
@@ -44,18 +44,21 @@ These words have the same meaning in all modules:
 
 Each rule of Raft is one method, so that a test can override it and show what goes wrong without it
 (``docs/reference/raft-rules.md``).  That is why ``Node`` inherits all rules, from a chain of classes.  Each
-class has its own module, and extends the one below it.  Read the modules in this order::
+class is a *chapter* with its own module, and extends the one before it.  Chapters 1 to 3 are figure 2::
 
-    order  class                its part of figure 2                    what it uses
-      5    Node                 lastApplied; a client's write           all classes below it
-      2    └ Elections          RequestVote; terms; "Candidates"        Replication, to lead; Reads, to reset
-      6      └ Reads            none: linearizable reads (§8)           Replication's heartbeats
-      3        └ Replication    AppendEntries; "Leaders"; also §7       Membership; a Progress for each peer
-      7          └ Membership   none: which replicas vote (§6)          State's log, for the configuration
-      1            └ State      "State"                                 Log, the entries in memory
-      4    Progress             nextIndex and matchIndex                none of these
+    1  State        "State", and what must be on disk before a response
+    2  Elections    RequestVote, terms and roles (§5.1, §5.2, §5.4.1)
+    3  Replication  AppendEntries and commitment (§5.3, §5.4.2); snapshots (§7)
+    4  Membership   adding and removing replicas (§6)
+    5  Reads        linearizable reads (§8)
+    6  Transfer     handing leadership over (thesis 3.10)
+    7  Extras       what the server needs besides Raft, which a student can skip
 
-Look up the other modules as needed: ``messages`` (the data types), ``quorum`` (majorities) and ``errors``.
+``Node`` connects the chapters to the caller.  ``Node.step`` compares a message's term with the replica's, and
+passes the message to the method named ``on_…``.  ``Node.ready`` collects the work that results.
+
+Look up the other modules as needed: ``rpcs`` (the messages), ``progress`` (``nextIndex`` and ``matchIndex``),
+``log``, ``quorum`` (majorities), ``messages`` (the data types) and ``errors``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Leader election (§5.2, §5.4.1), and what the thesis adds to it.
+"""Chapter 2: leader election (§5.2, §5.4.1), and what the thesis adds to it.
 
 Every follower has an election timeout of random length.  If it does not hear from a leader
 during this time, it becomes a candidate and asks the other voters for their votes.  A
@@ -16,14 +16,12 @@ the third makes a leader step down when it can no longer work:
   disturb the cluster: it no longer gets heartbeats, so it starts one election after the
   other.
 * **CheckQuorum** (thesis 6.2).  A leader that no longer hears from a majority steps down,
-  so that its clients look for another leader.  A leader whose disk hangs steps down, too.
-
-A leader can also transfer its leadership to a chosen follower (thesis 3.10).
+  so that its clients look for another leader.
 
 One detail differs from figure 2: a candidate becomes a follower as soon as it can no longer get
 a majority (:meth:`Elections._count_vote`).
 
-Previous module: ``state``, which declares the fields.  Next: ``replication``.
+Next: ``replication``.
 """
 
 from __future__ import annotations
@@ -31,30 +29,21 @@ from __future__ import annotations
 from typing import Final
 
 from rusd.base.compiling import mypyc_attr
-from rusd.raft import quorum
-from rusd.raft.errors import ChangeRefused, InvariantViolation, NotLeader
+from rusd.raft import quorum, rpcs
+from rusd.raft.errors import InvariantViolation
 from rusd.raft.messages import TRANSFER, Entry, Message, MessageType, Reason, Refusal
 from rusd.raft.quorum import VoteResult
-from rusd.raft.reads import Reads
-from rusd.raft.state import NOBODY, Role
+from rusd.raft.state import NOBODY, Role, State
 
 _VOTE_REQUESTS: Final = frozenset({MessageType.REQUEST_VOTE, MessageType.REQUEST_PRE_VOTE})
 _FROM_LEADERS: Final = frozenset(
     {MessageType.APPEND_ENTRIES, MessageType.HEARTBEAT, MessageType.INSTALL_SNAPSHOT}
 )
 
-HUNG_DISK_TIMEOUTS: Final = 3
-"""A disk counts as hung if it needs more than this many election timeouts to write one batch."""
-
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Elections(Reads):
+class Elections(State):
     """Adds elections and timeouts, and the transitions between the roles."""
-
-    @property
-    def transfer_target(self) -> int:
-        """The replica to which this leader transfers its leadership, or :data:`NOBODY`."""
-        return self._transfer_target
 
     @property
     def ticks_left(self) -> int:
@@ -94,24 +83,11 @@ class Elections(Reads):
         """
         return self.vote in (NOBODY, candidate) and self.leader_id in (NOBODY, candidate)
 
-    def disregards(self, message: Message) -> bool:
-        """Return whether to ignore a vote request, because a leader is active (thesis 4.2.3).
-
-        This rule applies only with ``check_quorum``.  A request is never ignored if the leader
-        itself asked the candidate to take over (thesis 3.10).
-        """
-        return (
-            self.options.check_quorum
-            and message.context != TRANSFER
-            and self.leader_id != NOBODY
-            and self._elapsed < self.options.election_ticks
-        )
-
     def may_campaign(self) -> bool:
         """Return whether this replica may start an election now.
 
-        A learner may not start an election (thesis 4.2.1).  Neither may a replica that has
-        received a snapshot, until the caller knows about the snapshot: the caller still has
+        A learner may not start an election (thesis 4.2.1; see ``Membership.is_electable``).  Neither may a
+        replica that has received a snapshot, until the caller knows about the snapshot: the caller still has
         the old data, which does not fit the new log.
 
         A candidate may start another election only after its vote for itself is durable,
@@ -120,40 +96,16 @@ class Elections(Reads):
         the waiting requests would be outdated before they are sent.  The same could happen in
         every new term, so the candidate would never be elected.
         """
-        if self.role is Role.LEADER or self._snapshot is not None or not self.is_electable():
+        if self.role is Role.LEADER or self._snapshot is not None:
             return False
         return self.role is not Role.CANDIDATE or self.id in self._votes
-
-    def hears_a_majority(self) -> bool:
-        """Return whether a majority has answered since the last quorum check (thesis 6.2)."""
-        present = {peer for peer, progress in self._progress.items() if progress.active}
-        return quorum.has_majority(self.configuration.voters, present | {self.id})
-
-    def disk_is_hung(self) -> bool:
-        """Return whether this leader should step down because its disk hangs.
-
-        The followers do not notice that the leader's disk hangs.  They still get new entries,
-        because the leader sends entries before it has written them (thesis 10.2.1).  If
-        enough followers have an entry, it is even committed.  But the leader cannot apply
-        entries that are not on its own disk, so its clients would wait forever.
-
-        The disk counts as hung when one write has taken three to four times ``election_ticks``.
-        This rule applies only with ``check_quorum``.
-
-        The only voter of a cluster never steps down, because no other replica could lead.
-
-        The server has a second, shorter limit, ``disk_hangs`` in ``rusd/member/replica/reads.py``.
-        On any member, linearizable reads wait once a write has lasted from one tick to the next.
-        """
-        return self._watched_for >= HUNG_DISK_TIMEOUTS and self.configuration.voters != {self.id}
 
     # -- time -----------------------------------------------------------------------
 
     def tick(self) -> None:
         """Count one tick.  Start an election or send heartbeats if they are due.
 
-        The caller calls this at regular intervals.  With ``check_quorum``, a leader also steps down here if
-        it no longer hears from a majority, or if its disk hangs.
+        The caller calls this at regular intervals.  With ``check_quorum``, a leader may also step down here.
         """
         self._elapsed += 1
         if self.role is Role.LEADER:
@@ -171,22 +123,16 @@ class Elections(Reads):
     def _tick_leader(self) -> None:
         if self._elapsed >= self.options.election_ticks:
             self._elapsed = 0
-            self._transfer_target = NOBODY  # give up after one election timeout (thesis 3.10)
-            self._watch_disk()
-            if self.options.check_quorum and (not self.hears_a_majority() or self.disk_is_hung()):
-                self._step_down(Reason.HUNG_DISK if self.hears_a_majority() else Reason.NO_MAJORITY)
+            self._check_leadership()
+            if self.role is not Role.LEADER:
                 return
-            for progress in self._progress.values():
-                progress.was_active, progress.active = progress.active, False
         self._heartbeat_elapsed += 1
         if self._heartbeat_elapsed >= self.options.heartbeat_ticks:
             self._heartbeat_elapsed = 0
             self.broadcast_heartbeat(self._read_round)
 
-    def _watch_disk(self) -> None:
-        is_the_same = self._outstanding is not None and self._outstanding is self._watched
-        self._watched_for = self._watched_for + 1 if is_the_same else 0
-        self._watched = self._outstanding
+    def broadcast_heartbeat(self, read_round: int) -> None:
+        """Send a heartbeat to all peers.  Chapter 3 implements this."""
 
     # -- roles ----------------------------------------------------------------------
 
@@ -206,21 +152,6 @@ class Elections(Reads):
             self.restart_clock()
         self._enter(Role.FOLLOWER, leader)
 
-    def _step_down(self, reason: Reason) -> None:
-        self.become_follower(self.term, NOBODY)
-        self.role_reason = reason
-
-    def resign(self, ticks: int) -> None:
-        """Step down if this replica is the leader, forget the leader, and don't campaign for ``ticks`` ticks.
-
-        The replica enters the next term.  Tests of programs that use the cluster call this, to see what they
-        do without a leader.
-        """
-        # In a new term, because late messages of the old leader would make this replica follow it again.
-        self.become_follower(self.term + 1, NOBODY)
-        self.restart_clock()
-        self._timeout = ticks
-
     def campaign(self) -> None:
         """Start an election if this replica may do so (:meth:`may_campaign`).  With ``pre_vote``, the replica
         first asks the voters whether it could win.
@@ -234,19 +165,9 @@ class Elections(Reads):
         if self.options.pre_vote:
             self._begin_pre_vote()
         else:
-            self._begin_election(context=b"")
+            self._begin_election()
 
-    def _begin_pre_vote(self) -> None:
-        """Ask the other voters whether they would vote for this replica in the next term (thesis 9.6).
-
-        The term does not change yet.
-        """
-        self.restart_clock()
-        self._enter(Role.PRE_CANDIDATE, NOBODY)
-        self._request_votes(MessageType.REQUEST_PRE_VOTE, self.term + 1, b"")
-        self._count_vote(self.id, granted=True)
-
-    def _begin_election(self, context: bytes) -> None:
+    def _begin_election(self, context: bytes = b"") -> None:
         """Start a new term, vote for this replica, and request the votes of the other voters (§5.2).
 
         The vote of this replica for itself counts only when it is durable
@@ -257,21 +178,15 @@ class Elections(Reads):
         self.vote = self.id
         self.restart_clock()
         self._enter(Role.CANDIDATE, NOBODY)
-        self._request_votes(MessageType.REQUEST_VOTE, self.term, context)
-
-    def _request_votes(self, kind: MessageType, term: int, context: bytes) -> None:
-        for voter in sorted(self.configuration.voters - {self.id}):
-            self.send(
-                Message(
-                    type=kind,
-                    from_=self.id,
-                    to=voter,
-                    term=term,
-                    index=self.log.last_index,  # lastLogIndex
-                    log_term=self.log.last_term,  # lastLogTerm
-                    context=context,
-                )
+        index, term = self.log.last_index, self.log.last_term
+        for voter in self._other_voters():
+            request = rpcs.request_vote(
+                self.id, voter, self.term, last_log_index=index, last_log_term=term, context=context
             )
+            self.send(request)
+
+    def _other_voters(self) -> list[int]:
+        return sorted(self.configuration.voters - {self.id})
 
     def become_leader(self) -> None:
         """Become leader, and append a blank entry (§5.2, §8)."""
@@ -280,9 +195,10 @@ class Elections(Reads):
         self.restart_clock()
         self._enter(Role.LEADER, self.id)
         self.start_replicating()
-        unsettled = self.log.slice(self.commit_index + 1, self.log.last_index)
-        self._uncommitted_bytes = sum(len(entry.data) for entry in unsettled)
         self.append_blank_entry()
+
+    def start_replicating(self) -> None:
+        """Prepare to send entries to the peers.  Chapter 3 implements this."""
 
     def append_blank_entry(self) -> None:
         """Append the blank entry with which a leader begins its term (§8).
@@ -299,41 +215,30 @@ class Elections(Reads):
         self.leader_id = leader
         self._votes = {}
         self._heartbeat_elapsed = 0
-        self._transfer_target = NOBODY
         self._progress = {}
         self._uncommitted_bytes = 0
-        self.forget_reads()
+        self._role_changed()
 
-    def committed_changed(self) -> None:
-        """React to a new commit index.  If this replica leads, and its own removal from the cluster is now
-        committed, it steps down (thesis 4.2.2).
-        """
-        super().committed_changed()
-        position, configuration = self._configurations[-1]
-        if self.role is Role.LEADER and position <= self.commit_index and self.id not in configuration.voters:
-            self._step_down(Reason.REMOVED)
+    def _role_changed(self) -> None:
+        """Forget the work of the previous role.  Chapters 5 and 6 extend this method."""
 
     # -- votes ------------------------------------------------------------------------
 
     def on_vote_request(self, message: Message) -> None:
         """Answer a vote request (figure 2, RequestVote) or a PreVote request (thesis 9.6)."""
-        pre = message.type is MessageType.REQUEST_PRE_VOTE
         refusal = self._objection_to(message)
-        granted = refusal is None
-        if granted and not pre:
+        if refusal is None and message.type is not MessageType.REQUEST_PRE_VOTE:
             assert message.term == self.term, "a vote is for the current term"
             self.vote = message.from_
             self._elapsed = 0  # a granted vote restarts the election timeout (figure 2, "Followers")
-        self.send(
-            Message(
-                type=MessageType.PRE_VOTE_RESPONSE if pre else MessageType.VOTE_RESPONSE,
-                from_=self.id,
-                to=message.from_,
-                term=message.term if granted else self.term,
-                reject=not granted,
-                refusal=refusal,
-            )
-        )
+        self._answer_candidate(message, refusal)
+
+    def _answer_candidate(self, request: Message, refusal: Refusal | None) -> None:
+        granted = refusal is None
+        term = request.term if granted else self.term  # the two differ only in a PreVote
+        pre = request.type is MessageType.REQUEST_PRE_VOTE
+        respond = rpcs.pre_vote_response if pre else rpcs.vote_response
+        self.send(respond(self.id, request.from_, term, vote_granted=granted, refusal=refusal))
 
     def _objection_to(self, request: Message) -> Refusal | None:
         """Return why this replica refuses a vote request or a PreVote request, or None if it agrees."""
@@ -374,7 +279,7 @@ class Elections(Reads):
         if result is VoteResult.LOST:
             self.become_follower(self.term, NOBODY)
         elif result is VoteResult.WON and self.role is Role.PRE_CANDIDATE:
-            self._begin_election(context=b"")
+            self._begin_election()
         elif result is VoteResult.WON:
             self.become_leader()
 
@@ -407,18 +312,11 @@ class Elections(Reads):
         leader's.  Then the leader steps down, and the next election begins a term that is new
         for all replicas.
         """
-        if message.type is MessageType.REQUEST_VOTE:
-            kind = MessageType.VOTE_RESPONSE
-        elif message.type is MessageType.REQUEST_PRE_VOTE:
-            kind = MessageType.PRE_VOTE_RESPONSE
-        elif message.type in _FROM_LEADERS:
-            kind = MessageType.APPEND_RESPONSE
-        else:
-            return
         refusal = Refusal(Reason.OLD_TERM)
-        self.send(
-            Message(type=kind, from_=self.id, to=message.from_, term=self.term, reject=True, refusal=refusal)
-        )
+        if message.type in _VOTE_REQUESTS:
+            self._answer_candidate(message, refusal)
+        elif message.type in _FROM_LEADERS:
+            self.send(rpcs.append_rejected(self.id, message.from_, self.term, refusal=refusal))
 
     def recognise_leader(self, leader: int) -> None:
         """Follow ``leader``, which has sent a message in the current term (§5.2).
@@ -442,56 +340,49 @@ class Elections(Reads):
         self.leader_id = leader
         self._elapsed = 0
 
-    # -- transfer ---------------------------------------------------------------------
+    # -- the three additions from the thesis -----------------------------------------
 
-    def transfer_leadership(self, target: int) -> None:
-        """Transfer leadership to the replica ``target`` (thesis 3.10).
+    def _begin_pre_vote(self) -> None:
+        """Ask the other voters whether they would vote for this replica in the next term (thesis 9.6).
 
-        The leader accepts no more proposals, sends ``target`` all missing entries, and tells
-        ``target`` to start an election at once.  If ``target`` is not elected within
-        ``election_ticks``, the leader accepts proposals again.  If ``target`` is the leader itself, nothing
-        happens.
-
-        Raises :class:`NotLeader` if this replica is not the leader, and
-        :class:`ChangeRefused` if ``target`` is not a voter.
+        The term does not change yet.
         """
-        if self.role is not Role.LEADER:
-            raise NotLeader(self.leader_id)
-        if target not in self.configuration.voters:
-            raise ChangeRefused(f"{target:x} is not a voter")
-        if target == self.id:
+        self.restart_clock()
+        self._enter(Role.PRE_CANDIDATE, NOBODY)
+        index, term = self.log.last_index, self.log.last_term
+        for peer in self._other_voters():
+            request = rpcs.request_pre_vote(
+                self.id, peer, self.term + 1, last_log_index=index, last_log_term=term
+            )
+            self.send(request)
+        self._count_vote(self.id, granted=True)
+
+    def disregards(self, message: Message) -> bool:
+        """Return whether to ignore a vote request, because a leader is active (thesis 4.2.3).
+
+        This rule applies only with ``check_quorum``.  A request is never ignored if the leader
+        itself asked the candidate to take over (thesis 3.10).
+        """
+        return (
+            self.options.check_quorum
+            and message.context != TRANSFER
+            and self.leader_id != NOBODY
+            and self._elapsed < self.options.election_ticks
+        )
+
+    def hears_a_majority(self) -> bool:
+        """Return whether a majority has answered since the last quorum check (thesis 6.2)."""
+        present = {peer for peer, progress in self._progress.items() if progress.active}
+        return quorum.has_majority(self.configuration.voters, present | {self.id})
+
+    def _check_leadership(self) -> None:
+        """Step down if no majority has answered.  A leader calls this once per election timeout."""
+        if self.options.check_quorum and not self.hears_a_majority():
+            self._step_down(Reason.NO_MAJORITY)
             return
-        self._transfer_target = target
-        self._elapsed = 0
-        self._hand_over_if_ready(target)
+        for progress in self._progress.values():
+            progress.was_active, progress.active = progress.active, False
 
-    def give_way(self, target: int, ticks: int) -> None:
-        """Step down, tell ``target`` to start an election, and don't campaign for ``ticks`` ticks.
-
-        This is for a leader that can't deliver its entries, because a normal transfer would never finish.
-        Its log is the longest, so it would win the next election if it took part.
-        """
-        self.send(Message(type=MessageType.TIMEOUT_NOW, from_=self.id, to=target, term=self.term))
+    def _step_down(self, reason: Reason) -> None:
         self.become_follower(self.term, NOBODY)
-        self._timeout = ticks
-
-    def on_append_response(self, message: Message) -> None:
-        super().on_append_response(message)
-        if message.from_ == self._transfer_target:
-            self._hand_over_if_ready(message.from_)
-
-    def on_timeout_now(self, message: Message) -> None:
-        """Start an election at once, because the leader has asked for it (thesis 3.10).
-
-        This election has no PreVote phase.  Its vote requests contain the mark
-        :data:`TRANSFER`, so that the voters do not ignore them.
-        """
-        if self.may_campaign():
-            self._begin_election(context=TRANSFER)
-            self.role_reason = Reason.TRANSFER
-
-    def _hand_over_if_ready(self, target: int) -> None:
-        progress = self._progress.get(target)
-        if progress is None or progress.match != self.log.last_index:
-            return
-        self.send(Message(type=MessageType.TIMEOUT_NOW, from_=self.id, to=target, term=self.term))
+        self.role_reason = reason

@@ -228,7 +228,7 @@ class Log:
         entries.  So it is better to drop many entries at once, and to do this rarely:
 
         * When the log exceeds a limit, it is reduced to three quarters of that limit.
-        * * If only a few entries may be dropped, all of them stay for now.  "Few" means less
+        * If only a few entries may be dropped, all of them stay for now.  "Few" means less
           than a quarter of the log, and also less than ``max_entries``.  Without this rule,
           a long log would be moved many times after a restart: it has all entries since the
           last snapshot, and ``through`` increases in many small steps.

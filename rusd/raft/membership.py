@@ -1,4 +1,4 @@
-"""Cluster membership: which replicas belong to the cluster, and how that changes (thesis chapter 4).
+"""Chapter 4: which replicas belong to the cluster, and how that changes (thesis 4).
 
 Each change adds or removes only one replica.  So every majority of the old configuration
 shares a voter with every majority of the new one, and the two configurations cannot elect
@@ -12,27 +12,26 @@ therefore not needed.  Instead, there are three rules:
 
 Rule 1 is in :meth:`Membership.append_entries` and :meth:`Membership.delete_from`, rules 2
 and 3 are in :meth:`Membership.may_change_configuration`.  A leader that removes itself steps
-down in ``Elections.committed_changed``.
+down in :meth:`Membership.committed_changed`.
 
 A configuration entry contains the whole new configuration, not only the difference.  So the
 last configuration entry in the log is enough to know the current configuration.
 
-This is the last module to read.  Previous: ``reads``.
+Next: ``reads``.
 """
 
 from __future__ import annotations
 
-import random
 import struct
 from collections.abc import Sequence
 from enum import Enum
 
 from rusd.base.compiling import mypyc_attr
 from rusd.base.values import frozen
-from rusd.raft.errors import ChangeRefused, InvariantViolation
-from rusd.raft.log import Log
-from rusd.raft.messages import Configuration, Entry, EntryType, HardState
-from rusd.raft.state import NOBODY, Options, Role, State
+from rusd.raft.errors import ChangeRefused, NotLeader
+from rusd.raft.messages import Configuration, Entry, EntryType, HardState, Reason
+from rusd.raft.replication import Replication
+from rusd.raft.state import NOBODY, Role
 
 # -- changes ------------------------------------------------------------------
 
@@ -181,32 +180,8 @@ def bootstrap(members: Sequence[tuple[int, bytes]]) -> tuple[HardState, list[Ent
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Membership(State):
-    """Extends :class:`State` with the cluster configuration, which is read from the log.
-
-    The constructor's ``configuration`` is the configuration in effect at the log's base
-    index.  Later configurations are read from the entries of the log, committed or not.
-    """
-
-    def __init__(
-        self,
-        id: int,  # noqa: A002
-        log: Log,
-        hard_state: HardState,
-        configuration: Configuration,
-        *,
-        applied: int,
-        random: random.Random,
-        options: Options,
-    ) -> None:
-        super().__init__(id, log, hard_state, applied=applied, random=random, options=options)
-        self._configurations.append((log.base_index, configuration))
-        self._adopt_configurations(log.slice(log.base_index + 1, log.last_index))
-
-    @property
-    def configuration(self) -> Configuration:
-        """The configuration in effect: the latest in the log, committed or not (thesis 4.1)."""
-        return self._configurations[-1][1]
+class Membership(Replication):
+    """Adds changes of the configuration, which are read from the log's entries, committed or not."""
 
     @property
     def configuration_index(self) -> int:
@@ -231,11 +206,48 @@ class Membership(State):
         raise LookupError(f"the configuration at {index} is no longer known")
 
     def configuration_changed(self) -> None:
-        """React to a new configuration.  Subclasses extend this method: in a :class:`Node` that leads, it
-        starts replicating to new members, and stops for removed ones.
-        """
+        """React to a new configuration: a leader starts replicating to new members, and stops for others."""
+        if self.role is Role.LEADER:
+            peers = self.configuration.members - {self.id}
+            self._progress = {peer: self._progress.get(peer) or self._new_progress() for peer in peers}
 
     # -- the rules --------------------------------------------------------------
+
+    def propose_configuration(self, change: Change, data: bytes = b"") -> tuple[int, int]:
+        """Append the configuration that results from ``change``.  Return the (term, index) of its entry.
+
+        The new configuration is in effect at once.  ``data`` can be any bytes.  They are stored in the same
+        entry, and :func:`decode_configuration` returns them.
+
+        Raises the same exceptions as :meth:`propose`.  Also raises :class:`ChangeRefused`
+        if ``change`` is impossible, an earlier change is not committed, or the leader has
+        not committed an entry of its own term yet.
+
+        Example:
+            import random
+
+            from rusd.raft import Change, ChangeKind, Configuration, HardState, Log, Node
+
+            voters = Configuration(voters=frozenset({1}))
+            node = Node(1, Log(), HardState(), voters, applied=0, random=random.Random())
+            node.campaign()
+            while not node.may_change_configuration():
+                ready = node.ready()
+                if ready.must_sync:
+                    node.persisted(*ready.mark)
+            node.propose_configuration(Change(ChangeKind.ADD_LEARNER, 2))
+            assert node.configuration.learners == {2}
+            assert not node.may_change_configuration()  # until this change is committed
+        """
+        if self.role is not Role.LEADER:
+            raise NotLeader(self.leader_id)
+        if not self.may_change_configuration():
+            raise ChangeRefused("an earlier change, or the leader's first entry, is not committed yet")
+        encoded = encode_configuration(changed(self.configuration, change), data)
+        self._admit(len(encoded))
+        entry = Entry(self.term, self.log.last_index + 1, EntryType.CONFIGURATION, encoded)
+        self.append_entries([entry])
+        return entry.term, entry.index
 
     def may_change_configuration(self) -> bool:
         """Return whether the leader may append a new configuration now (thesis 4.1).
@@ -262,6 +274,9 @@ class Membership(State):
         """
         return self.log.term(self.commit_index) == self.term
 
+    def may_campaign(self) -> bool:
+        return super().may_campaign() and self.is_electable()
+
     def is_electable(self) -> bool:
         """Return whether this replica may become leader (thesis 4.2.2).
 
@@ -281,6 +296,14 @@ class Membership(State):
             return True
         return latest > self.commit_index and self.id in self._configurations[-2][1].voters
 
+    def committed_changed(self) -> None:
+        """React to a new commit index.  If this replica leads, and its own removal from the cluster is now
+        committed, it steps down (thesis 4.2.2).
+        """
+        position, configuration = self._configurations[-1]
+        if self.role is Role.LEADER and position <= self.commit_index and self.id not in configuration.voters:
+            self._step_down(Reason.REMOVED)
+
     # -- following the log --------------------------------------------------------
 
     def append_entries(self, entries: Sequence[Entry]) -> None:
@@ -288,10 +311,7 @@ class Membership(State):
 
         Raises :class:`InvariantViolation` if the entries do not follow the end of the log.
         """
-        for entry in entries:
-            if entry.index != self.log.last_index + 1:
-                raise InvariantViolation(f"entry {entry.index} cannot follow entry {self.log.last_index}")
-            self.log.append(entry)
+        super().append_entries(entries)
         self._adopt_configurations(entries)
 
     def delete_from(self, index: int) -> None:
@@ -304,12 +324,7 @@ class Membership(State):
 
         Raises :class:`InvariantViolation` if one of the entries is committed.
         """
-        assert self.role is not Role.LEADER, "a leader only appends to its log (figure 3)"
-        if index <= self.commit_index:
-            raise InvariantViolation(
-                f"entry {index} cannot be deleted: entries up to {self.commit_index} are committed"
-            )
-        self.log.truncate(index)
+        super().delete_from(index)
         before = len(self._configurations)
         while self._configurations[-1][0] >= index:
             self._configurations.pop()
@@ -317,20 +332,16 @@ class Membership(State):
             self.configuration_changed()
 
     def trim_log(self, through: int) -> None:
-        """Drop entries up to ``through`` if the log exceeds its limits (see ``Log.trim``)."""
-        if not self.log.trim(through):
+        base_index = self.log.base_index
+        super().trim_log(through)
+        if self.log.base_index == base_index:
             return
         later = [item for item in self._configurations if item[0] > self.log.base_index]
         at_base = self.configuration_at(self.log.base_index)
         self._configurations = [(self.log.base_index, at_base), *later]
 
     def replace_log(self, index: int, term: int, configuration: Configuration) -> None:
-        """Replace the log with a snapshot, and adopt the snapshot's configuration (§7).
-
-        ``index`` and ``term`` belong to the last entry that the snapshot covers.
-        """
-        self.log.reset(index, term)
-        self._configurations = [(index, configuration)]
+        super().replace_log(index, term, configuration)
         self.configuration_changed()
 
     def _adopt_configurations(self, entries: Sequence[Entry]) -> None:

@@ -6,9 +6,8 @@
 * :class:`Message` is a message from one replica to another.
 * :class:`Ready` lists the work that the caller has to do.
 
-:class:`Entry`, :class:`Message` and :class:`Ready` are plain classes with slots, while the
-others are frozen attrs classes.  The reason is speed: an object of a frozen attrs class takes
-longer to create, and every proposal needs an entry and several messages.
+:class:`Entry`, :class:`Message` and :class:`Ready` are plain classes with slots, because an object of a
+frozen attrs class takes longer to create, and every proposal needs an entry and several messages.
 """
 
 from __future__ import annotations
@@ -243,38 +242,7 @@ class Message:
 
     The meaning of the other fields depends on ``type``.  ``index`` and ``log_term`` have a read-only name for
     each meaning, such as :attr:`prev_log_index`.  These names don't check the type.
-
-    REQUEST_VOTE, REQUEST_PRE_VOTE
-        ``index`` and ``log_term`` describe the last entry of the candidate's log (figure 2:
-        ``lastLogIndex`` and ``lastLogTerm``).
-        ``context`` is ``b"transfer"`` if the leader told the candidate to take over.
-    VOTE_RESPONSE, PRE_VOTE_RESPONSE
-        ``reject`` is true if the vote is refused (the opposite of ``voteGranted``).
-    APPEND_ENTRIES
-        ``entries`` are the entries after ``index`` (``prevLogIndex``).  The entry at ``index``
-        has the term ``log_term`` (``prevLogTerm``).  ``commit`` is the leader's commit index
-        (``leaderCommit``).
-    APPEND_RESPONSE
-        If ``reject`` is false, the follower's log matches the leader's up to ``index``.  If
-        ``reject`` is true, the follower's entry at ``index`` is missing or different from
-        the leader's.  In this case, the two logs cannot match beyond ``reject_hint``, as
-        :meth:`.Log.last_at_or_below_term` explains.  ``log_term`` is the term of the
-        follower's entry at ``reject_hint``.
-    HEARTBEAT
-        The follower may commit all entries up to ``commit``.  ``index`` is not a log index
-        here, but the number of the latest round of reads (see :mod:`rusd.raft.reads`).
-    HEARTBEAT_RESPONSE
-        ``index`` is copied from the heartbeat.
-    INSTALL_SNAPSHOT
-        The leader's node returns this message without a snapshot.  The caller chooses a
-        snapshot that covers at least all entries up to ``index``, and sets ``snapshot``
-        before it sends the message.  The follower answers with an APPEND_RESPONSE.
-    TIMEOUT_NOW
-        The receiver should start an election at once.  No other field is used.
-    READ_INDEX
-        ``context`` identifies the read.
-    READ_INDEX_RESPONSE
-        ``context`` is copied from the request, and ``index`` is the read index.
+    :mod:`rusd.raft.rpcs` shows which fields each type uses.
 
     Never change a message, because a simulation may deliver the same object twice.
 
@@ -283,14 +251,15 @@ class Message:
         from_: The id of the sender.
         to: The id of the receiver.
         term: The sender's term, except in a PreVote.
-        index: A position in the log, or the number of a round of reads.
+        index: A position in the log, or the number of a round of reads.  In INSTALL_SNAPSHOT, the snapshot
+            must cover at least the entries up to this one.
         log_term: The term of the entry at ``index`` or at ``reject_hint``.
         entries: The entries of an append.
         commit: The index up to which the follower may commit.
         reject: Whether a response refuses the request.
         reject_hint: In a rejected append, the last index at which the two logs can still match.
-        context: The bytes that identify a read, or mark a leadership transfer.
-        snapshot: The position of the snapshot that is sent.
+        context: The bytes that identify a read, or ``b"transfer"`` in a vote request during a transfer.
+        snapshot: The position of the snapshot that is sent.  The node leaves it out, and its caller sets it.
         refusal: Why a response refuses the request.  It isn't sent over a network, and ``==`` ignores it.
     """
 

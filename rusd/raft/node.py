@@ -1,11 +1,11 @@
-"""The complete Raft algorithm for one replica, and how to use it.
+"""The complete Raft algorithm for one replica, and how to use it.  The chapters have the rules.
 
 A :class:`Node` has no clock, disk, network or thread, so the caller has to provide them.
 The caller calls these methods:
 
 * :meth:`Node.tick <rusd.raft.elections.Elections.tick>` at regular intervals,
 * :meth:`Node.step` for each message from a peer,
-* :meth:`Node.propose` for each client write,
+* :meth:`Node.propose <rusd.raft.replication.Replication.propose>` for each client write,
 * :meth:`Node.read_index <rusd.raft.reads.Reads.read_index>` for each linearizable read.
 
 After one or several of these calls, the caller does the work that :meth:`Node.ready`
@@ -26,56 +26,33 @@ The caller can also write and sync in another thread, as :meth:`Node.ready` expl
 
 In a cluster with a single voter, an entry is committed as soon as it is durable on the
 voter's own disk.
-
-Previous module: ``progress``.  Next: ``reads``.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from typing import Final
 
 from rusd.base.compiling import mypyc_attr
-from rusd.raft.elections import Elections
-from rusd.raft.errors import (
-    ChangeRefused,
-    ContractError,
-    InvariantViolation,
-    NotLeader,
-    TooManyUncommitted,
-    TransferInProgress,
-)
+from rusd.raft.errors import ContractError, InvariantViolation
+from rusd.raft.extras import Extras
 from rusd.raft.log import Log
-from rusd.raft.membership import Change, changed, encode_configuration
-from rusd.raft.messages import (
-    Configuration,
-    Entry,
-    EntryType,
-    HardState,
-    Message,
-    MessageType,
-    Ready,
-    Snapshot,
-)
+from rusd.raft.messages import Configuration, Entry, HardState, Message, MessageType, Ready, Snapshot
 from rusd.raft.state import NOBODY, Options, ReplicationLimits, Role
 
 DEFAULT_LIMITS = ReplicationLimits()
-
-# Each write needs these a dozen times, and an enum member is slower than a global name.
-_LEADER: Final = Role.LEADER
-_NORMAL: Final = EntryType.NORMAL
+_LEADER: Final = Role.LEADER  # a global name is faster than an enum member
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Node(Elections):
+class Node(Extras):
     """The Raft algorithm for one replica.
 
     The caller calls :meth:`tick` at regular intervals, :meth:`step` for each message from a peer,
     :meth:`propose` for each write, and :meth:`read_index` for each linearizable read.  Then it does the work
     that :meth:`ready` returns.  Most other methods are single rules of Raft, which a test can override.
 
-    The attributes may be read at any time.  The constructor of :class:`rusd.raft.state.State` declares all
+    The attributes may be read at any time.  The constructor of :class:`rusd.raft.state.State` declares the
     fields of Raft, with their names in figure 2.
 
     Args:
@@ -174,79 +151,9 @@ class Node(Elections):
             read_shortcut=read_shortcut,
         )
         super().__init__(id, log, hard_state, configuration, applied=applied, random=random, options=options)
+        self._adopt_configurations(log.slice(log.base_index + 1, log.last_index))
         self.restart_clock()
         self.become_follower(self.term, NOBODY)
-
-    # -- from the clients -------------------------------------------------------------
-
-    def propose(self, data: bytes) -> tuple[int, int]:
-        """Append ``data`` to the leader's log.  Return the (term, index) of the new entry.
-
-        The entry is not committed yet, and it may be lost if the leader changes.  The caller
-        finds out what has happened when ``Ready.committed`` returns the entry with the same
-        index.  If that entry has the same term, the proposal is committed.  If it has
-        another term, the proposal was lost.  If a snapshot from the leader replaces this index, the node
-        can't tell the outcome.
-
-        ``data`` should not be empty, because the entry would look like a leader's blank entry.
-
-        Raises :class:`NotLeader`, :class:`TransferInProgress` or
-        :class:`TooManyUncommitted`.
-        """
-        self._admit(len(data))
-        term = self.term
-        index = self.log.last_index + 1
-        self.log.append(Entry(term, index, _NORMAL, data))
-        return term, index
-
-    def propose_configuration(self, change: Change, data: bytes = b"") -> tuple[int, int]:
-        """Append the configuration that results from ``change``.  Return the (term, index) of its entry.
-
-        The new configuration is in effect at once.  ``data`` can be any bytes.  They are stored in the same
-        entry, and :func:`decode_configuration` returns them.
-
-        Raises the same exceptions as :meth:`propose`.  Also raises :class:`ChangeRefused`
-        if ``change`` is impossible, an earlier change is not committed, or the leader has
-        not committed an entry of its own term yet.
-
-        Example:
-            import random
-
-            from rusd.raft import Change, ChangeKind, Configuration, HardState, Log, Node
-
-            voters = Configuration(voters=frozenset({1}))
-            node = Node(1, Log(), HardState(), voters, applied=0, random=random.Random())
-            node.campaign()
-            while not node.may_change_configuration():
-                ready = node.ready()
-                if ready.must_sync:
-                    node.persisted(*ready.mark)
-            node.propose_configuration(Change(ChangeKind.ADD_LEARNER, 2))
-            assert node.configuration.learners == {2}
-            assert not node.may_change_configuration()  # until this change is committed
-        """
-        if self.role is not _LEADER:
-            raise NotLeader(self.leader_id)
-        if not self.may_change_configuration():
-            raise ChangeRefused("an earlier change, or the leader's first entry, is not committed yet")
-        encoded = encode_configuration(changed(self.configuration, change), data)
-        self._admit(len(encoded))
-        entry = Entry(self.term, self.log.last_index + 1, EntryType.CONFIGURATION, encoded)
-        self.append_entries([entry])
-        return entry.term, entry.index
-
-    def _admit(self, size: int) -> None:
-        """Refuse a proposal of ``size`` bytes, or add it to the uncommitted total."""
-        if self.role is not _LEADER:
-            raise NotLeader(self.leader_id)
-        if self._transfer_target:
-            raise TransferInProgress(self._transfer_target)
-        held = self._uncommitted_bytes + size
-        # If there are no other uncommitted proposals, accept a proposal of any size.  Otherwise the
-        # leader would refuse a very large proposal forever.
-        if held > self.options.limits.uncommitted_bytes and self._uncommitted_bytes:
-            raise TooManyUncommitted(self._uncommitted_bytes, self.options.limits.uncommitted_bytes)
-        self._uncommitted_bytes = held
 
     # -- from the peers ---------------------------------------------------------------
 
@@ -391,25 +298,6 @@ class Node(Elections):
             or self._snapshot is not None
         )
 
-    def _deliverable_index(self) -> int:
-        """Return the index up to which entries are committed, and durable on this replica.
-
-        The caller may apply only these entries.  An entry can be committed before it is
-        durable on this replica.  If the caller applied such an entry, clients could read the
-        new data.  After a crash, the entry would be missing on this replica, and the clients
-        would read older data than before.
-        """
-        committed, durable = self.commit_index, self.log.persisted_index
-        return committed if committed < durable else durable  # min() takes five times as long
-
-    def _take_committed(self) -> list[Entry]:
-        last = self._deliverable_index()
-        if last <= self.delivered_index:
-            return []
-        committed = self.log.slice(self.delivered_index + 1, last)
-        self.delivered_index = last
-        return committed
-
     def _make_ready(
         self,
         hard_state: HardState | None,
@@ -436,10 +324,6 @@ class Node(Elections):
 
     # -- looking inside -------------------------------------------------------------------
 
-    def hard_state(self) -> HardState:
-        """Return the current term, vote and commit index, whether they are durable or not."""
-        return HardState(self.term, self.vote, self.commit_index)
-
     @property
     def is_sole_leader(self) -> bool:
         """Whether this replica can confirm reads by itself: it is the leader and the only voter, and has
@@ -464,35 +348,3 @@ class Node(Elections):
         for holds, what in self._invariants(self.configuration):
             if not holds:
                 raise InvariantViolation(f"replica {self.id:x}: {what}")
-
-    # -- pairs of entries: not part of Raft, so a student may stop here -------------------
-    #
-    # The server replaces a role's permission with two entries: a revocation, and then a grant
-    # (``rusd/store/state/replacement.py``).  No other entry may come between them, or the role would lack the
-    # permission for a while.  A leader appends both entries at once.  But a message or a write to disk can
-    # end between them, so the log of the next leader may end with the first one.
-
-    sequel: Callable[[bytes], bytes] | None = None
-    """A function that the caller sets if some entries come in pairs.  It gets the data of a normal entry,
-    and returns that of the entry that must directly follow it, or b"".
-    """
-
-    def propose_pair(self, first: bytes, second: bytes) -> None:
-        """Append two entries or none.  ``second`` is the :attr:`sequel` of ``first``.
-
-        Raises the same exceptions as :meth:`propose`.
-        """
-        self._admit(len(first) + len(second))
-        for data in (first, second):
-            self.log.append(Entry(self.term, self.log.last_index + 1, _NORMAL, data))
-
-    def start_replicating(self) -> None:
-        """Also append the :attr:`sequel` of the last entry, before the new leader's blank entry."""
-        super().start_replicating()
-        last = self.log.last_index
-        if self.sequel is None or last == self.log.base_index:
-            return
-        entry = self.log.slice(last, last)[0]
-        data = self.sequel(entry.data) if entry.type == _NORMAL else b""
-        if data:
-            self.append_entries([Entry(self.term, last + 1, _NORMAL, data)])

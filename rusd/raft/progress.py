@@ -17,7 +17,7 @@ SNAPSHOT
     the peer.  Meanwhile the leader sends no appends.  When the caller reports that the
     transfer has succeeded or failed, the state becomes PROBE again.
 
-Previous module: ``replication``.  Next: ``node``.
+This module belongs to chapter 3, ``replication``.
 """
 
 from __future__ import annotations

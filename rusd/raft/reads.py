@@ -1,4 +1,4 @@
-"""Linearizable reads that need no log entry (thesis 6.4, "ReadIndex").
+"""Chapter 5: linearizable reads that need no log entry (thesis 6.4, "ReadIndex").
 
 A linearizable read must see every write that was completed before the read began.  The
 leader makes sure of this in three steps:
@@ -22,24 +22,24 @@ A replica whose role changes forgets all waiting reads, and does not tell the ca
 caller must compare the term and the leader with their previous values.  If one of them has
 changed, the caller has to repeat its reads, or report an error to its clients.
 
-Previous module: ``node``.  Next: ``membership``.
+Next: ``transfer``.
 """
 
 from __future__ import annotations
 
 from rusd.base.compiling import mypyc_attr
-from rusd.raft import quorum
+from rusd.raft import quorum, rpcs
 from rusd.raft.errors import NoLeader
-from rusd.raft.messages import Message, MessageType, ReadState
-from rusd.raft.replication import Replication
+from rusd.raft.membership import Membership
+from rusd.raft.messages import Message, ReadState
 from rusd.raft.state import NOBODY, Role
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Reads(Replication):
+class Reads(Membership):
     """Adds linearizable reads."""
 
-    def forget_reads(self) -> None:
+    def _role_changed(self) -> None:
         """Drop all reads that are not confirmed."""
         self._gathering = []
         self._confirming = []
@@ -86,15 +86,7 @@ class Reads(Replication):
             return
         if self.leader_id == NOBODY:
             raise NoLeader
-        self.send(
-            Message(
-                type=MessageType.READ_INDEX,
-                from_=self.id,
-                to=self.leader_id,
-                term=self.term,
-                context=context,
-            )
-        )
+        self.send(rpcs.read_request(self.id, self.leader_id, self.term, context=context))
 
     def may_serve_reads(self) -> bool:
         """Return whether the leader has committed an entry of its own term (thesis 6.4, step 1)."""
@@ -187,13 +179,4 @@ class Reads(Replication):
         progress = self._progress.get(follower)
         if progress is not None and progress.awaited < read_index:
             progress.awaited = read_index  # the read waits until the follower knows that this is committed
-        self.send(
-            Message(
-                type=MessageType.READ_INDEX_RESPONSE,
-                from_=self.id,
-                to=follower,
-                term=self.term,
-                index=read_index,
-                context=context,
-            )
-        )
+        self.send(rpcs.read_response(self.id, follower, self.term, read_index=read_index, context=context))

@@ -1,17 +1,15 @@
-"""The state of one replica (figure 2, "State"), and the messages that it wants to send.
+"""Chapter 1: the state of one replica (figure 2, "State"), and the messages that it wants to send.
 
-:class:`State` is the base class of the chain that ends in :class:`rusd.raft.node.Node`.  Its
-constructor declares every field that Raft needs, and the method after it checks their invariants.
+Begin with the fields in ``State.__init__``.  The most important rule in this module is
+:meth:`State.may_leave_at_once`.  It decides which messages have to wait for a write to disk.
 
-The most important rule in this module is :meth:`State.may_leave_at_once`.  It decides which
-messages have to wait for a write to disk.
-
-This is the first module to read: begin with the fields in ``State.__init__``.  Next: ``elections``.
+Next: ``elections``.
 """
 
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from enum import Enum
 from typing import Final
 
@@ -19,7 +17,16 @@ from rusd.base.compiling import mypyc_attr
 from rusd.base.values import frozen
 from rusd.raft.errors import InvariantViolation
 from rusd.raft.log import Log
-from rusd.raft.messages import Configuration, HardState, Message, MessageType, ReadState, Reason, Snapshot
+from rusd.raft.messages import (
+    Configuration,
+    Entry,
+    HardState,
+    Message,
+    MessageType,
+    ReadState,
+    Reason,
+    Snapshot,
+)
 from rusd.raft.progress import Progress
 
 NOBODY: Final = 0
@@ -128,13 +135,14 @@ class Options:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class State:
-    """All fields of one replica, their invariants, and the rules for sending and committing."""
+    """The fields of one replica, their invariants, and the rules for sending and for changing the log."""
 
     def __init__(
         self,
         id: int,  # noqa: A002
         log: Log,
         hard_state: HardState,
+        configuration: Configuration,
         *,
         applied: int,
         random: random.Random,
@@ -170,27 +178,11 @@ class State:
         self._elapsed = 0  # ticks since the election timeout started; on a leader, since its quorum check
         self._timeout = 0  # the length of the current election timeout, in ticks
         self._heartbeat_elapsed = 0  # ticks since a leader's last heartbeat
-        self._transfer_target = NOBODY  # the replica to which a leader hands over.  Only set on a leader.
-
-        # -- Membership
-        # (index, configuration) in log order.  The first is in effect at the log's base index, the last now.
-        self._configurations: list[tuple[int, Configuration]] = []
-
-        # -- Reads.  Only a leader has waiting reads, each as (replica id, context).
-        self._gathering: list[tuple[int, bytes]] = []  # the reads that wait for the next round
-        self._confirming: list[tuple[int, bytes]] = []  # the reads of the current round
-        self._read_index = 0  # the read index of the current round.  At most commit_index.
-        self._read_round = 0  # the number of the latest round
-        self._round_acks: set[int] = set()  # the replicas that have answered a heartbeat of that round
 
         # -- The disk
         self._durable_term = hard_state.term  # the term on disk.  At most ``term``.
         self._durable_vote = hard_state.vote  # the vote on disk
         self._outstanding: HardState | None = None  # what is being written now.  One batch at a time.
-        # The batch in progress at the last quorum check.  Each batch has its own HardState object, so the
-        # same object means that the same batch is still written.
-        self._watched: HardState | None = None
-        self._watched_for = 0  # how many quorum checks in a row have found the same batch again
 
         # -- The content of the next Ready
         self._messages: list[Message] = []
@@ -203,6 +195,104 @@ class State:
 
         This is safe, because the only effect is that followers apply the entries a little later.
         """
+
+        # -- Chapter 4, membership
+        # (index, configuration) in log order.  The first is in effect at the log's base index, the last now.
+        self._configurations: list[tuple[int, Configuration]] = [(log.base_index, configuration)]
+
+        # -- Chapter 5, reads.  Only a leader has waiting reads, each as (replica id, context).
+        self._gathering: list[tuple[int, bytes]] = []  # the reads that wait for the next round
+        self._confirming: list[tuple[int, bytes]] = []  # the reads of the current round
+        self._read_index = 0  # the read index of the current round.  At most commit_index.
+        self._read_round = 0  # the number of the latest round
+        self._round_acks: set[int] = set()  # the replicas that have answered a heartbeat of that round
+
+        # -- Chapter 6, leadership transfer
+        self._transfer_target = NOBODY  # the replica to which a leader hands over.  Only set on a leader.
+
+    @property
+    def last_index(self) -> int:
+        """The index of the last entry in the log, durable or not."""
+        return self.log.last_index
+
+    @property
+    def configuration(self) -> Configuration:
+        """The configuration in effect: the latest in the log, committed or not (thesis 4.1)."""
+        return self._configurations[-1][1]
+
+    def hard_state(self) -> HardState:
+        """Return the current term, vote and commit index, whether they are durable or not."""
+        return HardState(self.term, self.vote, self.commit_index)
+
+    # -- sending ------------------------------------------------------------
+
+    def send(self, message: Message) -> None:
+        """Send ``message`` with the next ``Ready``, before or after the sync, depending on its type."""
+        if self.may_leave_at_once(message):
+            self._messages.append(message)
+        else:
+            self._messages_after_persist.append(message)
+
+    def may_leave_at_once(self, message: Message) -> bool:
+        """Return whether ``message`` may be sent before the current state is durable.
+
+        Figure 2 says that a server updates its stable storage before it responds.  The
+        reason is that some messages are promises, which must still be true after a crash:
+
+        * An append response promises that the follower has the entries.
+        * A vote promises that no other candidate gets this replica's vote in the same term.
+        * A vote request promises that the candidate has this term and this log.  Without
+          this promise, the candidate could lose its term and a part of its log in a crash,
+          and start a second election in the same term.  Votes for the first election would
+          then count for the second one, although the candidate's log is shorter now.
+        * A heartbeat response promises only that the replica has reached this term.  So it
+          has to wait only until the term is durable.
+
+        A leader's appends need not wait (thesis 10.2.1), because the leader does not count
+        itself towards the majority until the entries are on its own disk.
+        """
+        if message.type is MessageType.HEARTBEAT_RESPONSE:
+            return self._durable_term == self.term
+        return message.type in _NEVER_WAIT
+
+    # -- changing the log ------------------------------------------------------------
+
+    def append_entries(self, entries: Sequence[Entry]) -> None:
+        """Append ``entries``.  Raises :class:`InvariantViolation` if they don't follow the end of the log."""
+        for entry in entries:
+            if entry.index != self.log.last_index + 1:
+                raise InvariantViolation(f"entry {entry.index} cannot follow entry {self.log.last_index}")
+            self.log.append(entry)
+
+    def delete_from(self, index: int) -> None:
+        """Delete the entry at ``index`` and all later ones from memory.  They must not be committed."""
+        assert self.role is not Role.LEADER, "a leader only appends to its log (figure 3)"
+        if index <= self.commit_index:
+            raise InvariantViolation(
+                f"entry {index} cannot be deleted: entries up to {self.commit_index} are committed"
+            )
+        self.log.truncate(index)
+
+    def commit_to(self, index: int) -> None:
+        """Move the commit index up to ``index``.  It never moves down (figure 2).
+
+        Raises :class:`InvariantViolation` if the log has no entry at ``index``.
+        """
+        if index <= self.commit_index:
+            return
+        if index > self.log.last_index:
+            raise InvariantViolation(
+                f"entry {index} is committed, but the log ends at {self.log.last_index}: "
+                "this replica has lost entries"
+            )
+        if self.role is Role.LEADER:
+            committed = self.log.slice(self.commit_index + 1, index)
+            self._uncommitted_bytes -= sum([len(entry.data) for entry in committed])
+        self.commit_index = index
+        self.committed_changed()
+
+    def committed_changed(self) -> None:
+        """React to a new commit index.  Chapter 4 overrides this method."""
 
     def _invariants(self, configuration: Configuration) -> list[tuple[bool, str]]:
         """Return for each invariant whether it holds, and what is wrong otherwise.
@@ -241,62 +331,3 @@ class State:
             (leads or not (self._gathering or self._confirming), "reads are waiting, but it does not lead"),
             (self._read_index <= self.commit_index, "the read index is not committed"),
         ]
-
-    @property
-    def last_index(self) -> int:
-        """The index of the last entry in the log, durable or not."""
-        return self.log.last_index
-
-    # -- sending ------------------------------------------------------------
-
-    def send(self, message: Message) -> None:
-        """Send ``message`` with the next ``Ready``, before or after the sync, depending on its type."""
-        if self.may_leave_at_once(message):
-            self._messages.append(message)
-        else:
-            self._messages_after_persist.append(message)
-
-    def may_leave_at_once(self, message: Message) -> bool:
-        """Return whether ``message`` may be sent before the current state is durable.
-
-        Figure 2 says that a server updates its stable storage before it responds.  The
-        reason is that some messages are promises, which must still be true after a crash:
-
-        * An append response promises that the follower has the entries.
-        * A vote promises that no other candidate gets this replica's vote in the same term.
-        * A vote request promises that the candidate has this term and this log.  Without
-          this promise, the candidate could lose its term and a part of its log in a crash,
-          and start a second election in the same term.  Votes for the first election would
-          then count for the second one, although the candidate's log is shorter now.
-        * A heartbeat response promises only that the replica has reached this term.  So it
-          has to wait only until the term is durable.
-
-        A leader's appends need not wait (thesis 10.2.1), because the leader does not count
-        itself towards the majority until the entries are on its own disk.
-        """
-        if message.type is MessageType.HEARTBEAT_RESPONSE:
-            return self._durable_term == self.term
-        return message.type in _NEVER_WAIT
-
-    # -- committing ---------------------------------------------------------
-
-    def commit_to(self, index: int) -> None:
-        """Move the commit index up to ``index``.  It never moves down (figure 2).
-
-        Raises :class:`InvariantViolation` if the log has no entry at ``index``.
-        """
-        if index <= self.commit_index:
-            return
-        if index > self.log.last_index:
-            raise InvariantViolation(
-                f"entry {index} is committed, but the log ends at {self.log.last_index}: "
-                "this replica has lost entries"
-            )
-        if self.role is Role.LEADER:
-            committed = self.log.slice(self.commit_index + 1, index)
-            self._uncommitted_bytes -= sum([len(entry.data) for entry in committed])
-        self.commit_index = index
-        self.committed_changed()
-
-    def committed_changed(self) -> None:
-        """React to a new commit index.  Subclasses extend this method."""

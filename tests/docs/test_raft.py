@@ -191,6 +191,17 @@ def test_a_change_in_the_walks_links_to_the_line_that_makes_it() -> None:
         assert re.search(rf"self\.{field} \+?= ", (ROOT / path).read_text().splitlines()[int(number) - 1])
 
 
-def test_the_diagram_shows_the_chain_of_classes() -> None:
-    shown = re.findall(r"^ +\d [ └]+(\w+) ", rusd.raft.__doc__, re.MULTILINE)
-    assert shown == [each.__name__ for each in (*Node.__mro__[:-1], Progress)]
+def test_the_chapters_are_read_in_the_order_of_inheritance() -> None:
+    chapters = Node.__mro__[-2:0:-1]
+    shown = re.findall(r"^ +(\d)  (\w+) ", rusd.raft.__doc__, re.MULTILINE)
+    assert shown == [(str(number), each.__name__) for number, each in enumerate(chapters, 1)]
+    for number, each in enumerate(chapters, 1):
+        assert inspect.getmodule(each).__doc__.startswith(f"Chapter {number}: ")
+
+
+def test_only_the_named_constructors_create_messages() -> None:
+    files = (ROOT / "rusd" / "raft").glob("*.py")
+    assert {file.stem for file in files if re.search(r"\bMessage\(", file.read_text())} == {
+        "messages",
+        "rpcs",
+    }

@@ -7,6 +7,7 @@ import enum
 import pickle
 import subprocess
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -205,6 +206,11 @@ ECHO = """
 import pickle, sys
 sys.stdout.buffer.write(pickle.dumps(pickle.load(sys.stdin.buffer)))
 """
+PICKLE = """
+import pickle
+from tests.raft import test_copies
+sys.stdout.buffer.write(pickle.dumps(getattr(test_copies, sys.argv[1])()))
+"""
 
 
 @pytest.mark.full
@@ -213,3 +219,13 @@ def test_pickled_values_can_be_exchanged_with_the_last_release_in_pure_python() 
     command = [*python_of(LAST_RELEASE), "-c", ECHO]
     answer = subprocess.check_output(command, input=pickle.dumps(values), timeout=100)
     assert contents(pickle.loads(answer)) == contents(values)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("make", "future"), [(busy_leader, leaders_future), (busy_follower, followers_future)]
+)
+def test_a_node_that_the_last_release_has_pickled_behaves_like_a_new_one(make, future):
+    script = f"import sys; sys.path.append({str(Path(__file__).parents[2])!r})\n{PICKLE}"
+    command = [*python_of(LAST_RELEASE), "-c", script, make.__name__]
+    assert list(future(pickle.loads(subprocess.check_output(command, timeout=100)))) == list(future(make()))

@@ -92,7 +92,7 @@ class PendingReads:
     def disk_hangs(self) -> bool:
         """Return whether an entry has waited for the disk from one tick to the next, and is still waiting.
 
-        A leader steps down only much later (``Elections.disk_is_hung``).
+        A leader steps down only much later (``Extras.disk_is_hung``).
         """
         return self._node.log.persisted_index == self._hung_after
 

@@ -17,7 +17,7 @@ them.  An entry of an earlier term is committed only together with one of the le
 (``Replication.may_commit``).
 
 The member that got the request *answers* the client when it has applied the entry.  It applies only entries
-that are committed and also durable on its own disk (``Node._deliverable_index``).
+that are committed and also durable on its own disk (``Replication._deliverable_index``).
 
 **While the disk hangs**, one pass waits in step 2, and a thread waits for the disk (``writer.py``).  Other
 passes still run, but ``Node.ready`` hands out no second batch.  New entries wait in memory, and share the
@@ -30,7 +30,7 @@ next sync.
   responses to this member's new writes.  When an entry has waited for one or two ticks, its linearizable
   reads wait too, so that health checks fail (``PendingReads.disk_hangs``).
 * After three to four election timeouts, a leader steps down, unless it is the only voter
-  (``Elections.disk_is_hung``).  This is a part of CheckQuorum, which the server always uses.
+  (``Extras.disk_is_hung``).  This is a part of CheckQuorum, which the server always uses.
 """
 
 from __future__ import annotations

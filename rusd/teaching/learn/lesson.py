@@ -35,6 +35,7 @@ import attrs
 
 from rusd.base.guessing import did_you_mean
 from rusd.raft import Log, Node
+from rusd.teaching.events.rules import find_method
 from rusd.teaching.learn import commands, mutants
 from rusd.teaching.learn import lessons as scripts
 from rusd.teaching.learn.cluster import StepError
@@ -42,7 +43,6 @@ from rusd.teaching.learn.commands import CommandError
 
 WITH, WITHOUT = "== With the rule ==", "== Without the rule =="
 _HEADER = ("Rule", "Source", "Method", "Mutant")
-_CLASSES = {each.__name__: each for each in (*Node.__mro__, Log)}
 EXPECT = "expect"
 
 
@@ -70,7 +70,7 @@ class Rule:
     @property
     def module(self) -> str:
         """The file that defines the method, such as ``rusd/raft/elections.py``."""
-        return _CLASSES[self.method.partition(".")[0]].__module__.replace(".", "/") + ".py"
+        return find_method(self.method)[0]
 
     @property
     def short_name(self) -> str:
@@ -162,7 +162,8 @@ def _read_header(name: str, lines: Sequence[str]) -> tuple[dict[str, str], int]:
 
 def _read_rule(name: str, header: dict[str, str]) -> Rule:
     owner, _, method = header["Method"].partition(".")
-    if owner not in _CLASSES or method not in vars(_CLASSES[owner]):
+    owners = [each.__name__ for each in (*Node.__mro__[:-1], Log) if method in vars(each)]
+    if not owners:
         raise LessonError(
             f"{name}: rusd.raft has no method {header['Method']}. Specify its class and name, such as"
             " `Replication.may_commit`"
@@ -170,7 +171,8 @@ def _read_rule(name: str, header: dict[str, str]) -> Rule:
     found = all_mutants().get(header["Mutant"])
     if found is None:
         raise LessonError(f"{name}: rusd/teaching/learn/mutants.py has no class {header['Mutant']}")
-    return Rule(header["Rule"], header["Source"], header["Method"], found)
+    owner = owner if owner in owners else owners[0]  # a node has the method, whichever chapter defines it
+    return Rule(header["Rule"], header["Source"], f"{owner}.{method}", found)
 
 
 def _paragraphs(lines: Sequence[str], start: int) -> Iterator[tuple[int, Paragraph]]:

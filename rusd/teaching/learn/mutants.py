@@ -5,7 +5,7 @@ The tests use them to show what a rule is for, and that breaking it does not go 
 
 from __future__ import annotations
 
-from rusd.raft import NOBODY, Configuration, HardState, Message, MessageType, Node, Progress, Role
+from rusd.raft import NOBODY, Configuration, HardState, Message, Node, Progress, Role, rpcs
 
 
 class VotesTwice(Node):
@@ -162,7 +162,7 @@ class TransfersTooEarly(Node):
     """Breaks thesis 3.10, step 2: the leader first sends the target all entries that it is missing."""
 
     def _hand_over_if_ready(self, target: int) -> None:
-        self.send(Message(type=MessageType.TIMEOUT_NOW, from_=self.id, to=target, term=self.term))
+        self.send(rpcs.timeout_now(self.id, target, self.term))
 
 
 class IgnoresTheTransferTarget(Node):
@@ -194,7 +194,7 @@ class SkipsPreVote(Node):
     """Breaks thesis 9.6: a server asks whether it could win before it increases its term (PreVote)."""
 
     def _begin_pre_vote(self) -> None:
-        self._begin_election(context=b"")
+        self._begin_election()
 
 
 class HeedsEveryCandidate(Node):

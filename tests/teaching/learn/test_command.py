@@ -341,6 +341,14 @@ def test_the_prompt_can_start_in_the_middle_of_a_lesson(
     assert "a  leader       4  a     [1:·] [2:·] [2:x] [4:·]" in output
 
 
+@pytest.mark.parametrize("owner", ["Transfer", "Node", "Elections"])
+def test_a_lessons_method_is_found_in_the_chapter_that_defines_it(owner, tmp_path, capsys):
+    script = tmp_path / "mine.txt"
+    script.write_text(OWN.replace("Elections.may_vote_for", f"{owner}._hand_over_if_ready"))
+    assert main([str(script)]) == 0
+    assert "Transfer._hand_over_if_ready in rusd/raft/transfer.py" in capsys.readouterr().out
+
+
 HEADER = "Mine\n\nRule: r\nSource: §5\nMethod: Elections.may_vote_for\nMutant: VotesTwice\n\n"
 OWN = HEADER + "Text.\n\n    servers a b c\n    timeout a\n    deliver\n\n    expect a leads\n"
 AS_SAVED: dict[str, Callable[[str], bytes]] = {
