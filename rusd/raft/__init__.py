@@ -44,7 +44,7 @@ These words have the same meaning in all modules:
 
 Each rule of Raft is one method, so that a test can override it and show what goes wrong without it
 (``docs/reference/raft-rules.md``).  That is why ``Node`` inherits all rules, from a chain of classes.  Each
-class is a *chapter* with its own module, and extends the one before it.  Chapters 1 to 3 are figure 2::
+class is a *chapter*, and extends the one before it.  Chapters 1 to 3 have figure 2's rules::
 
     1  State        "State", and what must be on disk before a response
     2  Elections    RequestVote, terms and roles (§5.1, §5.2, §5.4.1)

@@ -105,7 +105,8 @@ class Elections(State):
     def tick(self) -> None:
         """Count one tick.  Start an election or send heartbeats if they are due.
 
-        The caller calls this at regular intervals.  With ``check_quorum``, a leader may also step down here.
+        The caller calls this at regular intervals.  With ``check_quorum``, a leader also steps down here if
+        it no longer hears from a majority, or if its disk hangs.
         """
         self._elapsed += 1
         if self.role is Role.LEADER:
@@ -126,6 +127,8 @@ class Elections(State):
             self._check_leadership()
             if self.role is not Role.LEADER:
                 return
+            for progress in self._progress.values():
+                progress.was_active, progress.active = progress.active, False
         self._heartbeat_elapsed += 1
         if self._heartbeat_elapsed >= self.options.heartbeat_ticks:
             self._heartbeat_elapsed = 0
@@ -220,33 +223,28 @@ class Elections(State):
         self._role_changed()
 
     def _role_changed(self) -> None:
-        """Forget the work of the previous role.  Chapters 5 and 6 extend this method."""
+        """Forget the work of the previous role.  Chapters 5 and 6 implement this."""
 
     # -- votes ------------------------------------------------------------------------
 
     def on_vote_request(self, message: Message) -> None:
         """Answer a vote request (figure 2, RequestVote) or a PreVote request (thesis 9.6)."""
+        if message.type is MessageType.REQUEST_PRE_VOTE:
+            self._on_pre_vote_request(message)
+            return
         refusal = self._objection_to(message)
-        if refusal is None and message.type is not MessageType.REQUEST_PRE_VOTE:
+        granted = refusal is None
+        if granted:
             assert message.term == self.term, "a vote is for the current term"
             self.vote = message.from_
             self._elapsed = 0  # a granted vote restarts the election timeout (figure 2, "Followers")
-        self._answer_candidate(message, refusal)
-
-    def _answer_candidate(self, request: Message, refusal: Refusal | None) -> None:
-        granted = refusal is None
-        term = request.term if granted else self.term  # the two differ only in a PreVote
-        pre = request.type is MessageType.REQUEST_PRE_VOTE
-        respond = rpcs.pre_vote_response if pre else rpcs.vote_response
-        self.send(respond(self.id, request.from_, term, vote_granted=granted, refusal=refusal))
+        self.send(
+            rpcs.vote_response(self.id, message.from_, self.term, vote_granted=granted, refusal=refusal)
+        )
 
     def _objection_to(self, request: Message) -> Refusal | None:
-        """Return why this replica refuses a vote request or a PreVote request, or None if it agrees."""
-        if request.type is MessageType.REQUEST_PRE_VOTE:
-            # The request must ask about a future term, in which this replica has not voted yet.
-            if request.term <= self.term:
-                return Refusal(Reason.TERM_HAS_BEGUN)
-        elif not self.may_vote_for(request.from_):
+        """Return why this replica refuses its vote, or None if it agrees."""
+        if not self.may_vote_for(request.from_):
             if self.vote in (NOBODY, request.from_):
                 return Refusal(Reason.HAS_LEADER, self.leader_id)
             return Refusal(Reason.HAS_VOTED, self.vote)
@@ -314,7 +312,9 @@ class Elections(State):
         """
         refusal = Refusal(Reason.OLD_TERM)
         if message.type in _VOTE_REQUESTS:
-            self._answer_candidate(message, refusal)
+            pre = message.type is MessageType.REQUEST_PRE_VOTE
+            respond = rpcs.pre_vote_response if pre else rpcs.vote_response
+            self.send(respond(self.id, message.from_, self.term, vote_granted=False, refusal=refusal))
         elif message.type in _FROM_LEADERS:
             self.send(rpcs.append_rejected(self.id, message.from_, self.term, refusal=refusal))
 
@@ -357,6 +357,18 @@ class Elections(State):
             self.send(request)
         self._count_vote(self.id, granted=True)
 
+    def _on_pre_vote_request(self, request: Message) -> None:
+        """Say whether this replica would vote for the sender in a future term.  This changes no state."""
+        refusal = None
+        if request.term <= self.term:
+            refusal = Refusal(Reason.TERM_HAS_BEGUN)
+        elif not self.is_up_to_date(request.last_log_term, request.last_log_index):
+            refusal = Refusal(Reason.OUTDATED_LOG)
+        term = self.term if refusal else request.term
+        self.send(
+            rpcs.pre_vote_response(self.id, request.from_, term, vote_granted=not refusal, refusal=refusal)
+        )
+
     def disregards(self, message: Message) -> bool:
         """Return whether to ignore a vote request, because a leader is active (thesis 4.2.3).
 
@@ -379,9 +391,6 @@ class Elections(State):
         """Step down if no majority has answered.  A leader calls this once per election timeout."""
         if self.options.check_quorum and not self.hears_a_majority():
             self._step_down(Reason.NO_MAJORITY)
-            return
-        for progress in self._progress.values():
-            progress.was_active, progress.active = progress.active, False
 
     def _step_down(self, reason: Reason) -> None:
         self.become_follower(self.term, NOBODY)

@@ -10,7 +10,7 @@ from typing import Final
 
 from rusd.base.compiling import mypyc_attr
 from rusd.raft import rpcs
-from rusd.raft.messages import Entry, EntryType, HardState, Reason
+from rusd.raft.messages import Entry, EntryType, Reason
 from rusd.raft.state import NOBODY, Role
 from rusd.raft.transfer import Transfer
 
@@ -45,11 +45,6 @@ class Extras(Transfer):
 
     # -- hung disks ------------------------------------------------------------------
 
-    # The batch in progress at the last quorum check.  Each batch has its own HardState object, so the
-    # same object means that the same batch is still written.
-    _watched: HardState | None = None
-    _watched_for: int = 0  # how many quorum checks in a row have found the same batch again
-
     def disk_is_hung(self) -> bool:
         """Return whether this leader should step down because its disk hangs.
 
@@ -69,6 +64,7 @@ class Extras(Transfer):
         return self._watched_for >= HUNG_DISK_TIMEOUTS and self.configuration.voters != {self.id}
 
     def _check_leadership(self) -> None:
+        # Each batch has its own HardState object, so the same object means that it is still being written.
         is_the_same = self._outstanding is not None and self._outstanding is self._watched
         self._watched_for = self._watched_for + 1 if is_the_same else 0
         self._watched = self._outstanding

@@ -340,10 +340,6 @@ class Membership(Replication):
         at_base = self.configuration_at(self.log.base_index)
         self._configurations = [(self.log.base_index, at_base), *later]
 
-    def replace_log(self, index: int, term: int, configuration: Configuration) -> None:
-        super().replace_log(index, term, configuration)
-        self.configuration_changed()
-
     def _adopt_configurations(self, entries: Sequence[Entry]) -> None:
         adopted = False
         for entry in entries:

@@ -242,7 +242,7 @@ class Message:
 
     The meaning of the other fields depends on ``type``.  ``index`` and ``log_term`` have a read-only name for
     each meaning, such as :attr:`prev_log_index`.  These names don't check the type.
-    :mod:`rusd.raft.rpcs` shows which fields each type uses.
+    The constructors in ``rusd/raft/rpcs.py`` show which fields each type uses.
 
     Never change a message, because a simulation may deliver the same object twice.
 

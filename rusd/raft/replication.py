@@ -16,7 +16,7 @@ There are three differences from figure 2:
 * Heartbeats have their own message type.  In figure 2 they are appends without entries.
 * After a rejection, ``nextIndex`` skips whole terms instead of one entry (the end of §5.3).
 
-``progress`` has ``nextIndex`` and ``matchIndex``.  With that, figure 2 is complete.  Next: ``membership``.
+``progress`` has ``nextIndex`` and ``matchIndex``, and ``node`` calls all these rules.  Next: ``membership``.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ def append_entries(
 
 
 def append_accepted(from_: int, to: int, term: int, *, match_index: int) -> Message:
-    """Report that the logs match up to ``match_index`` (figure 2: ``success`` is true)."""
+    """Accept an append or a snapshot: the logs match up to ``match_index`` (figure 2, ``success``)."""
     return Message(type=MessageType.APPEND_RESPONSE, from_=from_, to=to, term=term, index=match_index)
 
 
@@ -69,7 +69,7 @@ def append_rejected(
     hint_index: int = 0,
     hint_term: int = 0,
 ) -> Message:
-    """Reject an append (figure 2: ``success`` is false).  The hint is the last entry that may still match."""
+    """Reject an append (figure 2, not ``success``).  ``Log.last_at_or_below_term`` explains the hint."""
     return Message(
         type=MessageType.APPEND_RESPONSE,
         from_=from_,
@@ -101,8 +101,10 @@ def request_pre_vote(
     candidate_id: int, to: int, next_term: int, *, last_log_index: int, last_log_term: int
 ) -> Message:
     """Ask whether the sender would get a vote in ``next_term``, which hasn't begun yet (thesis 9.6)."""
-    kind, index, log_term = MessageType.REQUEST_PRE_VOTE, last_log_index, last_log_term
-    return Message(type=kind, from_=candidate_id, to=to, term=next_term, index=index, log_term=log_term)
+    kind = MessageType.REQUEST_PRE_VOTE
+    return Message(
+        type=kind, from_=candidate_id, to=to, term=next_term, index=last_log_index, log_term=last_log_term
+    )
 
 
 def pre_vote_response(

@@ -210,6 +210,10 @@ class State:
         # -- Chapter 6, leadership transfer
         self._transfer_target = NOBODY  # the replica to which a leader hands over.  Only set on a leader.
 
+        # -- Chapter 7, hung disks
+        self._watched: HardState | None = None  # the batch that was being written at the last quorum check
+        self._watched_for = 0  # how many quorum checks in a row have found the same batch again
+
     @property
     def last_index(self) -> int:
         """The index of the last entry in the log, durable or not."""

@@ -2,8 +2,6 @@
 
 The leader stops accepting proposals, brings its successor's log up to date, and tells the successor to start
 an election at once.  The successor usually wins, because it asks before any other replica times out.
-
-This is the last chapter about Raft.
 """
 
 from __future__ import annotations

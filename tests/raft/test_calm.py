@@ -147,6 +147,16 @@ def test_a_leader_whose_disk_hangs_steps_down() -> None:
     assert (node.role, node.leader_id, node.term) == (Role.FOLLOWER, 0, 1)
 
 
+def test_the_rule_for_hung_disks_sees_which_peers_have_answered() -> None:
+    class HungIfAlone(Node):
+        def disk_is_hung(self):
+            return not any(peer.active for peer in self.progress.values())
+
+    node = make_leader(election_ticks=10, node_class=HungIfAlone)
+    _beat(node, (2, 3), 3)
+    assert node.role is Role.LEADER
+
+
 def test_a_leader_whose_disk_is_slow_stays() -> None:
     node = make_leader(election_ticks=10)
     for _ in range(5):

@@ -329,13 +329,15 @@ def test_messages_are_values() -> None:
 
 
 def test_all_fields_of_raft_are_declared_by_state() -> None:
-    chapters = {each.__name__ for each in Node.__mro__} - {"Extras"}  # which is not part of Raft
+    chapters = {each.__name__ for each in Node.__mro__}
     assigned: dict[str, set[str]] = {}
     for file in (Path(__file__).parents[2] / "rusd" / "raft").glob("*.py"):
         for found in ast.parse(file.read_text()).body:
             if isinstance(found, ast.ClassDef) and found.name in chapters:
                 for part in found.body:
-                    assert not isinstance(part, ast.AnnAssign | ast.Assign), f"{found.name} declares a field"
+                    if isinstance(part, ast.AnnAssign | ast.Assign):
+                        is_sequel = ast.unparse(part).startswith("sequel:")  # which is not part of Raft
+                        assert is_sequel, f"{found.name} declares a field"
                     if isinstance(part, ast.FunctionDef):
                         stored = set(re.findall(r"self\.(\w+)(?::[^=\n]+)? [-+]?= ", ast.unparse(part)))
                         assigned[f"{found.name}.{part.name}"] = stored

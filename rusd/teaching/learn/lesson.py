@@ -162,8 +162,9 @@ def _read_header(name: str, lines: Sequence[str]) -> tuple[dict[str, str], int]:
 
 def _read_rule(name: str, header: dict[str, str]) -> Rule:
     owner, _, method = header["Method"].partition(".")
-    owners = [each.__name__ for each in (*Node.__mro__[:-1], Log) if method in vars(each)]
-    if not owners:
+    classes = (Log,) if owner == Log.__name__ else Node.__mro__[:-1]
+    owners = [each.__name__ for each in classes if method in vars(each)]
+    if not owners or all(owner != each.__name__ for each in classes):
         raise LessonError(
             f"{name}: rusd.raft has no method {header['Method']}. Specify its class and name, such as"
             " `Replication.may_commit`"

@@ -349,6 +349,14 @@ def test_a_lessons_method_is_found_in_the_chapter_that_defines_it(owner, tmp_pat
     assert "Transfer._hand_over_if_ready in rusd/raft/transfer.py" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("method", ["Bogus.may_commit", ".may_commit", "Node.slice", "Log.may_commit"])
+def test_a_lesson_with_an_unknown_method_is_refused(method, tmp_path, capsys):
+    script = tmp_path / "mine.txt"
+    script.write_text(OWN.replace("Elections.may_vote_for", method))
+    assert main([str(script)]) == 2
+    assert f"has no method {method}" in capsys.readouterr().err
+
+
 HEADER = "Mine\n\nRule: r\nSource: §5\nMethod: Elections.may_vote_for\nMutant: VotesTwice\n\n"
 OWN = HEADER + "Text.\n\n    servers a b c\n    timeout a\n    deliver\n\n    expect a leads\n"
 AS_SAVED: dict[str, Callable[[str], bytes]] = {
