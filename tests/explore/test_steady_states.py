@@ -367,6 +367,19 @@ def test_a_second_watch_is_a_leak_only_in_the_fault_window_that_added_it():
     assert not leaks(builder, steady_states)
 
 
+@pytest.mark.parametrize(("ttl", "counts", "since"), [(8, [2], 14), (8, [2, 1, 2, 3], 16), (3600, [2], 66)])
+def test_watches_that_come_and_go_leak_only_if_they_outlast_abandoned_leases(ttl, counts, since):
+    builder = HistoryBuilder("a", pace=1)
+    builder.grant("a", 7, ttl)
+    builder.hold("a", "k")
+    builder.hold("a")
+    steady_states = steady_states_of(builder.history)
+    builder.inject("a", "outage")
+    for count in counts:
+        builder.hold("a", *"k" * count)
+    assert [each.since for each in leaks_after_faults(builder.history, steady_states)] == [since]
+
+
 @pytest.mark.parametrize(("limit", "warns"), [(100, True), (10, False)])
 def test_watches_can_pile_up_without_a_fault(limit, warns):
     builder = HistoryBuilder("a", pace=1)

@@ -36,7 +36,7 @@ def leaks_after_faults(history: History, steady_states: Mapping[str, SteadyState
         incarnation = _incarnation(history, name)
         # A restarted service no longer has anything from before the fault.
         if before := [each for each in incarnation if each.at <= fault.at]:
-            yield from _extra_watches(name, steady_state, before, incarnation, fault.at)
+            yield from _extra_watches(name, steady_state, before, incarnation, history)
             yield from _extra_leases(name, steady_state, before, incarnation, history)
 
 
@@ -45,17 +45,25 @@ def _extra_watches(
     steady_state: SteadyState,
     before: Sequence[Record],
     incarnation: Sequence[Record],
-    fault_at: float,
+    history: History,
 ) -> Iterator[UnconfirmedFailure]:
     """Detect leaked watches.
 
     Example: after each error, a service opens a new watch and keeps the old one.
     """
-    earlier = _watches(before)
+    earlier, holdings = _watches(before), [each for each in incarnation if isinstance(each, Holding)]
     for keys, number in _watches(incarnation).items():
-        if number > max(earlier[keys], steady_state.max_watches.get(keys, number)) > 0:
-            at = next(each.at for each in reversed(incarnation) if isinstance(each, Holding))
-            yield UnconfirmedFailure(_watch_leak(name, keys, number), min(at, fault_at + OLD_LEASE_SECONDS))
+        usual = max(earlier[keys], steady_state.max_watches.get(keys, number))
+        if not number > usual > 0:
+            continue
+        if keys in steady_state.temporary_watches:
+            # More clients may wait for a lock than usual, until the leases that the fault left behind expire.
+            rises = [later.at for each, later in pairwise(holdings) if each.awaits.count(keys) <= usual]
+            ttls = ttls_of(each for each in incarnation if isinstance(each, Call)).values()
+            since = max([disturbed_at(history), *rises]) + min(max(ttls, default=0), LONGEST_NOTICE_SECONDS)
+        else:
+            since = min(holdings[-1].at, next(history.of(FaultBegan, history.window)).at + OLD_LEASE_SECONDS)
+        yield UnconfirmedFailure(_watch_leak(name, keys, number), since)
 
 
 def _extra_leases(
