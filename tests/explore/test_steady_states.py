@@ -367,10 +367,14 @@ def test_a_second_watch_is_a_leak_only_in_the_fault_window_that_added_it():
     assert not leaks(builder, steady_states)
 
 
-@pytest.mark.parametrize(("ttl", "counts", "since"), [(8, [2], 14), (8, [2, 1, 2, 3], 16), (3600, [2], 66)])
-def test_watches_that_come_and_go_leak_only_if_they_outlast_abandoned_leases(ttl, counts, since):
-    builder = HistoryBuilder("a", pace=1)
-    builder.grant("a", 7, ttl)
+@pytest.mark.parametrize(
+    ("ttl", "counts", "since"), [(8, [2], 16), (8, [2, 1, 2, 3], 18), (8, [1, 2] * 50, 23), (3600, [2], 68)]
+)
+@pytest.mark.parametrize("owner", "ab")
+def test_watches_that_come_and_go_leak_only_if_they_outlast_abandoned_leases(owner, ttl, counts, since):
+    builder = HistoryBuilder("ab", pace=1)
+    builder.grant("a", 6, 1)
+    builder.grant(owner, 7, ttl)
     builder.hold("a", "k")
     builder.hold("a")
     steady_states = steady_states_of(builder.history)

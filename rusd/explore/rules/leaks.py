@@ -57,13 +57,22 @@ def _extra_watches(
         if not number > usual > 0:
             continue
         if keys in steady_state.temporary_watches:
-            # More clients may wait for a lock than usual, until the leases that the fault left behind expire.
-            rises = [later.at for each, later in pairwise(holdings) if each.awaits.count(keys) <= usual]
-            ttls = ttls_of(each for each in incarnation if isinstance(each, Call)).values()
-            since = max([disturbed_at(history), *rises]) + min(max(ttls, default=0), LONGEST_NOTICE_SECONDS)
+            since = _end_of_queueing(history, [(it.at, it.awaits.count(keys) > usual) for it in holdings])
         else:
             since = min(holdings[-1].at, next(history.of(FaultBegan, history.window)).at + OLD_LEASE_SECONDS)
         yield UnconfirmedFailure(_watch_leak(name, keys, number), since)
+
+
+def _end_of_queueing(history: History, has_surplus: Sequence[tuple[float, bool]]) -> float:
+    """Return when a surplus of short-lived watches should be gone, given whether there was one at each time.
+
+    Example: more clients than usual wait for a lock, until the leases that a fault left behind expire.
+    """
+    over_at = disturbed_at(history)
+    ttl = min(max(ttls_of(history.of(Call)).values(), default=0), LONGEST_NOTICE_SECONDS)
+    began = [at for (_, earlier), (at, later) in pairwise(has_surplus) if later and not earlier]
+    # Without a limit, a service that leaks one watch and keeps reopening another would keep the run waiting.
+    return min(max([over_at, *began]), over_at + ttl) + ttl
 
 
 def _extra_leases(
