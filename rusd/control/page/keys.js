@@ -39,7 +39,7 @@ function Listing({ app, prefix, revision }) {
   const closed = useRef();
   const itemRef = (item) => (item.key === app.closedKey ? closed : null);
   useLayoutEffect(() => {
-    if (!query.result) return;
+    if (!query.result || app.closedKey === null) return;
     closed.current?.querySelector("button").focus();
     app.closedKey = null;
   }, [Boolean(query.result)]);

@@ -281,7 +281,10 @@ def test_the_keyboard_keeps_its_place_and_the_page_of_keys(tab, server, connect)
     for name in ("Next", "k51", "← Keys"):
         tab.get_by_role("button", name=name).press("Enter")
     find(tab, ".items li:nth-child(2) :focus", "k51")
+    connect().get(b"k01")  # the page is drawn again before another revision's keys are listed
+    find(tab, ".row", "k01")
     tab.get_by_role("listbox").press("End")
+    find(tab, ".items li", "k51")
     tab.get_by_role("button", name="Inject").press("Enter")
     tab.locator(".rows:focus").wait_for()
     server.clear_faults()

@@ -127,7 +127,7 @@ def test_a_write_that_has_no_response_yet_says_what_it_waits_for(opened: Page) -
     for time, text in (
         (33, "a majority has it on disk: 1 of 2 so far"),
         (38, "the leader knows that it is committed"),
-        (40, "b applies it and responds"),
+        (40, "b responds"),
     ):
         seek(opened, time)
         opened.get_by_text(f"The client waits until {text}.").wait_for()
