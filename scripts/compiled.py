@@ -137,7 +137,8 @@ def c_compiler() -> str:
 def check_compiler() -> None:
     """Exit if there is no C compiler, or if Python's header files are missing."""
     compiler = c_compiler()
-    headers = Path(sysconfig.get_config_var("INCLUDEPY")) / "Python.h"
+    # Not INCLUDEPY, because it names the folder for which Python was built, even if Python has been moved.
+    headers = Path(sysconfig.get_path("include")) / "Python.h"
     if shutil.which(compiler) and headers.exists():
         return
     missing = f"the file {headers}" if shutil.which(compiler) else f"the C compiler {compiler}"

@@ -11,6 +11,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -332,12 +333,14 @@ def test_the_compiled_build_serves_until_the_source_changes(
 ) -> None:
     # pip is a stand-in, so neither a compiler nor Python's headers are needed.
     with (tmp_path / "sitecustomize.py").open("a") as file:
-        file.write(f"import sysconfig\nsysconfig.get_config_vars()['INCLUDEPY'] = {str(tmp_path)!r}\n")
+        file.write(f"import sysconfig\nsysconfig.get_config_vars()['installed_base'] = {str(tmp_path)!r}\n")
     for name in ("rusd", "chaos", "etcdpb", "rusdtest"):
         (checkout / name).mkdir()
     for name in ("README.md", "LICENSE"):
         (checkout / name).touch()
-    (tmp_path / "Python.h").touch()
+    headers = Path(sysconfig.get_path("include", vars={"installed_base": str(tmp_path)}))
+    headers.mkdir(parents=True)
+    (headers / "Python.h").touch()
     assert serve(checkout, programs, **installing).returncode == 0
     script(checkout / ".venv" / "bin" / "rusd", '#!/bin/sh\necho "$PYTHONPATH"\n')
     built = serve(checkout, programs, script="build", CC="sh", **installing)
