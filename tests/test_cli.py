@@ -329,6 +329,8 @@ def test_a_signal_stops_it_gracefully_and_the_parent_sees_the_signal(number: int
     ],
 )
 def test_a_signal_for_which_etcd_prints_its_stacks_shows_threads_and_tasks(name: str, tmp_path: Path) -> None:
+    if name != "SIGQUIT" and sys.platform != "linux":
+        pytest.skip("only Linux lets a process block the signals of faults")
     inherit = "import os, signal, sys; signal.signal(3, signal.SIG_IGN); signal.alarm(600)"  # 3 is SIGQUIT
     script = f"{inherit}; os.execv(sys.argv[1], sys.argv[1:])"
     with running(tmp_path, program=[sys.executable, "-c", script, *MODULE]) as server:
@@ -337,6 +339,14 @@ def test_a_signal_for_which_etcd_prints_its_stacks_shows_threads_and_tasks(name:
         assert re.search(
             r"Task write snapshots .*:\n(  File .*\n)*  File .*snapshotter", server.log_path.read_text()
         )
+
+
+@pytest.mark.parametrize("name", ["SIGSEGV", "SIGTRAP"])
+def test_on_macos_the_signals_of_faults_keep_their_default_action(name: str, tmp_path: Path) -> None:
+    script = "import rusd.cli, rusd.server.stack_dump as it; it.system.IS_LINUX = False; rusd.cli.main()"
+    no_core = "import resource; resource.setrlimit(resource.RLIMIT_CORE, (0, 0))"
+    with running(tmp_path, program=[sys.executable, "-c", f"{no_core}; {script}"]) as server:
+        assert server.end(getattr(signal, name)) == -getattr(signal, name)
 
 
 STUCK = """

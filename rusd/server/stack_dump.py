@@ -23,6 +23,8 @@ from collections.abc import Iterator
 
 import trio
 
+from rusd.environment import system
+
 EXIT_CODE = 2
 """The exit code after a stack dump, as in Go."""
 
@@ -33,9 +35,7 @@ _OTHERS = tuple(each for each in signal.Signals if each.name in ("SIGQUIT", "SIG
 def dump_stacks_at_signals(root: trio.lowlevel.Task) -> None:
     """Install the signal handlers that dump the stacks.  Call this before starting other threads."""
     signal.alarm(0)  # an alarm survives exec, and would look like one of the signals.  etcd ignores it too
-    # A real fault kills the process without a dump if its signal is blocked, so leave the fault signals alone
-    # if PYTHONFAULTHANDLER is set.
-    numbers = {*_OTHERS} if faulthandler.is_enabled() else {*_OTHERS, *_FAULTS}
+    numbers = _signals_to_handle()
     signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
     libc = ctypes.CDLL(None)
     for number in numbers:
@@ -44,6 +44,15 @@ def dump_stacks_at_signals(root: trio.lowlevel.Task) -> None:
         libc.signal(signal.SIGALRM, libc._exit)
     faulthandler.register(signal.SIGALRM, 2, chain=True)
     threading.Thread(target=_wait_and_dump, args=(root, numbers), name="stack dump", daemon=True).start()
+
+
+def _signals_to_handle() -> set[signal.Signals]:
+    # If the signal of a real fault is blocked, Linux kills the process.  macOS would instead repeat the
+    # faulting instruction forever.
+    if not system.IS_LINUX:
+        return {signal.SIGQUIT}
+    # Linux prints no stacks when it does so, so leave the fault signals alone if PYTHONFAULTHANDLER is set.
+    return {*_OTHERS} if faulthandler.is_enabled() else {*_OTHERS, *_FAULTS}
 
 
 def _wait_and_dump(root: trio.lowlevel.Task, numbers: set[signal.Signals]) -> None:
