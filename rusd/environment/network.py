@@ -464,7 +464,8 @@ def _disable_nagle(sock: socket.socket) -> None:
 def _keep_alive(sock: socket.socket) -> None:
     """Enable TCP keepalive, because a machine that loses power doesn't close its connections."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):  # TCP_KEEPIDLE is missing on macOS
+    # The idle time is TCP_KEEPIDLE on Linux, and TCP_KEEPALIVE on macOS.
+    for option in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL"):
         if hasattr(socket, option):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), _KEEPALIVE_SECONDS)
 

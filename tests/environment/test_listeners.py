@@ -92,3 +92,15 @@ async def test_without_ipv6_a_wildcard_address_listens_on_ipv4(host: str, monkey
     monkeypatch.setattr(socket, "socket", OnlyIpv4)
     with closing(await SocketTransport().listen(host, 0)) as listener:
         assert listener.name == f"0.0.0.0:{listener.address[1]}"
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="imitates macOS on Linux")
+@pytest.mark.parametrize("name", ["TCP_KEEPIDLE", "TCP_KEEPALIVE"], ids=["Linux", "macOS"])
+async def test_the_idle_time_of_keepalive_is_set_under_either_name(name, monkeypatch) -> None:
+    option = socket.TCP_KEEPIDLE
+    monkeypatch.delattr(socket, "TCP_KEEPIDLE")
+    monkeypatch.setattr(socket, name, option, raising=False)
+    with socket.create_server(("127.0.0.1", 0)) as sock:
+        address = sock.getsockname()
+        with closing(await SocketTransport(listening={address: sock}).listen(*address)):
+            assert sock.getsockopt(socket.IPPROTO_TCP, option) == 30
