@@ -64,7 +64,7 @@ def default_pin() -> Pin:
     content = wheel.pack()
     note = (
         f"That wheel is in the folder ({len(content) / 1e6:.1f} MB), because this rusd was not installed "
-        f"from a git URL.\n{_how_to_pin(clone, revision)}"
+        f"from a remote git repository.\n{_how_to_pin(clone, revision)}"
     )
     return Pin(wheel.WHEEL_NAME, hashlib.sha256(content).hexdigest(), content, (note,))
 

@@ -94,7 +94,10 @@ def test_the_default_pin_is_the_installed_commit_unless_the_source_is_local(tmp_
     )
     monkeypatch.setattr(pins, "ROOT", tmp_path)
     pin = pins.default_pin()
-    assert pin.source == URL if url.startswith("https") else pin.wheel
+    if url.startswith("https"):
+        assert pin.source == URL
+    else:
+        assert pin.wheel and "not installed from a remote git repository" in pin.notes[0]
 
 
 @pytest.mark.parametrize(
