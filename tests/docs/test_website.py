@@ -62,7 +62,7 @@ def test_pages_load_nothing_from_other_hosts(website: Path) -> None:
     for path in pages:
         page = Page(path)
         assert page.loads or path.parent.name == "films"
-        for address in page.loads:
+        for address in set(page.loads) - {"data:,"}:  # an empty icon
             assert not re.match(r"\w+:|//", address), f"{path.relative_to(website)} loads {address}"
             assert (path.parent / address).exists() or path.name == "404.html", address
     for sheet in website.rglob("*.css"):
