@@ -4,8 +4,8 @@
 #     etcdctl --endpoints localhost:12379,localhost:22379,localhost:32379 endpoint status -w table
 
 x-member: &member
-  build: .
   image: rusd
+  pull_policy: never # an image of this name in a registry would be someone else's
   healthcheck:
     test: ["CMD", "etcdctl", "endpoint", "health"]
     interval: 5s
@@ -17,8 +17,9 @@ x-environment: &environment
 services:
   a:
     <<: *member
+    build: . # only here, because three builds of one image can conflict
     ports: ["12379:2379"]
-    volumes: ["a:/var/lib/etcd"]
+    volumes: ["data-a:/var/lib/etcd"]
     environment:
       <<: *environment
       ETCD_NAME: a
@@ -27,7 +28,7 @@ services:
   b:
     <<: *member
     ports: ["22379:2379"]
-    volumes: ["b:/var/lib/etcd"]
+    volumes: ["data-b:/var/lib/etcd"]
     environment:
       <<: *environment
       ETCD_NAME: b
@@ -36,14 +37,15 @@ services:
   c:
     <<: *member
     ports: ["32379:2379"]
-    volumes: ["c:/var/lib/etcd"]
+    volumes: ["data-c:/var/lib/etcd"]
     environment:
       <<: *environment
       ETCD_NAME: c
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://c:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://localhost:32379
 
+# Compose would take a name of one letter for a Windows drive.
 volumes:
-  a:
-  b:
-  c:
+  data-a:
+  data-b:
+  data-c:

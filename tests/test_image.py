@@ -6,6 +6,7 @@ No Docker is needed: a container is the command with the variables and the worki
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
@@ -171,6 +172,16 @@ def test_a_server_with_port_0_does_not_advertise_the_default_port() -> None:
 def test_a_malformed_default_is_refused_by_name() -> None:
     with pytest.raises(UsageError, match="RUSD_DEFAULT_MAX_TXN_OPS"):
         configure(Container(environment={"RUSD_DEFAULT_MAX_TXN_OPS": "many"}))
+
+
+@pytest.mark.full
+def test_compose_builds_one_image_and_gives_each_member_its_own_volume() -> None:
+    command = [program("docker-compose"), "--file", ROOT / "compose.yaml", "config", "--format", "json"]
+    services = json.loads(subprocess.check_output(command, timeout=60))["services"]
+    mounts = {name: [(it.get("source"), it["target"]) for it in services[name]["volumes"]] for name in "abc"}
+    assert mounts == {name: [(f"data-{name}", instruction("WORKDIR"))] for name in "abc"}
+    assert [name for name in services if "build" in services[name]] == ["a"]
+    assert {(each["image"], each["pull_policy"]) for each in services.values()} == {("rusd", "never")}
 
 
 NETWORK = """
