@@ -1,4 +1,4 @@
-"""New shell, Go and JavaScript files pass their usual linters: ShellCheck, gofmt with go vet, and ESLint."""
+"""New shell, Go and JavaScript files pass their usual linters, and the GitHub workflows pass actionlint."""
 
 from __future__ import annotations
 
@@ -131,3 +131,9 @@ def test_a_mistake_counts_only_in_a_new_file(
     (tmp_path / name).write_text(bad)
     assert errors(tmp_path, git, "add", ".") == ""
     assert finding in lint(checked_files(tmp_path, before))
+
+
+@pytest.mark.parametrize("workflow", sorted(ROOT.glob(".github/workflows/*.yml")), ids=lambda path: path.name)
+def test_a_workflow_passes_actionlint_and_pins_its_runners(workflow: Path) -> None:
+    assert not re.findall(r"(?:ubuntu|macos)-latest", workflow.read_text()), "its programs change over time"
+    assert not errors(ROOT, program("actionlint"), workflow)

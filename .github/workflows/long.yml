@@ -22,7 +22,7 @@ jobs:
           - tests/teaching
           - tests/explore tests/interop
           - tests --ignore tests/chaos --ignore tests/teaching --ignore tests/explore --ignore tests/interop
-    runs-on: ubuntu-latest # has Maven, Cargo, Chromium and conda
+    runs-on: ubuntu-24.04 # has conda, which .ci/install needs, and which the image of 26.04 lacks
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v6
@@ -46,16 +46,16 @@ jobs:
       - run: rustup update stable
       - name: Let tests have networks of their own
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - name: Install Kubernetes' control plane
+      - name: Install the other programs that the tests need
         run: |
-          "$CONDA/bin/conda" create -y -p "$RUNNER_TEMP/kubernetes" --override-channels -c conda-forge kubernetes-server=1.34
+          .ci/install "$RUNNER_TEMP"
           echo "KUBEBUILDER_ASSETS=$RUNNER_TEMP/kubernetes/bin" >> "$GITHUB_ENV"
       - run: python scripts/environment.py dev browser benchmarks
       - run: scripts/test -m long -n auto --dist loadfile --durations 20 ${{ matrix.tests }}
 
   newest-kubernetes: # what new projects get, which may use etcd in a new way
     continue-on-error: true
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
@@ -76,7 +76,7 @@ jobs:
       - run: scripts/test -m long --durations 20 tests/explore/envtest tests/interop/test_rusdtest.py
 
   compiled:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6

@@ -22,7 +22,7 @@ permissions:
 
 jobs:
   notes:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 5
     steps:
       - uses: actions/checkout@v6
@@ -140,7 +140,7 @@ jobs:
       !cancelled() && github.event_name == 'push'
       && needs.wheels.result == 'success' && needs.archive.result == 'success' && needs.image.result == 'success'
     needs: [wheels, wheels-macos, archive, image]
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
       contents: write
@@ -157,7 +157,7 @@ jobs:
     # Without !cancelled(), a failure of any earlier job, including the one for macOS, would skip this one.
     if: ${{ !cancelled() && needs.github.result == 'success' && vars.PUBLISH_TO_PYPI == 'true' }}
     needs: github
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
       id-token: write

@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        system: [ubuntu-latest, macos-latest]
+        system: [ubuntu-24.04, macos-15]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 30
     steps:
@@ -28,7 +28,7 @@ jobs:
       - run: scripts/test
 
   all:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04 # has conda, which .ci/install needs, and which the image of 26.04 lacks
     timeout-minutes: 75
     steps:
       - uses: actions/checkout@v6
