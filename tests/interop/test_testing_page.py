@@ -71,17 +71,16 @@ def test_the_examples_pass_on_rusd_and_on_etcd(project: Path) -> None:
     check_on_rusd_and_on_etcd(project, RUSD_AND_ETCD3GW, "advance")
 
 
-def test_the_examples_with_a_pause_pass_on_rusd_and_on_etcd_and_notice_a_missing_retry(
+def test_the_example_with_a_pause_passes_on_rusd_and_on_etcd_and_notices_a_missing_retry(
     tmp_path: Path,
 ) -> None:
     page = (ROOT / "docs" / "testing" / "timeline.md").read_text().partition("### A call that hangs")[2]
-    resuming, retrying = (code for language, code in fences(page) if language == "python")
-    (tmp_path / "test_resuming.py").write_text(resuming)
+    (retrying,) = (code for language, code in fences(page) if language == "python")
     (tmp_path / "test_retrying.py").write_text(retrying)
     python = str(python_with(RUSD_AND_ETCD3GW))
     for flags in ([], [f"--etcd-binary={etcd_binary()}"]):
         result = run_pytest(tmp_path, *flags, python=python)
-        assert "2 passed" in result.output
+        assert "1 passed" in result.output
 
     broken = retrying.replace("in members:", "in members[:1]:").replace(
         '"jobs/1")\n', '"jobs/1", timeout=3)\n'
