@@ -7,6 +7,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+import trio
 
 from etcdpb import rpc_grpc, rpc_pb2
 from rusd.explore import FAULTS, run_test
@@ -105,8 +106,9 @@ def test_a_follower_ends_up_with_the_servers_keys(recipe, options):
     async def write(address):
         async with purerpc.insecure_channel(address.host, address.port) as channel:
             kv = rpc_grpc.KVStub(channel)
-            await kv.Put(rpc_pb2.PutRequest(key=b"config/new", value=b"1"))
-            await kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"config/old"))
+            with trio.fail_after(10):  # purerpc doesn't report a broken connection
+                await kv.Put(rpc_pb2.PutRequest(key=b"config/new", value=b"1"))
+                await kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"config/old"))
 
     def test(etcd):
         copies = []
