@@ -7,7 +7,7 @@ import socket
 import subprocess
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from unittest import SkipTest
 
 import grpc
@@ -135,7 +135,10 @@ def test_a_stop_returns_the_log_or_the_death_of_etcd(tmp_path):
         ready = rusd.start()
         (etcd,) = etcds_in(tmp_path)
         etcd.kill()
-        eventually(lambda: (etcd.status(), etcd.num_threads()) == (psutil.STATUS_ZOMBIE, 1), "etcd is dead")
+        with suppress(psutil.NoSuchProcess):  # rusd may have reaped it already
+            eventually(
+                lambda: (etcd.status(), etcd.num_threads()) == (psutil.STATUS_ZOMBIE, 1), "etcd is dead"
+            )
         assert "exited with status -9" in rusd.api("/stop", {"server": ready["id"]})[1]
 
 
