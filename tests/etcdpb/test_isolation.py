@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from google.protobuf.internal import api_implementation
 
+from tests.support.installed_pytest import IGNORE_OLD_DATETIME
+
 ROOT = Path(__file__).resolve().parents[2]
 IMPLEMENTATIONS = list(dict.fromkeys([api_implementation.Type(), "python"]))
 
@@ -47,7 +49,7 @@ assert not isinstance(ours, KeyValue)
 
 def run(program: str, implementation: str = IMPLEMENTATIONS[0]) -> str:
     finished = subprocess.run(
-        [sys.executable, "-W", "error", "-c", program],
+        [sys.executable, "-W", "error", IGNORE_OLD_DATETIME, "-c", program],
         cwd=ROOT,
         env={**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": implementation},
         capture_output=True,

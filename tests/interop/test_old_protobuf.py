@@ -21,9 +21,6 @@ USE_PROTOBUF = (
 )
 """The tests of the code that uses protobuf for more than reading and writing fields."""
 
-OLD_DATETIME = "ignore::DeprecationWarning:google.protobuf.internal.well_known_types"
-"""This protobuf calls ``utcfromtimestamp``, which Python 3.12 has deprecated."""
-
 APPLICATION = """
 import pkgutil
 import urllib.request
@@ -77,5 +74,5 @@ def test_an_application_with_python_etcd3_is_tested_in_the_same_process(python: 
 
 def test_the_tests_that_depend_on_protobuf_pass(python: str, tmp_path: Path) -> None:
     tests = [str(ROOT / path) for path in USE_PROTOBUF]
-    result = run_pytest(tmp_path, "-m", "not long", "-W", OLD_DATETIME, *tests, python=python)
+    result = run_pytest(tmp_path, "-m", "not long", *tests, python=python)
     assert result.status == pytest.ExitCode.OK, result.output

@@ -13,6 +13,9 @@ import attrs
 ROOT = Path(__file__).resolve().parents[2]
 SECONDS = 600.0  # only a run that hangs takes this long
 
+IGNORE_OLD_DATETIME = "-Wignore::DeprecationWarning:google.protobuf.internal.well_known_types"
+"""protobuf 3.20, the oldest that rusd supports, calls the deprecated ``utcfromtimestamp``."""
+
 
 @attrs.frozen
 class Run:
@@ -45,8 +48,9 @@ def run_pytest(folder: Path, *arguments: str, python: str = sys.executable, **va
     """Run the tests in ``folder`` with the interpreter ``python``."""
     own = with_rusd_installed(folder.parent / f"{folder.name}-installed")
     unused = ["cacheprovider", *(_unused_plugins(folder) if python == sys.executable else ())]
+    options = [*(f"-pno:{name}" for name in unused), "--color=no", *arguments, IGNORE_OLD_DATETIME]
     done = subprocess.run(
-        [python, "-m", "pytest", *(f"-pno:{name}" for name in unused), "--color=no", *arguments],
+        [python, "-m", "pytest", *options],
         cwd=folder,
         env=os.environ | own | variables,
         capture_output=True,

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 
 import pytest
+from google.protobuf.internal import api_implementation
 from google.protobuf.message import DecodeError, Message
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -140,6 +141,7 @@ NESTED = rpc_pb2.TxnRequest(compare=[{}], success=[{"request_txn": INNER}], fail
     [RANGE, PUT, DELETE, COMPARE_AND_SWAP, NESTED],
     ids=["range", "put", "delete", "swap", "nested"],
 )
+@pytest.mark.skipif(api_implementation.Type() == "python", reason="this protobuf skips tags with extra bytes")
 def test_each_flaw_in_each_field_is_handled_as_protobuf_handles_it(message: Message) -> None:
     for data in variants(message):
         check(type(message), data)
