@@ -14,6 +14,7 @@ from urllib.parse import unquote
 
 import trio
 
+from rusd.environment import system
 from rusd.environment.dns_client import names_of
 
 _KEEPALIVE_SECONDS = 30  # as in etcd
@@ -234,6 +235,10 @@ class SocketListener:
             if self._socket.fileno() < 0:  # closed while no task was waiting for the socket
                 raise trio.ClosedResourceError from None
             raise
+        # On macOS, a TCP connection doesn't inherit the listener's idle time.
+        if not system.IS_LINUX and isinstance(peer, tuple):
+            with contextlib.suppress(OSError):  # the client may have reset the connection already
+                _keep_alive(sock)
         return SocketChannel(sock, peer)
 
     def close(self) -> None:
@@ -319,7 +324,7 @@ class SocketTransport:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if reuse_port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            # Accepted connections inherit these options, which saves four system calls per connection.
+            # On Linux, accepted connections inherit these options, which saves four system calls each.
             _disable_nagle(sock)
             _keep_alive(sock)
             sock.bind(address)

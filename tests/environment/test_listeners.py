@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 from contextlib import ExitStack, closing
 from typing import Any
@@ -11,7 +12,7 @@ import pytest
 import trio
 import trio.testing
 
-from rusd.environment import SocketTransport
+from rusd.environment import SocketTransport, system
 
 
 async def test_other_tasks_run_while_many_clients_connect() -> None:
@@ -94,13 +95,18 @@ async def test_without_ipv6_a_wildcard_address_listens_on_ipv4(host: str, monkey
         assert listener.name == f"0.0.0.0:{listener.address[1]}"
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="imitates macOS on Linux")
-@pytest.mark.parametrize("name", ["TCP_KEEPIDLE", "TCP_KEEPALIVE"], ids=["Linux", "macOS"])
-async def test_the_idle_time_of_keepalive_is_set_under_either_name(name, monkeypatch) -> None:
+@pytest.mark.skipif(not system.IS_LINUX, reason="imitates macOS on Linux")
+@pytest.mark.parametrize("like_macos", [False, True])
+async def test_an_accepted_connection_has_the_idle_time_of_keepalive(like_macos, monkeypatch) -> None:
     option = socket.TCP_KEEPIDLE
-    monkeypatch.delattr(socket, "TCP_KEEPIDLE")
-    monkeypatch.setattr(socket, name, option, raising=False)
     with socket.create_server(("127.0.0.1", 0)) as sock:
         address = sock.getsockname()
-        with closing(await SocketTransport(listening={address: sock}).listen(*address)):
-            assert sock.getsockopt(socket.IPPROTO_TCP, option) == 30
+        with closing(await SocketTransport(listening={address: sock}).listen(*address)) as listener:
+            if like_macos:
+                monkeypatch.setattr(system, "IS_LINUX", False)
+                monkeypatch.delattr(socket, "TCP_KEEPIDLE")
+                monkeypatch.setattr(socket, "TCP_KEEPALIVE", option, raising=False)
+                sock.setsockopt(socket.IPPROTO_TCP, option, 7200)  # so that there is nothing to inherit
+            with socket.create_connection(address), closing(await listener.accept()) as channel:
+                with socket.socket(fileno=os.dup(channel.fileno())) as accepted:
+                    assert accepted.getsockopt(socket.IPPROTO_TCP, option) == 30
