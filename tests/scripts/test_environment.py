@@ -334,6 +334,7 @@ def test_the_compiled_build_serves_until_the_source_changes(
     # pip is a stand-in, so neither a compiler nor Python's headers are needed.
     with (tmp_path / "sitecustomize.py").open("a") as file:
         file.write(f"import sysconfig\nsysconfig.get_config_vars()['installed_base'] = {str(tmp_path)!r}\n")
+        file.write("sysconfig.get_config_vars()['INCLUDEPY'] = '/where/python/was/built'\n")
     for name in ("rusd", "chaos", "etcdpb", "rusdtest"):
         (checkout / name).mkdir()
     for name in ("README.md", "LICENSE"):
