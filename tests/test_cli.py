@@ -330,7 +330,7 @@ def test_a_signal_stops_it_gracefully_and_the_parent_sees_the_signal(number: int
 )
 def test_a_signal_for_which_etcd_prints_its_stacks_shows_threads_and_tasks(name: str, tmp_path: Path) -> None:
     if name != "SIGQUIT" and sys.platform != "linux":
-        pytest.skip("only Linux lets a process block the signals of faults")
+        pytest.skip("rusd handles this signal only on Linux")
     inherit = "import os, signal, sys; signal.signal(3, signal.SIG_IGN); signal.alarm(600)"  # 3 is SIGQUIT
     script = f"{inherit}; os.execv(sys.argv[1], sys.argv[1:])"
     with running(tmp_path, program=[sys.executable, "-c", script, *MODULE]) as server:

@@ -1,4 +1,4 @@
-"""Dumps the stacks of all threads and tasks and exits, on the same signals as a Go program.
+"""Dumps the stacks of all threads and tasks and exits, on SIGQUIT and, on Linux, Go's other fatal signals.
 
 Users rely on this to debug a hung server, so it must work without the event loop:
 
@@ -51,7 +51,7 @@ def _signals_to_handle() -> set[signal.Signals]:
     # faulting instruction forever.
     if not system.IS_LINUX:
         return {signal.SIGQUIT}
-    # Linux prints no stacks when it does so, so leave the fault signals alone if PYTHONFAULTHANDLER is set.
+    # A real fault bypasses faulthandler if its signal is blocked, so don't block it under PYTHONFAULTHANDLER.
     return {*_OTHERS} if faulthandler.is_enabled() else {*_OTHERS, *_FAULTS}
 
 
