@@ -226,6 +226,18 @@ def test_a_wait_is_inconclusive_until_a_client_has_left_its_killed_member():
                 cluster.wait_for_call("write", timeout=0)
 
 
+def test_a_wait_is_inconclusive_if_the_only_address_of_a_new_client_is_at_a_killed_member():
+    with Cluster(heartbeat_interval=20, election_timeout=200) as cluster:
+        killed = (cluster.leader + 1) % 3
+        cluster[killed].address_for("pinned")
+        cluster.address_for("free")
+        cluster.kill(killed)
+        with pytest.raises(InconclusiveError, match=f"to member{killed} while it is stopped"):
+            cluster.wait_for_call("write", client="pinned", timeout=0)
+        with pytest.raises(TimeoutError):
+            cluster.wait_for_call("write", client="free", timeout=0)
+
+
 def test_a_wait_is_inconclusive_while_a_client_connects_to_a_paused_member():
     with Cluster(heartbeat_interval=20, election_timeout=200) as cluster:
         member = cluster[number := (cluster.leader + 1) % 3]
