@@ -23,7 +23,8 @@ _ARGUMENTS: Mapping[str, Kind[Any]] = {"tls": BOOL, "auth": BOOL, "size": INT, "
 
 _FOR_TLS = (
     *("cert_file", "key_file", "auto_tls", "cipher_suites", "tls_min_version", "tls_max_version"),
-    *("client_cert_auth", "trusted_ca_file", "client_crl_file", "client_cert_allowed_hostname"),
+    *("client_cert_auth", "trusted_ca_file", "client_crl_file"),
+    *("client_cert_allowed_hostname", "client_cert_allowed_cn"),
 )
 """The settings that say what a client's TLS connection must be like."""
 

@@ -25,7 +25,7 @@ VALUES = ("7", "7s", "true", ANY_PORT, "LeaseCheckpoint=true", "existing", "on")
 REFUSED = (
     r"(data|wal)-dir|.*-peer-urls|initial-cluster(-state)?|discovery(-srv|-endpoints|-token)?|proxy|version"
     r"|(cert|key|trusted-ca|client-crl)-file|auto-tls|cipher-suites|tls-m..-version"
-    r"|client-cert-(auth|allowed-hostname)"
+    r"|client-cert-(auth|allowed-.*)"
 )
 SINGLE_MEMBER_ONLY = r"name|(?!listen-client-urls).*-urls"
 
