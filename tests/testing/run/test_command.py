@@ -124,6 +124,13 @@ def test_the_command_gets_the_streams_and_arguments_and_sets_the_exit_status(run
         assert inherited.read(10) == b"more"
 
 
+def test_a_fault_that_hit_nothing_fails_the_run_until_it_is_cleared(run) -> None:
+    code = 'control("/delay", method="read", seconds=1)\n'
+    status, _, errors = run(*client(code))
+    assert status == 1 and "If that is intended, send /clear-faults" in errors
+    assert run(*client(code + 'control("/clear-faults")')) == (0, "", "")
+
+
 def test_the_command_finds_a_prepared_server_and_its_last_calls_are_shown(run) -> None:
     port = free_port()
     code = """
