@@ -236,6 +236,8 @@ def test_a_wait_is_inconclusive_if_the_only_address_of_a_new_client_is_at_a_kill
             cluster.wait_for_call("write", client="pinned", timeout=0)
         with pytest.raises(TimeoutError):
             cluster.wait_for_call("write", client="free", timeout=0)
+        with pytest.raises(InconclusiveError, match=f'calls of the client "pinned" to member{killed}'):
+            cluster.wait_for_call("write", timeout=0)
 
 
 def test_a_wait_is_inconclusive_while_a_client_connects_to_a_paused_member():
