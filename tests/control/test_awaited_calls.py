@@ -203,8 +203,8 @@ def test_a_wait_can_be_cancelled():
 def test_a_wait_is_inconclusive_while_the_client_cannot_reach_the_server(target, worker, other, kind):
     other.get(b"k")
     with target.outage(kind, client="worker"):
-        for client in ("worker", None):
-            with pytest.raises(InconclusiveError, match=f'during the "{kind}" outage for worker'):
+        for client, calls in (("worker", "calls"), (None, 'calls of the client "worker"')):
+            with pytest.raises(InconclusiveError, match=f'{calls} during the "{kind}" outage for worker'):
                 target.wait_for_call("write", client=client, timeout=0)
         with pytest.raises(TimeoutError):
             target.wait_for_call("write", client="other", timeout=0)
