@@ -176,11 +176,11 @@ def build(inputs: Inputs) -> Components:
     Raises :class:`StartError` if the open file limit is too low.
     """
     config = inputs.config
-    replication = _build_replication(inputs)
-    observer = _observe_state(inputs, replication)
     sizes = inputs.member.machine.sizes
     max_buffered_bytes = config.max_buffered_bytes or sizes.buffered_bytes
     budget = Budget(max_buffered_bytes, sizes.open_calls, flag="--max-buffered-bytes")
+    replication = _build_replication(inputs, budget)
+    observer = _observe_state(inputs, replication)
     context = _build_context(inputs, replication, observer, budget)
     services = Services(
         context,
@@ -244,7 +244,7 @@ def build(inputs: Inputs) -> Components:
     )
 
 
-def _build_replication(inputs: Inputs) -> ReplicaComponents:
+def _build_replication(inputs: Inputs, budget: Budget) -> ReplicaComponents:
     config, environment, log, member = inputs.config, inputs.environment, inputs.log, inputs.member
     machine = member.machine
     flusher = Flusher()
@@ -272,6 +272,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         election_timeout=inputs.election_timeout,
         formats=formats,
         sizes=machine.sizes,
+        budget=budget,
     )
     replica = Replica(
         core,

@@ -12,7 +12,7 @@ import attrs
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
-from rusd.member.replica import ReplicaError
+from rusd.member.replica import LeaderlessError, ReplicaError
 from rusd.store.lease import LeaseError
 from rusd.store.mvcc import MvccError
 from rusd.store.state import RequestKind
@@ -173,8 +173,12 @@ class Clients:
         sent = self._new_request(f"{kind.name} {value!r}", value=value, lease=lease, ttl=ttl)
 
         self._world.trace.proposed(sent.number, request)
+        request_id = process.core.next_request_id
 
         def settled(result: object, error: Exception | None) -> None:
+            if isinstance(error, LeaderlessError):
+                self._world.coverage["requests withdrawn"] += 1
+                self._world.model.withdraw(request_id)
             if not isinstance(error, ReplicaError):
                 self._world.trace.applied(sent.number, process.core.applied_index)
             process.host.respond_later(lambda: self._written(process, sent, result, error))
@@ -182,9 +186,12 @@ class Clients:
                 self._world.scheduler.after(1, self.read_everywhere)
 
         try:
-            process.core.propose(kind, decoded(request), settled, process.seconds)
+            number = process.core.propose(kind, decoded(request), settled, process.seconds)
         except ReplicaError:
             self._world.coverage["requests refused"] += 1
+        else:
+            if sent.number % 4 == 0:  # an impatient client
+                process.later(sent.number * 37 % 1000, lambda: process.core.give_up(number))
 
     def _read_index(self, process: Process, confirmed: object) -> None:
         assert callable(confirmed)

@@ -59,6 +59,7 @@ class Model:
         self.outcomes: dict[int, Outcome | None] = {0: None}  # by log index; None if it isn't a request
         self.revision_at: dict[int, int] = {0: 1}  # after the entry of that index
         self.compacted_at: dict[int, int] = {0: -1}
+        self._withdrawn: set[tuple[int, int, int]] = set()
         self.request_ids: dict[tuple[int, int, int], int] = {}
         self.revoked: tuple[int, bool] | None = None  # by the last entry: a lease, and whether it expired
         self._history: dict[bytes, tuple[list[int], list[Value | None]]] = {}
@@ -101,6 +102,13 @@ class Model:
         self.revision_at[self.index] = self.revision
         self.compacted_at[self.index] = self.compacted
 
+    def withdraw(self, request_id: tuple[int, int, int]) -> None:
+        """Record that a server has told its client that a proposal will never be applied."""
+        self._withdrawn.add(request_id)
+        if request_id in self.request_ids:
+            text = f"proposal {request_id} was withdrawn, but is at {self.request_ids[request_id]}"
+            raise Violation(properties.ONCE, text)
+
     def _apply(self, entry: Entry) -> Outcome | None:
         decoded = proposal.decode(entry.data)
         request_id = proposal.read_head(entry.data)[1:4]
@@ -108,6 +116,8 @@ class Model:
             text = f"proposal {request_id} is at {self.request_ids[request_id]} and at {entry.index}"
             raise Violation(properties.ONCE, text)
         self.request_ids[request_id] = entry.index
+        if request_id in self._withdrawn:
+            raise Violation(properties.ONCE, f"proposal {request_id} was withdrawn, but is at {entry.index}")
         if decoded.term not in {0, entry.term}:
             return None  # decided by the leader of an earlier term
         self._changes = []

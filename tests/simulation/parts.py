@@ -14,7 +14,8 @@ from rusd.member.replica.applier import ENTRY_COST
 from rusd.member.replica.forwarding import Forward
 from rusd.member.replica.streak import Streak
 from rusd.member.replica.writer import write_ready
-from rusd.raft import Entry, Message, Ready, Snapshot
+from rusd.raft import Entry, EntryType, Message, Ready, Snapshot
+from rusd.store.state import proposal
 
 if TYPE_CHECKING:
     from tests.simulation.process import Process
@@ -187,6 +188,8 @@ class Peers:
                 unsent.append(forward)
             else:
                 self._network.forward(forward)
+                if forward.type == EntryType.NORMAL and proposal.read_head(forward.data)[1] != forward.from_:
+                    self._process.world.coverage["proposals passed on"] += 1
         return unsent
 
 

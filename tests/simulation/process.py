@@ -354,6 +354,7 @@ class Process:
         self.world.chance.stream(f"backlog {self.host.id}").shuffle(backlog)
         for action in backlog:
             self.do(action)
+        self.world.coverage["proposals kept after a pause"] += len(self.core.waiting)
 
     # -- inputs ---------------------------------------------------------------------
 
@@ -382,7 +383,7 @@ class Process:
             case Message():
                 self.node.step(payload)
             case Forward():
-                self.core.receive_forward(payload)
+                self.core.receive_forward(payload, self.seconds)
             case Transfer():
                 self.snapshots.receive(payload)
 

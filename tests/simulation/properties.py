@@ -45,7 +45,10 @@ This is stricter than linearizability, which fails only if a client happens to h
 """
 
 ONCE = "at most once"
-"""A proposal is applied at most once, whatever the network does, and each response matches its request."""
+"""A proposal is applied at most once, whatever the network does, and each response matches its request.
+
+It is never applied after an error that promises this.
+"""
 
 SERIALIZABLE = "serializable reads"
 """A serializable read returns the store at one revision, and a server's revision never decreases."""

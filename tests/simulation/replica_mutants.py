@@ -109,6 +109,16 @@ class ForwardsToEachLeader(Core):
                 self._propose_held(*proposal)
 
 
+class KeepsWhatItPassesOn(Core):
+    """Breaks this rule: a former leader passes a proposal on only once."""
+
+    _release_waiting = edited(
+        Core._release_waiting,
+        "self.forwards.append(",
+        "self.waiting.add(forward)\n                self.forwards.append(",
+    )
+
+
 class MissesPauses(Leadership):
     """Breaks this rule: after a pause of its process, a leader doubts that it still leads."""
 

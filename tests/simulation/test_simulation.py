@@ -86,6 +86,9 @@ def test_the_schedules_reach_the_situations_in_which_bugs_occur() -> None:
         "kills at raftBeforeSave",
         "commit indexes held",
         "leaders that gave way",
+        "proposals passed on",
+        "proposals kept after a pause",
+        "requests withdrawn",
     ):
         assert rough[name] > 0, name
     for name in ("leases expired", "leases renewed", "progress notifications", "transfers"):

@@ -11,6 +11,7 @@ from rusd.base.values import frozen
 from rusd.member.replica import (
     BadTransfereeError,
     ConnectionLostError,
+    HandingOverError,
     LeaderChangedError,
     LeaderFailedError,
     LeaderlessError,
@@ -65,6 +66,7 @@ LEASE_EXISTS = _Reason(Code.FAILED_PRECONDITION, "etcdserver: lease already exis
 LEASE_TTL_TOO_LARGE = _Reason(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
 REQUEST_TOO_LARGE = _Reason(Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 TOO_MANY_REQUESTS = _Reason(Code.UNKNOWN, "etcdserver: too many requests")
+PROPOSAL_DROPPED = _Reason(Code.UNKNOWN, "raft proposal dropped")
 # Because of an import cycle, mypyc needs type annotations on the errors used by the table in catching_up.
 NO_LEADER: _Reason = _Reason(Code.UNAVAILABLE, "etcdserver: no leader")
 STOPPED = _Reason(Code.UNAVAILABLE, "etcdserver: server stopped")
@@ -163,6 +165,7 @@ _BY_EXCEPTION: dict[type[Exception], _Reason] = {
     LeaderFailedError: TIMEOUT_LEADER_FAILED,
     ConnectionLostError: TIMEOUT_CONNECTION_LOST,
     StoppedError: STOPPED,
+    HandingOverError: PROPOSAL_DROPPED,
     TooManyRequestsError: TOO_MANY_REQUESTS,
     auth.NotEnabledError: AUTH_NOT_ENABLED,
     auth.RootUserMissingError: ROOT_USER_MISSING,

@@ -19,7 +19,7 @@ Refer to the other modules as needed:
 :mod:`~.outbox`                 what the write loop sends, and to which members
 :mod:`~.apply_loop`             when entries are applied, and how many at a time
 :mod:`~.future`                 how a caller gets the result of a proposal or a read
-:mod:`~.forwarding`             proposals that a follower sends to the leader
+:mod:`~.forwarding`             proposals on their way to the leader
 :mod:`~.reads`                  reads that have to wait until the state is recent enough
 :mod:`~.configuration_changes`  entries that add, promote or remove members
 :mod:`~.leadership`             whether this member still leads, and how another member takes over
@@ -85,6 +85,7 @@ from rusd.member.replica.errors import (
     BadTransfereeError,
     ChangeRefusedError,
     ConnectionLostError,
+    HandingOverError,
     LeaderChangedError,
     LeaderFailedError,
     LeaderlessError,
@@ -115,6 +116,7 @@ __all__ = [
     "Core",
     "Forward",
     "Future",
+    "HandingOverError",
     "Inbox",
     "LeaderChangedError",
     "LeaderFailedError",

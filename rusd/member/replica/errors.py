@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from rusd.raft import ChangeRefused, ProposalDropped, TooManyUncommitted
+from rusd.raft import ChangeRefused, ProposalDropped, TooManyUncommitted, TransferInProgress
 
 
 class ReplicaError(Exception):
@@ -13,6 +13,10 @@ class ReplicaError(Exception):
 
 class TooManyRequestsError(ReplicaError):
     """Too many other proposals are waiting.  This proposal was refused and will never be applied."""
+
+
+class HandingOverError(ReplicaError):
+    """The leader is transferring leadership.  This proposal was refused and will never be applied."""
 
 
 class NoLeaderError(ReplicaError):
@@ -83,6 +87,8 @@ def refusal_of(error: ProposalDropped) -> ReplicaError:
     match error:
         case TooManyUncommitted():
             return TooManyRequestsError()
+        case TransferInProgress():
+            return HandingOverError()
         case ChangeRefused():
             return ChangeRefusedError(str(error))
     return NoLeaderError()

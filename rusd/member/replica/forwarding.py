@@ -11,21 +11,30 @@ follower lets the client's request time out.
 While there is no leader, proposals wait in :class:`HeldProposals`.  So does a proposal that can't be sent to
 the leader, but only as long as the follower follows that leader.  Sending it to the next leader would be
 safe.  But etcd loses such a write, so a client without retries would work with rusd and fail with etcd.
+
+A proposal may reach a member that is no longer the leader.  As in etcd, that member passes it on to the next
+leader, and keeps it in :class:`WaitingForwards` until there is one.  There is still only one copy, and it
+can't loop, because each step leads to the leader of a later term.  So a write whose client has given up can
+be applied at any later time, even after that client's newer writes.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from typing import Final
 
 from rusd.base.values import frozen
 from rusd.member.replica.errors import TooManyRequestsError
 from rusd.raft import NOBODY, EntryType
+from rusd.rpc.grpc.budget import Budget
 
 MAX_HELD_PROPOSALS = 50_000
 """The maximum number of proposals that may wait for a leader."""
 MAX_HELD_BYTES = 512 * 1024 * 1024
 """The maximum total size of proposals waiting for a leader.  It matches the limit on in-flight requests."""
+
+_FORWARD_BYTES: Final = 200  # the memory of a Forward besides its data
 
 
 @frozen
@@ -59,8 +68,8 @@ class HeldProposal:
 class HeldProposals:
     """Proposals waiting for a leader to accept them, oldest first.
 
-    There is no leader during an election, a leader doesn't accept proposals while it is transferring
-    leadership, and the connection to the leader may be broken or full.
+    There is no leader during an election, and the connection to the leader may be broken or full.  These
+    proposals have never left this member, so their callers can still withdraw them.
     """
 
     def __init__(self) -> None:
@@ -117,3 +126,47 @@ class HeldProposals:
         """Raise :class:`AssertionError` if the total size or the index doesn't match the proposals."""
         assert self._bytes == sum(len(held.data) for held in self._proposals.values()), "the total size"
         assert self._without_leader <= set(self._proposals), "a proposal is listed, but no longer held"
+
+
+class WaitingForwards:
+    """Proposals that a leader or a former leader can't append or pass on yet, oldest first.
+
+    They can't be withdrawn, and have no time limit, as in etcd.  Their memory counts towards ``budget``, like
+    that of a client's connection.  Implements :class:`rusd.rpc.grpc.budget.Holder`.
+    """
+
+    def __init__(self, budget: Budget) -> None:
+        self._budget = budget
+        self._forwards: list[Forward] = []
+        self._bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._forwards)
+
+    def add(self, forward: Forward) -> bool:
+        """Add a proposal.  Return False if the budget has no room for it."""
+        size = _FORWARD_BYTES + len(forward.data)
+        if self._budget.exceeds(self._budget.limit - size):
+            return False
+        self._forwards.append(forward)
+        self._bytes += size
+        self._budget.report(self, self._bytes)
+        return True
+
+    def take(self) -> list[Forward]:
+        """Remove and return all proposals."""
+        forwards, self._forwards, self._bytes = self._forwards, [], 0
+        self._budget.forget(self)
+        return forwards
+
+    def weigh(self) -> int:
+        return self._bytes
+
+    def largest(self) -> int:
+        return 0
+
+    def unread(self) -> int:
+        return 0
+
+    def evict(self) -> None:
+        self.take()

@@ -78,7 +78,7 @@ class Inbox(Protocol):
         """Handle messages from one peer in the order they were sent."""
 
     def receive_forward(self, forward: Forward) -> None:
-        """Append a proposal forwarded by a follower."""
+        """Append a proposal forwarded by a follower, or pass it on to the leader."""
 
     def unreachable(self, peer: int) -> None:
         """Called when messages to ``peer`` may have been lost.  Raft then sends the lost entries again."""
@@ -92,3 +92,7 @@ class Inbox(Protocol):
 
 class PeerError(Exception):
     """A peer was unreachable, or rejected a message or a snapshot."""
+
+
+class PeerSilentError(PeerError):
+    """This member has closed its connection to a peer, because the peer is paused or cut off."""

@@ -188,6 +188,7 @@ class Client:
         )
         self.link: Link | None = None
         self.watchdog: Watchdog | None = None
+        self.has_timed_out = False
 
     async def unary(
         self, path: str, payload: bytes, metadata: Pairs = (), timeout: float | None = None
@@ -258,6 +259,7 @@ class Client:
 
         The :class:`Watchdog` calls this when the server misses a deadline, for example to answer a ping.
         """
+        self.has_timed_out = True
         self.engine.lost(f"connection error: {reason}")
         if self.link is not None:
             self.link.close()

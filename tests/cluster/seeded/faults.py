@@ -30,6 +30,7 @@ class Faults:
             self._slow_disk,
             self._move_leader,
             self._lose_the_leaders_writes,
+            self._delay_forwarded_writes,
         )
         while True:
             await trio.sleep(self._random.uniform(0.1, 1.0))
@@ -89,6 +90,19 @@ class Faults:
             await self._world.kill(leader)
         await self._heal_after(0.1, 3.0)
         await self._restart_after(0)
+
+    async def _delay_forwarded_writes(self) -> None:
+        """Let the followers' writes reach the leader when it has been deposed, so that it passes them on."""
+        leader = self._world.leader()
+        if leader is None:
+            return
+        self._cut_off({leader.name})
+        async with trio.open_nursery() as writers:
+            for machine in self._world.serving():
+                writers.start_soon(self._keys.write_once, machine)
+            await self._heal_after(2.0, 4.0)
+            if self._random.random() < 0.5:
+                writers.cancel_scope.cancel()
 
     async def _storm(self) -> None:
         """Delay messages, and break connections."""

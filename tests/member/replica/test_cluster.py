@@ -35,6 +35,7 @@ from rusd.raft import (
     Snapshot,
     bootstrap,
 )
+from rusd.rpc.grpc import Budget
 from rusd.store.auth.tokens import Identity
 from rusd.store.state import MemberExistsError, RequestKind
 
@@ -78,7 +79,8 @@ class KeyList:
 class CoreCluster:
     """Three cores; nothing moves between them unless :meth:`settle` is called, and nothing is lost."""
 
-    def __init__(self, *, max_unapplied: int = MAX_UNAPPLIED_ENTRIES) -> None:
+    def __init__(self, *, max_unapplied: int = MAX_UNAPPLIED_ENTRIES, buffered_bytes: int = 1 << 30) -> None:
+        self.budgets = {me: Budget(buffered_bytes) for me in (1, 2, 3)}
         self._max_unapplied = max_unapplied
         self.machines = {me: KeyList() for me in (1, 2, 3)}
         self.cores = {me: self._start(me, boot=1) for me in (1, 2, 3)}
@@ -105,7 +107,8 @@ class CoreCluster:
         node = Node(
             me, Log(entries), hard_state, Configuration(), applied=0, random=random.Random(me), pre_vote=False
         )
-        return Core(node, self.machines[me], member=me, boot=boot, max_unapplied=self._max_unapplied)
+        machine, budget = self.machines[me], self.budgets[me]
+        return Core(node, machine, member=me, boot=boot, max_unapplied=self._max_unapplied, budget=budget)
 
     def settle(self) -> None:
         """Deliver all messages, including the ones that they cause."""
@@ -117,7 +120,7 @@ class CoreCluster:
                 if self.lost(thing):
                     continue
                 if isinstance(thing, Forward):
-                    self.cores[thing.to].receive_forward(thing)
+                    self.cores[thing.to].receive_forward(thing, self.now)
                 else:
                     self.cores[thing.to].node.step(thing)
 
@@ -198,16 +201,6 @@ def test_a_forward_is_handed_out_once(cluster: CoreCluster) -> None:
     assert cluster.cores[2].take_forwards() == []
 
 
-def test_a_former_leader_drops_forwarded_proposals(cluster: CoreCluster) -> None:
-    """If it passed them on, they might loop or arrive twice."""
-    cluster.put(2, b"k")
-    (forward,) = cluster.cores[2].take_forwards()
-    cluster.cores[3].receive_forward(forward)
-    assert cluster.cores[3].take_forwards() == []
-    cluster.settle()
-    assert cluster.machines[3].applied == []
-
-
 def test_a_leader_whose_disk_hangs_accepts_a_limited_number_of_forwards() -> None:
     """They commit without it, so nothing else would keep its log in memory from growing."""
     cluster = CoreCluster(max_unapplied=10)
@@ -259,8 +252,8 @@ def test_the_others_continue_without_a_leader_whose_disk_hangs(cluster: CoreClus
 
 @pytest.mark.parametrize("kind", EntryType)
 def test_an_invalid_forward_is_dropped(cluster: CoreCluster, kind: EntryType) -> None:
-    cluster.cores[1].receive_forward(Forward(2, 1, kind, b"\xff" * 5))
-    cluster.cores[1].receive_forward(Forward(2, 1, kind, b"\xff" * 50))
+    cluster.cores[1].receive_forward(Forward(2, 1, kind, b"\xff" * 5), cluster.now)
+    cluster.cores[1].receive_forward(Forward(2, 1, kind, b"\xff" * 50), cluster.now)
     cluster.settle()
     assert cluster.cores[1].node.last_index == 4
 
