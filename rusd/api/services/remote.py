@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Protocol
 
 from rusd.api.services import errors
-from rusd.member.replica.peers import PeerError
+from rusd.member.replica.peers import PeerError, PeerSilentError
 from rusd.rpc.grpc import Code, StatusError
 
 if TYPE_CHECKING:
@@ -22,6 +22,18 @@ RETRY_SECONDS = 0.05
 
 NOT_LEADER_HERE = Code.ABORTED
 """The status code that members use to signal :class:`NotLeaderHereError`.  Clients never see it."""
+
+_LEADER_TROUBLE = frozenset(
+    reason.text
+    for reason in (
+        errors.LEADER_CHANGED,
+        errors.NOT_PRIMARY,
+        errors.PROPOSAL_DROPPED,
+        errors.STOPPED,
+        errors.APPLY_TIMEOUT,
+    )
+)
+"""The errors that are about the member that was asked.  etcd's followers ask again after them."""
 
 Handler = Callable[[bytes], Awaitable[bytes]]
 """Handles a request from another member.  May raise :class:`StatusError` or a state machine error."""
@@ -94,14 +106,13 @@ class Leader:
     async def answer(self, method: str, payload: bytes, here: Handler, *, once: bool = False) -> bytes:
         """Send a request to the leader and return the response.  If this member is leader, call ``here``.
 
-        If the leader changes or doesn't respond, the request is retried.  Set ``once`` for a request that
-        must not run twice, so that it fails instead.  Raises :class:`StatusError`, including when there is no
-        leader or the request times out.
+        If that member is deposed or its connection breaks, the request is retried.  Set ``once`` for a
+        request that must not run twice, so that it fails instead.  Raises :class:`StatusError`, including
+        when there is no leader or the request times out.
         """
         deadline = self._clock.monotonic() + self._request_timeout
         while True:
             leader = await self._find(deadline, errors.TIMEOUT if once else errors.NO_LEADER)
-            left = deadline - self._clock.monotonic()
             reached = True
             try:
                 if leader == self._own_id:
@@ -109,17 +120,31 @@ class Leader:
                 # Don't wait for a response from an unreachable leader, because electing a new one is faster.
                 reached = self._remote.active_since(leader) is not None
                 if reached:
-                    return await self._remote.call(leader, method, payload, left)
+                    return await self._call(leader, method, payload, deadline, once=once)
             except PeerError:
                 if once:
                     raise errors.TIMEOUT_CONNECTION_LOST() from None
             except StatusError as error:
-                if error.code is not NOT_LEADER_HERE:
+                is_worth_repeating = not once and leader != self._own_id and error.message in _LEADER_TROUBLE
+                if error.code is not NOT_LEADER_HERE and not is_worth_repeating:
                     raise
             now = self._clock.monotonic()
             if now >= deadline:
                 raise errors.TIMEOUT() if reached or not once else errors.TIMEOUT_CONNECTION_LOST()
             await self._clock.sleep_until(min(now + RETRY_SECONDS, deadline))
+
+    async def _call(self, member: int, method: str, payload: bytes, deadline: float, *, once: bool) -> bytes:
+        """Call ``member``.  If it is silent, wait for it even though another leader is elected, as etcd does.
+
+        So a paused or cut-off leader costs a renewal the whole request timeout, which ends a short session.
+        """
+        while True:
+            try:
+                return await self._remote.call(member, method, payload, deadline - self._clock.monotonic())
+            except PeerSilentError:
+                if once:
+                    raise
+            await self._clock.sleep_until(min(self._clock.monotonic() + RETRY_SECONDS, deadline))
 
     async def _find(self, deadline: float, refusal: Callable[[], StatusError]) -> int:
         """Wait until there is a leader, and return its id.  As in etcd, check once per election timeout."""

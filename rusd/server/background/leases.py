@@ -6,6 +6,7 @@ because a new leader may have renewed the lease.
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from rusd.store.lease import Lessor
 
 LEASE_INTERVAL_SECONDS = 0.5
-"""The lease loop's maximum sleep time.  It must poll, because new leases and elections don't wake it."""
+"""How often the leader checks for expired leases, as in etcd.  A lease can last this much longer."""
 
 MAX_REVOKES_IN_FLIGHT = 16
 
@@ -61,6 +62,7 @@ class LeaseExpiry:
         self._on_elected = on_elected
         self._promoted_in_term = 0
         self._in_flight = 0
+        self._checked_at = -math.inf  # the leases that expire later wait for the next check
 
     def follow_leadership(self) -> None:
         """Start the timers if this member has become the leader, or stop them if it has lost leadership.
@@ -81,30 +83,34 @@ class LeaseExpiry:
         self._on_elected()
 
     async def run(self) -> None:
-        """Revoke leases as they expire.  Runs until cancelled."""
+        """Revoke the expired leases at regular intervals.  Runs until cancelled."""
+        next_check = self._clock.monotonic() + LEASE_INTERVAL_SECONDS
         while True:
             if self._lessor.is_promoting:
                 async with self._work.turn():
                     self._lessor.continue_promotion()
             else:
-                await self._clock.sleep_until(self._next_wake())
+                await self._clock.sleep_until(self._checked_at if self._is_behind() else next_check)
+            if (now := self._clock.monotonic()) >= next_check:
+                self._checked_at = now
+                next_check += LEASE_INTERVAL_SECONDS * (1 + (now - next_check) // LEASE_INTERVAL_SECONDS)
             self.follow_leadership()
             if self._promoted_in_term:
                 self._revoke_expired()
                 self._propose_checkpoints()
 
-    def _next_wake(self) -> float:
-        wake = self._clock.monotonic() + LEASE_INTERVAL_SECONDS
+    def _is_behind(self) -> bool:
+        """Return whether the last check is unfinished.  One step covers only a page of renewed leases."""
+        if self._in_flight >= MAX_REVOKES_IN_FLIGHT or not self._replica.leadership.is_certain():
+            return False
         deadline = self._lessor.next_deadline()
-        if deadline is None or self._in_flight >= MAX_REVOKES_IN_FLIGHT:
-            return wake
-        return min(wake, deadline)
+        return deadline is not None and deadline <= self._checked_at
 
     def _revoke_expired(self) -> None:
         if not self._replica.leadership.is_certain():
             return  # if the process was suspended, for example, a new leader may have renewed the leases
         room = MAX_REVOKES_IN_FLIGHT - self._in_flight
-        for lease_id in self._lessor.expired(self._clock.monotonic(), room):
+        for lease_id in self._lessor.expired(self._checked_at, room):
             request = rpc_pb2.LeaseRevokeRequest(ID=lease_id)
             self._propose(RequestKind.LEASE_REVOKE, request, partial(self._revoked, lease_id))
 
