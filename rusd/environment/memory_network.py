@@ -76,6 +76,10 @@ class Pipe:
         return self.writer_closed
 
     @property
+    def has_data(self) -> bool:
+        return bool(self._data)
+
+    @property
     def next_arrival(self) -> float:
         """When the next bytes arrive, on Trio's clock."""
         return self._arrivals[0][0] if self._arrivals and not self.held else float("inf")
@@ -336,6 +340,10 @@ class MemoryTransport:
         complete.
         """
         self.part(())
+
+    def is_delivering(self) -> bool:
+        """Return whether any connection has bytes that have arrived, but have not been read."""
+        return any(pipe.has_data and pipe.readable for pipe in self._pipes)
 
     def reset_connections(self, one: str, other: str) -> None:
         """Break all connections between the machines called ``one`` and ``other``, in both directions.

@@ -285,3 +285,38 @@ def test_an_outage_kills_all_members_and_a_login_survives_it() -> None:
             assert not any(member.is_running for member in cluster)
         assert [member.get("k") for member in cluster] == [b"1"] * 3
         cluster.clear_faults()
+
+
+@pytest.mark.parametrize("size", [1, 1_000_000])
+@pytest.mark.parametrize("is_abandoned", [False, True])
+@pytest.mark.parametrize("fault", ["pause", "cut"])
+def test_a_forwarded_write_is_applied_when_the_fault_has_ended(fault, is_abandoned, size) -> None:
+    settings = {"heartbeat_interval": 20, "election_timeout": 500, "raft_read_timeout": 60.0}
+    with Cluster(3, etcd_binary="", raft_write_timeout=60.0, **settings) as cluster:
+        old = cluster.leader
+        with Client(cluster[(old + 1) % 3].endpoint) as client:
+            client.get(b"connect")
+            getattr(cluster, fault)(old)
+            call = client.begin(
+                "KV/Put", rpc_pb2.PutRequest(key=b"k", value=size * b"o"), rpc_pb2.PutResponse
+            )
+            cluster.wait_for_call("KV/Put", unserved=True)
+            if is_abandoned:
+                call.cancel()
+            assert cluster.leader != old
+            cluster.resume(old) if fault == "pause" else cluster.heal()
+            assert cluster.get("k") == size * b"o"
+
+
+def test_the_kits_own_write_waits_for_a_transfer_of_leadership() -> None:
+    with Cluster(3, etcd_binary="", heartbeat_interval=20, election_timeout=500) as cluster:
+        leader = cluster.leader
+        frozen = (leader + 1) % 3
+        cluster.pause(frozen)
+        with Client(cluster[leader].endpoint) as client:
+            request = rpc_pb2.MoveLeaderRequest(targetID=cluster[frozen].member_id)
+            transfer = client.begin("Maintenance/MoveLeader", request, rpc_pb2.MoveLeaderResponse)
+            cluster.wait_for_call("Maintenance/MoveLeader", unserved=True)
+            cluster.put("k", "v")
+            transfer.cancel()
+        assert cluster.get("k") == b"v"
