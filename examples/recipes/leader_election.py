@@ -20,6 +20,7 @@ ELECTION = b"elections/report-writer"
 async def work(host: str, port: int, name: str) -> None:
     """Wait until this worker is the leader, work, and step down."""
     # If the lease is lost, for example because the network fails, open_session cancels the work in time.
+    # If Campaign or Resign fails, it revokes the lease, so that the call does no harm if it is applied later.
     async with purerpc.insecure_channel(host, port) as channel, open_session(channel) as lease:
         election = v3election_grpc.ElectionStub(channel)
         campaign = v3election_pb2.CampaignRequest(name=ELECTION, lease=lease, value=name.encode())

@@ -22,6 +22,10 @@ async def open_session(channel: Any, ttl: int = 5) -> AsyncIterator[int]:
     When the block ends, the lease is revoked, which deletes all keys that are attached to it.  If the program
     dies instead, the server does the same after ``ttl`` seconds.
 
+    If a call for a lock or an election fails or is cancelled, leave the block, and open a new session.  etcd
+    may still apply that call later.  For example, a late ``Unlock`` frees a lock that you have taken again
+    with the same lease.
+
     Raises :class:`trio.TooSlowError` if the server doesn't grant the lease in that time.
 
     If the lease can't be renewed, the block is cancelled *before* the lease expires, and the error is a
