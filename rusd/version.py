@@ -11,7 +11,7 @@ import re
 import sys
 from importlib.util import find_spec
 
-RUSD_VERSION = "0.13.0"
+RUSD_VERSION = "0.14.0"
 
 ETCD_VERSION = "3.7.5"
 """The release of etcd that rusd implements."""
