@@ -279,7 +279,7 @@ class _Client:
                 yield from self._describe(call, response)
             yield "ends"
         except grpc.RpcError as error:
-            yield _describe_error(error.code(), error.details())
+            yield describe_error(error.code(), error.details())
         finally:
             responses.cancel()
 
@@ -291,7 +291,7 @@ class _Client:
                     error = message["error"] if isinstance(message.get("error"), dict) else message
                     if "code" in error:
                         code = next(each for each in grpc.StatusCode if each.value[0] == error["code"])
-                        yield _describe_error(code, error.get("message", ""))
+                        yield describe_error(code, error.get("message", ""))
                     else:
                         response = response_type(call.method)()
                         json_format.ParseDict(message.get("result", message), response)
@@ -341,7 +341,7 @@ class _Client:
             yield " ".join(words)
 
 
-def _describe_error(code, message):
+def describe_error(code, message):
     is_from_network = code is grpc.StatusCode.UNAVAILABLE and not message.startswith(
         ("etcdserver", "context")
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import signal
 import urllib.error
 import urllib.request
 from collections import Counter
@@ -39,15 +40,19 @@ def wait_until(condition, what):
 
 
 @contextmanager
-def real_etcd(size, folder, flags):
-    """Start a cluster whose members talk through TCP proxies, and yield its :class:`RealEtcd`."""
+def real_etcd(size, folder, flags, command=None, *, proxied=True):
+    """Start a cluster whose members talk through TCP proxies, and yield its :class:`RealEtcd`.
+
+    ``command`` starts a member, and defaults to the reference etcd.  Only network faults need the proxies.
+    """
 
     async def serve(task_status):
-        async with running(program, size, folder, more=["--unsafe-no-fsync", *flags]) as cluster:
+        more = ["--unsafe-no-fsync", *flags]
+        async with running(program, size, folder, more=more, proxied=proxied) as cluster:
             task_status.started(cluster)
             await trio.sleep_forever()
 
-    program, loop = Program("etcd", (str(etcd_binary()),)), EventLoop()
+    program, loop = Program("etcd", tuple(command or [str(etcd_binary())])), EventLoop()
     loop.start()
     try:
         etcd = RealEtcd(loop, loop.run(loop.nursery.start, serve))
@@ -153,6 +158,14 @@ class RealEtcd:
         self.kill(*indexes)
         yield
         self.start(*indexes)
+
+    @contextmanager
+    def terminated(self, index):
+        """Send SIGTERM, and start the member again after the block."""
+        self._loop.call(partial(self._cluster.members[index].send_signal, signal.SIGTERM))
+        yield
+        assert self._loop.run(self._cluster.ends, index, WAIT_SECONDS), "a member exits after SIGTERM"
+        self.start(index)
 
     @contextmanager
     def stopped(self, *indexes):
