@@ -33,8 +33,8 @@ KNOWN = {
         "* pause of the leader: TimeToLive at the leader, *",
     ),
     "etcd keeps the key of an abandoned Lock (LEFTOVER_KEY).": ("*: Lock at the *, gives up",),
-    "A paused member gets a write together with its cancellation.  In etcd, either may win.  rusd applies the "
-    "write, which is the harder case for a program.": (
+    "A paused member gets a write together with its cancellation.  In etcd, either may win.  rusd applies "
+    "the write, which is the harder case for a program.": (
         "short pause of the leader: * at the leader, *, gives up",
         "short pause of the follower: * at the follower, *, gives up",
     ),
