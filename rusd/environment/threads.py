@@ -6,7 +6,7 @@ import os
 import select
 import threading
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, cast
 
 import trio
 
@@ -34,7 +34,20 @@ class WorkerThreads:
         self._limiter = trio.CapacityLimiter(_MAX_THREADS)
 
     async def run(self, function: Callable[..., T], *arguments: object) -> T:
-        return await trio.to_thread.run_sync(function, *arguments, limiter=self._limiter)
+        # An exception that Trio brings back from a thread is part of a reference cycle.
+        errors: list[Exception] = []
+        result = await trio.to_thread.run_sync(_catch, errors, function, arguments, limiter=self._limiter)
+        if errors:
+            raise errors.pop()
+        return cast("T", result)
+
+
+def _catch(errors: list[Exception], function: Callable[..., object], arguments: tuple[object, ...]) -> object:
+    try:
+        return function(*arguments)
+    except Exception as error:
+        errors.append(error)
+        return None
 
 
 class LimitedThreads:

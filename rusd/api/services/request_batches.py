@@ -31,7 +31,10 @@ class RequestBatches[T]:
 
         Then raise the error that ended the requests, such as :class:`~rusd.rpc.grpc.EndOfRequests`.
         """
-        await with_background(partial(self._read, first), partial(self._handle_all, handle))
+        try:
+            await with_background(partial(self._read, first), partial(self._handle_all, handle))
+        finally:
+            self._end = None  # its traceback refers to this object, which would be a cycle
 
     async def _read(self, first: T) -> None:
         # The handler is woken only now, so that its first batch includes the requests that have arrived.
@@ -61,7 +64,4 @@ class RequestBatches[T]:
                 await handle(batch)
             else:
                 await self._has_more.wait()
-        try:
-            raise self._end
-        finally:
-            self._end = None  # its traceback refers to this object, which would be a cycle
+        raise self._end

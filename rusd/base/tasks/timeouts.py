@@ -32,7 +32,7 @@ async def finish_by[T](clock: Clock, deadline: float, work: Callable[[], Awaitab
         await clock.sleep_until(deadline)
         nursery.cancel_scope.cancel()
     if failure:
-        raise failure[0]
+        raise failure.pop()  # in the list, it would form a cycle with its traceback
     if not outcome:
         raise trio.TooSlowError
     return outcome[0]

@@ -481,6 +481,7 @@ class HttpConnection:
                 self._log.error("http handler failed", path=request.target, error=error)
             await websocket.close()
             nursery.cancel_scope.cancel()
+        websocket.dispose()
         # Read for a moment, because closing a socket with unread bytes can destroy what was sent last.
         deadline = self._clock.monotonic() + self._limits.goodbye_timeout
         entry = self._deadlines.add(deadline, self.close)

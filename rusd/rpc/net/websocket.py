@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 import h11
 import trio
 from wsproto import ConnectionType, WSConnection
+from wsproto.connection import Connection
 from wsproto.frame_protocol import CloseReason, FrameProtocol, Opcode
 from wsproto.utilities import RemoteProtocolError
 
@@ -57,6 +58,15 @@ def _checked_handshake(request: HttpRequest) -> bytes:
     except (RemoteProtocolError, h11.LocalProtocolError, UnicodeError) as error:
         raise HandshakeError(str(error)) from None
     return data
+
+
+def _clear_parsers(owner: object) -> None:
+    """Empty the frame parsers inside ``owner``, which are found by type, because their names are private."""
+    for part in vars(owner).values():
+        if isinstance(part, FrameProtocol):
+            vars(part).clear()
+        elif isinstance(part, (WSConnection, Connection)):
+            _clear_parsers(part)
 
 
 class FrameStream(trio.abc.Stream):
@@ -284,3 +294,8 @@ class ServerWebSocket:
         elif closed is not None and closed.code != CloseReason.ABNORMAL_CLOSURE:
             code = closed.code
         await self._stream.send_all(self._frames.close(code))
+
+    def dispose(self) -> None:
+        """Break the cycle between each of wsproto's parsers and its generator, once the reader has ended."""
+        _clear_parsers(self)
+        _clear_parsers(self._connection)
