@@ -46,6 +46,9 @@ Texts = AsyncGenerator[tuple[str, bool]]
 _WAITING_CALL_BYTES = 8 * 1024
 """The additional memory that a waiting Lock, Campaign or Observe call needs if it is made in JSON."""
 
+_LONG_METHODS = ("/Watch", "/Lock", "/Campaign", "/Observe", "/Snapshot")
+"""The calls that can stay open indefinitely over HTTP/1.1.  A lease's renewal ends with its body."""
+
 _SLICE_PIECES = 1024
 _SLICE_CHARACTERS = 256 * 1024
 
@@ -103,6 +106,8 @@ class JsonGateway:
             return _error_response(StatusError(Code.UNIMPLEMENTED, "Method Not Allowed"))
         try:
             options = _call_options(request.headers)
+            if method.path.endswith(_LONG_METHODS):
+                _admit(request)
             if method.is_stream:
                 return await self._begin_stream(method, options, request)
             payload = await self._unary(method, options, request)
@@ -191,6 +196,7 @@ class JsonGateway:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_receive_all, websocket, to_call, nursery.cancel_scope)
             try:
+                _admit(request)
                 if method is None:
                     raise _unknown_path()
                 options = _call_options(_websocket_headers(request))
@@ -390,6 +396,13 @@ def _websocket_headers(request: HttpRequest) -> Sequence[Header]:
 
 
 # -- errors ---------------------------------------------------------------------------------------
+
+
+def _admit(request: HttpRequest) -> None:
+    """Count ``request`` towards the limit on open calls.  Raises :class:`StatusError` above that limit."""
+    if request.admit is not None and not request.admit(request):
+        advice = "close the streams that are not needed, or put several watches on one stream"
+        raise StatusError(Code.RESOURCE_EXHAUSTED, f"the server has too many open calls: {advice}")
 
 
 def _unknown_path() -> StatusError:

@@ -41,6 +41,10 @@ class HttpRequest:
     """Returns whether the client has disconnected, even if the handler has not been told yet."""
     hold: Callable[[int], None] | None = None
     """Charges bytes to the connection until the response ends.  Set only if requests share a connection."""
+    admit: Callable[[HttpRequest], bool] | None = None
+    """Counts a long call towards the limit on open calls until the response ends, or returns False if there
+    is no room.  Set only for HTTP/1.1, because HTTP/2 counts every request.
+    """
 
     @property
     def path(self) -> str:

@@ -21,7 +21,7 @@ import trio
 from rusd.base.logs import Logger
 from rusd.environment import Channel, Clock
 from rusd.rpc.grpc.bounds import BOUNDS
-from rusd.rpc.grpc.budget import EVICTION_REASON, Budget
+from rusd.rpc.grpc.budget import EVICTION_REASON, Budget, CallLimit
 from rusd.rpc.grpc.deadlines import Deadline, Deadlines
 from rusd.rpc.net.http import Header, HttpHandler, HttpRequest, HttpResponse, Parts, WebSocketResponse
 from rusd.rpc.net.http1_head import Head, Received
@@ -40,6 +40,8 @@ _SIMPLE_BODY_BYTES = 64 * 1024
 _CONTINUE = h11.InformationalResponse(status_code=100, reason=b"Continue", headers=[])
 _LONGEST_REASON = 200
 _TOO_LARGE = (413, 414, 431)
+_PLAIN_CALLS, _WEBSOCKET_CALLS, _TLS_CALLS = 2, 4, 4
+"""How many open calls of 10 KiB a connection counts as.  A watch takes 25 or 45 KiB, and TLS 35 KiB more."""
 _WHOLE_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://(?:[^/?@]*@)?([^/?]*)/?(.*)")
 """Splits an absolute-form target, as sent to proxies, into the host and the rest (RFC 9112 §3.2.2)."""
 
@@ -87,6 +89,8 @@ class HttpConnection:
         self._limits = limits
         self._log = log
         self._budget = budget
+        self._call_limit = CallLimit() if budget is None else budget.calls
+        self._counted_calls = 0
         self._secure = secure
         self._identity = identity
         self._held_bytes = 0  # the size of the partial request body or the response
@@ -116,6 +120,7 @@ class HttpConnection:
             pass  # the client has closed the connection
         finally:
             self._channel.close()
+            self._count_calls(0)
             if self._budget is not None:
                 self._budget.forget(self)
 
@@ -178,6 +183,20 @@ class HttpConnection:
             self._reported_bytes = self.weigh()
             self._budget.report(self, self._reported_bytes)
 
+    def _admit(self, request: HttpRequest) -> bool:
+        """Count the request as open calls.  If there is no room, close the connection after the response."""
+        calls = _WEBSOCKET_CALLS if request.wants_websocket else _PLAIN_CALLS
+        calls += _TLS_CALLS if self._secure else 0
+        if not self._call_limit.allows_own_connection(calls):
+            self._keeps_alive = False
+            return False
+        self._count_calls(calls)
+        return True
+
+    def _count_calls(self, calls: int) -> None:
+        self._call_limit.open += calls - self._counted_calls
+        self._counted_calls = calls
+
     # -- one request ------------------------------------------------------------------
 
     async def _serve_one(self) -> bool:
@@ -204,6 +223,7 @@ class HttpConnection:
         await self._respond(request, response)
         self._request_bytes = 0
         self._hold(0)
+        self._count_calls(0)
         return self._keeps_alive
 
     async def _receive_request(self) -> HttpRequest | None:
@@ -295,6 +315,7 @@ class HttpConnection:
             self._secure,
             self._identity,
             is_abandoned=self._is_abandoned,
+            admit=self._admit,
         )
 
     async def _receive_more(self, *, is_ready: bool = False) -> bool:
