@@ -37,6 +37,9 @@ from rusd.store.mvcc.requests import (
 if TYPE_CHECKING:
     from rusd.store.mvcc.store import Store
 
+_SEARCH_COST: Final = 8
+"""Finding the ends of a range in the index costs as much as this many records."""
+
 _COUNTED_PER_RECORD: Final = 4
 """How many keys can be counted in the time it takes to read one record."""
 
@@ -289,6 +292,7 @@ def _read_pages(
     is_descending, is_filtered = request.sort_order == ORDER_DESCEND, _has_filters(request)
     key: bytes | None = request.key
     end, count, scanned = request.range_end, 0, 0
+    max_cost = _SEARCH_COST + store.index.width(request.key, end)
     while key is not None and end and not 0 < limit <= len(records):
         size = limit - len(records) + scanned // 2 if limit > 0 else budget.page  # some keys were left out
         size = int(max(1, min(size, budget.left, budget.page)))
@@ -299,7 +303,7 @@ def _read_pages(
             page, key = read_page(store, key, end, at, size)
         count += len(page)
         records += _filtered(page, request) if is_filtered else page
-        if budget.spend(size):
+        if budget.spend(min(size, max_cost)):
             yield
     if limit > 0:
         del records[limit:]
@@ -343,10 +347,11 @@ def growth_of(changes: Sequence[Record], key: bytes, range_end: bytes) -> int:
 def _count_steps(store: Store, key: bytes, range_end: bytes, at: int, budget: TimeBudget) -> Steps[int]:
     total = 0
     start: bytes | None = key
+    size = min(budget.page, _SEARCH_COST + store.index.width(key, range_end))
     while start is not None:
-        count, start = store.index.count_page(start, range_end, at, budget.page)
+        count, start = store.index.count_page(start, range_end, at, size)
         total += count
-        if budget.spend(budget.page - count + count / _COUNTED_PER_RECORD):
+        if budget.spend(size - count + count / _COUNTED_PER_RECORD):
             yield
     return total
 

@@ -474,8 +474,9 @@ class StateMachine:
         if len(keys) > 1:
             transaction.count_txn()
         for first in range(0, len(keys), budget.page):
-            transaction.delete_keys(keys[first : first + budget.page], alone=True)
-            budget.left -= 2 * budget.page
+            page = keys[first : first + budget.page]
+            transaction.delete_keys(page, alone=True)
+            budget.left -= 2 * len(page)
             if budget.left <= 0:
                 yield
         yield from self._publish_steps(transaction, budget, revoked=lease_id)
