@@ -6,6 +6,7 @@ import errno
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -16,12 +17,15 @@ from etcdpb import rusd_pb2
 from etcdpb.rpc_pb2 import CompactionRequest, DefragmentRequest, MemberAddRequest, PutRequest
 from rusd.base.sizes import Sizes
 from rusd.control.crash_points import CrashPoints
+from rusd.environment import Environment
 from rusd.environment.memory import disk_error
 from rusd.member.replica import PeerError
 from rusd.member.replica.transfers import NEAR_ENTRIES, STALL_TIMEOUT_SECONDS
 from rusd.member.storage.snapshot import SnapshotName
 from rusd.raft import Message
 from rusd.store.state import RequestKind
+from rusd.store.state.loading import Loading
+from rusd.testing import make_environment
 from rusd.testing.fault_disk import Operation
 from tests.support.cluster import Cluster, Machine, running_cluster
 
@@ -385,6 +389,49 @@ async def test_snapshots_that_overlap_leave_the_newest_state_in_memory_and_on_di
         assert absent.latest_replica.applied_index == message.snapshot.index  # while it is still cut off
         cluster.network.heal()
         await absent.wait_serving()
+        await cluster.agree()
+
+
+LOW_MEMORY = "memory is running out while receiving a snapshot"
+
+
+@pytest.mark.parametrize(("resident", "warnings"), [(750_000_000, 0), (750_000_001, 1)])
+async def test_a_follower_warns_once_for_each_snapshot_that_nearly_fills_its_memory(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, resident: int, warnings: int
+) -> None:
+    def limited(**parts: Any) -> Environment:
+        return attrs.evolve(make_environment(**parts), usable_memory=lambda: 1_000_000_000)
+
+    def prepare(machine: Machine) -> None:
+        machine.sizes = Sizes(chunk_records=16)
+
+    monkeypatch.setattr("tests.support.cluster.make_environment", limited)
+    monkeypatch.setattr("rusd.member.replica.transfers.resident_memory", lambda: resident)
+    async with forgetful_cluster("a", "b", "c", prepare=prepare) as cluster:
+        for snapshots in 1, 2:
+            await leave_behind(cluster, running=True)
+            cluster.network.heal()
+            await cluster.agree()
+            lines = [line for each in cluster.machines.values() for line in each.sink.events(LOW_MEMORY)]
+            assert [line["limit"] for line in lines] == ["1.0 GB"] * warnings * snapshots
+
+
+async def test_a_follower_without_memory_for_a_snapshot_says_so_once_and_catches_up_later(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with forgetful_cluster("a", "b", "c") as cluster:
+        leader, absent = await leave_behind(cluster, running=True)
+        with monkeypatch.context() as patch:
+            patch.setattr(Loading, "feed", Mock(side_effect=MemoryError))
+            cluster.network.heal()
+
+            def refusals() -> int:
+                failures = leader.sink.events("failed to send database snapshot")
+                return sum("too little memory" in str(failure["error"]) for failure in failures)
+
+            await cluster.until(lambda: refusals() >= 3)
+        [line] = absent.sink.events(LOW_MEMORY)
+        assert "twice the leader's memory" in line["needs"] and "raise the limit" in line["advice"]
         await cluster.agree()
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import mmap
 import resource
+import sys
 
 import psutil
 import pytest
 
-from rusd.environment.system.usage import usable_memory
+from rusd.environment.system.usage import resident_memory, usable_memory
 
 V1 = "5:cpu,cpuacct:/other\n4:memory:/pods/a\n0::/\n"
 V2 = "0::/pods/a\n"
@@ -50,3 +52,11 @@ def test_the_physical_memory_applies_if_there_is_no_lower_limit(tmp_path):
 def test_a_limit_on_the_address_space_applies(tmp_path, monkeypatch):
     monkeypatch.setattr(resource, "getrlimit", {resource.RLIMIT_AS: (1000, 2000)}.get)
     assert usable_memory(str(tmp_path)) == 1000
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+def test_the_resident_memory_grows_with_the_pages_that_are_written() -> None:
+    with mmap.mmap(-1, 32 << 20) as pages:
+        before = resident_memory()
+        pages[::4096] = bytes(len(pages) // 4096)
+        assert 24 << 20 < resident_memory() - before < 40 << 20

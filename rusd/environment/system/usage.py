@@ -69,6 +69,13 @@ def processor_wait() -> float | None:
         return None
 
 
+def resident_memory() -> int:
+    """Return how many bytes of memory this process uses, or 0 if the system doesn't report this."""
+    with suppress(OSError), open("/proc/self/statm", "rb", buffering=0) as file:
+        return int(file.read(100).split()[1]) * resource.getpagesize()
+    return 0
+
+
 def usable_memory(root: str = "/") -> int:
     """Return how many bytes this process may use: the physical memory, or a lower limit that applies to it.
 

@@ -37,6 +37,7 @@ from rusd.base.steps import TimeBudget
 from rusd.base.tasks.serial_queue import pass_point
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
+from rusd.environment.system.usage import resident_memory
 from rusd.member.replica.peers import PeerError
 from rusd.member.replica.snapshotter import new_snapshot_file
 from rusd.member.storage import StorageError
@@ -99,6 +100,8 @@ class SnapshotTransfers:
         self._reach = environment.reach
         self._pass = partial(pass_point, environment.reach, environment.clock)
         self._log = log
+        self._usable_memory = environment.usable_memory
+        self._has_warned_of_memory = False  # since the last installation
         self._work = work
         self._tick_interval = tick_interval
         self._requests: dict[int, Message] = {}  # by follower id
@@ -262,6 +265,9 @@ class SnapshotTransfers:
             try:
                 with self._counted(self.received, message.from_):
                     loading = await self._load(message, snapshot, header, chunks)
+            except MemoryError:
+                self._warn_of_memory()
+                raise PeerError("the member has too little memory for the snapshot") from None
             except (SnapshotFormatError, DecodeError, StorageError, OSError) as error:
                 if isinstance(error, OSError) and error.errno == errno.ENOSPC:
                     with contextlib.suppress(OSError, StorageError):
@@ -279,12 +285,24 @@ class SnapshotTransfers:
             else:
                 del self._loaded[snapshot]
 
+    def _warn_of_memory(self) -> None:
+        """Log what a snapshot needs, but only once, because the leader tries again every few seconds."""
+        if not self._has_warned_of_memory:
+            self._has_warned_of_memory = True
+            self._log.warn(
+                "memory is running out while receiving a snapshot",
+                needs="room for both the old store and the leader's, so about twice the leader's memory",
+                limit=readable_size(self._usable_memory()),
+                advice="if it fails, raise the limit, or remove this member and add it again without data",
+            )
+
     def install(self, snapshot: Snapshot) -> None:
         """Replace the current state with ``snapshot``.
 
         Called after the old entries have been deleted from the log.
         """
         loaded = self._loaded.pop(snapshot)
+        self._has_warned_of_memory = False
         for other in [other for other in self._loaded if other.index < snapshot.index]:
             del self._loaded[other]  # older snapshots are not needed any more
         self._log.info("applying snapshot", incoming_leader_snapshot_index=snapshot.index)
@@ -347,7 +365,11 @@ class SnapshotTransfers:
     async def _take_chunks(
         self, chunks: AsyncIterator[bytes], loading: Loading, file: _FileInThread, term: int
     ) -> None:
+        limit = self._usable_memory()
         async for chunk in chunks:
+            # Warn early, because a cgroup kills the process, and any task can get the MemoryError.
+            if limit and resident_memory() > limit * 3 // 4:
+                self._warn_of_memory()
             if self._node.term > term:
                 raise PeerError(
                     f"the leader of term {term} sent a snapshot, but the term is now {self._node.term}"
