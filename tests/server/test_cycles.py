@@ -27,7 +27,6 @@ from etcdpb.rpc_pb2 import LeaseKeepAliveRequest
 from rusd.environment import RealClock
 from rusd.member.peers import PeerError, fetch_version
 from rusd.member.peers.context import FETCH_PATH, MESSAGES_PATH, PROBE_PATH, SNAPSHOT_PATH
-from rusd.server.background.cluster_version import VersionMonitor
 from rusd.testing import ListSink, local_config, make_environment
 from rusd.testing.certificates import Authority
 from tests.cluster.test_transfers import forgetful_cluster, installed, leave_behind
@@ -256,7 +255,15 @@ async def test_a_refused_certificate_leaves_no_cycle(pair: dict[str, Any], tmp_p
         assert await garbage_of(scene) == {}
 
 
-@pytest.mark.parametrize("response", [b"HTTP/1.1 503\r\n\r\n", b"HTTP/1.1 200\r\ncontent-length: 9\r\n\r\n{"])
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"HTTP/1.1 503\r\n\r\n",
+        b"HTTP/1.1 200\r\ncontent-length: 9\r\n\r\n{",
+        b"nonsense\r\n\r\n",
+        b"HTTP/1.1 200\r\nno colon\r\n\r\n",
+    ],
+)
 async def test_a_failed_query_of_a_peer_leaves_no_cycle(response: bytes) -> None:
     environment = make_environment(clock=RealClock())
 
@@ -279,10 +286,9 @@ async def test_a_failed_query_of_a_peer_leaves_no_cycle(response: bytes) -> None
 
 @security
 async def test_the_connections_between_members_leave_no_cycle(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, is_secure: bool
+    autojump_clock: trio.testing.MockClock, is_secure: bool
 ) -> None:
     """They carry forwarded calls and snapshots, and they time out, are reset and are refused."""
-    monkeypatch.setattr(VersionMonitor, "run", lambda _: trio.sleep_forever())
     async with forgetful_cluster("a", "b", "c", peer_auto_tls=is_secure) as cluster:
 
         async def scene() -> None:
@@ -302,9 +308,8 @@ async def test_the_connections_between_members_leave_no_cycle(
 
 
 async def test_a_renewal_that_is_abandoned_while_it_is_forwarded_leaves_no_cycle(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: trio.testing.MockClock,
 ) -> None:
-    monkeypatch.setattr(VersionMonitor, "run", lambda _: trio.sleep_forever())
     async with running_cluster("a", "b", "c") as cluster:
         follower, _ = await cluster.followers()
 

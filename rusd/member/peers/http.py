@@ -165,7 +165,7 @@ async def get(
     except trio.TooSlowError:
         raise PeerError(f"no response within {timeout:g} s") from None
     except (OSError, trio.ClosedResourceError, h11.ProtocolError) as error:
-        raise PeerError(str(error)) from error
+        raise PeerError(str(error)) from error.with_traceback(None)  # h11's traceback is a reference cycle
 
 
 async def _ask(

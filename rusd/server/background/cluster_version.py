@@ -188,12 +188,12 @@ class VersionMonitor:
     async def _version_of(self, member: Member) -> str | None:
         if member.id == self._own_id:
             return ETCD_VERSION
-        problem: object = "it has no peer URL"
+        problem = "it has no peer URL"
         for url in member.peer_urls:
             try:
                 server, _ = await self._queries.fetch_version(url, self._request_timeout)
             except PeerError as error:
-                problem = error
+                problem = str(error)  # the error itself would form a cycle with this frame
             else:
                 return server
         self._log.warn("failed to get version", remote_member_id=f"{member.id:x}", error=problem)
