@@ -24,7 +24,7 @@ from rusd.control.handles import Handles
 from rusd.control.outages import Power
 from rusd.control.requests import error_response, refusal_response, run_command
 from rusd.control.server import Commands
-from rusd.control.status import Failure, Status
+from rusd.control.status import FailureDetails, Status
 from rusd.control.wire import JSON, Codec, encode_calls, in_parts, json_array
 from rusd.rpc.net import HttpRequest, HttpResponse
 
@@ -156,10 +156,10 @@ class Routes:
         return _refusal(request, path, paths, [*_PAGES, *self._pages])
 
     async def saved_page(
-        self, *, title: str = "", values: bool = False, since: int = 0, failure: Failure | None = None
+        self, *, title: str = "", values: bool = False, since: int = 0, failure: FailureDetails | None = None
     ) -> str:
         """Return the timeline page as one HTML file, with the entries after the number ``since``."""
-        return await self._page.saved_page(title, values, since, failure or Failure())
+        return await self._page.saved_page(title, values, since, failure or FailureDetails())
 
     @functools.cached_property
     def _page(self) -> PageRoutes:

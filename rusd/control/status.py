@@ -19,7 +19,7 @@ class Status(NamedTuple):
     faults: Sequence[str] = ()
 
 
-class Failure(NamedTuple):
+class FailureDetails(NamedTuple):
     """Why a test has failed, and its ``file:line``.  The message may contain values and secrets."""
 
     message: str = ""

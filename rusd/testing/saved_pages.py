@@ -14,7 +14,7 @@ from rusd.base.private_files import private
 from rusd.testing.patched_python import real_files
 
 if TYPE_CHECKING:
-    from rusd.control.status import Failure
+    from rusd.control.status import FailureDetails
     from rusd.testing.with_block import WithBlock
 
 FOLDER_VARIABLE = "RUSD_TIMELINE_DIR"
@@ -28,7 +28,13 @@ class PageFolder:
         self._values = values or os.environ.get("RUSD_TIMELINE_VALUES") == "1"
 
     def save(
-        self, server: WithBlock, name: str, *, title: str = "", since: int = 0, failure: Failure | None = None
+        self,
+        server: WithBlock,
+        name: str,
+        *,
+        title: str = "",
+        since: int = 0,
+        failure: FailureDetails | None = None,
     ) -> str:
         """Save the page of the test ``name``.  Return a line with the path, or with the problem."""
         try:
@@ -51,12 +57,12 @@ class PageFolder:
         return os.path.abspath(path)
 
 
-def describe_failure(error: BaseException, file: str, root: Path = Path()) -> Failure:
+def describe_failure(error: BaseException, file: str, root: Path = Path()) -> FailureDetails:
     """Return the message of ``error``, and the last line that it passed in the test's ``file``."""
-    from rusd.control.status import Failure
+    from rusd.control.status import FailureDetails
 
     path = os.path.abspath(root / file)
     frames = traceback.walk_tb(error.__traceback__)
     lines = [line for frame, line in frames if os.path.abspath(frame.f_code.co_filename) == path]
     message = "".join(traceback.format_exception_only(error)).rstrip()
-    return Failure(message, f"{file}:{lines[-1]}" if lines else file)
+    return FailureDetails(message, f"{file}:{lines[-1]}" if lines else file)

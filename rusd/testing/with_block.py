@@ -10,7 +10,7 @@ from typing import Self
 
 import trio
 
-from rusd.control.status import Failure
+from rusd.control.status import FailureDetails
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import Faulty, UnmetFaultError
 from rusd.testing.patched_python import real_files
@@ -28,7 +28,7 @@ class WithBlock(Faulty):
     saves_page = True
     """Whether a block that fails saves the timeline page.  It is false if the block is not a test."""
 
-    def saved_page(self, title: str, values: bool, since: int, failure: Failure | None = None) -> str:
+    def saved_page(self, title: str, values: bool, since: int, failure: FailureDetails | None = None) -> str:
         """Return the timeline page as one HTML file.  After the block, the page has only the timeline."""
 
         async def render() -> str:

@@ -22,7 +22,7 @@ from rusd.control.page.saving import saved_page
 from rusd.control.page.state import State
 from rusd.control.requests import error_response
 from rusd.control.snippets import LANGUAGES, Invocation
-from rusd.control.status import Failure
+from rusd.control.status import FailureDetails
 from rusd.control.wire import Codec
 from rusd.rpc.net import HttpResponse
 
@@ -51,7 +51,7 @@ class PageRoutes:
             "/page/lines": self._lines,
         }
 
-    async def saved_page(self, title: str, values: bool, since: int, failure: Failure) -> str:
+    async def saved_page(self, title: str, values: bool, since: int, failure: FailureDetails) -> str:
         """Return the page with its data."""
         return "".join([part async for part in saved_page(self._state, title, values, since, failure)])
 
@@ -59,7 +59,7 @@ class PageRoutes:
         """Handle ``GET /timeline.html``."""
         given = dict(parse_qsl(query, keep_blank_values=True))
         title, values, since = given.pop("title", ""), given.pop("values", "false"), given.pop("since", "0")
-        failure = Failure(given.pop("failure", ""), given.pop("location", ""))
+        failure = FailureDetails(given.pop("failure", ""), given.pop("location", ""))
         if given or values not in ("true", "false") or not since.isdecimal() or len(since) > 20:
             known = "title=TEXT, values=true, since=N, failure=TEXT and location=TEXT"
             return error_response(400, f"the parameters are {known}, not {query!r}")

@@ -12,7 +12,7 @@ from rusd.control.page import keys, rows, template
 from rusd.control.page.messages import MAX_CHARACTERS
 from rusd.control.page.rows import Json
 from rusd.control.page.state import State
-from rusd.control.status import Failure
+from rusd.control.status import FailureDetails
 from rusd.web import script_json
 
 _MAX_ITEMS = 1000
@@ -30,7 +30,7 @@ _COLOURS = re.compile(r"\x1b\[[\d;]*m")
 
 
 async def saved_page(
-    state: State, title: str, values: bool, since: int, failure: Failure
+    state: State, title: str, values: bool, since: int, failure: FailureDetails
 ) -> AsyncGenerator[str]:
     """Yield the HTML in small parts.  It has the entries after the number ``since``."""
     timeline = state.faults.timeline
