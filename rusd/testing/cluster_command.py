@@ -64,7 +64,7 @@ The commands of `rusd --control`, such as /fail, /hold and /restore, act on the 
 For one member, use a path such as /members/0/fail. See docs/testing/other-languages.md.
 
 With --on-demand, one process serves a whole suite. It starts without a cluster, and its JSON line has only \
-`control_url`, `control_token`, `api_version`, `pid` and `keeps_logs`. Each test asks for a new server, \
+`control_url`, `control_token`, `api_version` and `pid`. Each test asks for a new server, \
 which takes milliseconds:
 
   /start {{"flags": ["--tls"]}}      start a server, and return its JSON with an `id` and its `warnings`

@@ -212,10 +212,7 @@ async def serve_on_demand(
                     "rusd cluster: standard input is already closed, so rusd exits with its parent instead"
                 )
                 ends_with_input, with_parent = False, True
-            # The files that 0.12.0 vendored ask for a server's log only if `keeps_logs` is set.
-            write_ready_file(
-                ready_file, {"control_url": port.url, "control_token": port.token, "keeps_logs": True}
-            )
+            write_ready_file(ready_file, {"control_url": port.url, "control_token": port.token})
             if ready_file == STANDARD_OUTPUT:
                 os.dup2(2, 1)  # the caller reads only that one line, so a log there would fill the pipe
             nursery.start_soon(end_with_parent, ready_file, with_parent)

@@ -80,7 +80,7 @@ def client_of(ready):
 
 
 def test_servers_share_nothing_and_a_stop_frees_ports_and_files(rusd):
-    assert set(rusd.ready) == {"control_url", "control_token", "api_version", "pid", "keeps_logs"}
+    assert set(rusd.ready) == {"control_url", "control_token", "api_version", "pid"}
     with rusd.server("--max-request-bytes=100") as one, rusd.server("--tls", "--auth", members=3) as other:
         assert (len(one["members"]), len(other["members"]), other["user"]) == (1, 3, "root")
         assert api_of(one)("/put", {"key": "k", "value": "v"})[1] == {"result": 2}
@@ -276,7 +276,9 @@ LAST_COMMANDS = {
     "/add-member": {},
 }
 """After one of these, the next command could wait for a leader."""
-READ_ONLY = "wait release end-outage end-delay calls-matching wait-for-call take-hints get items leases "
+READ_ONLY = (
+    "wait release end-outage end-delay end-failure calls-matching wait-for-call take-hints get items leases "
+)
 READ_ONLY += "leader wait-for-crash crash-points watches"
 
 
